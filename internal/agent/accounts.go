@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -99,7 +100,8 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 	versions := a.topo.WatchRange(ctx, topo.ClusterVersionKey)
 	guardLookups := a.clusterVersion.Active(upgrade.GuardedLookups)
 	var global *topo.GlobalView
-	var documents map[string]string
+	var documents map[string]vschema.Input
+	var linker privilege.Linker
 	var d *accounts.Desired
 	m := a.newAccountManager(a.lockOperation)
 	settler := retry.Settler[accountInputs]{Rest: accountsRest}
@@ -129,7 +131,7 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}
 			if global != nil && documents != nil && keyspace != nil {
 				d.Users = global.Users
-				d.Links = privilege.NewLinks(documents, global.RoutingRules)
+				d.Links = linker.Links(documents, global.RoutingRules)
 				d.GuardLookups = guardLookups
 				a.accounts.desired.Store(d)
 			}

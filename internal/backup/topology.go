@@ -32,7 +32,9 @@ type Topology struct {
 	// Serving holds each keyspace's serving shards that have had a primary.
 	Serving map[string][]*topov1.Shard
 	Tablets []*topov1.Tablet
-	// VSchemas holds JSON documents by keyspace, and Rules the JSON routing rules.
+	// Databases holds the database records by name. A first database may have none.
+	Databases map[string]*topov1.Database
+	// VSchemas holds JSON documents by database, and Rules the JSON routing rules.
 	VSchemas map[string]string
 	Rules    string
 	// Movements holds the workflows that were moving rows.
@@ -57,6 +59,7 @@ func Archived(key string) bool {
 func decodeTopology(records []archive.Record) (*Topology, error) {
 	t := &Topology{
 		Keyspaces: map[string]*topov1.Keyspace{}, Serving: map[string][]*topov1.Shard{}, VSchemas: map[string]string{},
+		Databases: map[string]*topov1.Database{},
 	}
 	for _, r := range records {
 		var err error
@@ -78,8 +81,12 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 		case topo.ClassVSchema:
 			v := new(topov1.VSchema)
 			err = topo.Unmarshal(r.Value, v)
-			keyspace, _, _ := strings.Cut(strings.TrimPrefix(r.Key, topo.KeyspacesRange), "/")
-			t.VSchemas[keyspace] = v.GetJson()
+			_, database := topo.DatabaseOfKey(r.Key)
+			t.VSchemas[database] = v.GetJson()
+		case topo.ClassDatabase:
+			d := new(topov1.Database)
+			err = topo.Unmarshal(r.Value, d)
+			t.Databases[d.GetName()] = d
 		case topo.ClassMovement:
 			m := new(reshardv1.Movement)
 			err = topo.Unmarshal(r.Value, m)

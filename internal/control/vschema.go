@@ -66,7 +66,7 @@ func (s keyspaceService) ApplyVSchema(
 	for name, in := range before {
 		after[name] = in
 	}
-	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
+	after[m.GetKeyspace()] = before[m.GetKeyspace()].WithJSON(text)
 	warnings, err := schema.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), m.GetKeyspace())
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())

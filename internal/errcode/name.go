@@ -26,7 +26,7 @@ func nameErrors() []Info {
 	return []Info{
 		{Code: NoSuchDatabase, Errno: errno.NoSuchDatabase, RPC: NotFound,
 			Text: "unknown database '%s'", Args: []string{"keyspace"},
-			Cause: "There is no keyspace of this name in the topology.",
+			Cause: "There is no database of this name in the topology.",
 			Hint: "List the keyspaces with \"pelorus keyspace list\", or create one with \"pelorus " +
 				"keyspace create\"."},
 		{Code: NoDatabase, Errno: errno.NoDatabaseSelected, RPC: InvalidArgument,
@@ -35,7 +35,7 @@ func nameErrors() []Info {
 			Hint:  "USE a keyspace, name it when connecting, or write KEYSPACE.TABLE."},
 		{Code: NoSuchTable, Errno: errno.NoSuchTable, RPC: NotFound,
 			Text: "table '%s.%s' is not in the vschema", Args: []string{"keyspace", "table"},
-			Cause: "Each table in a sharded keyspace needs a vschema entry that defines how it is sharded.",
+			Cause: "Until cluster version 0.4, each table of a sharded database needs a vschema entry.",
 			Hint:  "Add the table with \"pelorus vschema apply\", or ALTER VSCHEMA."},
 		{Code: AmbiguousTable, Errno: errno.AmbiguousName, RPC: InvalidArgument,
 			Text: "table '%s' is in several keyspaces: %s", Args: []string{"table", "keyspaces"},

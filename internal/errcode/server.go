@@ -2,9 +2,11 @@ package errcode
 
 import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
-// Errors about the MySQL and MariaDB servers that agents manage.
+// Errors about the MySQL and MariaDB servers that agents manage, and the databases on them.
 const (
-	ServerVersion Code = 1801 // version
+	ServerVersion   Code = 1801 // version
+	BadDatabaseName Code = 1802 // database, reason
+	NotOnShard      Code = 1803 // database, shard, home shard
 )
 
 func serverErrors() []Info {
@@ -14,5 +16,13 @@ func serverErrors() []Info {
 			Cause: "Pelorus supports MySQL 8.0.20 and later and MariaDB 10.6 and later. Older servers, starting with " +
 				"MySQL 5.7.20 and MariaDB 10.4.6, can be adopted in order to migrate their tables.",
 			Hint: "Upgrade the server."},
+		{Code: BadDatabaseName, Errno: errno.WrongDatabaseName, RPC: InvalidArgument,
+			Text: "incorrect database name '%s': %s", Args: []string{"database", "reason"},
+			Cause: "A server would refuse the name, or Pelorus could not address the database.",
+			Hint:  "Choose another name."},
+		{Code: NotOnShard, Errno: errno.NoSuchDatabase, RPC: NotFound,
+			Text: "database '%s' is not on shard %s, but only on %s", Args: []string{"database", "shard", "home shard"},
+			Cause: "A database without sharded or reference tables exists only on its home shard.",
+			Hint:  "Use the database without naming a shard."},
 	}
 }

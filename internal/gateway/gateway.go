@@ -266,7 +266,7 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 
 // primaryPool returns the pool of the serving primary at addr, or nil.
 func (g *gateway) primaryPool(addr string) *pool.Pool {
-	for _, ks := range g.targets.Current().Databases {
+	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
 			if sh.Primary != nil && sh.Primary.Pool.Addr() == addr {
 				return sh.Primary.Pool

@@ -85,8 +85,8 @@ func (g *gateway) notReadyReason() string {
 	}
 	// One shard without a primary would otherwise remove all gateways from a load balancer.
 	reason := ""
-	for _, db := range g.targets.Current().Databases {
-		for _, sh := range db.Shards {
+	for _, ks := range g.targets.Current().Keyspaces {
+		for _, sh := range ks.Shards {
 			if sh.Primary != nil {
 				return ""
 			}

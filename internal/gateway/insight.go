@@ -196,7 +196,10 @@ func (g *gateway) explain(text, database string, mode parse.Mode) (*controlv1.Qu
 	}
 	snap := g.targets.Current()
 	p, err := planner.Build(sql, slots, stmt,
-		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode})
+		plan.Env{
+			VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode,
+			ClusterVersion: snap.ClusterVersion,
+		})
 	if err != nil {
 		return nil, err
 	}

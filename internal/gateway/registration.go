@@ -54,7 +54,7 @@ func (g *gateway) checkLogins(ctx context.Context) {
 		tests := map[*pool.Pool]*loginTest{}
 		var group errgroup.Group
 		group.SetLimit(maxLoginTests)
-		for _, ks := range g.targets.Current().Databases {
+		for _, ks := range g.targets.Current().Keyspaces {
 			for _, sh := range ks.Shards {
 				if sh.Primary == nil || tests[sh.Primary.Pool] != nil {
 					continue

@@ -23,8 +23,8 @@ const vschemaCheckTimeout = 30 * time.Second
 // compileWith compiles the vschemas with another document for one database.
 func (g *gateway) compileWith(database, text string) *vschema.Cluster {
 	inputs := maps.Clone(g.targets.VSchemas())
-	inputs[database] = vschema.Input{JSON: text, Shards: inputs[database].Shards}
-	c, _ := vschema.NewCluster(inputs, "", 0) // the caller has reported the problems
+	inputs[database] = inputs[database].WithJSON(text)
+	c, _ := g.targets.Current().VSchema.Recompile(inputs, "", 0) // the caller has reported the problems
 	return c
 }
 

@@ -22,17 +22,30 @@ type link struct {
 	lookup bool
 }
 
-// NewLinks finds the links in the vschemas, given as JSON by database, and the routing rules.
-// Invalid parts link nothing.
-func NewLinks(vschemas map[string]string, rules string) Links {
+// NewLinks finds the links in the vschemas, given by database, and the routing rules. Invalid parts
+// link nothing.
+func NewLinks(vschemas map[string]vschema.Input, rules string) Links {
+	return new(Linker).Links(vschemas, rules)
+}
+
+// Linker is NewLinks for a caller that follows the topology. It compiles only what has changed
+// since its last call. The zero value is ready to use.
+type Linker struct{ cluster *vschema.Cluster }
+
+// Links is like NewLinks.
+func (l *Linker) Links(vschemas map[string]vschema.Input, rules string) Links {
 	inputs := make(map[string]vschema.Input, len(vschemas))
-	for name, text := range vschemas {
-		inputs[name] = vschema.Input{JSON: text}
+	for name, in := range vschemas {
+		// Gateways and agents derive passwords from the links, and only gateways know the shards.
+		inputs[name] = vschema.Input{JSON: in.JSON, Keyspace: in.Keyspace}
 	}
-	cluster, _ := vschema.NewCluster(inputs, rules, 0)
+	l.cluster, _ = l.cluster.Recompile(inputs, rules, 0)
 	object := func(t *vschema.Table) grant.Object { return grant.Object{Database: t.Database.Name, Table: t.Name} }
 	links := ruleLinks(rules)
-	for _, db := range cluster.Databases() {
+	for _, db := range l.cluster.Databases() {
+		if !db.RefersToTables() {
+			continue
+		}
 		for _, t := range db.Tables() {
 			if t.Source != nil {
 				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0, false})

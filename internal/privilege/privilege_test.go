@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -20,12 +21,12 @@ func TestDerivationIsStable(t *testing.T) {
 }
 
 func TestLinks(t *testing.T) {
-	links := NewLinks(map[string]string{
-		"old": "", "main": `{"tables": {"idx": {}, "currency": {}}}`,
-		"shop": `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by": {"type": "lookup_unique", "owner": "t",
+	links := NewLinks(map[string]vschema.Input{
+		"old": {}, "main": {JSON: `{"tables": {"idx": {}, "currency": {}}}`},
+		"shop": {JSON: `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by": {"type": "lookup_unique", "owner": "t",
 			"params": {"table": "main.idx", "from": "c", "to": "keyspace_id"}}}, "tables": {
 			"currency": {"type": "reference", "source": "main.currency"},
-			"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "c", "name": "by"}]}}}`,
+			"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "c", "name": "by"}]}}}`},
 	}, `{"rules": [{"from_table": "old.t", "to_tables": ["shop.t"]}]}`)
 	for _, c := range []struct {
 		from, to  string

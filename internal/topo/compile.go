@@ -6,7 +6,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // MaxConcurrentReads limits the requests that one operation sends to the store at once.
@@ -16,30 +18,32 @@ const MaxConcurrentReads = 32
 // whole range.
 const MaxSingleReads = 16
 
-// VSchemaInputs reads the vschema and the serving shards of every keyspace.
+// VSchemaInputs reads the definitions of the visible databases of all keyspaces, by name.
 func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, error) {
-	names, err := t.Keyspaces(ctx)
+	keyspaces, err := t.Keyspaces(ctx)
 	if err != nil {
 		return nil, err
 	}
-	inputs := make([]vschema.Input, len(names))
+	databases := make([][]*Database, len(keyspaces))
+	serving := make([][]string, len(keyspaces))
+	var version fact.Fact[upgrade.Version]
 	// The reads are concurrent, so that their time does not grow with the number of keyspaces.
 	var reads errgroup.Group
 	reads.SetLimit(MaxConcurrentReads)
-	for i, name := range names {
+	reads.Go(func() (err error) {
+		version, err = t.ClusterVersion(ctx)
+		return err
+	})
+	for i, keyspace := range keyspaces {
 		reads.Go(func() error {
-			rec, _, err := t.VSchema(ctx, name)
-			if errors.Is(err, ErrNotFound) {
+			found, shards, err := t.readKeyspace(ctx, keyspace)
+			if errors.Is(err, ErrNotFound) { // it has just been deleted
 				return nil
 			}
-			inputs[i].JSON = rec.GetJson()
-			return err
-		})
-		reads.Go(func() error {
-			shards, err := t.Shards(ctx, name)
+			databases[i] = found
 			for _, shard := range shards {
 				if shard.GetServing() {
-					inputs[i].Shards = append(inputs[i].Shards, shard.GetName())
+					serving[i] = append(serving[i], shard.GetName())
 				}
 			}
 			return err
@@ -48,11 +52,19 @@ func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, err
 	if err := reads.Wait(); err != nil {
 		return nil, err
 	}
-	out := make(map[string]vschema.Input, len(names))
-	for i, name := range names {
-		out[name] = inputs[i]
+	inputs := map[string]vschema.Input{}
+	for i := range keyspaces {
+		for _, d := range databases[i] {
+			if !d.IsVisible() {
+				continue
+			}
+			in := d.Input()
+			in.Shards = serving[i]
+			in.RequireEntries = !upgrade.Placement.Active(version)
+			inputs[d.Name] = in
+		}
 	}
-	return out, nil
+	return inputs, nil
 }
 
 // CompileVSchemas compiles the current vschemas. Invalid parts of the result carry their own

@@ -44,6 +44,7 @@ const (
 	ClassOpenWorkflow
 	ClassFinishedWorkflow
 	ClassSchemaChange
+	ClassDatabase
 )
 
 var classPrefixes = []struct {
@@ -53,7 +54,7 @@ var classPrefixes = []struct {
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient},
-	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
+	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},
 	{SchemaChangesRange, ClassSchemaChange},
@@ -87,7 +88,7 @@ const (
 	LocksRange        = locksPrefix
 )
 
-// KeyspaceRange returns the prefix of a keyspace's record, vschema, shards and tablets.
+// KeyspaceRange returns the prefix of a keyspace's record, databases, shards and tablets.
 func KeyspaceRange(keyspace string) string { return keyspacePrefix(keyspace) }
 
 // ShardRange returns the prefix of a shard's record and tablets.
@@ -95,6 +96,12 @@ func ShardRange(keyspace, shard string) string { return shardPrefix(keyspace, sh
 
 // KeyspaceKey returns the key of a keyspace record.
 func KeyspaceKey(keyspace string) string { return keyspaceKey(keyspace) }
+
+// DatabaseKey returns the key of a database record.
+func DatabaseKey(keyspace, database string) string { return databaseKey(keyspace, database) }
+
+// VSchemaKey returns the key of a database's vschema.
+func VSchemaKey(keyspace, database string) string { return vschemaKey(keyspace, database) }
 
 // ShardKey returns the key of a shard record.
 func ShardKey(keyspace, shard string) string { return shardKey(keyspace, shard) }
@@ -111,12 +118,18 @@ func FinishedWorkflowKey(w *workflowv1.Workflow) string {
 }
 
 // IndexOps returns the writes of the index entries that must exist together with a record: a
-// keyspace's name, a tablet's locator or an open workflow's claims.
+// keyspace's or database's name, a tablet's locator or an open workflow's claims.
 func IndexOps(key string, value []byte) ([]Op, error) {
 	_, keyspace, shard, alias := parseKeyspaceKey(key)
 	switch Classify(key) {
 	case ClassKeyspace:
 		return []Op{{Key: nameKey(keyspace), Value: []byte{}}}, nil
+	case ClassDatabase:
+		rec := new(topov1.Database)
+		if err := Unmarshal(value, rec); err != nil {
+			return nil, fmt.Errorf("the record at %s cannot be decoded: %w", key, err)
+		}
+		return databaseIndexOps(rec), nil
 	case ClassTablet:
 		op, err := encode(locatorKey(alias), &topov1.TabletLocator{Keyspace: &keyspace, Shard: &shard})
 		return []Op{op}, err

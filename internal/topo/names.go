@@ -5,9 +5,14 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 // ErrInvalid is wrapped by every validation error for a name or record.
@@ -17,6 +22,7 @@ const (
 	// maxKeyspaceName leaves room within MySQL's 64-character limit for a suffix that workflows add
 	// to database names.
 	maxKeyspaceName = 48
+	maxDatabaseName = 64 // characters
 	maxCellName     = 32
 	maxUserName     = 128
 	maxLockName     = 256
@@ -46,6 +52,30 @@ func ValidateKeyspaceName(name string) error {
 		return fmt.Errorf("keyspace name %q is a reserved database name: %w", name, ErrInvalid)
 	}
 	return nil
+}
+
+// ValidateDatabaseName checks that servers accept name and that Pelorus can address it. The error
+// is errcode.BadDatabaseName, and wraps ErrInvalid.
+func ValidateDatabaseName(name string) error {
+	// Servers store identifiers as utf8mb3.
+	isUnstorable := func(r rune) bool { return unicode.IsControl(r) || r > 0xffff }
+	var reason string
+	switch {
+	case name == "" || utf8.RuneCountInString(name) > maxDatabaseName:
+		reason = fmt.Sprintf("use 1 to %d characters", maxDatabaseName)
+	case !utf8.ValidString(name) || strings.ContainsFunc(name, isUnstorable):
+		reason = "it has a character that a server cannot store in a name"
+	case strings.HasSuffix(name, " "):
+		reason = "it ends with a space"
+	// MariaDB takes the rest of a name with the prefix #mysql50# for the name of a directory.
+	case reservedName(name), strings.HasPrefix(strings.ToLower(name), "_pelorus"), strings.HasPrefix(name, "#mysql50#"):
+		reason = "it is reserved"
+	case strings.ContainsAny(name, ".:@/"):
+		reason = "the characters . : @ and / separate a database from a table, a shard or a tablet type"
+	default:
+		return nil
+	}
+	return errcode.Wrap(errcode.BadDatabaseName, ErrInvalid, strings.ToValidUTF8(name, "?"), reason)
 }
 
 // ValidateCellName checks that name has 1 to 32 letters, digits or underscores.
@@ -219,6 +249,7 @@ func allBytes(s string, ok func(byte) bool) bool {
 const (
 	namesPrefix       = "names/"
 	keyspacesPrefix   = "keyspaces/"
+	databaseIndex     = "databases/"
 	tabletsPrefix     = "tablets/"
 	usersPrefix       = "users/"
 	locksPrefix       = "locks/"
@@ -243,7 +274,6 @@ const (
 func nameKey(keyspace string) string        { return namesPrefix + keyspace }
 func keyspacePrefix(keyspace string) string { return keyspacesPrefix + keyspace + "/" }
 func keyspaceKey(keyspace string) string    { return keyspacesPrefix + keyspace + recordSuffix }
-func vschemaKey(keyspace string) string     { return keyspacesPrefix + keyspace + "/vschema" }
 func shardsPrefix(keyspace string) string   { return keyspacesPrefix + keyspace + "/shards/" }
 func shardPrefix(keyspace, shard string) string {
 	return shardsPrefix(keyspace) + shard + "/"
@@ -268,6 +298,47 @@ func leaseBlockKey(keyspace, shard string, term uint64) string {
 	return fmt.Sprintf("%s%s/%s/%d", leaseBlocksPrefix, keyspace, shard, term)
 }
 
+func databasesPrefix(keyspace string) string { return keyspacePrefix(keyspace) + "databases/" }
+func databasePrefix(keyspace, name string) string {
+	return databasesPrefix(keyspace) + url.PathEscape(name) + "/"
+}
+func databaseKey(keyspace, name string) string { return databasePrefix(keyspace, name) + "record" }
+
+func vschemaKey(keyspace, database string) string {
+	// Release 0.3 reads the vschema of a first database.
+	if database == keyspace {
+		return keyspacePrefix(keyspace) + "vschema"
+	}
+	return databasePrefix(keyspace, database) + "vschema"
+}
+
+// databaseNameKey holds the keyspace of a database other than a first one.
+func databaseNameKey(name string) string { return databaseIndex + "names/" + url.PathEscape(name) }
+
+// serverNameKey holds the database that has a name on the servers of a keyspace.
+func serverNameKey(keyspace, dbName string) string {
+	return databaseIndex + "servers/" + keyspace + "/" + url.PathEscape(dbName)
+}
+
+// DatabaseOfKey returns the database whose record or vschema is at key. Both results are empty for
+// any other key.
+func DatabaseOfKey(key string) (keyspace, database string) {
+	if class := Classify(key); class != ClassDatabase && class != ClassVSchema {
+		return "", ""
+	}
+	keyspace, rest, _ := strings.Cut(strings.TrimPrefix(key, keyspacesPrefix), "/")
+	rest, hasOwnRange := strings.CutPrefix(rest, "databases/")
+	if !hasOwnRange {
+		return keyspace, keyspace
+	}
+	escaped, _, _ := strings.Cut(rest, "/")
+	database, err := url.PathUnescape(escaped)
+	if err != nil {
+		return "", ""
+	}
+	return keyspace, database
+}
+
 // parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to
 // the kind.
 func parseKeyspaceKey(key string) (kind Class, keyspace, shard, alias string) {
@@ -276,6 +347,10 @@ func parseKeyspaceKey(key string) (kind Class, keyspace, shard, alias string) {
 	case len(parts) == 2 && parts[1] == "record":
 		return ClassKeyspace, parts[0], "", ""
 	case len(parts) == 2 && parts[1] == "vschema":
+		return ClassVSchema, parts[0], "", ""
+	case len(parts) == 4 && parts[1] == "databases" && parts[3] == "record":
+		return ClassDatabase, parts[0], "", ""
+	case len(parts) == 4 && parts[1] == "databases" && parts[3] == "vschema":
 		return ClassVSchema, parts[0], "", ""
 	case len(parts) == 4 && parts[1] == "shards" && parts[3] == "record":
 		return ClassShard, parts[0], parts[2], ""

@@ -57,7 +57,7 @@ func (t *Topo) Keyspace(ctx context.Context, name string) (*topov1.Keyspace, int
 const ShardsPerTxn = 64
 
 // CreateKeyspace creates a keyspace together with up to ShardsPerTxn shards. It returns ErrExists
-// if the name is in use.
+// if a keyspace or a database has the name.
 func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards ...*topov1.Shard) error {
 	name := rec.GetName()
 	if err := ValidateKeyspaceName(name); err != nil {
@@ -71,7 +71,7 @@ func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace, shards 
 	if err != nil {
 		return err
 	}
-	cmps := append(change.If, Cmp{Key: keyspaceKey(name)}, Cmp{Key: nameKey(name)})
+	cmps := append(change.If, Cmp{Key: keyspaceKey(name)}, Cmp{Key: nameKey(name)}, Cmp{Key: databaseNameKey(name)})
 	if _, err := t.Txn(ctx, cmps, append(change.Do, op, Op{Key: nameKey(name), Value: []byte{}})); err != nil {
 		return fmt.Errorf("create keyspace %s: %w", name, existsOr(err))
 	}
@@ -102,11 +102,11 @@ func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.
 	})
 }
 
-// DeleteKeyspace deletes a keyspace and its vschema. It returns ErrNotEmpty if the keyspace has
-// shards or tablets.
+// DeleteKeyspace deletes a keyspace and the records of its databases. It returns ErrNotEmpty if
+// the keyspace has shards or tablets.
 //
 // CreateShard rewrites the keyspace's name key, so no shard can be created between the check and
-// the deletion.
+// the deletion. Nor can a database, because CreateDatabase needs a shard.
 func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 	return retryOnConflict(ctx, "keyspace "+name, func() error {
 		nameKV, err := t.Get(ctx, nameKey(name))
@@ -120,9 +120,13 @@ func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 		if len(kvs) > 0 {
 			return fmt.Errorf("delete keyspace %s: it still has shards or tablets: %w", name, ErrNotEmpty)
 		}
-		_, err = t.Txn(ctx, []Cmp{{Key: nameKey(name), Revision: nameKV.ModRevision}}, []Op{
+		unchanged := []Cmp{{Key: nameKey(name), Revision: nameKV.ModRevision}}
+		if err := t.deleteDatabasesOf(ctx, name, unchanged); err != nil {
+			return fmt.Errorf("delete keyspace %s: %w", name, err)
+		}
+		_, err = t.Txn(ctx, unchanged, []Op{
 			{Key: keyspaceKey(name), Delete: true},
-			{Key: vschemaKey(name), Delete: true},
+			{Key: vschemaKey(name, name), Delete: true},
 			{Key: nameKey(name), Delete: true},
 		})
 		return err
@@ -290,6 +294,23 @@ type Change struct {
 	Do []Op
 }
 
+// Combine returns the Change that makes all of the changes, which must write different keys.
+func Combine(changes ...Change) (all Change) {
+	for _, c := range changes {
+		all.If = append(all.If, c.If...)
+		all.Do = append(all.Do, c.Do...)
+	}
+	return all
+}
+
+// Commit makes all of the changes in one transaction, or none and returns ErrConflict. After any
+// other error the outcome is unknown.
+func (t *Topo) Commit(ctx context.Context, changes ...Change) error {
+	all := Combine(changes...)
+	_, err := t.Txn(ctx, all.If, all.Do)
+	return err
+}
+
 // ShardChange returns a Change that writes a shard record if it is still at revision rev.
 func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	if rev == 0 {
@@ -345,25 +366,6 @@ func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int6
 			keyspace, shard, prose.Count(len(kvs), "tablet"), prose.Pick(len(kvs), "is", "are"), ErrNotEmpty)
 	}
 	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
-}
-
-// VSchema returns a keyspace's vschema and its revision.
-func (t *Topo) VSchema(ctx context.Context, keyspace string) (*topov1.VSchema, int64, error) {
-	rec := new(topov1.VSchema)
-	rev, err := t.read(ctx, "vschema of "+keyspace, vschemaKey(keyspace), rec)
-	if err != nil {
-		return nil, 0, err
-	}
-	return rec, rev, nil
-}
-
-// PutVSchema writes a keyspace's vschema if it is still at revision rev, and returns the new
-// revision. A rev of 0 creates it. The error is ErrNotFound if the keyspace does not exist.
-func (t *Topo) PutVSchema(ctx context.Context, keyspace string, rec *topov1.VSchema, rev int64) (int64, error) {
-	if _, err := t.Get(ctx, nameKey(keyspace)); err != nil {
-		return 0, fmt.Errorf("write vschema: keyspace %s: %w", keyspace, err)
-	}
-	return t.write(ctx, "vschema of "+keyspace, vschemaKey(keyspace), rec, rev)
 }
 
 // RoutingRules returns the routing rules and their revision. If none are set, it returns an empty

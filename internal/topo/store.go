@@ -1,6 +1,6 @@
-// Package topo provides typed access to the cluster topology: cells, keyspaces, shards with their
-// terms and primaries, tablets, vschemas, routing rules and users. It defines the key layout and
-// encoding, and implements reads, watches and compare-and-swap updates.
+// Package topo provides typed access to the cluster topology: cells, keyspaces, databases, shards
+// with their terms and primaries, tablets, vschemas, routing rules and users. It defines the key
+// layout and encoding, and implements reads, watches and compare-and-swap updates.
 //
 // All state is in a Store, which is implemented by topo/etcd and, for tests, by topo/mem.
 package topo

@@ -3,6 +3,7 @@ package topo
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -22,11 +23,13 @@ type KeyspaceView struct {
 	Name string
 	// Record is nil if the keyspace does not exist. Tablets may register before it is created.
 	Record *topov1.Keyspace
-	// VSchema is the vschema as JSON, or empty if none is set.
+	// VSchema is the first database's vschema as JSON, or empty if none is set.
 	VSchema string
 	// VSchemaRevision is the vschema's modification revision, or 0 if none is set.
 	VSchemaRevision int64
-	Shards          map[string]*topov1.Shard
+	// Databases holds the databases in all states by name, and always includes the first.
+	Databases map[string]*Database
+	Shards    map[string]*topov1.Shard
 	// Tablets holds the tablets of all shards, keyed by alias.
 	Tablets  map[string]*topov1.Tablet
 	Revision int64
@@ -177,10 +180,7 @@ func (f *prefixWatcher) logFailure(ctx context.Context, msg string, err error) {
 
 // replace installs the result of a list and marks it pending if it differs from the current state.
 func (f *prefixWatcher) replace(kvs []KV, rev int64) {
-	next := make(map[string]KV, len(kvs))
-	for _, kv := range kvs {
-		next[kv.Key] = kv
-	}
+	next := byKey(kvs)
 	// The values are compared too, because a restored store can reuse revisions.
 	same := f.state != nil && maps.EqualFunc(f.state, next, func(a, b KV) bool {
 		return a.ModRevision == b.ModRevision && bytes.Equal(a.Value, b.Value)
@@ -252,6 +252,7 @@ type decoder[M any, P interface {
 }] struct {
 	log  *slog.Logger
 	seen map[string]decoded[M]
+	err  error // the last failure
 }
 
 type decoded[M any] struct {
@@ -277,6 +278,7 @@ func (d *decoder[M, P]) get(kv KV) *M {
 	if err := Unmarshal(kv.Value, rec); err != nil {
 		d.log.Error("cannot decode topology record; keeping the previous version", "key", kv.Key, "error", err)
 		rec = old.rec
+		d.err = fmt.Errorf("the record at %s cannot be decoded: %w", kv.Key, err)
 	}
 	d.seen[kv.Key] = decoded[M]{kv: kv, rec: rec}
 	return rec
@@ -314,7 +316,7 @@ func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 // the receiver should keep using the last view.
 func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *KeyspaceView {
 	records := newDecoder[topov1.Keyspace](t.log)
-	vschemas := newDecoder[topov1.VSchema](t.log)
+	databases := newDatabaseDecoder(keyspace, t.log)
 	shards := newDecoder[topov1.Shard](t.log)
 	tablets := newDecoder[topov1.Tablet](t.log)
 	return views(ctx, t.watchPrefix(ctx, keyspacePrefix(keyspace)), func(s snapshot) (*KeyspaceView, bool) {
@@ -326,14 +328,15 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 			switch kind, _, shard, alias := parseKeyspaceKey(key); kind {
 			case ClassKeyspace:
 				v.Record = records.get(kv)
-			case ClassVSchema:
-				v.VSchema, v.VSchemaRevision = vschemas.get(kv).GetJson(), kv.ModRevision
 			case ClassShard:
 				putNotNil(v.Shards, shard, shards.get(kv))
 			case ClassTablet:
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}
+		v.Databases = databases.decode(s.kvs)
+		v.VSchema = v.Databases[keyspace].VSchema
+		v.VSchemaRevision = v.Databases[keyspace].VSchemaRevision
 		shards.prune(s.kvs)
 		tablets.prune(s.kvs)
 		return v, true
@@ -376,14 +379,7 @@ func (t *Topo) WatchShard(ctx context.Context, keyspace, shard string) <-chan *S
 // WatchGlobal sends the routing rules and users once both have been read, and after each change
 // until ctx ends.
 func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
-	ctx, cancel := context.WithCancel(ctx)
-	rules, users := t.watchPrefix(ctx, routingRulesKey), t.watchPrefix(ctx, usersPrefix)
-	both := make(chan snapshot)
-	go func() {
-		defer cancel()
-		defer close(both)
-		mergeSnapshots(ctx, rules, users, both)
-	}()
+	both := merged(ctx, t.watchPrefix(ctx, routingRulesKey), t.watchPrefix(ctx, usersPrefix))
 	ruleRecords := newDecoder[topov1.RoutingRules](t.log)
 	userRecords := newDecoder[topov1.User](t.log)
 	return views(ctx, both, func(s snapshot) (*GlobalView, bool) {
@@ -400,18 +396,28 @@ func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
 	})
 }
 
+// merged returns a channel with the results of mergeSnapshots. a and b must end with ctx.
+func merged(ctx context.Context, a, b <-chan snapshot) <-chan snapshot {
+	both := make(chan snapshot)
+	go func() {
+		defer close(both)
+		mergeSnapshots(ctx, a, b, both)
+	}()
+	return both
+}
+
 // mergeSnapshots sends the union of the latest snapshots from a and b once both have delivered one.
 // It returns when either channel is closed.
 func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapshot) {
 	var last [2]snapshot
-	var merged snapshot
+	var union snapshot
 	var send chan<- snapshot
 	for {
 		var ok bool
 		select {
 		case last[0], ok = <-a:
 		case last[1], ok = <-b:
-		case send <- merged:
+		case send <- union:
 			send = nil
 			continue
 		case <-ctx.Done():
@@ -420,12 +426,12 @@ func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapsh
 		if !ok {
 			return
 		}
-		// A view with only one half would look as if the rules or the users had been deleted.
+		// A view with only one half would look as if the other had been deleted.
 		if last[0].kvs == nil || last[1].kvs == nil {
 			continue
 		}
-		merged = snapshot{kvs: maps.Clone(last[0].kvs), revision: max(last[0].revision, last[1].revision)}
-		maps.Copy(merged.kvs, last[1].kvs)
+		union = snapshot{kvs: maps.Clone(last[0].kvs), revision: max(last[0].revision, last[1].revision)}
+		maps.Copy(union.kvs, last[1].kvs)
 		send = out
 	}
 }

@@ -2,15 +2,35 @@ package topo
 
 import (
 	"context"
-	"maps"
 
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// WatchVSchemas sends the vschemas of all keyspaces as JSON by keyspace name, once all have been
-// read and after each change, until ctx ends. A keyspace without a vschema maps to "".
-func (t *Topo) WatchVSchemas(ctx context.Context) <-chan map[string]string {
-	out := make(chan map[string]string)
+// WatchDatabases sends the databases of a keyspace in all states by name, initially and after each
+// change until ctx ends. The map is empty if the keyspace does not exist, and must not be modified.
+// Unlike WatchKeyspace, it gets no events of shards and tablets, so every agent can afford it.
+//
+// A database's record and vschema are of one revision, except for the first database.
+func (t *Topo) WatchDatabases(ctx context.Context, keyspace string) <-chan map[string]*Database {
+	keys := merged(ctx, t.watchPrefix(ctx, keyspaceKey(keyspace)), t.watchDatabaseKeys(ctx, keyspace))
+	decoder := newDatabaseDecoder(keyspace, t.log)
+	return views(ctx, keys, func(s snapshot) (map[string]*Database, bool) {
+		if _, exists := s.kvs[keyspaceKey(keyspace)]; !exists {
+			return map[string]*Database{}, true
+		}
+		return decoder.decode(s.kvs), true
+	})
+}
+
+func (t *Topo) watchDatabaseKeys(ctx context.Context, keyspace string) <-chan snapshot {
+	return merged(ctx, t.watchPrefix(ctx, vschemaKey(keyspace, keyspace)),
+		t.watchPrefix(ctx, databasesPrefix(keyspace)))
+}
+
+// WatchVSchemas sends Database.Input of the visible databases of all keyspaces by name, once all
+// have been read and after each change, until ctx ends.
+func (t *Topo) WatchVSchemas(ctx context.Context) <-chan map[string]vschema.Input {
+	out := make(chan map[string]vschema.Input)
 	go func() {
 		defer close(out)
 		lists := t.WatchKeyspaces(ctx)
@@ -23,39 +43,55 @@ func (t *Topo) WatchVSchemas(ctx context.Context) <-chan map[string]string {
 
 // relayVSchemas serves WatchVSchemas until lists delivers other keyspaces, which it returns.
 func (t *Topo) relayVSchemas(
-	ctx context.Context, names []string, lists <-chan []string, out chan<- map[string]string,
+	ctx context.Context, keyspaces []string, lists <-chan []string, out chan<- map[string]vschema.Input,
 ) ([]string, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	changes := make(chan [2]string)
-	for _, name := range names {
+	type change struct {
+		keyspace  string
+		databases map[string]*Database
+	}
+	changes := make(chan change)
+	for _, keyspace := range keyspaces {
 		go func() {
-			records := newDecoder[topov1.VSchema](t.log)
-			for s := range t.watchPrefix(ctx, vschemaKey(name)) {
-				change := [2]string{name}
-				if kv, ok := s.kvs[vschemaKey(name)]; ok {
-					change[1] = records.get(kv).GetJson()
-				}
+			decoder := newDatabaseDecoder(keyspace, t.log)
+			for s := range t.watchDatabaseKeys(ctx, keyspace) {
 				select {
-				case changes <- change:
+				case changes <- change{keyspace, decoder.decode(s.kvs)}:
 				case <-ctx.Done():
 				}
 			}
 		}()
 	}
-	for all, sent := map[string]string{}, false; ; {
-		send := out
+	latest := map[string]map[string]*Database{}
+	for sent := false; ; {
+		var send chan<- map[string]vschema.Input
+		var inputs map[string]vschema.Input
 		// Until every keyspace has been read, a missing vschema would look like a deleted one.
-		if sent || len(all) < len(names) {
-			send = nil
+		if !sent && len(latest) == len(keyspaces) {
+			send = out
+			inputs = visibleInputs(latest)
 		}
 		select {
 		case next, ok := <-lists:
 			return next, ok
 		case c := <-changes:
-			all[c[0]], sent = c[1], false
-		case send <- maps.Clone(all):
+			latest[c.keyspace] = c.databases
+			sent = false
+		case send <- inputs:
 			sent = true
 		}
 	}
+}
+
+func visibleInputs(byKeyspace map[string]map[string]*Database) map[string]vschema.Input {
+	inputs := map[string]vschema.Input{}
+	for _, databases := range byKeyspace {
+		for name, d := range databases {
+			if d.IsVisible() {
+				inputs[name] = d.Input()
+			}
+		}
+	}
+	return inputs
 }

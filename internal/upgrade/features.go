@@ -60,12 +60,22 @@ var SchemaVersions = Feature{Name: "the announcement of schema versions", Since:
 // 0.3 agent that finished such a cutover would leave the triggers and keys with the old table.
 var ExtendedMigrations = Feature{Name: "this kind of online schema change", Since: Version{0, 4}}
 
+// Databases allows database records: more than one database in a keyspace, and a home other than
+// the default. Release 0.3 would neither serve such a database nor move it in a reshard.
+var Databases = Feature{Name: "managing databases", Since: Version{0, 4}}
+
+// Placement allows tables without a vschema entry in a sharded database, SHARD BY, journaled DDL
+// and foreign keys across shards. A 0.3 gateway would refuse such tables and ignore such keys, and
+// a 0.3 control node could not finish the DDL.
+var Placement = Feature{Name: "placing tables with DDL", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
+		Databases, Placement,
 	}
 }
 

@@ -1,12 +1,16 @@
 package accounts
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
@@ -15,12 +19,23 @@ import (
 type Desired struct {
 	// Databases maps keyspaces to their databases on the server.
 	Databases map[string]string
+	// Others lists the databases on the server that are not the first of their keyspace.
+	Others []*topo.Database
 	// Users is nil while it is unknown. The users' accounts are then left alone. No account
 	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
 	Links privilege.Links
 	// GuardLookups says whether upgrade.GuardedLookups is active.
 	GuardLookups bool
+}
+
+// dbNames returns the names of all databases on the server.
+func (d *Desired) dbNames() []string {
+	names := slices.Collect(maps.Values(d.Databases))
+	for _, other := range d.Others {
+		names = append(names, other.DBName)
+	}
+	return names
 }
 
 // account is the desired state of one account.
@@ -55,7 +70,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	internal := func(login credentials.Login, role flavor.Role) *account {
 		a := newAccount(fl, login)
 		a.Role, a.internal = role, true
-		for _, db := range d.Databases {
+		for _, db := range d.dbNames() {
 			a.initial = append(a.initial, fl.Grants(a.Account, db)...)
 		}
 		return a
@@ -74,7 +89,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	recovery := newAccount(fl, c.DBA.Derive(flavor.RecoveryAccount, ""))
 	sequence := newAccount(fl, c.App.Derive(flavor.SequenceAccount, ""))
 	app.gateway, sequence.gateway = true, true
-	for _, db := range d.Databases {
+	for _, db := range d.dbNames() {
 		owner.grants.on(db, "", grant.DatabaseLevel)
 		recovery.grants.on(db, "", privilege.DML|grant.Execute|grant.CreateTemporaryTables)
 		sequence.grants.on(db, "", privilege.DML) // it also writes the entries of global indexes
@@ -120,6 +135,15 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired) map[stri
 				a.passwords, a.gateway = a.passwords[:1], true
 				for o, p := range want.Grants {
 					a.grants.on(db, o.Table, p)
+				}
+				for _, other := range d.Others {
+					if other.Keyspace != keyspace {
+						continue
+					}
+					for o, p := range privilege.ForUser(user.Name, user.Grants, other.Name, d.Links,
+						d.GuardLookups).Grants {
+						a.grants.on(other.DBName, o.Table, p)
+					}
 				}
 				a.grants.execute(redo.CommitProcedure)
 				if want.Guarded != "" {

@@ -71,6 +71,7 @@ type reporter struct {
 	Config
 	conn      *client.Conn // for polls; nil after an error
 	view      *topo.KeyspaceView
+	vschemas  *vschema.Cluster
 	tables    []*vschema.Table // that may have a counter in this keyspace
 	next      int              // index of the table at which the next poll starts
 	schedules map[string]*schedule
@@ -102,15 +103,11 @@ func (r *reporter) run(ctx context.Context) {
 }
 
 // setTables needs all vschemas, because a table that other keyspaces copy has a counter too.
-func (r *reporter) setTables(documents map[string]string) {
-	inputs := make(map[string]vschema.Input, len(documents))
-	for name, text := range documents {
-		inputs[name] = vschema.Input{JSON: text}
-	}
-	cluster, _ := vschema.NewCluster(inputs, "", 0) // no gateway writes to an invalid table
+func (r *reporter) setTables(inputs map[string]vschema.Input) {
+	r.vschemas, _ = r.vschemas.Recompile(inputs, "", 0) // no gateway writes to an invalid table
 	r.tables = nil
 	kept := map[string]*schedule{}
-	if db := cluster.Database(r.Keyspace); constraint.Applies(db) {
+	if db := r.vschemas.Database(r.Keyspace); constraint.Applies(db) {
 		for _, t := range db.Tables() {
 			if t.Source == nil {
 				r.tables = append(r.tables, t)

@@ -201,7 +201,115 @@ func (Promotion) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
-// Keyspace is a logical database.
+// DatabaseState is the stage of a database's life.
+type DatabaseState int32
+
+const (
+	DatabaseState_DATABASE_STATE_UNSPECIFIED DatabaseState = 0
+	// The name is taken, but clients cannot use the database yet.
+	DatabaseState_DATABASE_STATE_CREATING DatabaseState = 1
+	DatabaseState_DATABASE_STATE_SERVING  DatabaseState = 2
+	// Clients can no longer use the database, and its servers may delete it.
+	DatabaseState_DATABASE_STATE_DROPPING DatabaseState = 3
+)
+
+// Enum value maps for DatabaseState.
+var (
+	DatabaseState_name = map[int32]string{
+		0: "DATABASE_STATE_UNSPECIFIED",
+		1: "DATABASE_STATE_CREATING",
+		2: "DATABASE_STATE_SERVING",
+		3: "DATABASE_STATE_DROPPING",
+	}
+	DatabaseState_value = map[string]int32{
+		"DATABASE_STATE_UNSPECIFIED": 0,
+		"DATABASE_STATE_CREATING":    1,
+		"DATABASE_STATE_SERVING":     2,
+		"DATABASE_STATE_DROPPING":    3,
+	}
+)
+
+func (x DatabaseState) Enum() *DatabaseState {
+	p := new(DatabaseState)
+	*p = x
+	return p
+}
+
+func (x DatabaseState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DatabaseState) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[3].Descriptor()
+}
+
+func (DatabaseState) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[3]
+}
+
+func (x DatabaseState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DatabaseState.Descriptor instead.
+func (DatabaseState) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+}
+
+// Sharding decides the placement of a table that is created without SHARD BY.
+type Sharding int32
+
+const (
+	// The same as SHARDING_MANUAL.
+	Sharding_SHARDING_UNSPECIFIED Sharding = 0
+	// The table is unsharded.
+	Sharding_SHARDING_MANUAL Sharding = 1
+	// The table is sharded by its primary key, if it has one.
+	Sharding_SHARDING_AUTO Sharding = 2
+)
+
+// Enum value maps for Sharding.
+var (
+	Sharding_name = map[int32]string{
+		0: "SHARDING_UNSPECIFIED",
+		1: "SHARDING_MANUAL",
+		2: "SHARDING_AUTO",
+	}
+	Sharding_value = map[string]int32{
+		"SHARDING_UNSPECIFIED": 0,
+		"SHARDING_MANUAL":      1,
+		"SHARDING_AUTO":        2,
+	}
+)
+
+func (x Sharding) Enum() *Sharding {
+	p := new(Sharding)
+	*p = x
+	return p
+}
+
+func (x Sharding) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Sharding) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[4].Descriptor()
+}
+
+func (Sharding) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[4]
+}
+
+func (x Sharding) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Sharding.Descriptor instead.
+func (Sharding) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+}
+
+// Keyspace is a set of shards.
 type Keyspace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
@@ -947,18 +1055,144 @@ func (x *TabletLocator) GetShard() string {
 	return ""
 }
 
-// VSchema is a keyspace's vschema in the JSON format of Vitess.
+// Database is a name under which clients use a set of tables. The database that has the name of its
+// keyspace needs no record. name, keyspace, db_name and id never change.
+type Database struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
+	// db_name is the name on the servers. It defaults to name, or for a keyspace's first database to
+	// Keyspace.db_name.
+	DbName *string `protobuf:"bytes,3,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
+	// id is random. It distinguishes the database from a dropped one with the same name.
+	Id *uint64 `protobuf:"fixed64,4,opt,name=id" json:"id,omitempty"`
+	// home is the keyspace ID of the unsharded tables.
+	Home     []byte         `protobuf:"bytes,5,opt,name=home" json:"home,omitempty"`
+	Sharding *Sharding      `protobuf:"varint,6,opt,name=sharding,enum=pelorus.topo.v1.Sharding" json:"sharding,omitempty"`
+	State    *DatabaseState `protobuf:"varint,7,opt,name=state,enum=pelorus.topo.v1.DatabaseState" json:"state,omitempty"`
+	// character_set and collation are the options of CREATE DATABASE. Absent means the server's default.
+	CharacterSet  *string                `protobuf:"bytes,8,opt,name=character_set,json=characterSet" json:"character_set,omitempty"`
+	Collation     *string                `protobuf:"bytes,9,opt,name=collation" json:"collation,omitempty"`
+	CreatedAt     *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Database) Reset() {
+	*x = Database{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Database) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Database) ProtoMessage() {}
+
+func (x *Database) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Database.ProtoReflect.Descriptor instead.
+func (*Database) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Database) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *Database) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *Database) GetDbName() string {
+	if x != nil && x.DbName != nil {
+		return *x.DbName
+	}
+	return ""
+}
+
+func (x *Database) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *Database) GetHome() []byte {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
+func (x *Database) GetSharding() Sharding {
+	if x != nil && x.Sharding != nil {
+		return *x.Sharding
+	}
+	return Sharding_SHARDING_UNSPECIFIED
+}
+
+func (x *Database) GetState() DatabaseState {
+	if x != nil && x.State != nil {
+		return *x.State
+	}
+	return DatabaseState_DATABASE_STATE_UNSPECIFIED
+}
+
+func (x *Database) GetCharacterSet() string {
+	if x != nil && x.CharacterSet != nil {
+		return *x.CharacterSet
+	}
+	return ""
+}
+
+func (x *Database) GetCollation() string {
+	if x != nil && x.Collation != nil {
+		return *x.Collation
+	}
+	return ""
+}
+
+func (x *Database) GetCreatedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return nil
+}
+
+// VSchema is a database's vschema in the JSON format of Vitess.
 type VSchema struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          *string                `protobuf:"bytes,1,opt,name=json" json:"json,omitempty"`
-	UpdatedAt     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Json      *string                `protobuf:"bytes,1,opt,name=json" json:"json,omitempty"`
+	UpdatedAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
+	// generation grows with each write of this record, and a change of the database's home writes it
+	// too. It is absent if release 0.3 wrote the record.
+	Generation    *uint64 `protobuf:"varint,3,opt,name=generation" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1204,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1217,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VSchema) GetJson() string {
@@ -1000,6 +1234,13 @@ func (x *VSchema) GetUpdatedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *VSchema) GetGeneration() uint64 {
+	if x != nil && x.Generation != nil {
+		return *x.Generation
+	}
+	return 0
+}
+
 // RoutingRules are the cluster's routing rules in JSON form.
 type RoutingRules struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1010,7 +1251,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1263,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1276,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -1057,7 +1298,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1310,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1323,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *User) GetName() string {
@@ -1123,7 +1364,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1376,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1389,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Account) GetHost() string {
@@ -1232,7 +1473,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1485,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1498,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -1301,7 +1542,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1554,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1567,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -1367,7 +1608,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1620,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1633,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -1460,7 +1701,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1713,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1726,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1531,7 +1772,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1784,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1797,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1651,11 +1892,27 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arelease\x18\x10 \x01(\tR\arelease\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xe2\x02\n" +
+	"\bDatabase\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
+	"\adb_name\x18\x03 \x01(\tR\x06dbName\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04home\x18\x05 \x01(\fR\x04home\x125\n" +
+	"\bsharding\x18\x06 \x01(\x0e2\x19.pelorus.topo.v1.ShardingR\bsharding\x124\n" +
+	"\x05state\x18\a \x01(\x0e2\x1e.pelorus.topo.v1.DatabaseStateR\x05state\x12#\n" +
+	"\rcharacter_set\x18\b \x01(\tR\fcharacterSet\x12\x1c\n" +
+	"\tcollation\x18\t \x01(\tR\tcollation\x129\n" +
+	"\n" +
+	"created_at\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\"x\n" +
 	"\aVSchema\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x129\n" +
 	"\n" +
-	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\"\n" +
+	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
@@ -1725,7 +1982,16 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x10PROMOTION_PREFER\x10\x01\x12\x15\n" +
 	"\x11PROMOTION_NEUTRAL\x10\x02\x12\x18\n" +
 	"\x14PROMOTION_PREFER_NOT\x10\x03\x12\x16\n" +
-	"\x12PROMOTION_MUST_NOT\x10\x04B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
+	"\x12PROMOTION_MUST_NOT\x10\x04*\x85\x01\n" +
+	"\rDatabaseState\x12\x1e\n" +
+	"\x1aDATABASE_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17DATABASE_STATE_CREATING\x10\x01\x12\x1a\n" +
+	"\x16DATABASE_STATE_SERVING\x10\x02\x12\x1b\n" +
+	"\x17DATABASE_STATE_DROPPING\x10\x03*L\n" +
+	"\bSharding\x12\x18\n" +
+	"\x14SHARDING_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fSHARDING_MANUAL\x10\x01\x12\x11\n" +
+	"\rSHARDING_AUTO\x10\x02B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_topo_v1_topo_proto_rawDescOnce sync.Once
@@ -1739,59 +2005,65 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_topo_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
 	(Promotion)(0),                // 2: pelorus.topo.v1.Promotion
-	(*Keyspace)(nil),              // 3: pelorus.topo.v1.Keyspace
-	(*BackupSchedule)(nil),        // 4: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 5: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 6: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 7: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 8: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 9: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 10: pelorus.topo.v1.Tablet
-	(*TabletLocator)(nil),         // 11: pelorus.topo.v1.TabletLocator
-	(*VSchema)(nil),               // 12: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 13: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 14: pelorus.topo.v1.User
-	(*Account)(nil),               // 15: pelorus.topo.v1.Account
-	(*Password)(nil),              // 16: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 17: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 18: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 19: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 20: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
+	(DatabaseState)(0),            // 3: pelorus.topo.v1.DatabaseState
+	(Sharding)(0),                 // 4: pelorus.topo.v1.Sharding
+	(*Keyspace)(nil),              // 5: pelorus.topo.v1.Keyspace
+	(*BackupSchedule)(nil),        // 6: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 7: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 8: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 9: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 10: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 11: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 12: pelorus.topo.v1.Tablet
+	(*TabletLocator)(nil),         // 13: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 14: pelorus.topo.v1.Database
+	(*VSchema)(nil),               // 15: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 16: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 17: pelorus.topo.v1.User
+	(*Account)(nil),               // 18: pelorus.topo.v1.Account
+	(*Password)(nil),              // 19: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 20: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 21: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 22: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 23: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	21, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	4,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	22, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	21, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	21, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	8,  // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	7,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	6,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	9,  // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	24, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	6,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	25, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	24, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	24, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	10, // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	9,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	8,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	11, // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	21, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	24, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	20, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	21, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	15, // 15: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	16, // 16: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	17, // 17: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	21, // 18: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 19: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	23, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	4,  // 14: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	3,  // 15: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	24, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	24, // 17: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	18, // 18: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	19, // 19: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	20, // 20: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	24, // 21: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 22: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -1804,8 +2076,8 @@ func file_pelorus_topo_v1_topo_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   18,
+			NumEnums:      5,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

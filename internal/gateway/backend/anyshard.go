@@ -56,7 +56,7 @@ func (b *Backend) anyShard(snap *discovery.Snapshot, database string, choice pla
 		if err != nil {
 			return Target{}, err
 		}
-		db = sh.Keyspace
+		db = sh.Database
 		if choice != plan.NoChoice {
 			choice = plan.HealthyKeyspace
 		}
@@ -79,14 +79,14 @@ func (b *Backend) anyShard(snap *discovery.Snapshot, database string, choice pla
 	return Target{sh, choice}, err
 }
 
-// heldShard returns the shard of ks that the session should use because it holds a connection to
+// heldShard returns the shard of db that the session should use because it holds a connection to
 // it, or nil.
 func (b *Backend) heldShard(snap *discovery.Snapshot, db *discovery.Database) (held *discovery.Shard) {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	drifts := route.Drifts(snap, db)
 	for _, p := range b.Tx.shardSessions {
-		if p.shard.Keyspace.Name != db.Name {
+		if p.shard.Keyspace.Name != db.Keyspace.Name {
 			continue
 		}
 		if p.tempTables { // stored code may read them
@@ -145,7 +145,7 @@ func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) erro
 	return b.withPooledConn(plan.HealthyKeyspace, f)
 }
 
-// WithKeyspaceConn is like WithPooledConn, but never leaves the session's database.
+// WithKeyspaceConn is like WithPooledConn, but never leaves the session's keyspace.
 func (b *Backend) WithKeyspaceConn(f func(context.Context, *pool.Conn) error) error {
 	return b.withPooledConn(plan.HealthyShard, f)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -86,8 +87,8 @@ func TestTxnActive(t *testing.T) {
 
 // With transaction_mode=single, a transaction may read from any shard but write to only one.
 func TestSingleModeAllowsOneWriteShard(t *testing.T) {
-	db := &discovery.Database{Name: "shop"}
-	a, c := &discovery.Shard{Keyspace: db, Name: "-80"}, &discovery.Shard{Keyspace: db, Name: "80-"}
+	shards := discoverytest.Keyspace("shop", &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"}).Shards
+	a, c := shards[0], shards[1]
 	b := newTestBackend(t, nil)
 	b.Tx.Mode = txn.Single
 	b.Tx.shardSessions = []*ShardSession{{shard: a, wrote: true}, {shard: c}}

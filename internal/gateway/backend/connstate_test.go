@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -129,19 +130,18 @@ func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*d
 		IdleTimeout: time.Hour,
 	})
 	t.Cleanup(servers.Close)
-	db := &discovery.Database{Name: "k"}
-	db.Shards = []*discovery.Shard{{Name: "-80", Keyspace: db}, {Name: "80-", Keyspace: db}}
+	ks := discoverytest.Keyspace("k", &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"})
 	b := New(t.Context(), &Config{MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}, 1, &route.Scope{})
 	b.Reset()
 	b.ReserveConn()
-	for _, sh := range db.Shards {
+	for _, sh := range ks.Shards {
 		c, err := servers.Get(t.Context(), 0, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		b.Tx.shardSessions = append(b.Tx.shardSessions, &ShardSession{shard: sh, server: servers, Conn: c})
 	}
-	return b, b.Statement(&discovery.Snapshot{Databases: map[string]*discovery.Database{"k": db}}), db.Shards
+	return b, b.Statement(discoverytest.Snapshot(ks)), ks.Shards
 }
 
 // An autocommitted write is not part of the next transaction on its connection.

@@ -29,8 +29,9 @@ func (r *Statement) WithCounter(
 		return err
 	}
 	t.Written = func() (names []string) {
+		keyspace := r.snap.KeyspaceOf(t.Database) // locateCounter has found the database
 		for _, sh := range r.b.Visits.Shards() {
-			if sh.Keyspace.Name == t.Database {
+			if sh.Keyspace.Name == keyspace.Name {
 				names = append(names, sh.Name)
 			}
 		}

@@ -15,7 +15,7 @@ func DatabaseOf(db *discovery.Database) rewrite.Database {
 // ForServer translates database names in sql to their names on the servers. Plans contain only
 // the clients' names, so every statement must pass through it exactly once.
 func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
-	d := DatabaseOf(sh.Keyspace)
+	d := DatabaseOf(sh.Database)
 	if !d.Affects(sql) {
 		return sql, nil
 	}

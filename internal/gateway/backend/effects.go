@@ -22,7 +22,7 @@ type State interface {
 	Pull(ctx context.Context, c *pool.Conn, e *props.Effects) error
 }
 
-// AdmitEffects must be called before a plan runs. It adds the plan's databases to a consistent
+// AdmitEffects must be called before a plan runs. It adds the plan's keyspaces to a consistent
 // snapshot, and reserves the connection if stored code may leave named locks or temporary tables on
 // it. sh is nil if the plan has no single shard.
 func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
@@ -121,7 +121,7 @@ func (b *Backend) PullAfter(c *pool.Conn, p *plan.Plan, err error) {
 	}
 }
 
-// claimState rejects a statement that would change connection state on two shards of a database,
+// claimState rejects a statement that would change connection state on two shards of a keyspace,
 // because the outcome depends on the order of all rows.
 func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 	p := r.plan

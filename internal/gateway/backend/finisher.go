@@ -128,7 +128,7 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
 	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
 	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
-		to, _ := r.b.anyShard(r.snap, shards[0].Keyspace.Name, plan.HealthyShard) // the database has shards
+		to, _ := r.b.anyShard(r.snap, shards[0].Database.Name, plan.HealthyShard) // the database has shards
 		return to.Shard
 	}
 	return nil

@@ -189,7 +189,7 @@ func (b *Backend) ExplainDenial(err error) error {
 	}
 	// Only the server's message says which account lacks the privilege. It selects the hint, and
 	// nothing else.
-	for keyspace := range b.cfg.Targets.Current().Databases {
+	for keyspace := range b.cfg.Targets.Current().Keyspaces {
 		if strings.Contains(my.Message, privilege.AccountName(account.Name, keyspace)) {
 			my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
 			return err

@@ -115,7 +115,7 @@ func (b *Backend) queryIndexBuffered(
 			}
 			// The client would take error 1213 to mean that its transaction was rolled back.
 			if q.NoWait || time.Now().After(lockDeadline) {
-				return nil, errcode.New(errcode.KeyWaitTimeout, sh.Keyspace.Name+"."+q.Table.Name)
+				return nil, errcode.New(errcode.KeyWaitTimeout, sh.Database.Name+"."+q.Table.Name)
 			}
 			continue
 		case errcode.Has(err, errcode.AccountNotReady) || !readOnly && !route.IsUnreachable(err):

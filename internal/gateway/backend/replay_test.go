@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -33,7 +34,7 @@ func TestCoordinatorFirst(t *testing.T) {
 			for _, p := range strings.Fields(c.parts) {
 				name, reason, _ := strings.Cut(p, "=")
 				parts = append(parts, &ShardSession{
-					shard: &discovery.Shard{Keyspace: &discovery.Database{Name: "k"}, Name: name}, unsafeReason: reason,
+					shard: discoverytest.Keyspace("k", &discovery.Shard{Name: name}).Shards[0], unsafeReason: reason,
 				})
 			}
 			n := len(parts)

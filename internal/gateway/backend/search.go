@@ -75,14 +75,14 @@ func (r *Statement) IndexAccess(x *globalindex.Index, lock bool) exec.IndexAcces
 		// catalog.
 		hasRecentReplicas: r.onReplicas && r.request.MaxLag <= maxDataAge,
 		watermark: func(wanted time.Time) time.Time {
-			return b.cfg.Replicas.Watermark(db, cmp.Or(b.Route.Scope.Type, "replica"), wanted)
+			return b.cfg.Replicas.Watermark(db.Keyspace, cmp.Or(b.Route.Scope.Type, "replica"), wanted)
 		},
 	}
 	readable, _ := b.cfg.Targets.ReadableSince(database, table) // zero if it is not readable
 	access := reader.access(time.Now(), readable)
 	if reader.keepsView() && !access.Locks {
 		access.Remembered = b.Tx.view.foundIn(table)
-		access.Written = b.writtenShards(database)
+		access.Written = b.writtenShards(db.Keyspace.Name)
 	}
 	return access
 }
@@ -154,11 +154,11 @@ func (v *txnView) foundIn(table string) map[string][][]byte {
 }
 
 // writtenShards returns a keyspace ID of each shard on which the transaction has changed rows.
-func (b *Backend) writtenShards(database string) (ids [][]byte) {
+func (b *Backend) writtenShards(keyspace string) (ids [][]byte) {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
-		if p.wrote && p.shard.Keyspace.Name == database {
+		if p.wrote && p.shard.Keyspace.Name == keyspace {
 			ids = append(ids, p.shard.Range.Start)
 		}
 	}

@@ -68,8 +68,8 @@ func (s *snapshot) check(sh *discovery.Shard, p *ShardSession) error {
 // checkMarkersKept returns an error if ks may lack the markers of transactions that it has shared
 // with the snapshot's keyspaces since they joined. A reshard copies their rows, but not their
 // markers.
-func (s *snapshot) checkMarkersKept(ks *discovery.Database) error {
-	before := s.topology.Databases[ks.Name]
+func (s *snapshot) checkMarkersKept(ks *discovery.Keyspace) error {
+	before := s.topology.Keyspaces[ks.Name]
 	if len(s.keyspaces) == 0 || before == nil {
 		return nil
 	}
@@ -83,12 +83,12 @@ func (s *snapshot) checkMarkersKept(ks *discovery.Database) error {
 // caller must roll it back.
 func (b *Backend) startSnapshot() error {
 	scope, snap := b.Route.Scope, b.Route.Snapshot()
-	ks := snap.Databases[scope.Database]
+	db := snap.Databases[scope.Database]
 	// One shard needs no coordination.
-	if ks != nil && scope.Shard != "" {
-		sh := ks.Shard(scope.Shard)
+	if db != nil && scope.Shard != "" {
+		sh := db.Shard(scope.Shard)
 		if sh == nil {
-			return ks.MissingShard(scope.Shard)
+			return db.MissingShard(scope.Shard)
 		}
 		p, err := b.ShardSession(b.WaitContext(), sh, false)
 		if err != nil {
@@ -99,12 +99,12 @@ func (b *Backend) startSnapshot() error {
 	b.Tx.snapshot = &snapshot{
 		began: time.Now(), topology: snap, keyspaces: map[string]bool{}, missing: map[string]error{},
 	}
-	if ks != nil {
-		return b.addToSnapshot([]string{ks.Name})
+	if db != nil {
+		return b.addToSnapshot([]string{db.Keyspace.Name})
 	}
 	// mysqldump selects its database afterwards, so nothing shows yet what the session will read,
 	// unless it has no choice.
-	usable := slices.DeleteFunc(snap.Names(), func(name string) bool { return !b.mayUse(name) })
+	usable := slices.DeleteFunc(snap.KeyspaceNames(), func(name string) bool { return !b.mayUse(name) })
 	if len(usable) > 1 && !b.pausesAllKeyspaces() {
 		return nil
 	}
@@ -119,16 +119,16 @@ func (b *Backend) extendSnapshot(p *plan.Plan) error {
 		return nil
 	}
 	var wanted []string
-	want := func(keyspace string) {
-		if !s.keyspaces[keyspace] && b.Route.Snapshot().Databases[keyspace] != nil {
-			wanted = append(wanted, keyspace)
+	want := func(database string) {
+		if ks := b.Route.Snapshot().KeyspaceOf(database); ks != nil && !s.keyspaces[ks.Name] {
+			wanted = append(wanted, ks.Name)
 		}
 	}
-	want(b.Route.Scope.Database) // Tables omits what the keyspace's own routines use
+	want(b.Route.Scope.Database) // Tables omits what the database's own routines use
 	for _, name := range p.Tables {
 		// Servers do not read their metadata from the transaction's snapshot.
-		if keyspace, table, _ := strings.Cut(name, "."); table != "information_schema" {
-			want(keyspace)
+		if database, table, _ := strings.Cut(name, "."); table != "information_schema" {
+			want(database)
 		}
 	}
 	if len(wanted) == 0 {
@@ -192,11 +192,17 @@ type snapshotAttempt struct {
 
 func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 	a := &snapshotAttempt{b: b, snap: b.Route.Snapshot(), down: map[string]error{}, failed: map[string]error{}}
+	pairs := b.cfg.Committer.Peers()
 	// A lookup row must be of the same moment as its owner, even if it is committed separately.
-	pairs := append(b.cfg.Committer.Peers(), a.snap.Links.LookupDatabases()...)
+	for _, databases := range a.snap.Links.LookupDatabases() {
+		owner, lookup := a.snap.KeyspaceOf(databases[0]), a.snap.KeyspaceOf(databases[1])
+		if owner != nil && lookup != nil {
+			pairs = append(pairs, [2]string{owner.Name, lookup.Name})
+		}
+	}
 	start := wanted
 	if b.pausesAllKeyspaces() {
-		start = a.snap.Names()
+		start = a.snap.KeyspaceNames()
 	}
 	a.group = groupOf(start, pairs, a.canJoin)
 	for _, name := range a.group {
@@ -209,7 +215,7 @@ func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 
 // canJoin reports whether a keyspace exists and is not yet part of the snapshot.
 func (a *snapshotAttempt) canJoin(keyspace string) bool {
-	return a.snap.Databases[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
+	return a.snap.Keyspaces[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
 }
 
 // groupOf returns the sorted keyspaces that pairs connect with those in start, directly or not. It
@@ -235,7 +241,7 @@ func groupOf(start []string, pairs [][2]string, eligible func(string) bool) []st
 func (a *snapshotAttempt) run(waited time.Duration) error {
 	b := a.b
 	for _, name := range a.joined {
-		if err := b.Tx.snapshot.checkMarkersKept(a.snap.Databases[name]); err != nil {
+		if err := b.Tx.snapshot.checkMarkersKept(a.snap.Keyspaces[name]); err != nil {
 			return err
 		}
 	}
@@ -276,7 +282,7 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 
 func (a *snapshotAttempt) shardsOf(keyspaces []string) (shards []*discovery.Shard) {
 	for _, name := range keyspaces {
-		shards = append(shards, a.snap.Databases[name].Shards...)
+		shards = append(shards, a.snap.Keyspaces[name].Shards...)
 	}
 	return shards
 }
@@ -351,7 +357,7 @@ func (a *snapshotAttempt) needsPause() bool {
 	// finds the markers.
 	own := a.sessions[0].shard.Keyspace.Name
 	isOther := func(name string) bool { return name != own && a.b.mayUse(name) }
-	return len(a.sessions) > 1 || slices.ContainsFunc(a.snap.Names(), isOther)
+	return len(a.sessions) > 1 || slices.ContainsFunc(a.snap.KeyspaceNames(), isOther)
 }
 
 // beginInPause calls begin while the group's cross-shard commits are paused.

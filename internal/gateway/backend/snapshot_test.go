@@ -6,14 +6,15 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 )
 
 // The new shards of a reshard have no markers, so they could show half of a transaction.
 func TestReshardedKeyspaceCannotJoinLater(t *testing.T) {
 	// A zero range covers all keys.
-	before := &discovery.Database{Name: "b", Shards: []*discovery.Shard{{Name: "old"}}}
-	after := &discovery.Database{Name: "b", Shards: []*discovery.Shard{{Name: "new"}}}
-	s := &snapshot{topology: &discovery.Snapshot{Databases: map[string]*discovery.Database{"b": before}}}
+	before := discoverytest.Keyspace("b", &discovery.Shard{Name: "old"})
+	after := discoverytest.Keyspace("b", &discovery.Shard{Name: "new"})
+	s := &snapshot{topology: discoverytest.Snapshot(before)}
 	if err := s.checkMarkersKept(after); err != nil {
 		t.Errorf("as the first keyspace: %v", err)
 	}

@@ -35,7 +35,7 @@ type Statement struct {
 	// locks describes how the statement uses named locks.
 	locks     rewrite.Locks
 	lockNames []string // of the locks that it acquires
-	// stateShards maps databases to the shard that may change connection state.
+	// stateShards maps keyspaces to the shard that may change connection state.
 	stateShards map[string]string
 	// onReplicas is true if queries may use a replica that satisfies request.
 	onReplicas  bool

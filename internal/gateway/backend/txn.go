@@ -74,7 +74,7 @@ type Txn struct {
 	savepoints    []string
 	redoBytes     int
 	firstWriter   *ShardSession
-	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole databases
+	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
 	view          txnView
 }
 
@@ -300,7 +300,7 @@ func (b *Backend) join(
 
 // admitWrite passes a connection that the session already has through the index fence.
 func (b *Backend) admitWrite(ctx context.Context, p *ShardSession) error {
-	err := b.Writes.Admit(ctx, p.shard.Keyspace.Name, p.Conn, &b.holder)
+	err := b.Writes.Admit(ctx, p.shard.Database.Name, p.Conn, &b.holder)
 	if err == nil {
 		return nil
 	}
@@ -370,7 +370,7 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 	db := b.cfg.Targets.CurrentDatabase(sh)
 	// The pointer comparison answers the usual case, in which the topology has not changed.
-	return db != nil && db != sh.Keyspace && db.Replaced(sh)
+	return db != nil && db != sh.Database && db.Replaced(sh)
 }
 
 // HandleError calls RollbackIfAborted and returns the error for the client. If the client's

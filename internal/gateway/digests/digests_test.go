@@ -41,7 +41,7 @@ func TestFloodKeepsExpensiveDigest(t *testing.T) {
 
 func TestTrafficIsBounded(t *testing.T) {
 	r := New(Config{MaxDigests: 16}, prometheus.NewRegistry())
-	shard := &discovery.Shard{Keyspace: &discovery.Database{Name: "k"}, Name: "-"}
+	shard := &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: "-"}
 	for i := range maxIntervals + 10 {
 		for range 10 {
 			record(r, "SELECT 1", 0, shard)

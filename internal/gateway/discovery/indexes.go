@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// indexTimes has a time for each readable index table, by keyspace and name.
+// indexTimes has a time for each readable index table, by database and name.
 type indexTimes map[[2]string]time.Time
 
 // noteReadable records which index tables have become readable. The caller must hold w.mu.
@@ -30,13 +30,9 @@ func (w *Watcher) noteReadable(c *catalog.Catalog) {
 
 // ReadableSince returns when the gateway learned that an index table is readable. Every row that
 // has existed since then has had an entry. ok is false if the table is not readable now.
-func (w *Watcher) ReadableSince(keyspace, table string) (since time.Time, ok bool) {
+func (w *Watcher) ReadableSince(database, table string) (since time.Time, ok bool) {
 	if times := w.readable.Load(); times != nil {
-		since, ok = (*times)[[2]string{keyspace, table}]
+		since, ok = (*times)[[2]string{database, table}]
 	}
 	return since, ok
 }
-
-// IsReadView reports whether k comes from a view in which replica reads use other shards than
-// writes. See Snapshot.For.
-func (k *Database) IsReadView() bool { return k.tabletType != "" }

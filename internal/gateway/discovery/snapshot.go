@@ -6,21 +6,21 @@
 package discovery
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
-	"sort"
 	"sync/atomic"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Endpoint is a server that statements can be sent to. Its pool is shared between snapshots as long
@@ -124,9 +124,13 @@ func (e *Endpoint) checkTerm() error {
 	return fmt.Errorf("%s was primary in term %d: %w", e.Alias, e.term, ErrSuperseded)
 }
 
-// Shard is the state of one shard in a snapshot.
+// Shard is the state of one shard in a snapshot, as reached through one of its databases. Each
+// database has its own values, which share the endpoints, so compare shards with Is.
 type Shard struct {
-	Keyspace *Database
+	Keyspace *Keyspace
+	// Database is the database whose Shards has this value. For a value from a Keyspace, it is the
+	// first database.
+	Database *Database
 	Name     string
 	Range    vindex.KeyRange
 	Term     uint64
@@ -137,7 +141,8 @@ type Shard struct {
 	demoted  *demotedPrimary // how the previous term ended; nil if unknown
 }
 
-// Is reports whether s and other, which may come from different snapshots, are the same shard.
+// Is reports whether s and other, which may come from different snapshots and databases, are the
+// same physical shard.
 func (s *Shard) Is(other *Shard) bool {
 	return s.Name == other.Name && s.Keyspace.Name == other.Keyspace.Name
 }
@@ -156,28 +161,21 @@ func (s *Shard) WasIdleAtDemotion(c *pool.Conn) bool {
 	return s.demoted != nil && s.demoted.server == c.Pool() && slices.Contains(s.demoted.idle, c.ConnectionID())
 }
 
-// Keyspace is the state of one keyspace in a snapshot.
-type Database struct {
-	Name         string
-	DBName       string            // the database on the servers
-	Shards       []*Shard          // serving shards, sorted by key range
-	byName       map[string]*Shard // index of Shards; nil if there are few
-	nonServing   []*Shard          // all other shards
-	tabletType   string            // set in a view for replica or rdonly traffic
-	rulesVersion uint64            // number of routing rule changes so far
-}
-
 // Snapshot is an immutable view of the topology.
 type Snapshot struct {
 	Version   uint64
+	Keyspaces map[string]*Keyspace
+	// Databases lacks those that are being created or dropped.
 	Databases map[string]*Database
 	VSchema   *vschema.Cluster
 	Catalog   *catalog.Catalog // see Watcher.SetCatalog
-	Links     *privilege.Links // replaced only when a vschema or routing rule changes
-	// Layout is incremented when the set of serving shards or the routing rules change. Plans built
-	// for an earlier layout are invalid.
+	Links     *privilege.Links // replaced only when the links change
+	// ClusterVersion is the last known one. VSchema has been compiled for it.
+	ClusterVersion fact.Fact[upgrade.Version]
+	// Layout is incremented when a database is dropped, or its serving shards, its home or the
+	// routing rules change. Plans built for an earlier layout are invalid.
 	Layout uint64
-	// Problems lists vschema errors. The affected keyspaces remain usable where possible.
+	// Problems lists vschema errors. The affected databases remain usable where possible.
 	Problems []error
 	// ServerVersion and Flavor come from the primary with the highest version, and are announced to
 	// clients. They are empty if no primary is known.
@@ -209,82 +207,16 @@ func (s *Snapshot) WithCatalog(c *catalog.Catalog) *Snapshot {
 	return &updated
 }
 
-// Names returns the sorted keyspace names.
-func (s *Snapshot) Names() []string {
-	names := make([]string, 0, len(s.Databases))
-	for n := range s.Databases {
-		names = append(names, n)
-	}
-	sort.Strings(names)
-	return names
-}
+// KeyspaceNames returns the sorted names of the keyspaces.
+func (s *Snapshot) KeyspaceNames() []string { return slices.Sorted(maps.Keys(s.Keyspaces)) }
 
-// Find returns the serving shard that holds the keyspace id, or nil. It does not allocate.
-func (k *Database) Find(id []byte) *Shard {
-	lo, hi := 0, len(k.Shards)
-	for lo < hi { // the last shard whose start is not above id
-		mid := (lo + hi) / 2
-		if bytes.Compare(k.Shards[mid].Range.Start, id) <= 0 {
-			lo = mid + 1
-		} else {
-			hi = mid
-		}
-	}
-	if lo == 0 {
-		return nil
-	}
-	sh := k.Shards[lo-1]
-	if len(sh.Range.End) > 0 && bytes.Compare(id, sh.Range.End) >= 0 {
-		return nil
-	}
-	return sh
-}
+// DatabaseNames returns the sorted names of the databases, of which there may be thousands.
+func (s *Snapshot) DatabaseNames() []string { return slices.Sorted(maps.Keys(s.Databases)) }
 
-// Shard returns the serving shard with the given name, or nil.
-func (k *Database) Shard(name string) *Shard {
-	if k.byName != nil {
-		return k.byName[name]
-	}
-	for _, s := range k.Shards {
-		if s.Name == name {
-			return s
-		}
+// KeyspaceOf returns the keyspace of a database, or nil if there is no such database.
+func (s *Snapshot) KeyspaceOf(database string) *Keyspace {
+	if db := s.Databases[database]; db != nil {
+		return db.Keyspace
 	}
 	return nil
-}
-
-// LookupShard returns the shard with the given name, serving or not, or nil.
-func (k *Database) LookupShard(name string) *Shard {
-	if sh := k.Shard(name); sh != nil {
-		return sh
-	}
-	for _, s := range k.nonServing {
-		if s.Name == name {
-			return s
-		}
-	}
-	return nil
-}
-
-// Replaced reports whether sh is no longer serving and other shards serve its key range.
-func (k *Database) Replaced(sh *Shard) bool {
-	return k.Shard(sh.Name) == nil && slices.ContainsFunc(k.Shards, func(s *Shard) bool {
-		return s.Range.Intersects(sh.Range)
-	})
-}
-
-// sameShards reports whether k and o have the same serving shards and routing rules.
-func (k *Database) sameShards(o *Database) bool {
-	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool {
-		return a.Name == b.Name
-	})
-}
-
-// MissingShard returns the error for a shard name that is not among the serving shards.
-func (k *Database) MissingShard(name string) error {
-	if slices.ContainsFunc(k.nonServing, func(s *Shard) bool { return s.Name == name }) {
-		return errcode.New(errcode.Unsupported, "using shard "+k.Name+"/"+name+", which exists but is not serving,",
-			"choose a shard from SHOW PELORUS SHARDS, or switch traffic to this one")
-	}
-	return errcode.New(errcode.NoSuchShard, k.Name, name)
 }

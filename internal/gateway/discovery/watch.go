@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -19,12 +20,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Config configures a Watcher.
 type Config struct {
-	// NewPool creates the connection pool for a database on a server. socket is the server's Unix
-	// socket path if it is on this machine, and empty otherwise.
+	// NewPool creates the connection pool of a server, whose first database is db. socket is the
+	// server's Unix socket path if it is on this machine, and empty otherwise.
 	NewPool func(addr, socket, db string) *pool.Pool
 	// Cell is the gateway's cell, or "" if it is unknown.
 	Cell string
@@ -43,12 +45,11 @@ type Watcher struct {
 	rules          string
 	rulesVersion   uint64                      // number of routing rule changes
 	rulesChangedAt time.Time                   // time of the last one
-	inputs         map[string]vschema.Input    // for the latest snapshot; immutable once built
 	compiled       map[string]*compiledVSchema // by tablet type; "" for writes
 	endpoints      map[string]*Endpoint        // by address and database
 	terms          map[string]*termState       // by keyspace/shard
-	linked         map[string]string           // the vschemas behind Snapshot.Links
-	linkedRules    string
+	linker         privilege.Linker
+	clusterVersion fact.Fact[upgrade.Version]
 	version        uint64
 	changed        chan struct{} // closed and replaced at each new snapshot
 }
@@ -70,7 +71,7 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 		compiled: map[string]*compiledVSchema{}, changed: make(chan struct{}),
 	}
 	vs, _ := vschema.NewCluster(nil, "", 0)
-	w.cur.Store(&Snapshot{Databases: map[string]*Database{}, VSchema: vs, Links: &privilege.Links{}})
+	w.cur.Store(&Snapshot{VSchema: vs, Links: &privilege.Links{}})
 	return w
 }
 
@@ -118,12 +119,23 @@ func (w *Watcher) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	running := map[string]context.CancelFunc{}
-	names := w.topo.WatchKeyspaces(ctx)
+	versions := w.topo.WatchRange(ctx, topo.ClusterVersionKey)
 	global := w.topo.WatchGlobal(ctx)
+	var names <-chan []string
 	for {
 		select {
 		case <-ctx.Done():
 			return
+		case r, ok := <-versions:
+			if !ok {
+				return
+			}
+			w.setClusterVersion(upgrade.Parse(string(r.Records[topo.ClusterVersionKey])))
+			// The keyspaces come second. Without the version, the first snapshots would refuse
+			// every table that has no vschema entry.
+			if names == nil {
+				names = w.topo.WatchKeyspaces(ctx)
+			}
 		case g, ok := <-global:
 			if !ok {
 				global = nil
@@ -225,24 +237,45 @@ func (w *Watcher) setRules(rules string) {
 	w.rebuild()
 }
 
+func (w *Watcher) setClusterVersion(read fact.Fact[upgrade.Version]) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	version, known := read.Get()
+	last, hadVersion := w.clusterVersion.Get()
+	// Tables without an entry do not go away with a deleted or damaged record.
+	if !known || hadVersion && version == last {
+		return
+	}
+	w.clusterVersion = read
+	w.rebuild()
+}
+
 // rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.
 func (w *Watcher) rebuild() {
 	w.version++
-	snap := &Snapshot{Version: w.version, Databases: make(map[string]*Database, len(w.views))}
-	snap.Catalog = w.Current().Catalog
+	before := w.Current()
+	snap := &Snapshot{Version: w.version, Catalog: before.Catalog, ClusterVersion: w.clusterVersion}
 	used := map[string]bool{}
 	var superseded []*pool.Pool
-	w.inputs = make(map[string]vschema.Input, len(w.views))
+	shards := make(map[string][]*Shard, len(w.views))
 	for name, view := range w.views {
-		ks, ended := w.buildKeyspace(name, view, used, snap)
+		var ended []*pool.Pool
+		shards[name], ended = w.buildShards(view, used, snap)
 		superseded = append(superseded, ended...)
-		snap.Databases[name] = ks
-		w.inputs[name] = ks.vschemaInput(view.VSchema)
 	}
-	snap.VSchema, snap.Problems = w.compile("", w.inputs)
-	snap.Links = w.links()
-	w.addReadViews(snap)
-	snap.Layout = w.layout(snap)
+	w.populate(snap, "", shards, func(sh *Shard) bool { return sh.Serving })
+	snap.Links = before.Links
+	if snap.VSchema != before.VSchema {
+		// New links make every session derive its server account again.
+		if links := w.linker.Links(w.compiled[""].inputs, w.rules); !slices.Equal(links, *before.Links) {
+			snap.Links = &links
+		}
+	}
+	w.addReadViews(snap, shards)
+	snap.Layout = before.Layout
+	if changesLayout(before, snap) {
+		snap.Layout++
+	}
 	for _, r := range snap.byTabletType {
 		r.Layout = snap.Layout
 	}
@@ -265,126 +298,6 @@ func (w *Watcher) rebuild() {
 	}
 }
 
-// compiledVSchema is a result of vschema.NewCluster and its arguments.
-type compiledVSchema struct {
-	inputs   map[string]vschema.Input
-	rules    string
-	cluster  *vschema.Cluster
-	problems []error
-}
-
-// compile returns the vschemas for a tablet type. Most changes of the topology concern one tablet
-// or primary, so the previous result is reused if possible: compiling tens of thousands of tables
-// would delay the snapshot that ends a failover. The caller must hold w.mu.
-func (w *Watcher) compile(tabletType string, inputs map[string]vschema.Input) (*vschema.Cluster, []error) {
-	same := func(a, b vschema.Input) bool { return a.JSON == b.JSON && slices.Equal(a.Shards, b.Shards) }
-	c := w.compiled[tabletType]
-	if c == nil || c.rules != w.rules || !maps.EqualFunc(c.inputs, inputs, same) {
-		c = &compiledVSchema{inputs: inputs, rules: w.rules}
-		c.cluster, c.problems = vschema.NewCluster(inputs, w.rules, w.version)
-		w.compiled[tabletType] = c
-	}
-	return c.cluster, c.problems
-}
-
-// links returns the value of Snapshot.Links. The caller must hold w.mu.
-func (w *Watcher) links() *privilege.Links {
-	vschemas := make(map[string]string, len(w.views))
-	for name, view := range w.views {
-		vschemas[name] = view.VSchema
-	}
-	if w.rules == w.linkedRules && maps.Equal(vschemas, w.linked) {
-		return w.Current().Links
-	}
-	w.linked, w.linkedRules = vschemas, w.rules
-	return new(privilege.NewLinks(vschemas, w.rules))
-}
-
-// layout returns the layout version for snap.
-func (w *Watcher) layout(snap *Snapshot) uint64 {
-	before := w.cur.Load()
-	if before == nil {
-		return 1
-	}
-	for _, typ := range []string{"", replica, rdonly} {
-		for name, ks := range snap.For(typ).Databases {
-			if !ks.sameShards(before.For(typ).Databases[name]) {
-				return before.Layout + 1
-			}
-		}
-	}
-	return before.Layout
-}
-
-// The read-only tablet types.
-const replica, rdonly = "replica", "rdonly"
-
-// addReadViews adds a view for each read-only tablet type whose serving shards differ from those
-// that serve writes.
-func (w *Watcher) addReadViews(snap *Snapshot) {
-	for name, typ := range map[string]topov1.TabletType{
-		replica: topov1.TabletType_TABLET_TYPE_REPLICA, rdonly: topov1.TabletType_TABLET_TYPE_RDONLY,
-	} {
-		differs := false
-		out := *snap
-		out.Databases, out.byTabletType = make(map[string]*Database, len(snap.Databases)), nil
-		inputs := make(map[string]vschema.Input, len(w.inputs))
-		for ksName, ks := range snap.Databases {
-			k := &Database{Name: ks.Name, DBName: ks.DBName, tabletType: name, rulesVersion: ks.rulesVersion}
-			for _, sh := range slices.Concat(ks.Shards, ks.nonServing) {
-				cp := *sh
-				cp.Keyspace, cp.Serving = k, topo.Serves(sh.record, typ)
-				differs = differs || cp.Serving != sh.Serving
-				k.add(&cp)
-			}
-			k.sort()
-			out.Databases[ksName], inputs[ksName] = k, k.vschemaInput(w.inputs[ksName].JSON)
-		}
-		if !differs {
-			continue
-		}
-		out.VSchema, _ = w.compile(name, inputs) // errors are reported for the main view
-		if snap.byTabletType == nil {
-			snap.byTabletType = map[string]*Snapshot{}
-		}
-		snap.byTabletType[name] = &out
-	}
-}
-
-func (k *Database) add(sh *Shard) {
-	if sh.Serving {
-		k.Shards = append(k.Shards, sh)
-	} else {
-		k.nonServing = append(k.nonServing, sh)
-	}
-}
-
-// maxScannedShards is the number of shards up to which Keyspace.Shard compares all names.
-const maxScannedShards = 8
-
-// sort orders and indexes the serving shards.
-func (k *Database) sort() {
-	slices.SortFunc(k.Shards, func(a, b *Shard) int {
-		return strings.Compare(string(a.Range.Start), string(b.Range.Start))
-	})
-	// A scatter query looks up every shard by name.
-	if len(k.Shards) > maxScannedShards {
-		k.byName = make(map[string]*Shard, len(k.Shards))
-		for _, sh := range k.Shards {
-			k.byName[sh.Name] = sh
-		}
-	}
-}
-
-// vschemaInput returns the input for building the keyspace's vschema.
-func (k *Database) vschemaInput(json string) vschema.Input {
-	in := vschema.Input{JSON: json}
-	for _, sh := range k.Shards {
-		in.Shards = append(in.Shards, sh.Name)
-	}
-	return in
-}
-
 // cutoverWindow is how long it may take to unblock writes on tables after they are routed to
 // another keyspace.
 const cutoverWindow = 5 * time.Second
@@ -398,26 +311,34 @@ func (w *Watcher) RulesRecentlyChanged() bool {
 
 // CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it
 // no longer exists.
+func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
+	return w.Current().For(sh.Keyspace.tabletType).Keyspaces[sh.Keyspace.Name]
+}
+
+// CurrentDatabase is like CurrentKeyspace for sh.Database.
 func (w *Watcher) CurrentDatabase(sh *Shard) *Database {
-	return w.Current().For(sh.Keyspace.tabletType).Databases[sh.Keyspace.Name]
-}
-
-// Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the
-// routing rules changed.
-func (w *Watcher) Moved(sh *Shard) bool {
-	ks := w.CurrentDatabase(sh)
-	return ks != nil && (ks.rulesVersion != sh.Keyspace.rulesVersion || ks.Replaced(sh))
-}
-
-// buildKeyspace creates a Keyspace from its view. superseded lists the pools of primaries whose
-// term has ended.
-func (w *Watcher) buildKeyspace(
-	name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
-) (_ *Database, superseded []*pool.Pool) {
-	ks := &Database{Name: name, DBName: name, rulesVersion: w.rulesVersion}
-	if db := view.Record.GetDbName(); db != "" {
-		ks.DBName = db
+	db := w.Current().For(sh.Keyspace.tabletType).Databases[sh.Database.Name]
+	// A database can be dropped, and its name be used again in another keyspace.
+	if db == nil || db.Keyspace.Name != sh.Keyspace.Name {
+		return nil
 	}
+	return db
+}
+
+// Moved reports whether the rows of sh.Database on sh may now be served elsewhere, because sh was
+// replaced, or the database's home or the routing rules changed.
+func (w *Watcher) Moved(sh *Shard) bool {
+	db := w.CurrentDatabase(sh)
+	return db != nil && (!db.sameRouting(sh.Database) || db.Replaced(sh))
+}
+
+// buildShards returns all shards of a keyspace, for populate to copy. superseded
+// lists the pools of primaries whose term has ended.
+func (w *Watcher) buildShards(
+	view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
+) (shards []*Shard, superseded []*pool.Pool) {
+	name := view.Name
+	dbName := view.Databases[name].DBName
 	w.pruneTerms(name, view)
 	aliases := map[string][]string{} // by shard
 	for _, alias := range slices.Sorted(maps.Keys(view.Tablets)) {
@@ -439,28 +360,25 @@ func (w *Watcher) buildKeyspace(
 		if rec.GetTerm() < seen.term.Load() {
 			// The record has an older term than one already seen. Keep the state from the newer
 			// term.
-			if old := w.cur.Load().Databases[name]; old != nil {
+			if old := w.cur.Load().Keyspaces[name]; old != nil {
 				if sh := old.Shard(shName); sh != nil && sh.Primary != nil {
-					used[endpointKey(sh.Primary, ks.DBName)] = true
+					used[endpointKey(sh.Primary, dbName)] = true
 					for _, r := range sh.Replicas {
-						used[endpointKey(r, ks.DBName)] = true
+						used[endpointKey(r, dbName)] = true
 					}
-					cp := *sh
-					cp.Keyspace = ks
-					ks.Shards = append(ks.Shards, &cp)
+					shards = append(shards, sh)
 				}
 			}
 			continue
 		}
-		sh := &Shard{Keyspace: ks, Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
+		sh := &Shard{Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
 		w.attachTablets(sh, aliases[shName], view, used, snap)
 		if old := w.observeTerm(seen, sh, rec.GetSwitchover()); old != nil {
 			superseded = append(superseded, old)
 		}
-		ks.add(sh)
+		shards = append(shards, sh)
 	}
-	ks.sort()
-	return ks, superseded
+	return shards, superseded
 }
 
 // observeTerm records a shard's term and what the shard record reports about the end of the
@@ -508,7 +426,7 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 func (w *Watcher) attachTablets(
 	sh *Shard, aliases []string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
 ) {
-	keyspace := sh.Keyspace.Name
+	keyspace := view.Name
 	for _, a := range aliases {
 		t := view.Tablets[a]
 		if t.GetMysqlPort() == 0 {
@@ -519,7 +437,7 @@ func (w *Watcher) attachTablets(
 			t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
 			continue
 		}
-		e := w.endpoint(t, sh.Keyspace.DBName, used)
+		e := w.endpoint(t, view.Databases[keyspace].DBName, used)
 		if primary {
 			sh.Primary = &Endpoint{
 				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Keyspace: keyspace,
@@ -587,7 +505,10 @@ func localSocket(t *topov1.Tablet) string {
 func (w *Watcher) VSchemas() map[string]vschema.Input {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.inputs
+	if c := w.compiled[""]; c != nil {
+		return c.inputs
+	}
+	return nil
 }
 
 // RoutingRules returns the routing rules as JSON, or "" if there are none.

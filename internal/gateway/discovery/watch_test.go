@@ -284,7 +284,7 @@ func TestOlderTermIsIgnored(t *testing.T) {
 	if sh == nil || sh.Term != 7 || sh.Primary.Alias != b {
 		t.Fatalf("an older term replaced a newer one: %+v", sh)
 	}
-	if sh.Keyspace != s.Databases["k"] {
+	if sh.Keyspace != s.Keyspaces["k"] || sh.Database != s.Databases["k"] {
 		t.Error("the shard points to a keyspace of another snapshot")
 	}
 	if !usable(sh.Primary.Pool) || !usable(sh.Replicas[0].Pool) {
@@ -331,7 +331,7 @@ func TestAddAndRemoveKeyspaces(t *testing.T) {
 	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Databases["k"].Shard(
 		"-").Primary.Pool
 	x.keyspace("other", "-")
-	x.await("two keyspaces", func(s *Snapshot) bool { return strings.Join(s.Names(), " ") == "k other" })
+	x.await("two keyspaces", func(s *Snapshot) bool { return strings.Join(s.KeyspaceNames(), " ") == "k other" })
 
 	x.must(x.top.DeleteTablet(t.Context(), a))
 	x.must(x.top.DeleteShard(t.Context(), "k", "-", shardRev(t, x, "k", "-")))
@@ -377,7 +377,7 @@ func TestVSchemaProblems(t *testing.T) {
 		return len(s.Problems) > 0 && g != nil && len(g.Tables()) == 1
 	})
 	if len(s.Databases) != 2 {
-		t.Errorf("keyspaces %v", s.Names())
+		t.Errorf("keyspaces %v", s.KeyspaceNames())
 	}
 	if !x.log.has("vschema has a problem") {
 		t.Error("the problem is not logged")
@@ -393,7 +393,7 @@ func TestFind(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ks.Shards = append(ks.Shards, &Shard{Keyspace: ks, Name: n, Range: r})
+		ks.Shards = append(ks.Shards, &Shard{Name: n, Range: r})
 	}
 	for _, c := range []struct {
 		id   []byte

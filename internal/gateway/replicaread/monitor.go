@@ -115,7 +115,7 @@ func (m *Monitor) Fresh(sh *discovery.Shard, tabletType string, maxLag time.Dura
 // Watermark returns a time such that each shard of ks has a tablet of the given type with all
 // transactions committed before it. It is zero if none is known. It starts to track the shards only
 // if its last result is not after wanted, and never waits.
-func (m *Monitor) Watermark(ks *discovery.Database, tabletType string, wanted time.Time) time.Time {
+func (m *Monitor) Watermark(ks *discovery.Keyspace, tabletType string, wanted time.Time) time.Time {
 	key := shardKey{keyspace: ks.Name, tabletType: tabletType}
 	// A replica only moves forward, so an earlier result stays true.
 	stored, _ := m.watermarks.Load(key)
@@ -181,7 +181,7 @@ func (m *Monitor) tracker(key shardKey) *tracker {
 
 // find returns the shard if it is serving and has a primary.
 func (k shardKey) find(snap *discovery.Snapshot) *discovery.Shard {
-	if ks := snap.Databases[k.keyspace]; ks != nil {
+	if ks := snap.Keyspaces[k.keyspace]; ks != nil {
 		if sh := ks.Shard(k.shard); sh != nil && sh.Primary != nil {
 			return sh
 		}

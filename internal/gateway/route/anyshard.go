@@ -2,6 +2,7 @@ package route
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -20,9 +21,9 @@ func (r *Router) Healthy(sh *discovery.Shard) bool {
 	})
 }
 
-// AnyShard returns a healthy shard of ks for which avoid is false. With plan.HealthyKeyspace it may
-// return a shard of another database, and ks may be nil. If there is no such shard, it returns one
-// for which the statement can wait. It does not allocate while ks has a healthy shard.
+// AnyShard returns a healthy shard of db for which avoid is false. With plan.HealthyKeyspace it may
+// return a shard of another database, and db may be nil. If there is no such shard, it returns one
+// for which the statement can wait. It does not allocate while db has a healthy shard.
 func (r *Router) AnyShard(
 	snap *discovery.Snapshot, db *discovery.Database, choice plan.Choice, avoid func(*discovery.Shard) bool,
 ) (*discovery.Shard, error) {
@@ -90,13 +91,13 @@ func Drifts(snap *discovery.Snapshot, db *discovery.Database) bool {
 	return len(snap.Catalog.Database(db.Name).Drifts()) > 0
 }
 
-// databases returns the serving databases that the user sees, by name. Visibility matters because a
+// databases returns serving databases that the user sees, by name. Visibility matters because a
 // statement may refer to tables that were not checked against the user's permissions. A user who
-// sees none gets all, and can still evaluate expressions.
+// sees none gets the first database of each keyspace, and can still evaluate expressions.
 func (r *Router) databases(snap *discovery.Snapshot) []*discovery.Database {
 	var visible, hidden []*discovery.Database
-	for _, name := range snap.Names() {
-		switch db := snap.Databases[name]; {
+	for _, name := range snap.KeyspaceNames() {
+		switch db := snap.Keyspaces[name].First; {
 		case len(db.Shards) == 0:
 		case r.Visible == nil || r.Visible(name):
 			visible = append(visible, db)
@@ -104,9 +105,20 @@ func (r *Router) databases(snap *discovery.Snapshot) []*discovery.Database {
 			hidden = append(hidden, db)
 		}
 	}
+	// A first database is on all shards of its keyspace, so the others, of which there may be
+	// thousands, would add no shard of it.
+	if len(visible) > 0 || r.Visible == nil {
+		return visible
+	}
+	for name, db := range snap.Databases {
+		if len(db.Shards) > 0 && r.Visible(name) {
+			visible = append(visible, db)
+		}
+	}
 	if len(visible) == 0 {
 		return hidden
 	}
+	slices.SortFunc(visible, func(a, b *discovery.Database) int { return strings.Compare(a.Name, b.Name) })
 	return visible
 }
 
@@ -130,7 +142,7 @@ const (
 
 // BriefWait returns pool.Request.BriefWait for a statement that started on sh.
 func (h *BufferState) BriefWait(sh *discovery.Shard) time.Duration {
-	hasAlternative := h.Choice == plan.HealthyKeyspace || h.Choice == plan.HealthyShard && len(sh.Keyspace.Shards) > 1
+	hasAlternative := h.Choice == plan.HealthyKeyspace || h.Choice == plan.HealthyShard && len(sh.Database.Shards) > 1
 	if !hasAlternative || h.fullServers >= maxFullServers {
 		return 0
 	}
@@ -169,7 +181,7 @@ func (r *Router) substituteIn(snap *discovery.Snapshot, h *BufferState, sh *disc
 	if failed := h.Shard(sh); !tried(failed) {
 		h.failedShards = append(h.failedShards, failed)
 	}
-	db := snap.Databases[sh.Keyspace.Name]
+	db := snap.Databases[sh.Database.Name]
 	if db == nil {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
@@ -17,19 +18,18 @@ import (
 // outage returns a topology with the shards a to d of shop, and the shard z of main. Those in down
 // have no primary.
 func outage(down ...string) *discovery.Snapshot {
-	snap := &discovery.Snapshot{Databases: map[string]*discovery.Database{}}
-	for database, shards := range map[string][]string{"shop": {"a", "b", "c", "d"}, "main": {"z"}} {
-		db := &discovery.Database{Name: database}
-		for _, name := range shards {
-			sh := &discovery.Shard{Keyspace: db, Name: name}
-			if !slices.Contains(down, name) {
-				sh.Primary = &discovery.Endpoint{Alias: name, Type: "primary", Pool: new(pool.Pool)}
+	keyspace := func(name string, shardNames ...string) *discovery.Keyspace {
+		var shards []*discovery.Shard
+		for _, shard := range shardNames {
+			sh := &discovery.Shard{Name: shard}
+			if !slices.Contains(down, shard) {
+				sh.Primary = &discovery.Endpoint{Alias: shard, Type: "primary", Pool: new(pool.Pool)}
 			}
-			db.Shards = append(db.Shards, sh)
+			shards = append(shards, sh)
 		}
-		snap.Databases[database] = db
+		return discoverytest.Keyspace(name, shards...)
 	}
-	return snap
+	return discoverytest.Snapshot(keyspace("shop", "a", "b", "c", "d"), keyspace("main", "z"))
 }
 
 func avoidNone(*discovery.Shard) bool { return false }

@@ -189,19 +189,14 @@ func (r *Router) PrimaryAddr(sh *discovery.Shard) string {
 
 // currentPrimary returns the shard's current primary, or nil.
 func (r *Router) currentPrimary(sh *discovery.Shard) *discovery.Endpoint {
-	if current := r.currentShard(sh); current != nil {
+	ks := r.Targets.CurrentKeyspace(sh)
+	if ks == nil {
+		return nil
+	}
+	if current := ks.Shard(sh.Name); current != nil {
 		return current.Primary
 	}
 	return nil
-}
-
-// currentShard returns the current state of sh, or nil if it is no longer serving.
-func (r *Router) currentShard(sh *discovery.Shard) *discovery.Shard {
-	db := r.Targets.CurrentDatabase(sh)
-	if db == nil {
-		return nil
-	}
-	return db.Shard(sh.Name)
 }
 
 // BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to

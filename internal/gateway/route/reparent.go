@@ -57,11 +57,11 @@ func (r *Router) WriteNotApplied(ctx context.Context, sh *discovery.Shard, c *po
 
 // lookupShard returns the current state of sh, serving or not, or nil if it no longer exists.
 func (r *Router) lookupShard(sh *discovery.Shard) *discovery.Shard {
-	db := r.Targets.CurrentDatabase(sh)
-	if db == nil {
+	ks := r.Targets.CurrentKeyspace(sh)
+	if ks == nil {
 		return nil
 	}
-	return db.LookupShard(sh.Name)
+	return ks.LookupShard(sh.Name)
 }
 
 // closedByServer reports whether the server ended the connection with a disconnect error, EOF or a

@@ -61,8 +61,8 @@ func (t *Scopes) Intern(s Scope) *Scope {
 // Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or
 // a system schema. An omitted database means currentDatabase. The database and shard must exist.
 func Parse(snap *discovery.Snapshot, currentDatabase, name string) (Scope, error) {
-	db, typ, hasType := strings.Cut(name, "@")
-	db, shard, _ := strings.Cut(db, ":")
+	database, typ, hasType := strings.Cut(name, "@")
+	database, shard, _ := strings.Cut(database, ":")
 	if hasType {
 		switch typ {
 		case "primary", "replica", "rdonly":
@@ -70,17 +70,17 @@ func Parse(snap *discovery.Snapshot, currentDatabase, name string) (Scope, error
 			return Scope{}, errcode.New(errcode.UnknownTargetType, typ)
 		}
 	}
-	if db == "" {
-		db = currentDatabase
+	if database == "" {
+		database = currentDatabase
 	}
-	database := snap.For(typ).Databases[db]
+	db := snap.For(typ).Databases[database]
 	switch {
-	case database == nil && !SystemSchema(db):
-		return Scope{}, errcode.New(errcode.NoSuchDatabase, db)
-	case database != nil && shard != "" && database.Shard(shard) == nil:
-		return Scope{}, database.MissingShard(shard)
+	case db == nil && !SystemSchema(database):
+		return Scope{}, errcode.New(errcode.NoSuchDatabase, database)
+	case db != nil && shard != "" && db.Shard(shard) == nil:
+		return Scope{}, db.MissingShard(shard)
 	}
-	return Scope{db, shard, typ}, nil
+	return Scope{database, shard, typ}, nil
 }
 
 // SystemSchema reports whether name is a MySQL system schema.
@@ -208,13 +208,13 @@ func (r *Router) locate(
 }
 
 // NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions.
-// It is the shard of the first unsharded database by name. If all databases are sharded, it is the
-// first shard of the first database. All gateways choose the same shard, even if it is down: see
+// It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the
+// first shard of the first keyspace. All gateways choose the same shard, even if it is down: see
 // docs/design/outages.md.
 func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	var fallback *discovery.Shard
-	for _, n := range snap.Names() {
-		shards := snap.Databases[n].Shards
+	for _, n := range snap.KeyspaceNames() {
+		shards := snap.Keyspaces[n].Shards
 		if len(shards) == 1 {
 			return shards[0], nil
 		}
@@ -256,13 +256,11 @@ func (r *Router) Primary(ctx context.Context, sh *discovery.Shard) (*discovery.E
 	for {
 		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
-		if db := r.Targets.CurrentDatabase(sh); db != nil {
-			if current := db.Shard(sh.Name); current != nil && current.Primary != nil {
-				return current.Primary, nil
-			}
-			if db.Replaced(sh) {
-				return nil, movedError(sh)
-			}
+		if db := r.Targets.CurrentDatabase(sh); db != nil && db.Replaced(sh) {
+			return nil, movedError(sh)
+		}
+		if primary := r.currentPrimary(sh); primary != nil {
+			return primary, nil
 		}
 		select {
 		case <-changed:

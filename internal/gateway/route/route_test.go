@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -16,20 +17,19 @@ import (
 
 // snapshot returns a topology with the sharded database shop and the unsharded database main.
 func snapshot() *discovery.Snapshot {
-	shop, main := &discovery.Database{Name: "shop"}, &discovery.Database{Name: "main"}
-	shop.Shards = []*discovery.Shard{
+	shop := []*discovery.Shard{
 		{
-			Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}},
+			Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}},
 			Primary: &discovery.Endpoint{Alias: "z1-100", Type: "primary"},
 		},
-		{Keyspace: shop, Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*discovery.Endpoint{
+		{Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*discovery.Endpoint{
 			{Pool: new(pool.Pool), Alias: "z1-201", Type: "replica"}, {
 				Pool: new(pool.Pool), Alias: "z1-202", Type: "replica",
 			}, {Pool: new(pool.Pool), Alias: "z1-203", Type: "rdonly"},
 		}},
 	}
-	main.Shards = []*discovery.Shard{{Keyspace: main, Name: "0"}}
-	return &discovery.Snapshot{Databases: map[string]*discovery.Database{"shop": shop, "main": main}}
+	main := []*discovery.Shard{{Name: "0"}}
+	return discoverytest.Snapshot(discoverytest.Keyspace("shop", shop...), discoverytest.Keyspace("main", main...))
 }
 
 // expectResult compares a call's result with the expected name or error code.
@@ -122,7 +122,7 @@ func TestNamedLockShard(t *testing.T) {
 		if err != nil || sh.Keyspace.Name != want {
 			t.Fatalf("%v, %v, want one of %s", sh, err, want)
 		}
-		delete(snap.Databases, want)
+		delete(snap.Keyspaces, want)
 	}
 }
 

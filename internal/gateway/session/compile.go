@@ -212,5 +212,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Conversion:  s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
 		Hidden:      s.hiddenDatabases(snap),
+
+		ClusterVersion: snap.ClusterVersion,
 	}
 }

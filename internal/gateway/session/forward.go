@@ -75,7 +75,7 @@ func (s *Session) requestFor(st *statement) (request, error) {
 // forwardToShard runs st on st.shard, inside or outside a transaction.
 func (s *Session) forwardToShard(st *statement) (err error) {
 	sh, p := st.shard, st.plan
-	s.buf.header.database = backend.DatabaseOf(sh.Keyspace)
+	s.buf.header.database = backend.DatabaseOf(sh.Database)
 	var req request
 	if st.prepared == nil {
 		if req, err = s.requestFor(st); err != nil {

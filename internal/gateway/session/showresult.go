@@ -187,7 +187,17 @@ func showProcesslist(list []clients.Info, length int) *textResult {
 
 // databases returns the names of the databases that the user sees.
 func (f *showContext) databases() []string {
-	return slices.DeleteFunc(f.Snapshot.Names(), func(name string) bool { return f.Visible != nil && !f.Visible(name) })
+	isHidden := func(name string) bool { return f.Visible != nil && !f.Visible(name) }
+	return slices.DeleteFunc(f.Snapshot.DatabaseNames(), isHidden)
+}
+
+// keyspaces returns the sorted names of the keyspaces in which the user sees a database.
+func (f *showContext) keyspaces() (names []string) {
+	for _, database := range f.databases() {
+		names = append(names, f.Snapshot.KeyspaceOf(database).Name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // tables returns the tables of a vschema on which the user has a privilege.
@@ -223,17 +233,17 @@ func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 
 func showKeyspaces(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, n := range f.databases() {
-		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Databases[n].Shards))})
+	for _, n := range f.keyspaces() {
+		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
 	}
 	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
 }
 
-// servingShards returns the serving shards of the visible databases, in order.
+// servingShards returns the serving shards of the visible keyspaces, in order.
 func servingShards(f *showContext) []*discovery.Shard {
 	var all []*discovery.Shard
-	for _, n := range f.databases() {
-		all = append(all, f.Snapshot.Databases[n].Shards...)
+	for _, n := range f.keyspaces() {
+		all = append(all, f.Snapshot.Keyspaces[n].Shards...)
 	}
 	return all
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -15,19 +16,19 @@ import (
 )
 
 func testShowContext() *showContext {
-	shop, main := &discovery.Database{Name: "shop"}, &discovery.Database{Name: "main"}
-	shop.Shards = []*discovery.Shard{
-		{Keyspace: shop, Name: "-80", Term: 3, Primary: &discovery.Endpoint{Alias: "z1-100", Addr: "h:1"}},
+	shop := []*discovery.Shard{
+		{Name: "-80", Term: 3, Primary: &discovery.Endpoint{Alias: "z1-100", Addr: "h:1"}},
 		{
-			Keyspace: shop, Name: "80-", Term: 4,
+			Name: "80-", Term: 4,
 			Replicas: []*discovery.Endpoint{{Alias: "z1-201", Addr: "h:2", Type: "rdonly"}},
 		},
 	}
-	main.Shards = []*discovery.Shard{
-		{Keyspace: main, Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}},
+	main := []*discovery.Shard{
+		{Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}},
 	}
+	snap := discoverytest.Snapshot(discoverytest.Keyspace("shop", shop...), discoverytest.Keyspace("main", main...))
 	return &showContext{
-		Snapshot: &discovery.Snapshot{Databases: map[string]*discovery.Database{"shop": shop, "main": main}},
+		Snapshot: snap,
 		Database: "shop", Grants: grant.Administrator(),
 		Warnings: []backend.Warning{{Level: "Note", Code: 1051, Text: "n"}, {Level: "Error", Code: 1062, Text: "e"}},
 		Visible:  func(db string) bool { return db == "shop" },

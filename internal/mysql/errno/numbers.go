@@ -38,6 +38,7 @@ const (
 	TargetTableRead        = 1093 // ER_UPDATE_TABLE_USED
 	NoSuchThread           = 1094 // ER_NO_SUCH_THREAD: KILL of a session that has already ended
 	KillDenied             = 1095 // ER_KILL_DENIED_ERROR
+	WrongDatabaseName      = 1102 // ER_WRONG_DB_NAME
 	SelectTooBig           = 1104 // ER_TOO_BIG_SELECT
 	Unknown                = 1105 // ER_UNKNOWN_ERROR
 	UnknownCharset         = 1115 // ER_UNKNOWN_CHARACTER_SET

@@ -22,7 +22,7 @@ func CheckVSchemaChange(
 	for _, p := range problems {
 		known[p.Error()] = true
 	}
-	_, problems = vschema.NewCluster(after, rulesAfter, 0)
+	_, problems = old.Recompile(after, rulesAfter, 0)
 	var errs []error
 	for _, p := range problems {
 		problem, ok := errors.AsType[*vschema.Problem](p)

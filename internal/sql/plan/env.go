@@ -1,12 +1,14 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Counted returns the AUTO_INCREMENT column of t if gateways fill it from a counter, or nil.
@@ -46,6 +48,9 @@ type Env struct {
 	Variables map[string]string
 
 	Hidden []string // databases that information_schema must omit for this user
+	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
+	// statement may use; see upgrade.Feature.Require.
+	ClusterVersion fact.Fact[upgrade.Version]
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.

@@ -272,14 +272,22 @@ func (e Env) FindTable(database, name string) (*vschema.Table, error) {
 			return &vschema.Table{Database: db, Name: name}, nil
 		}
 	}
+	isView := func(database, name string) bool {
+		def := e.Catalog.Table(database, name)
+		return def != nil && def.View != nil
+	}
 	t, err := e.VSchema.FindTableOn(tabletType, database, "", name)
 	if err == nil {
+		// The vschema takes an undeclared name for a table at the home, but the rows of a view are
+		// wherever those of its tables are.
+		db := t.Database
+		if t.Pinned != nil && db.Table(t.Name) == nil && isView(db.Name, t.Name) {
+			return &vschema.Table{Database: db, Name: t.Name}, nil
+		}
 		return t, t.Err()
 	}
-	// A sharded database knows only the tables in its vschema, so look for a view in the catalog.
-	def := e.Catalog.Table(database, name)
-	isView := def != nil && def.View != nil
-	if db := e.VSchema.Database(database); isView && db != nil && db.Sharded {
+	// Under RequireEntries, a spread database knows only the tables in its vschema.
+	if db := e.VSchema.Database(database); db != nil && db.Sharded && isView(database, name) {
 		return &vschema.Table{Database: db, Name: name}, nil
 	}
 	return nil, err

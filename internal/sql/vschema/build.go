@@ -1,6 +1,7 @@
 package vschema
 
 import (
+	"cmp"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -12,12 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
-
-// Input is the definition of one database for NewCluster.
-type Input struct {
-	JSON   string   // the vschema; if empty, unsharded with at most one shard
-	Shards []string // names of its shards
-}
 
 // Problem is a validation error in a vschema or in the routing rules.
 type Problem struct {
@@ -36,90 +31,16 @@ func (p *Problem) Error() string {
 // Unwrap returns Err.
 func (p *Problem) Unwrap() error { return p.Err }
 
-// NewCluster compiles the vschemas of all databases and the routing rules. It always returns a
-// usable Cluster. Each error is a *Problem that describes an invalid entry, and looking up an
-// affected table returns that error.
-func NewCluster(inputs map[string]Input, rules string, version uint64) (*Cluster, []error) {
-	return NewClusterWith(inputs, rules, version, vindex.Options{})
-}
-
-// NewClusterWith is like NewCluster but accepts vindex options, such as a reader for the files that
-// vindex parameters name.
-func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts vindex.Options) (*Cluster, []error) {
-	b := &builder{
-		cluster: &Cluster{version: version, databases: map[string]*Database{}, global: map[string][]*Table{}},
-		docs:    map[string]*Document{},
-		opts:    opts,
-	}
-	names := slices.Sorted(maps.Keys(inputs))
-	for _, name := range names {
-		b.addDatabase(name, inputs[name])
-	}
-	// Add all tables before resolving the references between them.
-	each := func(do func(db *Database, doc *Document)) {
-		for _, name := range names {
-			if doc := b.docs[name]; doc != nil {
-				do(b.cluster.databases[name], doc)
-			}
-		}
-	}
-	each(b.addTables)
-	each(b.addVindexes)
-	each(b.addColumnVindexes)
-	each(b.addSequences)
-	each(b.addSources)
-	for _, name := range names {
-		db := b.cluster.databases[name]
-		if db.RequireExplicitRouting {
-			continue
-		}
-		for _, t := range db.Tables() {
-			b.cluster.global[t.Name] = append(b.cluster.global[t.Name], t)
-		}
-	}
-	parsed, err := ParseRules(rules)
-	if err != nil {
-		b.problems = append(b.problems, &Problem{Path: "rules", Err: err})
-		parsed = &Rules{}
-	}
-	b.problems = append(b.problems, b.cluster.setRules(parsed)...)
-	return b.cluster, b.problems
-}
-
-// Check validates text as the new vschema of database, given the current inputs and rules. It
-// returns all problems in that database, and any new problems in other databases or the routing
-// rules. An empty result means that text can be applied.
-func Check(inputs map[string]Input, rules, database, text string, opts vindex.Options) []error {
-	known := map[string]bool{}
-	_, before := NewClusterWith(inputs, rules, 0, opts)
-	for _, p := range before {
-		known[p.Error()] = true
-	}
-	// Old problems elsewhere must not block this database, so only the new ones are reported.
-	changed := maps.Clone(inputs)
-	if changed == nil {
-		changed = map[string]Input{}
-	}
-	changed[database] = Input{JSON: text, Shards: inputs[database].Shards}
-	_, after := NewClusterWith(changed, rules, 0, opts)
-	return slices.DeleteFunc(after, func(err error) bool {
-		var p *Problem
-		own := errors.As(err, &p) && p.Database == database
-		return !own && known[err.Error()]
-	})
-}
-
-// builder builds a Cluster. NewClusterWith runs each of its steps once, in order.
+// builder builds a Cluster. Cluster.Recompile runs each of its steps once, in order.
 type builder struct {
 	cluster  *Cluster
-	docs     map[string]*Document // successfully parsed vschemas, by database
-	opts     vindex.Options
 	problems []error
 }
 
 func (b *builder) problem(db *Database, path string, err error) error {
 	p := &Problem{Database: db.Name, Path: path, Err: err}
 	b.problems = append(b.problems, p)
+	db.hasProblems = true
 	return errcode.Wrap(errcode.InvalidVSchema, p, db.Name, path+": "+err.Error())
 }
 
@@ -131,9 +52,16 @@ func (b *builder) invalidateTable(t *Table, path string, err error) {
 	}
 }
 
-func (b *builder) addDatabase(name string, in Input) {
-	db := &Database{Name: name, tables: map[string]*Table{}, vindexes: map[string]vindex.Vindex{}}
-	b.cluster.databases[name] = db
+func (b *builder) addDatabase(name string, src *source) *Database {
+	in := src.Input
+	db := &Database{
+		Name: name, Keyspace: cmp.Or(in.Keyspace, name), Home: in.Home, AutoShard: in.AutoShard,
+		Generation: in.Generation, RequireEntries: in.RequireEntries,
+		tables: map[string]*Table{}, vindexes: map[string]vindex.Vindex{}, source: src,
+	}
+	if len(db.Home) == 0 {
+		db.Home = DefaultHome()
+	}
 	ranges := make([]vindex.KeyRange, 0, len(in.Shards))
 	for _, shard := range in.Shards {
 		r, err := vindex.ParseShardName(shard)
@@ -148,25 +76,28 @@ func (b *builder) addDatabase(name string, in Input) {
 	// An unsharded database that is being resharded still has its original shard alongside the new
 	// ones.
 	isDivided := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
-	if strings.TrimSpace(in.JSON) == "" {
-		db.Sharded = isDivided
-		return
-	}
-	doc, err := Parse(in.JSON)
-	if err != nil {
+	// Every server of a keyspace has its first database.
+	mustBeSpread := isDivided && db.IsFirst()
+	switch doc := src.doc; {
+	case src.err != nil:
 		db.Sharded = true // the tables are unknown, so none may be used
-		db.broken = b.problem(db, "vschema", err)
-		return
+		db.broken = b.problem(db, "vschema", src.err)
+	case doc == nil:
+		db.Sharded = mustBeSpread
+	default:
+		db.local = doc.ShardLocal
+		db.Sharded = doc.Sharded
+		db.RequireExplicitRouting = doc.RequireExplicitRouting
+		db.ForeignKeyMode = doc.ForeignKeyMode
+		if mustBeSpread && !db.Sharded {
+			db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
+				strings.Join(in.Shards, ", ")))
+		}
 	}
-	b.docs[name] = doc
-	db.local = doc.ShardLocal
-	db.Sharded = doc.Sharded
-	db.RequireExplicitRouting = doc.RequireExplicitRouting
-	db.ForeignKeyMode = doc.ForeignKeyMode
-	if isDivided && !db.Sharded {
-		db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
-			strings.Join(in.Shards, ", ")))
+	if !db.Sharded && !db.IsFirst() {
+		db.Shards = slices.Clone(ShardsFor(db.Shards, vindex.Dest{Kind: vindex.DestID, ID: db.Home}))
 	}
+	return db
 }
 
 func (b *builder) addTables(db *Database, doc *Document) {
@@ -193,6 +124,8 @@ func (b *builder) addTables(db *Database, doc *Document) {
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
 		case !db.Sharded: // the other rules are about placement
+		case !fixedLocation && !hasVindexes && !db.RequireEntries:
+			t.Pinned = db.Home
 		case t.Type == TypeSequence && td.Pinned == "":
 			b.invalidateTable(t, ".type",
 				errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
@@ -228,7 +161,7 @@ func (b *builder) addVindexes(db *Database, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Vindexes)) {
 		vd := doc.Vindexes[name]
 		path := "vindexes." + name
-		v, err := vindex.New(vd.Type, name, b.qualified(db, vd), b.opts)
+		v, err := vindex.New(vd.Type, name, b.qualified(db, vd), b.cluster.opts)
 		if err != nil {
 			b.problem(db, path, err)
 			continue
@@ -286,7 +219,7 @@ func (b *builder) findUnqualified(db *Database, name string) *Table {
 		return t
 	}
 	var found []*Table
-	for _, database := range b.cluster.Databases() {
+	for _, database := range b.cluster.sorted {
 		if t := database.tables[name]; t != nil {
 			found = append(found, t)
 		}
@@ -297,18 +230,19 @@ func (b *builder) findUnqualified(db *Database, name string) *Table {
 	return found[0]
 }
 
-// preferGlobal drops the tables of databases that require explicit routing, unless there are no
-// others. A restored copy of a database thus makes no name in another vschema ambiguous.
+// preferGlobal drops the tables that global routing excludes, unless there are no others. A
+// restored copy or a new tenant thus makes no name in another vschema ambiguous.
 func preferGlobal(tables []*Table) []*Table {
-	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return t.Database.RequireExplicitRouting })
+	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return !t.Database.routesGlobally() })
 	if len(global) == 0 {
 		return tables
 	}
 	return global
 }
 
-// resolve finds a table that a vschema names as table or database.table. A table in an unsharded
-// database need not be declared.
+// resolve finds a table that a vschema names as table or database.table. A table in a compact
+// database need not be declared. In a spread one it must, because vschemas can be applied in any
+// order, and rows written to the home would be misplaced once its entry arrives.
 func (b *builder) resolve(db *Database, name string) (*Table, error) {
 	database, table, err := splitTable(strings.TrimSpace(name))
 	if err != nil {
@@ -513,7 +447,7 @@ func (b *builder) addSources(db *Database, doc *Document) {
 }
 
 func (b *builder) sourceOf(t *Table) string {
-	if doc := b.docs[t.Database.Name]; doc != nil {
+	if doc := t.Database.source.doc; doc != nil {
 		return doc.Tables[t.Name].Source
 	}
 	return ""
@@ -522,7 +456,7 @@ func (b *builder) sourceOf(t *Table) string {
 // findSource returns the only table of the given name that is not a copy.
 func (b *builder) findSource(name string) (*Table, error) {
 	var found []*Table
-	for _, db := range b.cluster.Databases() {
+	for _, db := range b.cluster.sorted {
 		if t := db.tables[name]; t != nil && b.sourceOf(t) == "" {
 			found = append(found, t)
 		}

@@ -25,23 +25,43 @@ const (
 type Cluster struct {
 	version   uint64
 	databases map[string]*Database
-	global    map[string][]*Table // by table name; excludes databases with RequireExplicitRouting
+	sorted    []*Database         // by name
+	only      *Database           // the first database, if the cluster has only one keyspace
+	global    map[string][]*Table // by table name; see Database.routesGlobally
 	rules     routes
+
+	// Recompile needs these.
+	rulesText string
+	opts      vindex.Options
 }
 
-// Database is a name under which clients use a set of tables.
+// Database is a name under which clients use a set of tables. See docs/design/databases.md.
 type Database struct {
-	Name                   string
-	Sharded                bool
-	Shards                 []ShardInfo // sorted by range; a snapshot from when the Cluster was built
-	RequireExplicitRouting bool        // exclude its tables from global routing
-	ForeignKeyMode         string      // "" or unspecified, disallow, unmanaged, managed
-	HasCopies              bool        // one of its tables is a copy or the source of a reference table
+	Name     string
+	Keyspace string // whose shards hold it
+	Home     []byte // the keyspace ID of its unsharded tables
+	// Sharded is true for a spread database, whose objects are defined on every shard of the
+	// keyspace. A compact database has only unsharded tables, and exists only on its home shard.
+	Sharded bool
+	// Shards are the serving shards that had the database when the Cluster was built, sorted by
+	// range.
+	Shards []ShardInfo
+	// These three are copied from Input.
+	AutoShard      bool
+	Generation     uint64
+	RequireEntries bool
+
+	RequireExplicitRouting bool   // exclude its tables from global routing
+	ForeignKeyMode         string // "" or unspecified, disallow, unmanaged, managed
+	HasCopies              bool   // one of its tables is a copy or the source of a reference table
 
 	local    []Feature
 	tables   map[string]*Table
 	vindexes map[string]vindex.Vindex
 	broken   error // set if the whole vschema is invalid
+	source   *source
+	// hasProblems is set if the database or any of its entries is invalid.
+	hasProblems bool
 }
 
 // ShardInfo is a shard's name and range.
@@ -57,7 +77,7 @@ type Table struct {
 	Type           string         // "", TypeSequence or TypeReference
 	ColumnVindexes []ColumnVindex // primary first; empty for unsharded, reference and pinned tables
 	AutoIncrement  *AutoInc       // nil if no sequence is used
-	Pinned         []byte         // not nil: all rows are on the shard of this keyspace id
+	Pinned         []byte         // in a spread database, the keyspace ID of an unsharded table
 	Reference      bool           // every shard has all rows
 	Source         *Table         // source of a reference table, which is written first; may be nil
 	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by database
@@ -100,13 +120,14 @@ func (c *Cluster) Version() uint64 { return c.version }
 func (c *Cluster) Database(name string) *Database { return c.databases[name] }
 
 // Databases returns all databases, sorted by name.
-func (c *Cluster) Databases() []*Database { return sortedByName(c.databases) }
+func (c *Cluster) Databases() []*Database { return slices.Clone(c.sorted) }
 
-// Table returns the named table if the vschema declares it, and nil otherwise. Cluster.FindTable
-// also resolves undeclared tables.
+// Table returns the named table if the vschema declares it, and nil otherwise. An undeclared table
+// is an ordinary unsharded one, so most callers need Resolve instead.
 func (db *Database) Table(name string) *Table { return db.tables[name] }
 
-// Tables returns the tables that the vschema declares, sorted by name.
+// Tables returns the tables that the vschema declares, sorted by name. Only the catalog has a
+// complete list.
 func (db *Database) Tables() []*Table { return sortedByName(db.tables) }
 
 // Vindex returns the named vindex, or nil if it is missing or invalid.

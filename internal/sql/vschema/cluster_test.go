@@ -106,7 +106,7 @@ func TestFindTable(t *testing.T) {
 		{c, "", "", "orders", "shop.orders", 0, true},
 		{c, "", "", "products", "main.products", 0, false}, // the source of the reference
 		{c, "", "", "undeclared", "", errcode.NoDatabase, false},
-		{c, "shop", "", "Orders", "", errcode.NoSuchTable, false}, // table names are case-sensitive
+		{c, "shop", "", "Orders", "shop.Orders", 0, false}, // table names are case-sensitive
 		{c, "nosuch", "", "orders", "", errcode.NoSuchDatabase, false},
 		{c, "shop", "nosuch", "orders", "", errcode.NoSuchDatabase, false},
 		{single, "", "", "anything", "only.anything", 0, false},
@@ -312,7 +312,7 @@ func TestProblems(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			c, problems := NewCluster(map[string]Input{
-				"ks":   {JSON: test.json, Shards: []string{"-80", "80-"}},
+				"ks":   {JSON: test.json, Shards: []string{"-80", "80-"}, RequireEntries: true},
 				"main": {JSON: `{"tables": {"l": {}}}`},
 			}, "", 1)
 			all := ""

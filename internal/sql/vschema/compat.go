@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// The enum numbers are those of the Vitess messages vschema.Database.ForeignKeyMode and query.Type.
+// The enum numbers are those of the Vitess messages vschema.Keyspace.ForeignKeyMode and query.Type.
 var (
 	foreignKeyModes = map[int64]string{0: "unspecified", 1: "disallow", 2: "unmanaged", 3: "managed"}
 	columnTypes     = map[int64]string{
@@ -190,5 +190,7 @@ func Deferrable(err error, before *Cluster) bool {
 	if t := db.Table(name); t != nil {
 		return t.broken != nil
 	}
-	return db.Sharded // an unsharded database serves undeclared tables
+	// An undeclared table of a spread database is usable too, but the vschema that shards it may
+	// come before its sequence or lookup table exists.
+	return db.Sharded
 }

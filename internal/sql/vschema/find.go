@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // Tablet types, as routing rules name them after "@".
@@ -21,8 +20,8 @@ func (c *Cluster) FindTable(defaultDatabase, schema, table string) (*Table, erro
 
 // FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the
 // statement and defaultKS is the session's database; either may be empty. Routing rules take
-// precedence. A table in an unsharded database need not be declared. If no database is given,
-// exactly one database must declare the table, unless the cluster has only one database.
+// precedence. An undeclared table is unsharded; see Database.Resolve. If no database is given,
+// exactly one first database must declare the table, unless the cluster has only one keyspace.
 //
 // Errors have the errcode codes NoSuchDatabase, NoSuchTable, AmbiguousTable, NoDatabase,
 // TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is
@@ -64,24 +63,24 @@ func (c *Cluster) findIn(database, table string) (*Table, error) {
 	if db.broken != nil {
 		return nil, db.broken
 	}
-	if t, ok := db.tables[table]; ok {
-		if t.broken != nil {
-			return nil, t.broken
-		}
-		return t, nil
-	}
-	// An index table can be left in a database that is no longer sharded.
-	if db.Sharded || catalog.IsIndexTable(table) {
+	t := db.Resolve(table)
+	if t == nil {
 		return nil, errcode.New(errcode.NoSuchTable, database, table)
 	}
-	return &Table{Database: db, Name: table}, nil
+	if t.broken != nil {
+		return nil, t.broken
+	}
+	return t, nil
 }
 
+// routesGlobally reports whether a name without a database can refer to db's tables. Only a first
+// database qualifies. Otherwise creating a tenant or a test database with the same tables would
+// make the names of a running application ambiguous.
+func (db *Database) routesGlobally() bool { return db.IsFirst() && !db.RequireExplicitRouting }
+
 func (c *Cluster) findGlobal(table string) (*Table, error) {
-	if len(c.databases) == 1 { // the index of names lacks the undeclared tables
-		for name := range c.databases {
-			return c.findIn(name, table)
-		}
+	if c.only != nil { // the index of names lacks the undeclared tables
+		return c.findIn(c.only.Name, table)
 	}
 	switch found := c.global[table]; len(found) {
 	case 0:

@@ -32,5 +32,6 @@ func (c *Cluster) HasTableRules() bool { return c != nil && len(c.rules.tables) 
 func (c *Cluster) WithoutRules() *Cluster {
 	out := *c
 	out.rules = routes{}
+	out.rulesText = ""
 	return &out
 }

@@ -3,6 +3,7 @@
 package acl
 
 import (
+	"bytes"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
@@ -24,7 +26,7 @@ type Writer struct {
 	// Covers reports whether the writer's certificate is valid for a host. An agent owns the
 	// tablets on those hosts.
 	Covers func(host string) bool
-	// Restricted keeps a gateway from changing users and vschemas.
+	// Restricted keeps a gateway from changing users, databases and vschemas.
 	Restricted bool
 	// Get returns the stored value of a key, or nil.
 	Get func(key string) []byte
@@ -44,12 +46,68 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 	case op.Lease != 0: // the end of the lease would delete a durable record
 		return false
 	case w.Role == certs.Gateway:
-		class := topo.Classify(op.Key)
-		// Gateways run account statements and ALTER VSCHEMA. Only the former can delete a record.
-		changesVSchema := class == topo.ClassVSchema && !op.Delete
-		return !w.Restricted && (class == topo.ClassUser || changesVSchema)
+		return !w.Restricted && w.gatewayAllows(op, txn)
 	}
 	return w.Role == certs.Tablet && w.agentAllows(op, txn)
+}
+
+// gatewayAllows covers what account statements, DDL and ALTER VSCHEMA store.
+func (w Writer) gatewayAllows(op topo.Op, txn []topo.Op) bool {
+	switch topo.Classify(op.Key) {
+	case topo.ClassUser:
+		return true
+	case topo.ClassVSchema:
+		record := topo.DatabaseKey(topo.DatabaseOfKey(op.Key))
+		deletesRecord := func(o topo.Op) bool { return o.Key == record && o.Delete }
+		return !op.Delete || slices.ContainsFunc(txn, deletesRecord)
+	case topo.ClassDatabase:
+		return w.mayWriteDatabase(op)
+	case topo.ClassIndex:
+		return slices.ContainsFunc(txn, func(record topo.Op) bool { return w.isDatabaseIndex(op, record) })
+	}
+	return false
+}
+
+// mayWriteDatabase lets a gateway create, alter and drop a database. Only a control node moves one.
+func (w Writer) mayWriteDatabase(op topo.Op) bool {
+	keyspace, name := topo.DatabaseOfKey(op.Key)
+	isFirst := name == keyspace
+	stored := decode[topov1.Database](w.Get(op.Key))
+	if op.Delete {
+		return stored != nil && !isFirst && stored.GetState() != topov1.DatabaseState_DATABASE_STATE_SERVING
+	}
+	next := decode[topov1.Database](op.Value)
+	switch {
+	case next == nil || op.Key != topo.DatabaseKey(next.GetKeyspace(), next.GetName()):
+		return false
+	case stored != nil:
+		return topo.SameDatabase(stored, next) && bytes.Equal(stored.GetHome(), next.GetHome())
+	case isFirst:
+		return next.GetDbName() == "" && bytes.Equal(next.GetHome(), vschema.DefaultHome())
+	}
+	// Agents act on the name, so it must not be that of a system schema or of another database.
+	isValid := next.GetDbName() == "" && topo.ValidateDatabaseName(name) == nil
+	isFirstDatabase := len(w.Get(topo.KeyspaceKey(name))) > 0 ||
+		name == decode[topov1.Keyspace](w.Get(topo.KeyspaceKey(keyspace))).GetDbName()
+	index, err := topo.IndexOps(op.Key, op.Value)
+	isTaken := isFirstDatabase || slices.ContainsFunc(index, func(o topo.Op) bool { return len(w.Get(o.Key)) > 0 })
+	return err == nil && isValid && !isTaken
+}
+
+// isDatabaseIndex reports whether op writes or deletes an index entry of the database record that
+// another operation writes or deletes.
+func (w Writer) isDatabaseIndex(op, record topo.Op) bool {
+	if topo.Classify(record.Key) != topo.ClassDatabase || record.Delete != op.Delete {
+		return false
+	}
+	value := record.Value
+	if record.Delete {
+		value = w.Get(record.Key)
+	}
+	index, _ := topo.IndexOps(record.Key, value) // a damaged record has none
+	return slices.ContainsFunc(index, func(entry topo.Op) bool {
+		return entry.Key == op.Key && (op.Delete || bytes.Equal(entry.Value, op.Value))
+	})
 }
 
 // HoldsLease reports whether the writer may renew or revoke the lease of a stored key.

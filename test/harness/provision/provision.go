@@ -3,7 +3,6 @@
 package provision
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"os"
@@ -21,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -32,6 +32,7 @@ type Server struct {
 	manager   *accounts.Manager
 	flavor    *flavor.Flavor
 	databases map[string]string
+	others    []*topo.Database
 	// guardLookups follows the cluster version, as in an agent.
 	guardLookups bool
 }
@@ -58,7 +59,8 @@ func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, datab
 
 // Sync creates the accounts of the users.
 func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
-	d := &accounts.Desired{Databases: s.databases, Users: records, Links: links, GuardLookups: s.guardLookups}
+	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: records, Links: links,
+		GuardLookups: s.guardLookups}
 	for more := true; more && err == nil; {
 		more, err = s.manager.Sync(ctx, s.flavor, d)
 	}
@@ -66,7 +68,7 @@ func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, link
 }
 
 // Follow calls Sync after each change of the topology, until the test ends. The server gets the
-// accounts of all keyspaces.
+// accounts of all keyspaces, with grants on all their databases.
 func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 	ctx := t.Context()
 	var wg sync.WaitGroup
@@ -75,11 +77,7 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 		globals, vschemas := top.WatchGlobal(ctx), top.WatchVSchemas(ctx)
 		versions := top.WatchRange(ctx, topo.ClusterVersionKey)
 		for global, documents := <-globals, <-vschemas; ctx.Err() == nil; {
-			s.databases = map[string]string{}
-			for name := range documents {
-				rec, _, _ := top.Keyspace(ctx, name) // nil if it was just deleted
-				s.databases[name] = cmp.Or(rec.GetDbName(), name)
-			}
+			s.setDatabases(ctx, top, documents)
 			var again <-chan time.Time
 			if err := s.Sync(ctx, global.Users, privilege.NewLinks(documents, global.RoutingRules)); err != nil &&
 				ctx.Err() == nil {
@@ -96,6 +94,26 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 			}
 		}
 	})
+}
+
+// setDatabases reads the databases of the keyspaces that have a vschema among inputs.
+func (s *Server) setDatabases(ctx context.Context, top *topo.Topo, inputs map[string]vschema.Input) {
+	s.databases = map[string]string{}
+	s.others = nil
+	for name, in := range inputs {
+		if in.Keyspace != name {
+			continue
+		}
+		s.databases[name] = name
+		databases, _ := top.Databases(ctx, name) // none if the keyspace was just deleted
+		for _, d := range databases {
+			if d.IsFirst() {
+				s.databases[name] = d.DBName
+			} else {
+				s.others = append(s.others, d)
+			}
+		}
+	}
 }
 
 // AnnounceSchema does for a primary what its agent would, until the test ends or stop is called.

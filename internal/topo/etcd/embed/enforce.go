@@ -157,13 +157,13 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	return next(ctx, req)
 }
 
-// commit runs an authorized transaction. It audits changes to users and vschemas, which a stolen
-// gateway key could otherwise make without a trace.
+// commit runs an authorized transaction. It audits changes to users, databases and vschemas, which
+// a stolen gateway key could otherwise make without a trace.
 func (c *check) commit(r *pb.TxnRequest, next grpc.UnaryHandler) (any, error) {
 	resp, err := next(c.ctx, r)
 	for _, key := range writtenKeys(r) {
 		switch class := topo.Classify(strings.TrimPrefix(key, c.prefix)); {
-		case class != topo.ClassUser && class != topo.ClassVSchema:
+		case class != topo.ClassUser && class != topo.ClassVSchema && class != topo.ClassDatabase:
 		case err == nil && resp.(*pb.TxnResponse).Succeeded:
 			c.record(c.ctx, "Write", key, audit.OK)
 		default:

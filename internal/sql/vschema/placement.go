@@ -1,0 +1,113 @@
+package vschema
+
+import (
+	"encoding/hex"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// Placement says where the rows of a table are.
+type Placement uint8
+
+// The placements. Every table of a compact database is Unsharded.
+const (
+	Unsharded Placement = iota // all rows are on one shard
+	Sharded                    // the primary vindex selects each row's shard
+	Reference                  // every shard has all rows
+)
+
+// String returns "unsharded", "sharded" or "reference".
+func (p Placement) String() string { return [...]string{"unsharded", "sharded", "reference"}[p] }
+
+// DefaultHome returns the home of a keyspace's first database, unless that has been moved.
+func DefaultHome() []byte { return []byte{0} }
+
+// IsFirst reports whether db is the first database of its keyspace.
+func (db *Database) IsFirst() bool { return db.Keyspace == "" || db.Keyspace == db.Name }
+
+// Resolve returns the named table, whether the vschema declares it or not, and ignores routing
+// rules. The table need not exist, and may have an Err. Two results for an undeclared table are
+// different pointers. The result is nil if nothing says where the rows are: for an index table, in
+// an invalid vschema, and for a missing entry under RequireEntries.
+func (db *Database) Resolve(name string) *Table {
+	if t := db.tables[name]; t != nil {
+		return t
+	}
+	switch {
+	// An index table can be left in a database that is no longer sharded.
+	case db.broken != nil, catalog.IsIndexTable(name):
+		return nil
+	case !db.Sharded:
+		return &Table{Database: db, Name: name}
+	case db.RequireEntries:
+		return nil
+	}
+	return &Table{Database: db, Name: name, Pinned: db.Home}
+}
+
+// Placement returns where the table's rows are. It is meaningless for a view.
+func (t *Table) Placement() Placement {
+	switch {
+	case !t.Database.Sharded:
+		return Unsharded
+	case t.Reference:
+		return Reference
+	case t.Pinned != nil:
+		return Unsharded
+	}
+	// An invalid entry may have lost its vindexes, but its rows are still on all shards.
+	return Sharded
+}
+
+// KeyspaceID returns the keyspace ID of all rows of an unsharded table, and nil for other tables.
+// It is the database's home, unless the entry pins the table elsewhere.
+func (t *Table) KeyspaceID() []byte {
+	switch {
+	case t.Placement() != Unsharded:
+		return nil
+	case t.Database.Sharded:
+		return t.Pinned
+	}
+	return t.Database.Home
+}
+
+// Placement is like Table.Placement for a table that the document may or may not declare. An index
+// table is sharded like its database.
+//
+// The first database of a keyspace with several shards is spread even without a document, and
+// d.Sharded is then false. The result is still right, since all its tables are unsharded.
+func (d *Document) Placement(table string) Placement {
+	t := d.ForTable(table).Tables[table]
+	switch {
+	case !d.Sharded:
+		return Unsharded
+	case t.Type == TypeReference:
+		return Reference
+	case t.Pinned == "" && len(t.ColumnVindexes) > 0:
+		return Sharded
+	}
+	return Unsharded
+}
+
+// KeyspaceID is like Table.KeyspaceID for a table of a database with the given home.
+func (d *Document) KeyspaceID(table string, home []byte) []byte {
+	if d.Placement(table) != Unsharded {
+		return nil
+	}
+	if pinned := d.Tables[table].Pinned; d.Sharded && pinned != "" {
+		id, _ := hex.DecodeString(pinned) // Parse has checked it
+		return id
+	}
+	return home
+}
+
+// IsSharded returns the field "sharded" of a vschema in JSON form, without parsing a result of
+// Document.Encode. An invalid text counts as sharded, because its rows may be on any shard.
+func IsSharded(text string) bool {
+	if rest, isCanonical := strings.CutPrefix(text, "{\n  \"sharded\": "); isCanonical {
+		return !strings.HasPrefix(rest, "false")
+	}
+	doc, err := Parse(text)
+	return err != nil || doc.Sharded
+}

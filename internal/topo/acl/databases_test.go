@@ -1,0 +1,76 @@
+package acl_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/acl"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+)
+
+var errDenied = errors.New("denied")
+
+// checkedStore refuses the transactions that a role may not commit.
+type checkedStore struct {
+	topo.Store
+	role certs.Role
+}
+
+func (s checkedStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+	w := acl.Writer{Role: s.role, Get: func(key string) []byte {
+		kv, _ := s.Get(ctx, key)
+		return kv.Value
+	}}
+	for _, op := range ops {
+		if !w.Allows(op, ops) {
+			return 0, errDenied
+		}
+	}
+	return s.Store.Txn(ctx, cmps, ops)
+}
+
+func TestDatabases(t *testing.T) {
+	ctx, store := t.Context(), mem.New()
+	defer store.Close()
+	expect := func(what string, err, want error) {
+		t.Helper()
+		if !errors.Is(err, want) {
+			t.Fatalf("%s: %v, want %v", what, err, want)
+		}
+	}
+	control := topo.New(store)
+	gateway, agent := topo.New(checkedStore{store, certs.Gateway}), topo.New(checkedStore{store, certs.Tablet})
+	expect("version", clusterversion.Create(ctx, control, upgrade.Own()), nil)
+	shard := &topov1.Shard{Keyspace: new("k"), Name: new("-")}
+	expect("keyspace", control.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}, shard), nil)
+
+	rec := &topov1.Database{Name: new("a-b"), Keyspace: new("k"),
+		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum()}
+	_, err := agent.CreateDatabase(ctx, rec, "")
+	expect("an agent creates", err, errDenied)
+	_, err = gateway.CreateDatabase(ctx, rec, "")
+	expect("a gateway creates", err, nil)
+	for _, name := range []string{"k", "a-b"} {
+		expect("a gateway moves "+name, gateway.UpdateDatabase(ctx, name, func(rec *topov1.Database) error {
+			rec.Home = []byte{1}
+			return nil
+		}), errDenied)
+		for _, key := range []string{topo.DatabaseKey("k", name), topo.VSchemaKey("k", name)} {
+			_, err = gateway.Txn(ctx, nil, []topo.Op{{Key: key, Delete: true}})
+			expect("a gateway deletes "+key, err, errDenied)
+		}
+	}
+	expect("a gateway starts to drop", gateway.UpdateDatabase(ctx, "a-b", func(rec *topov1.Database) error {
+		rec.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
+		return nil
+	}), nil)
+	d, err := gateway.Database(ctx, "a-b")
+	expect("read", err, nil)
+	expect("a gateway ends the drop", gateway.DeleteDatabase(ctx, d), nil)
+}

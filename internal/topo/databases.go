@@ -1,0 +1,299 @@
+package topo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Database is the stored state of a database: its record and its vschema. It may be shared and must
+// not be modified. See docs/design/databases.md.
+type Database struct {
+	Name, Keyspace string
+	// DBName is the name on the servers.
+	DBName string
+	// Record is never nil. For a first database without a record it has the defaults, and Revision
+	// is 0.
+	Record   *topov1.Database
+	Revision int64
+	// VSchema is the vschema as JSON, and may be empty. VSchemaRevision is 0 if none is stored.
+	VSchema         string
+	VSchemaRevision int64
+	// Generation grows with each change of the vschema or the home. Unlike a revision, it survives
+	// an export and import of the topology. It is 0 if unknown.
+	Generation uint64
+	// sharded is the vschema's field of that name.
+	sharded bool
+}
+
+// IsFirst reports whether d is the first database of its keyspace.
+func (d *Database) IsFirst() bool { return d.Name == d.Keyspace }
+
+// Home returns the keyspace ID of the unsharded tables.
+func (d *Database) Home() []byte { return d.Record.GetHome() }
+
+// IsVisible reports whether gateways know the database. They do not while it is being created or
+// dropped, unless it is a first database.
+func (d *Database) IsVisible() bool {
+	return d.IsFirst() || d.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_SERVING
+}
+
+// BelongsOn reports whether a shard of the keyspace must have the database in order to serve. A
+// shard may also have other databases, such as one that is being moved or spread, so false is no
+// reason to drop anything.
+func (d *Database) BelongsOn(shard string) bool {
+	return d.IsFirst() || d.sharded || d.IsHome(shard)
+}
+
+// IsHome reports whether the key range of a shard contains the home.
+func (d *Database) IsHome(shard string) bool {
+	keys, err := vindex.ParseShardName(shard)
+	return err == nil && keys.Contains(d.Home())
+}
+
+// Input returns the database's definition for vschema.NewCluster, without Shards and
+// RequireEntries.
+func (d *Database) Input() vschema.Input {
+	return vschema.Input{
+		JSON: d.VSchema, Keyspace: d.Keyspace, Home: d.Home(), Generation: d.Generation,
+		AutoShard: d.Record.GetSharding() == topov1.Sharding_SHARDING_AUTO,
+	}
+}
+
+// ResolvedDatabase is a database with the shards that serve it.
+type ResolvedDatabase struct {
+	*Database
+	// Spread is true if every shard defines the database's objects, so that tables can be sharded.
+	// Otherwise the database is compact.
+	Spread bool
+	// Shards are the serving shards that have the database, in the order of their ranges: all of
+	// the keyspace, or only the home shard of a compact database.
+	Shards []*topov1.Shard
+}
+
+// HomeShard returns the serving shard of the unsharded tables, or nil if there is none.
+func (d *ResolvedDatabase) HomeShard() *topov1.Shard {
+	for _, shard := range d.Shards {
+		if d.IsHome(shard.GetName()) {
+			return shard
+		}
+	}
+	return nil
+}
+
+// Resolve selects the serving shards that have d, from the shards of its keyspace in any order.
+func (d *Database) Resolve(shards []*topov1.Shard) *ResolvedDatabase {
+	r := &ResolvedDatabase{Database: d, Spread: d.sharded}
+	for _, shard := range shards {
+		if shard.GetServing() && d.BelongsOn(shard.GetName()) {
+			r.Shards = append(r.Shards, shard)
+		}
+	}
+	slices.SortFunc(r.Shards, func(a, b *topov1.Shard) int { return CompareShards(a.GetName(), b.GetName()) })
+	hasAllKeys := func(shard *topov1.Shard) bool {
+		keys, err := vindex.ParseShardName(shard.GetName())
+		return err == nil && keys.IsComplete()
+	}
+	// Every shard has the first database, even without a vschema.
+	if d.IsFirst() && len(r.Shards) > 0 && !slices.ContainsFunc(r.Shards, hasAllKeys) {
+		r.Spread = true
+	}
+	return r
+}
+
+// ResolveDatabase finds the keyspace and the serving shards of a database. The name of a keyspace
+// stands for its first database. The error is ErrNotFound unless the database IsVisible.
+func (t *Topo) ResolveDatabase(ctx context.Context, name string) (*ResolvedDatabase, error) {
+	d, err := t.Database(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if !d.IsVisible() {
+		return nil, fmt.Errorf("database %s is being created or dropped: %w", name, ErrNotFound)
+	}
+	shards, err := t.Shards(ctx, d.Keyspace)
+	if err != nil {
+		return nil, err
+	}
+	return d.Resolve(shards), nil
+}
+
+// ResolveDatabases is ResolveDatabase for the visible databases of a keyspace, as of one revision.
+// They are sorted by name.
+func (t *Topo) ResolveDatabases(ctx context.Context, keyspace string) ([]*ResolvedDatabase, error) {
+	databases, shards, err := t.readKeyspace(ctx, keyspace)
+	var resolved []*ResolvedDatabase
+	for _, d := range databases {
+		if d.IsVisible() {
+			resolved = append(resolved, d.Resolve(shards))
+		}
+	}
+	return resolved, err
+}
+
+// Database returns a database in any state, or ErrNotFound.
+func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
+	keyspace, err := t.keyspaceOf(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	kvs, _, err := t.List(ctx, databasePrefix(keyspace, name))
+	if err != nil {
+		return nil, fmt.Errorf("read database %s: %w", name, err)
+	}
+	if name == keyspace {
+		record, err := t.Get(ctx, keyspaceKey(keyspace))
+		if err != nil {
+			return nil, fmt.Errorf("read database %s: %w", name, err)
+		}
+		kvs = append(kvs, record)
+		switch kv, err := t.Get(ctx, vschemaKey(keyspace, name)); {
+		case err == nil:
+			kvs = append(kvs, kv)
+		case !errors.Is(err, ErrNotFound):
+			return nil, fmt.Errorf("read database %s: %w", name, err)
+		}
+	}
+	databases, err := decodeDatabases(keyspace, byKey(kvs))
+	if err == nil && databases[name] == nil {
+		err = ErrNotFound
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read database %s: %w", name, err)
+	}
+	return databases[name], nil
+}
+
+// Databases returns the databases of a keyspace in all states, including the first, sorted by name.
+// The error is ErrNotFound if the keyspace does not exist.
+func (t *Topo) Databases(ctx context.Context, keyspace string) ([]*Database, error) {
+	databases, _, err := t.readKeyspace(ctx, keyspace)
+	return databases, err
+}
+
+// keyspaceOf returns the keyspace of a database. It takes an unknown name for that of a keyspace,
+// without checking that one exists.
+func (t *Topo) keyspaceOf(ctx context.Context, database string) (string, error) {
+	kv, err := t.Get(ctx, databaseNameKey(database))
+	switch {
+	case errors.Is(err, ErrNotFound):
+		return database, nil
+	case err != nil:
+		return "", fmt.Errorf("find database %s: %w", database, err)
+	}
+	return string(kv.Value), nil
+}
+
+// readKeyspace returns the sorted databases and shards of a keyspace at one revision.
+func (t *Topo) readKeyspace(ctx context.Context, keyspace string) ([]*Database, []*topov1.Shard, error) {
+	fail := func(err error) ([]*Database, []*topov1.Shard, error) {
+		return nil, nil, fmt.Errorf("read keyspace %s: %w", keyspace, err)
+	}
+	kvs, _, err := t.List(ctx, keyspacePrefix(keyspace))
+	if err != nil {
+		return fail(err)
+	}
+	stored := byKey(kvs)
+	if _, exists := stored[keyspaceKey(keyspace)]; !exists {
+		return fail(ErrNotFound)
+	}
+	databases, err := decodeDatabases(keyspace, stored)
+	if err != nil {
+		return fail(err)
+	}
+	shards, err := decodeAll[topov1.Shard](kvs, func(key string) bool { return Classify(key) == ClassShard })
+	if err != nil {
+		return fail(err)
+	}
+	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return CompareShards(a.GetName(), b.GetName()) })
+	byName := func(a, b *Database) int { return cmp.Compare(a.Name, b.Name) }
+	return slices.SortedFunc(maps.Values(databases), byName), shards, nil
+}
+
+func byKey(kvs []KV) map[string]KV {
+	m := make(map[string]KV, len(kvs))
+	for _, kv := range kvs {
+		m[kv.Key] = kv
+	}
+	return m
+}
+
+// databaseDecoder turns the keys of a keyspace into its databases. It decodes only the records that
+// have changed since its last call.
+type databaseDecoder struct {
+	keyspace  string
+	keyspaces *decoder[topov1.Keyspace, *topov1.Keyspace]
+	records   *decoder[topov1.Database, *topov1.Database]
+	vschemas  *decoder[topov1.VSchema, *topov1.VSchema]
+}
+
+func newDatabaseDecoder(keyspace string, log *slog.Logger) *databaseDecoder {
+	return &databaseDecoder{
+		keyspace:  keyspace,
+		keyspaces: newDecoder[topov1.Keyspace](log),
+		records:   newDecoder[topov1.Database](log),
+		vschemas:  newDecoder[topov1.VSchema](log),
+	}
+}
+
+// decodeDatabases is databaseDecoder.decode for a single read, which fails on a damaged record.
+func decodeDatabases(keyspace string, kvs map[string]KV) (map[string]*Database, error) {
+	x := newDatabaseDecoder(keyspace, slog.New(slog.DiscardHandler))
+	databases := x.decode(kvs)
+	return databases, cmp.Or(x.keyspaces.err, x.records.err, x.vschemas.err)
+}
+
+// decode returns the databases by name. They always include the first.
+func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
+	keyspace := x.keyspace
+	first := &Database{Name: keyspace, Keyspace: keyspace, DBName: keyspace, Record: &topov1.Database{
+		Name: &keyspace, Keyspace: &keyspace, Home: vschema.DefaultHome(),
+		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum(),
+	}}
+	if kv, ok := kvs[keyspaceKey(keyspace)]; ok {
+		first.DBName = cmp.Or(x.keyspaces.get(kv).GetDbName(), keyspace)
+	}
+	databases := map[string]*Database{keyspace: first}
+	for key, kv := range kvs {
+		if Classify(key) != ClassDatabase {
+			continue
+		}
+		rec := x.records.get(kv)
+		if rec == nil {
+			continue
+		}
+		d := first
+		if name := rec.GetName(); name != keyspace {
+			d = &Database{Name: name, Keyspace: keyspace, DBName: cmp.Or(rec.GetDbName(), name)}
+			databases[name] = d
+		}
+		d.Record = rec
+		d.Revision = kv.ModRevision
+	}
+	for name, d := range databases {
+		kv, ok := kvs[vschemaKey(keyspace, name)]
+		if !ok {
+			continue
+		}
+		rec := x.vschemas.get(kv)
+		d.VSchema = rec.GetJson()
+		if rec == nil {
+			// An empty vschema would send the rows of all tables to the home.
+			d.VSchema = "the stored record cannot be decoded"
+		}
+		d.VSchemaRevision = kv.ModRevision
+		d.Generation = rec.GetGeneration()
+		d.sharded = vschema.IsSharded(d.VSchema)
+	}
+	x.records.prune(kvs)
+	x.vschemas.prune(kvs)
+	return databases
+}
