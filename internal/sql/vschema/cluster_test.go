@@ -94,11 +94,11 @@ func TestFindTable(t *testing.T) {
 	c := mustCluster(t, shopInputs(), "")
 	single := mustCluster(t, map[string]Input{"only": {}}, "")
 	tests := []struct {
-		cluster             *Cluster
-		ks, schema, table   string
-		want                string
-		code                errcode.Code
-		wantDeclaredSharded bool
+		cluster           *Cluster
+		ks, schema, table string
+		want              string
+		code              errcode.Code
+		wantSharded       bool
 	}{
 		{c, "shop", "", "orders", "shop.orders", 0, true},
 		{c, "shop", "main", "anything", "main.anything", 0, false},
@@ -106,7 +106,7 @@ func TestFindTable(t *testing.T) {
 		{c, "", "", "orders", "shop.orders", 0, true},
 		{c, "", "", "products", "main.products", 0, false}, // the source of the reference
 		{c, "", "", "undeclared", "", errcode.NoDatabase, false},
-		{c, "shop", "", "Orders", "shop.Orders", 0, false}, // table names are case-sensitive
+		{c, "shop", "", "Orders", "shop.Orders", 0, true}, // table names are case-sensitive
 		{c, "nosuch", "", "orders", "", errcode.NoSuchDatabase, false},
 		{c, "shop", "nosuch", "orders", "", errcode.NoSuchDatabase, false},
 		{single, "", "", "anything", "only.anything", 0, false},
@@ -119,7 +119,7 @@ func TestFindTable(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || got.String() != test.want || got.Database.Sharded != test.wantDeclaredSharded {
+		if err != nil || got.String() != test.want || got.Database.Sharded != test.wantSharded {
 			t.Errorf("FindTable(%q, %q, %q) = %v, %v; want %s", test.ks, test.schema, test.table, got, err, test.want)
 		}
 	}
@@ -133,12 +133,12 @@ func TestShardedOrNot(t *testing.T) {
 	}{
 		{"", "", false, true},
 		{"", "0", false, true},
-		{"", "-80 80-", true, false},
+		{"", "-80 80-", true, true},
 		{"{}", "0", false, true},
 		{"{}", "-80 80-", false, false},
 		{"{}", "0 -80 80-", false, true}, // being split
-		{`{"sharded": true}`, "0 -80 80-", true, false},
-		{`{"sharded": true}`, "-", true, false},
+		{`{"sharded": true}`, "0 -80 80-", true, true},
+		{`{"sharded": true}`, "-", true, true},
 	} {
 		c, _ := NewCluster(map[string]Input{"ks": {JSON: test.json, Shards: strings.Fields(test.shards)}}, "", 1)
 		_, err := c.FindTable("ks", "", "t")
@@ -391,7 +391,9 @@ func TestCheck(t *testing.T) {
 		{"main", `{"tables": {"products": {}, "customer_emails": {}}}`, nil},
 		{"main", `{"sharded": true, "tables": {"products": {"pinned": "00"}, "customer_emails": {"pinned": "00"}}}`,
 			[]string{"keyspace shop: tables.customers.auto_increment"}},
-		{"shop", `{"sharded": true}`, []string{"routing rules: rules[0]: to_tables of x"}},
+		{"shop", `{"sharded": true}`, nil}, // the rule's target is now unsharded
+		{"shop", `{"sharded": true, "tables": {"orders": {"source": "main.products"}}}`,
+			[]string{"keyspace shop: tables.orders.source", "routing rules: rules[0]: to_tables of x"}},
 		// The database's existing problems are reported too.
 		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}},
 		{"shop", `{`, []string{"keyspace shop: vschema", "routing rules: rules[0]"}},

@@ -55,7 +55,7 @@ func TestDeferrable(t *testing.T) {
 	empty, _ := build("")
 	working, _ := build(table + "}")
 	_, unresolved := build(table + `, "auto_increment": {"column": "a", "sequence": "later.seq"}}`)
-	_, invalid := build(`"t": {}`)
+	_, invalid := build(`"t": {"source": "main.t"}`)
 	if !Deferrable(unresolved[0], empty) || Deferrable(unresolved[0], working) || Deferrable(invalid[0], empty) {
 		t.Error("only a new table may refer to a missing sequence")
 	}
