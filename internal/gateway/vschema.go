@@ -83,7 +83,7 @@ func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []
 		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 	}
 	conn, err := sh.Primary.Pool.Acquire(ctx, pool.Request{
-		Use: pool.Held, Identity: backend.SharedIdentity(sh.Primary.Keyspace),
+		Use: pool.Held, Identity: backend.SharedIdentity(sh.Primary.Keyspace), Database: sh.Database.OnServers(),
 		Settings: &pool.Settings{SQL: "SET NAMES utf8mb4", Key: "row check"},
 	})
 	if busy := backend.BusyError(sh.Primary, err); busy != nil {

@@ -33,6 +33,8 @@ import (
 // Statement is one write with the context needed to replay it.
 type Statement struct {
 	SQL []byte
+	// Database is the default database, or "" for that of the Record.
+	Database string
 	// InsertID is the first auto-increment value generated, or 0. A replay sets insert_id to it.
 	InsertID uint64
 	// UnixMicro is the gateway's time at the start of the statement, in microseconds, or 0. A
@@ -78,7 +80,7 @@ type Record struct {
 	// ConnID is the server connection ID of the participant's transaction. CoordConnID is the same
 	// for the coordinator, on the coordinator's server.
 	ConnID, CoordConnID uint64
-	// Database is the default database of the statements.
+	// Database is the default database of the statements that name none.
 	Database string
 	// Settings is the SET statement that the statements ran under, "" for none.
 	Settings   string
@@ -109,7 +111,7 @@ func InsertRecord(r *Record) []byte { return AppendRecord(nil, RecordValues(r)) 
 
 // RecordValues encodes a record for AppendRecord.
 func RecordValues(r *Record) []byte {
-	packed, settings := Pack(r.Statements), r.Settings
+	packed, settings := pack(r.Statements, r.Database), r.Settings
 	if r.Key != nil {
 		settings = r.signedSettings(packed)
 	}
@@ -257,16 +259,29 @@ func SelectTransaction(connID uint64, ageMicros int64) string {
 // bit, and the length of SQL.
 const packVersion, packNumbers = 2, 4
 
+// databasesVersion replaces packVersion if a statement names its database. Each statement then ends
+// with the length of that name as a varint, and the name. Release 0.3 cannot read this version, but
+// a shard has only one database until the feature upgrade.Databases is active.
+const databasesVersion = 3
+
 // ErrInvalidEncoding means that a record's statements cannot be decoded.
 var ErrInvalidEncoding = errors.New("cannot decode the redo record's statements")
 
 // Pack encodes statements for a record.
-func Pack(statements []Statement) []byte {
+func Pack(statements []Statement) []byte { return pack(statements, "") }
+
+// pack omits the database of the statements for which it is the record's.
+func pack(statements []Statement, recordDatabase string) []byte {
 	size := 1
+	version := byte(packVersion)
 	for _, s := range statements {
-		size += packNumbers*binary.MaxVarintLen64 + len(s.SQL)
+		size += (packNumbers+1)*binary.MaxVarintLen64 + len(s.SQL)
+		if s.Database != "" && s.Database != recordDatabase {
+			size += len(s.Database)
+			version = databasesVersion
+		}
 	}
-	b := append(make([]byte, 0, size), packVersion)
+	b := append(make([]byte, 0, size), version)
 	for _, s := range statements {
 		b = binary.AppendUvarint(b, s.InsertID)
 		b = binary.AppendUvarint(b, uint64(max(0, s.UnixMicro)))
@@ -277,17 +292,25 @@ func Pack(statements []Statement) []byte {
 		b = binary.AppendUvarint(b, counted)
 		b = binary.AppendUvarint(b, uint64(len(s.SQL)))
 		b = append(b, s.SQL...)
+		if version == databasesVersion {
+			if s.Database == recordDatabase {
+				s.Database = ""
+			}
+			b = binary.AppendUvarint(b, uint64(len(s.Database)))
+			b = append(b, s.Database...)
+		}
 	}
 	return b
 }
 
 // Unpack decodes the output of Pack. The statements share memory with b.
 func Unpack(b []byte) ([]Statement, error) {
-	if len(b) == 0 || b[0] != packVersion {
+	if len(b) == 0 || b[0] != packVersion && b[0] != databasesVersion {
 		return nil,
 			fmt.Errorf("%w: the data is empty or was written by another release; resolve the transaction with an "+
 				"agent of that release", ErrInvalidEncoding)
 	}
+	hasDatabases := b[0] == databasesVersion
 	b = b[1:]
 	var out []Statement
 	for len(b) > 0 {
@@ -308,6 +331,16 @@ func Unpack(b []byte) ([]Statement, error) {
 			SQL: b[:text:text],
 		})
 		b = b[text:]
+		if !hasDatabases {
+			continue
+		}
+		length, n := binary.Uvarint(b)
+		if n <= 0 || length > uint64(len(b)-n) {
+			return nil, fmt.Errorf("%w: truncated database name", ErrInvalidEncoding)
+		}
+		b = b[n:]
+		out[len(out)-1].Database = string(b[:length])
+		b = b[length:]
 	}
 	return out, nil
 }

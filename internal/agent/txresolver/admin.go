@@ -1,6 +1,7 @@
 package txresolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,7 +154,7 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	log.Warn("txn_discarded", "shard", t.Participant, "coordinator", t.Coordinator,
 		"age", t.Age.Round(time.Millisecond), "statements", len(t.Statements), "file", file)
 	for i := range t.Statements {
-		log.Warn("txn_discarded_statement", "number", i+1, "database", t.Database,
+		log.Warn("txn_discarded_statement", "number", i+1, "database", cmp.Or(t.Statements[i].Database, t.Database),
 			"sql", abbreviate(string(t.Statements[i].SQL)).String())
 	}
 	return nil
@@ -166,7 +167,12 @@ func (r *Resolver) saveDiscarded(txnID, database string, statements []redo.State
 		return "", nil
 	}
 	text := fmt.Appendf(nil, "USE %s;\n", value.Ident(database))
+	current := database
 	for i := range statements {
+		if next := cmp.Or(statements[i].Database, database); next != current {
+			text = fmt.Appendf(text, "USE %s;\n", value.Ident(next))
+			current = next
+		}
 		text = fmt.Appendf(text, "%s;\n", statements[i].SQL)
 	}
 	path := filepath.Join(r.cfg.Dir, "discarded-"+url.PathEscape(txnID)+".sql")

@@ -1,6 +1,7 @@
 package txresolver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -312,11 +314,6 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 			return nil, &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}
 		}
 	}
-	if db != "" {
-		if err := c.InitDB(ctx, db); err != nil {
-			return nil, &replayError{fmt.Errorf("use the database of %s: %w", j.header.txnID, err)}
-		}
-	}
 	if _, err := c.Exec(ctx, "START TRANSACTION"); err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
@@ -332,6 +329,9 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 	statements, err := redo.Unpack([]byte(record[2]))
 	if err != nil {
 		return nil, &replayError{fmt.Errorf("read the redo record of %s: %w", j.header.txnID, err)}
+	}
+	for i := range statements {
+		statements[i].Database = cmp.Or(statements[i].Database, db)
 	}
 	if statements == nil {
 		statements = []redo.Statement{} // nil tells the caller that there is no record
@@ -353,8 +353,15 @@ func transientErrnos() []uint16 {
 func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (changed string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
+	database := "" // the last one selected here
 	for i := range statements {
 		st := &statements[i]
+		if st.Database != database {
+			if err := c.InitDBUTF8(ctx, st.Database); err != nil {
+				return "", classifyReplayError("USE "+value.Ident(st.Database), err)
+			}
+			database = st.Database
+		}
 		for _, sql := range st.SetupSQL() {
 			if _, err := c.Exec(ctx, sql); err != nil {
 				return "", classifyReplayError(sql, err)

@@ -2,12 +2,15 @@ package txresolver
 
 import (
 	"context"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"fmt"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 // maxShown limits the number of statements reported for a transaction, and maxShownBytes limits the
@@ -39,6 +42,9 @@ func (t *Transaction) ToProto(sealer rowdata.Sealer) *tabletv1.Transaction {
 	}
 	for i := range t.Statements[:min(len(t.Statements), maxShown)] {
 		sql := t.Statements[i].SQL
+		if database := t.Statements[i].Database; database != "" {
+			sql = fmt.Appendf(nil, "USE %s; %s", value.Ident(database), sql)
+		}
 		m.Statements = append(m.Statements, sql[:min(len(sql), maxShownBytes)])
 	}
 	return m

@@ -155,6 +155,7 @@ func (b *Backend) EndCommand() {
 	b.waiter.End()
 	b.settleWrites()
 	b.EndWrite()
+	b.Route.SetDatabases(nil, nil) // an idle session must not retain an old topology
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {
@@ -374,10 +375,13 @@ func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint
 	return ep, nil
 }
 
-// Get returns a connection to ep with the session's settings, for use by one statement. briefWait
-// is from route.BufferState.BriefWait.
-func (b *Backend) Get(ep *discovery.Endpoint, write bool, briefWait time.Duration) (*pool.Conn, error) {
-	return b.connectWithin(b.WaitContext(), briefWait, ep, pool.Session, b.identity, b.Settings, write)
+// Get returns a connection to ep with the session's settings, for use by one statement that started
+// on sh.
+func (b *Backend) Get(
+	h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
+) (*pool.Conn, error) {
+	return b.connectWithin(b.WaitContext(), h.BriefWait(sh), h.Shard(sh), ep, pool.Session, b.identity, b.Settings,
+		write)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to

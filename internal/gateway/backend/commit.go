@@ -171,7 +171,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	for i, p := range writers {
 		list[i] = txn.Participant{
 			Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn, Database: p.shard.Database.DBName, Redo: p.redo,
+			Conn: p.Conn, Database: p.redoDatabase(), Redo: p.redo,
 		}
 		if p.redoSettings != nil {
 			list[i].Settings = p.redoSettings.SQL

@@ -135,7 +135,10 @@ func isConstant(e parse.Expr) bool {
 }
 
 // reserved reports whether the connection has session state that outlives transactions.
-func (p *ShardSession) reserved() bool { return p.tableLocks || p.tempTables || len(p.namedLocks) > 0 }
+func (p *ShardSession) reserved() bool { return p.keepsTables() || len(p.namedLocks) > 0 }
+
+// keepsTables reports whether some of that state belongs to a database.
+func (p *ShardSession) keepsTables() bool { return p.tableLocks || p.tempTables }
 
 // checkShardSession returns an error if p has lost its server-side state, because the connection
 // was closed or the primary changed.
@@ -199,6 +202,9 @@ func (b *Backend) CheckReservedConns() error {
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		switch {
 		case p.mayBeInTxn() && !p.reserved(): // detected by the next statement or the commit
+		// The database's statements now go to a shard that lacks its locks and temporary tables.
+		case p.keepsTables() && b.departed(p) != nil:
+			b.Drop(p)
 		case b.checkShardSession(p) == nil:
 		default:
 			b.Drop(p) // harmless if the connection is not reserved

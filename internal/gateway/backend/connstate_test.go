@@ -126,12 +126,13 @@ func (f *fakeServer) setLocks(locks ...string) {
 func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*discovery.Shard) {
 	t.Helper()
 	servers := pool.New(pool.Config{
-		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: time.Minute}, Max: 9,
-		IdleTimeout: time.Hour,
+		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", Database: "k", ConnectTimeout: time.Minute},
+		Max:  9, IdleTimeout: time.Hour,
 	})
 	t.Cleanup(servers.Close)
 	ks := discoverytest.Keyspace("k", &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"})
-	b := New(t.Context(), &Config{MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}, 1, &route.Scope{})
+	cfg := &Config{Targets: new(discovery.Watcher), MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}
+	b := New(t.Context(), cfg, 1, &route.Scope{})
 	b.Reset()
 	b.ReserveConn()
 	for _, sh := range ks.Shards {

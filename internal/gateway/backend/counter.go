@@ -137,7 +137,7 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 		}
 		var buffering route.BufferState
 		for {
-			res, err := b.queryCounter(ctx, ep, as, sql)
+			res, err := b.queryCounter(ctx, sh, ep, as, sql)
 			if err == nil || ctx.Err() != nil || pool.StallCause(err) != nil {
 				return res, err
 			}
@@ -163,7 +163,7 @@ func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server
 // queryCounter uses a scratch connection, because transactions that wait for the counter may hold
 // all others.
 func (b *Backend) queryCounter(
-	ctx context.Context, ep *discovery.Endpoint, as identify, sql string,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, as identify, sql string,
 ) (res autoinc.Result, err error) {
 	words := parse.Cursor(parse.Lexemes([]byte(sql), parse.Mode{}))
 	// A stalled server can still answer reads, and the procedure, which waits for no ACK.
@@ -172,7 +172,7 @@ func (b *Backend) queryCounter(
 		return res, err
 	}
 	var class pool.Class
-	c, err := b.connectScratch(ctx, ep, as, class, counterSettings)
+	c, err := b.connectScratch(ctx, sh, ep, as, class, counterSettings)
 	if err != nil {
 		return res, err
 	}

@@ -78,6 +78,9 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 	setsVariables := len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.ReadsAll
 	leavesObjects := e.Locks || e.TempTables
 	c.Dirty = c.Dirty || setsVariables || leavesObjects
+	if e.Dynamic && b.cfg.MariaDB { // it accepts EXECUTE IMMEDIATE 'USE other'
+		c.MayChangeDatabase()
+	}
 	// Queries on several shards push concurrently, and share the session's variables.
 	b.txMu.Lock()
 	defer b.txMu.Unlock()

@@ -41,6 +41,8 @@ type finisher struct {
 	owner *ShardSession // set if conn is the session's own connection
 	space *gather.Workspace
 	quota *gather.Quota
+
+	database pool.Database // of the temporary tables
 }
 
 // Finisher returns a connection for temporary tables. It is a held connection outside the
@@ -59,11 +61,16 @@ func (r *Statement) Finisher(ctx context.Context, database string, session bool)
 		return nil, err
 	}
 	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
+	// The tables are in the default database, which an input on the same connection can change.
+	f.database = f.conn.Database()
+	f.space.Enter = f.enter
 	if err := r.setClock(ctx, f.conn, false); err != nil { // key filters run before the final query
 		return nil, f.Close(err)
 	}
 	return f, nil
 }
+
+func (f *finisher) enter(ctx context.Context) error { return f.conn.Select(ctx, f.database) }
 
 func (f *finisher) connect(ctx context.Context, database string, session bool) error {
 	r, b := f.r, f.r.b
@@ -96,8 +103,9 @@ func (f *finisher) connect(ctx context.Context, database string, session bool) e
 // down.
 func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) {
 	db := r.snap.Databases[database]
-	// The final query needs nothing from a particular database.
-	if db == nil || len(db.Shards) == 0 {
+	// The final query needs nothing from a particular database. The plan for information_schema may
+	// have been made for a user who sees more of them.
+	if db == nil || len(db.Shards) == 0 || !r.b.mayEnter(db) {
 		to, err := r.b.anyShard(r.snap, "", plan.HealthyKeyspace)
 		return []*discovery.Shard{to.Shard}, err
 	}
@@ -119,8 +127,8 @@ func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) 
 // query may read the session's temporary tables, or call a function inside its transaction.
 func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	for _, p := range r.b.Tx.shardSessions {
-		if p.tempTables && p.shard.Keyspace.Name == shards[0].Keyspace.Name {
-			return p.shard
+		if sh := shards[0].Database.On(p.shard); sh != nil && p.tempTables {
+			return sh
 		}
 	}
 	// A read-only transaction could not create the tables.
@@ -135,7 +143,9 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 }
 
 // connector is Backend.connectScratch or Backend.connectHeld.
-type connector func(context.Context, *discovery.Endpoint, identify, pool.Class, *pool.Settings) (*pool.Conn, error)
+type connector func(
+	context.Context, *discovery.Shard, *discovery.Endpoint, identify, pool.Class, *pool.Settings,
+) (*pool.Conn, error)
 
 // scratchConn returns a tracked connection outside the transaction to one of the target's servers.
 func (r *Statement) scratchConn(ctx context.Context, to Target, connect connector) (*pool.Conn, error) {
@@ -146,7 +156,7 @@ func (r *Statement) scratchConn(ctx context.Context, to Target, connect connecto
 	}
 	tried := route.BufferState{Choice: to.Choice}
 	for {
-		c, err := connect(ctx, ep, b.identity, b.Class, b.Settings)
+		c, err := connect(ctx, tried.Shard(sh), ep, b.identity, b.Class, b.Settings)
 		if err == nil {
 			b.track(c, true)
 			return c, nil
@@ -178,12 +188,15 @@ func (f *finisher) Final(
 	if err != nil {
 		return nil, err
 	}
+	if err := f.enter(ctx); err != nil {
+		return nil, err
+	}
 	c.Dirty = c.Dirty || DirtiesConn(r.plan)
 	if f.owner != nil { // scratchConn has tracked its connection already
 		b.track(c, true)
 	}
 	q := exec.Query{SQL: sql}
-	rows, err := r.receive(ctx, c, q, r.send(ctx, c, q))
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, f.shard, q))
 	if err != nil {
 		return nil, err
 	}
@@ -264,6 +277,9 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 	}
 	// No other connection can open the tables.
 	if p := b.Tx.find(to.Shard); p != nil && (p.tempTables || p.tableLocks) {
+		if err := b.selectDatabase(b.WaitContext(), p, to.Shard.Database); err != nil {
+			return nil, err
+		}
 		columns, err := gather.Describe(ctx, p.Conn.Conn, query)
 		if err != nil {
 			return nil, r.handleTxnError(p, err, false)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -20,14 +21,14 @@ type pendingRead struct {
 }
 
 // send sends a statement on c. The caller must pass the result to receive.
-func (r *Statement) send(ctx context.Context, c *pool.Conn, q exec.Query) (p pendingRead) {
+func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard, q exec.Query) (p pendingRead) {
 	p.err = r.setClock(ctx, c, q.Write)
 	if p.err == nil {
 		p.err = r.b.PushState(c, r.plan)
 	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
 	if p.err == nil && !r.preparesQuery(q) {
-		p.Pending = c.Send(ctx, r.b.textFor(c, q))
+		p.Pending = c.Send(ctx, r.b.textFor(c, sh, q))
 	}
 	return p
 }

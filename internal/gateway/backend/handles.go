@@ -18,6 +18,9 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 		if err := b.refreshGrants(b.WaitContext(), p); err != nil {
 			return nil, nil, b.HandleError(err)
 		}
+		if err := b.selectDatabase(b.WaitContext(), p, sh.Database); err != nil {
+			return nil, nil, b.HandleError(err)
+		}
 		if params, cols, err = b.describeOn(p.Conn, text); err != nil {
 			err = b.describeFailed(p, err)
 		}
@@ -30,7 +33,7 @@ func (b *Backend) Describe(to Target, text *pool.Statement) (params, cols []wire
 	// Preparing has no effect, so it can always be repeated.
 	buffering := route.BufferState{Choice: to.Choice}
 	for attempt := 0; ; attempt++ {
-		c, err := b.Get(ep, false, buffering.BriefWait(sh))
+		c, err := b.Get(&buffering, sh, ep, false)
 		if err != nil {
 			if next, ok := b.BufferIfUnreachable(b.WaitContext(), &buffering, sh, ep, err); ok {
 				ep = next

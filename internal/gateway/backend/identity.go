@@ -29,6 +29,7 @@ type binding struct {
 	links    *privilege.Links
 	guard    bool // upgrade.GuardedLookups is active
 	identity *pool.Identity
+	grants   grant.Set // of the server account
 }
 
 // follows reports whether b, which may be nil, was derived from these inputs.
@@ -74,7 +75,7 @@ func (t *bindings) get(account *users.Account, keyspace string, links *privilege
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, keyspace, links, guard, id}
+	t.latest[key] = &binding{account, keyspace, links, guard, id, server.Grants}
 	return t.latest[key]
 }
 
@@ -84,6 +85,14 @@ func (b *Backend) SetAccount(account *users.Account) { b.account.Store(account) 
 
 // identity returns the session's identity in a keyspace. It allocates only after a change.
 func (b *Backend) identity(keyspace string) *pool.Identity {
+	if bound := b.binding(keyspace); bound != nil {
+		return bound.identity
+	}
+	return nil
+}
+
+// binding returns nil if the session has no account.
+func (b *Backend) binding(keyspace string) *binding {
 	account := b.account.Load()
 	if account == nil {
 		return nil
@@ -95,7 +104,7 @@ func (b *Backend) identity(keyspace string) *pool.Identity {
 		last = b.cfg.bindings.get(account, keyspace, links, guard)
 		b.bound.Store(last)
 	}
-	return last.identity
+	return last
 }
 
 var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount}
@@ -118,21 +127,24 @@ func (s sequenceSession) Autonomous(ctx context.Context, ref exec.ShardRef, q ex
 // identify selects the identity for the servers of a keyspace.
 type identify func(keyspace string) *pool.Identity
 
-// connect returns a pooled connection to ep. If ep is a primary, it checks that it is writable.
+// connect returns a pooled connection to ep, a server of sh, whose default database is sh.Database.
+// If ep is a primary, it checks that it is writable.
 func (b *Backend) connect(
-	ctx context.Context, ep *discovery.Endpoint, use pool.Use, as identify, settings *pool.Settings, write bool,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, error) {
-	return b.connectWithin(ctx, 0, ep, use, as, settings, write)
+	return b.connectWithin(ctx, 0, sh, ep, use, as, settings, write)
 }
 
 // connectWithin is connect with pool.Request.BriefWait.
 func (b *Backend) connectWithin(
-	ctx context.Context, briefWait time.Duration, ep *discovery.Endpoint,
+	ctx context.Context, briefWait time.Duration, sh *discovery.Shard, ep *discovery.Endpoint,
 	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (c *pool.Conn, err error) {
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
 		request := pool.Request{
 			Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder, BriefWait: briefWait,
+			Database: b.defaultDatabase(sh.Database, id),
 		}
 		c, err = ep.GetFor(ctx, request, write)
 		return err
@@ -141,7 +153,7 @@ func (b *Backend) connectWithin(
 	if err != nil || !write || use != pool.Session {
 		return c, err
 	}
-	if err := b.Writes.Admit(ctx, ep.Keyspace, c, &b.holder); err != nil {
+	if err := b.Writes.Admit(ctx, sh.Database.Name, c, &b.holder); err != nil {
 		c.Release()
 		return nil, err
 	}
@@ -149,30 +161,33 @@ func (b *Backend) connectWithin(
 }
 
 // connectScratch returns a connection to ep for short statements outside the transaction. It costs
-// no round trip if one with the same identity, class and settings is idle.
+// no round trip if one with the same identity, class, settings and database is idle.
 //
 // Nearly every statement can need such a connection, and there are few. A caller that keeps one
 // while it waits for a client's row lock or for another connection must use connectHeld instead.
 func (b *Backend) connectScratch(
-	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+	as identify, class pool.Class, settings *pool.Settings,
 ) (*pool.Conn, error) {
-	return b.connectOutsideTxn(ctx, ep, as, pool.Request{Use: pool.Scratch, Class: class, Settings: settings})
+	return b.connectOutsideTxn(ctx, sh, ep, as, pool.Request{Use: pool.Scratch, Class: class, Settings: settings})
 }
 
 // connectHeld is like connectScratch for work that may wait for other sessions for a long time.
 func (b *Backend) connectHeld(
-	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+	as identify, class pool.Class, settings *pool.Settings,
 ) (*pool.Conn, error) {
-	return b.connectOutsideTxn(ctx, ep, as, pool.Request{Use: pool.Held, Class: class, Settings: settings})
+	return b.connectOutsideTxn(ctx, sh, ep, as, pool.Request{Use: pool.Held, Class: class, Settings: settings})
 }
 
 // connectOutsideTxn completes and makes a request. Unlike connect, it accepts a read-only primary.
 func (b *Backend) connectOutsideTxn(
-	ctx context.Context, ep *discovery.Endpoint, as identify, request pool.Request,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, as identify, request pool.Request,
 ) (c *pool.Conn, err error) {
 	request.Holder = &b.holder
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
 		request.Identity = id
+		request.Database = b.defaultDatabase(sh.Database, id)
 		c, err = ep.Pool.Acquire(ctx, request)
 		return err
 	})

@@ -97,7 +97,8 @@ func (b *Backend) queryIndexBuffered(
 		var rows [][][]byte
 		// A user could replace an index table with a view, so the gateway's own account, which can
 		// reach the commit records, must not open it.
-		c, err := b.connect(waitCtx, ep, pool.Scratch, SharedIdentity, peekCommitted, len(q.Writes) > 0)
+		c, err := b.connect(waitCtx, buffering.Shard(sh), ep, pool.Scratch, SharedIdentity, peekCommitted,
+			len(q.Writes) > 0)
 		if err == nil {
 			rows, err = b.runIndexQuery(ctx, c, q, pipelined)
 		}

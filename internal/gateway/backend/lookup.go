@@ -1,19 +1,20 @@
 package backend
 
 import (
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// textFor returns the text that runs q on c. A statement on a lookup table goes through a
-// procedure if the connection's account lacks the privileges for it. The connection decides, not
-// the session, because the grants can change while a query waits for one.
-func (b *Backend) textFor(c *pool.Conn, q exec.Query) []byte {
+// textFor returns the text that runs q on c, which is to sh. A statement on a lookup table goes
+// through a procedure if the connection's account lacks the privileges for it. The connection
+// decides, not the session, because the grants can change while a query waits for one.
+func (b *Backend) textFor(c *pool.Conn, sh *discovery.Shard, q exec.Query) []byte {
 	if !needsProcedure(c, q) {
 		return q.SQL
 	}
-	sql := q.Lookup.Portable(c.Pool().Database(), b.Settings.Charset())
+	sql := q.Lookup.Portable(sh.Database.DBName, b.Settings.Charset())
 	return redo.CallStatement(c.Pool().RecordKey(), c.ConnectionID(), sql, q.Write || q.Lock)
 }
 

@@ -101,7 +101,7 @@ func (r *Statement) HasAllCommits(ctx context.Context, ref exec.ShardRef) bool {
 	// The connection is released between the queries, because there are few.
 	firstColumn := func(sql string) (values []string, ok bool) {
 		// Only the gateway's own account can read redo records.
-		c, err := b.connectOutsideTxn(ctx, ep, gatewayIdentity, pool.Request{Use: pool.Scratch})
+		c, err := b.connectOutsideTxn(ctx, sh, ep, gatewayIdentity, pool.Request{Use: pool.Scratch})
 		if err != nil {
 			return nil, false
 		}
@@ -163,7 +163,7 @@ func (r *Statement) peekScratch(
 	if mode >= dml.PeekAwait {
 		connect = b.connectHeld
 	}
-	c, err := connect(waitCtx, ep, as, b.Class, settings)
+	c, err := connect(waitCtx, sh, ep, as, b.Class, settings)
 	if err != nil {
 		return false, b.ConnectError(ep, err)
 	}

@@ -141,7 +141,7 @@ func (x *shardQuery) send() (err error) {
 	b.track(p.Conn, true)
 	x.session, x.conn = p, p.Conn
 	x.began = time.Now()
-	x.pending = r.send(x.ctx, p.Conn, q)
+	x.pending = r.send(x.ctx, p.Conn, x.shard, q)
 	return nil
 }
 
@@ -151,7 +151,8 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 	r, b := x.r, x.r.b
 	for ; ; x.attempts++ {
 		briefWait := x.buffering.BriefWait(x.shard)
-		c, err := b.connectWithin(waitCtx, briefWait, x.endpoint, pool.Session, b.identity, b.Settings, x.q.Write)
+		c, err := b.connectWithin(waitCtx, briefWait, x.buffering.Shard(x.shard), x.endpoint,
+			pool.Session, b.identity, b.Settings, x.q.Write)
 		if err == nil {
 			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
@@ -159,7 +160,7 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 			b.track(c, true)
 			x.conn = c
 			x.shard = x.buffering.Shard(x.shard)
-			x.pending = r.send(x.ctx, c, x.q)
+			x.pending = r.send(x.ctx, c, x.shard, x.q)
 			return nil
 		}
 		// Nothing was sent, so even a write can wait for another server.

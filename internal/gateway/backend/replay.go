@@ -86,7 +86,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	// A replay repeats the generated ID and the time, and checks that it affects as many rows.
 	st := redo.Statement{
 		SQL: slices.Clone(w.SQL), InsertID: w.OK.InsertID, UnixMicro: w.Began.UnixMicro(),
-		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0,
+		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0, Database: p.database,
 	}
 	// With RETURNING, the response has no count for a replay to compare.
 	if w.Rows {
@@ -145,10 +145,24 @@ func (p *ShardSession) appendRedo(st redo.Statement) {
 	p.redo = append(p.redo, st)
 }
 
+// redoDatabase returns the default database for the redo record of p, which is that of its first
+// write.
+func (p *ShardSession) redoDatabase() string {
+	for i := range p.redo {
+		if name := p.redo[i].Database; name != "" {
+			return name
+		}
+	}
+	return p.shard.Database.DBName
+}
+
 // adoptedShardSession creates a shard session for a connection on which an autocommit statement,
 // such as CALL, left a transaction open.
-func adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardSession {
-	return &ShardSession{shard: sh, server: c.Pool(), Conn: c, begun: true, wrote: true, unsafeReason: "a procedure"}
+func (b *Backend) adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardSession {
+	p := &ShardSession{shard: sh, server: c.Pool(), Conn: c, wrote: true, unsafeReason: "a procedure"}
+	b.noteDatabases(p, sh)
+	p.begun = true
+	return p
 }
 
 // coordinatorFirst moves the shard session that is unsafe for replay to the front. That makes it

@@ -312,7 +312,7 @@ func (a *snapshotAttempt) connect(waited time.Duration) error {
 		if sh.Primary == nil && b.Route.Scope.Primary() { // join would wait for one
 			err = errcode.New(errcode.NoPrimary, shardName(sh))
 		} else {
-			p, err = b.join(b.WaitContext(), &route.BufferState{NoWait: true}, sh, false)
+			p, err = b.join(b.WaitContext(), &route.BufferState{NoWait: true}, b.InSessionDatabase(a.snap, sh), false)
 		}
 		if err == nil {
 			a.sessions = append(a.sessions, p)

@@ -154,7 +154,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	// A procedure has begun a transaction, which the client's COMMIT must reach.
 	if ok.Status&wire.StatusInTrans != 0 {
 		b.track(c, false)
-		b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
+		b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
 		return nil
 	}
 	b.release(c)
@@ -399,7 +399,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 	if err != nil {
 		return nil, err
 	}
-	rows, err := c.QueryBytes(ctx, r.b.textFor(c, q))
+	rows, err := c.QueryBytes(ctx, r.b.textFor(c, sh, q))
 	if err != nil {
 		// Only after an ERR packet is the connection known to be between responses.
 		var my *wire.MySQLError

@@ -19,10 +19,10 @@ import (
 )
 
 // ShardSession is a session's connection to one shard, with the transaction state on that
-// connection.
+// connection. The statements on all databases of the shard share it.
 type ShardSession struct {
 	Conn         *pool.Conn
-	shard        *discovery.Shard
+	shard        *discovery.Shard // its Database is merely the first that was used
 	server       *pool.Pool
 	endpoint     *discovery.Endpoint // nil if a procedure began the transaction
 	begun        bool                // START TRANSACTION was sent, or the server reports an open transaction
@@ -43,6 +43,13 @@ type ShardSession struct {
 	rowLocks, tableLocks bool
 	namedLocks           []string
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
+
+	// database is the name on the servers of the last statement's database. used has the databases
+	// in which the connection may have locks or temporary tables. topology is from just before the
+	// transaction began on this shard. See noteDatabases.
+	database string
+	used     []*discovery.Database
+	topology *discovery.Snapshot
 }
 
 // mayBeInTxn reports whether a transaction may be open on the server.
@@ -55,6 +62,9 @@ func (p *ShardSession) clearTxn() {
 	p.redo, p.redoSettings = nil, nil
 	p.unsafeReason = ""
 	p.volatile = nil
+	if !p.keepsTables() {
+		p.used = nil
+	}
 }
 
 // Txn is a session's transaction and the connections that it holds.
@@ -139,7 +149,7 @@ func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
 func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
-	b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
+	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
 }
 
 // Addr returns the server's address.
@@ -233,8 +243,8 @@ func (b *Backend) UnlockTables() error {
 	return failed
 }
 
-// ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
-// a connection.
+// ShardSession returns the shard session for sh, creating it if necessary. Its connection has
+// sh.Database as its default database. ctx bounds the wait for a connection.
 func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
 	return b.Join(ctx, Target{Shard: sh}, write)
 }
@@ -259,22 +269,7 @@ func (b *Backend) join(
 		return nil, err
 	}
 	if p != nil {
-		// A stalled server would block the write, and the transaction's locks on other shards with
-		// it.
-		if write {
-			if err := p.server.AdmitWrite(ctx); err != nil {
-				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
-			}
-			if err := b.admitWrite(ctx, p); err != nil {
-				return nil, err
-			}
-		}
-		// A REVOKE applies to the next statement, even inside a transaction.
-		if err := b.refreshGrants(ctx, p); err != nil {
-			return nil, err
-		}
-		p.Conn.SetWriting(write)
-		return p, nil
+		return b.rejoin(ctx, p, sh, write)
 	}
 	// Connecting can wait, so it happens without the lock, which other shards' queries need.
 	ep, err := b.Route.Endpoint(ctx, sh, write)
@@ -288,19 +283,49 @@ func (b *Backend) join(
 	sh = buffering.Shard(sh)
 	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
 	b.txMu.Lock()
-	defer b.txMu.Unlock()
-	if old := t.find(sh); old != nil { // a concurrent query was faster
-		c.Release()
-		return old, nil
+	old := t.find(sh)
+	if old == nil {
+		b.noteDatabases(p, sh)
+		t.shardSessions = append(t.shardSessions, p)
+		b.publishConns()
 	}
-	t.shardSessions = append(t.shardSessions, p)
-	b.publishConns()
+	b.txMu.Unlock()
+	// A concurrent query was faster, or the session already has the shard that replaces the first.
+	if old != nil {
+		c.Release()
+		return b.rejoin(ctx, old, sh, write)
+	}
+	return p, nil
+}
+
+// rejoin prepares a shard session that already exists for a statement on sh, and returns it.
+func (b *Backend) rejoin(ctx context.Context, p *ShardSession, sh *discovery.Shard, write bool) (*ShardSession, error) {
+	// A stalled server would block the write, and the transaction's locks on other shards with it.
+	if write {
+		if err := p.server.AdmitWrite(ctx); err != nil {
+			return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
+		}
+		if err := b.admitWrite(ctx, p, sh); err != nil {
+			return nil, err
+		}
+	}
+	// A REVOKE applies to the next statement, even inside a transaction.
+	if err := b.refreshGrants(ctx, p); err != nil {
+		return nil, err
+	}
+	if err := b.selectDatabase(ctx, p, sh.Database); err != nil {
+		return nil, err
+	}
+	b.txMu.Lock()
+	b.noteDatabases(p, sh)
+	b.txMu.Unlock()
+	p.Conn.SetWriting(write)
 	return p, nil
 }
 
 // admitWrite passes a connection that the session already has through the index fence.
-func (b *Backend) admitWrite(ctx context.Context, p *ShardSession) error {
-	err := b.Writes.Admit(ctx, p.shard.Database.Name, p.Conn, &b.holder)
+func (b *Backend) admitWrite(ctx context.Context, p *ShardSession, sh *discovery.Shard) error {
+	err := b.Writes.Admit(ctx, sh.Database.Name, p.Conn, &b.holder)
 	if err == nil {
 		return nil
 	}
@@ -332,7 +357,7 @@ func (b *Backend) connectBuffered(
 	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	for {
-		c, err := b.connectWithin(ctx, buffering.BriefWait(sh), ep, use, as, settings, write)
+		c, err := b.connectWithin(ctx, buffering.BriefWait(sh), buffering.Shard(sh), ep, use, as, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}
@@ -359,6 +384,10 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
 		}
+		if db := b.movedDuringTxn(p, sh); db != nil {
+			b.abortErr = errcode.New(errcode.TxnRolledBack, "database "+db.Name+" has moved to another shard")
+			return b.abortErr
+		}
 		wroteElsewhere := p.wrote && !p.shard.Is(sh)
 		if write && wroteElsewhere && b.Tx.Mode == txn.Single {
 			return errcode.New(errcode.MultiShardInSingle, p.name(), sh.Keyspace.Name+"/"+sh.Name)
@@ -368,9 +397,9 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 }
 
 func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
-	db := b.cfg.Targets.CurrentDatabase(sh)
+	ks := b.cfg.Targets.CurrentKeyspace(sh)
 	// The pointer comparison answers the usual case, in which the topology has not changed.
-	return db != nil && db != sh.Database && db.Replaced(sh)
+	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
 }
 
 // HandleError calls RollbackIfAborted and returns the error for the client. If the client's

@@ -14,7 +14,7 @@ type Visits struct {
 
 	mu     sync.Mutex
 	shards []*discovery.Shard
-	seen   map[*discovery.Shard]bool // the elements of shards after the first maxScanned
+	seen   map[[2]string]bool // the elements of shards after the first maxScanned
 }
 
 const maxScanned = 16
@@ -25,13 +25,14 @@ func (v *Visits) Begin(operation string, sh *discovery.Shard) tracing.ShardSpan 
 	v.mu.Lock()
 	// Scanning a short list needs no allocation. The map keeps a large scatter from being
 	// quadratic.
-	if !slices.Contains(v.shards[:min(len(v.shards), maxScanned)], sh) && !v.seen[sh] {
+	key := [2]string{sh.Keyspace.Name, sh.Name}
+	if !slices.ContainsFunc(v.shards[:min(len(v.shards), maxScanned)], sh.Is) && !v.seen[key] {
 		v.shards = append(v.shards, sh)
 		if len(v.shards) > maxScanned {
 			if v.seen == nil {
-				v.seen = map[*discovery.Shard]bool{}
+				v.seen = map[[2]string]bool{}
 			}
-			v.seen[sh] = true
+			v.seen[key] = true
 		}
 	}
 	v.mu.Unlock()

@@ -6,6 +6,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -16,6 +18,8 @@ type Keyspace struct {
 	Shards []*Shard // serving shards, sorted by key range
 	// First is the database with the keyspace's name. It has the same Shards.
 	First *Database
+	// Renamed has the databases with another name on the servers. Most keyspaces have none.
+	Renamed rewrite.Databases
 
 	index        map[string]int // positions in Shards by name; nil if there are few
 	nonServing   []*Shard       // all other shards
@@ -70,6 +74,9 @@ func newKeyspace(name string, shards []*Shard, serves func(*Shard) bool) *Keyspa
 // spread is the field Sharded of its compiled vschema.
 func (ks *Keyspace) addDatabase(stored *topo.Database, spread bool) *Database {
 	db := &Database{Name: stored.Name, DBName: stored.DBName, Keyspace: ks, Record: stored.Record}
+	if db.DBName != db.Name && db.DBName != "" {
+		ks.Renamed = append(ks.Renamed, rewrite.Database{Name: db.Name, DBName: db.DBName})
+	}
 	if stored.IsFirst() {
 		ks.First = db
 		db.Shards = ks.Shards
@@ -150,6 +157,11 @@ func (ks *Keyspace) Replaced(sh *Shard) bool {
 // IsFirst reports whether db is the first database of its keyspace, which is the default database
 // of new connections to its servers.
 func (db *Database) IsFirst() bool { return db == db.Keyspace.First }
+
+// OnServers returns db as the default database of a connection.
+func (db *Database) OnServers() pool.Database {
+	return pool.Database{Name: db.DBName, ID: db.Record.GetId()}
+}
 
 // Home returns the keyspace ID of the unsharded tables.
 func (db *Database) Home() []byte { return db.Record.GetHome() }

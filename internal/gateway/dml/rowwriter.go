@@ -532,6 +532,10 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	// The locks on the first copy keep other writers out, so the rest can be written at once.
 	var group errgroup.Group
 	group.SetLimit(exec.MaxParallel)
+	// The copies in two databases can be on one shard, to which the transaction has one connection.
+	if slices.ContainsFunc(w.copies, func(c tableCopy) bool { return c.shard.Database != w.copies[0].shard.Database }) {
+		group.SetLimit(1)
+	}
 	for _, other := range w.copies {
 		group.Go(func() error {
 			ok, err := exec.WriteInternal(ctx, w.session, other.shard, statementFor(other.name))

@@ -45,7 +45,8 @@ type Querier interface {
 	Shards(database string) ([]vschema.ShardInfo, error)
 	// Query runs a statement in the session's open transaction, beginning it on the shard if
 	// necessary. Without a transaction it uses autocommit. Different shards may be queried
-	// concurrently. A shard may be queried again only after its previous Rows are closed.
+	// concurrently. A shard may be queried again only after its previous Rows are closed, even
+	// through another database: a transaction has one connection for all of them.
 	Query(ctx context.Context, sh ShardRef, q Query) (Rows, error)
 	// CanSend reports whether Send needs no round trip on an open connection.
 	CanSend() bool

@@ -110,6 +110,9 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 // ResultColumns returns the result metadata of a query over the workspace's tables, without running
 // it. The workspace must be Ready.
 func (w *Workspace) ResultColumns(ctx context.Context, query []byte) ([]wire.Column, error) {
+	if err := w.enter(ctx); err != nil {
+		return nil, err
+	}
 	s, err := w.conn.Prepare(ctx, string(query))
 	if err != nil {
 		return nil, err
@@ -175,5 +178,8 @@ func readMembers(ctx context.Context, c *client.Conn, column *Column) error {
 
 // Describe is the function Describe for a query over the workspace's tables, which must be Ready.
 func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error) {
+	if err := w.enter(ctx); err != nil {
+		return nil, err
+	}
 	return Describe(ctx, w.conn, query)
 }

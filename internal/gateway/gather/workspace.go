@@ -36,6 +36,10 @@ const (
 // together, so that small tables are created and filled in a single round trip. Its Writers may be
 // used concurrently.
 type Workspace struct {
+	// Enter, unless it is nil, is called before each round trip. It restores the default database
+	// of the connection.
+	Enter func(context.Context) error
+
 	conn     *client.Conn
 	settings string
 	shared   bool
@@ -138,6 +142,9 @@ func (w *Workspace) submit(ctx context.Context, s statement) error {
 // flush sends the queue and checks the responses.
 func (w *Workspace) flush(ctx context.Context) error {
 	if w.err == nil {
+		w.err = w.enter(ctx)
+	}
+	if w.err == nil {
 		// pipeline bypasses the client's handling of contexts, so closing the socket interrupts it.
 		stop := context.AfterFunc(ctx, func() { _ = w.conn.Kill() }) // it may be closed already
 		w.err = pipeline(w.conn, w.queue)
@@ -148,6 +155,13 @@ func (w *Workspace) flush(ctx context.Context) error {
 	w.sentBytes += w.queuedBytes
 	w.queuedBytes = 0
 	return w.err
+}
+
+func (w *Workspace) enter(ctx context.Context) error {
+	if w.Enter == nil {
+		return nil
+	}
+	return w.Enter(ctx)
 }
 
 // errLost marks a failure that leaves the connection unusable.

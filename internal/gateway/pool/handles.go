@@ -6,14 +6,21 @@ import "sync/atomic"
 // first.
 type handles struct {
 	max   int
-	byKey map[*Statement]*handle
-	order []*Statement // oldest first
+	byKey map[handleKey]*handle
+	order []handleKey // oldest first
+}
+
+// handleKey includes the default database, because a server resolves the names in a statement when
+// it prepares it.
+type handleKey struct {
+	text     *Statement
+	database Database
 }
 
 type handle struct{ id uint32 }
 
-// Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL in
-// the same keyspace and mode share a Statement, so each connection prepares it only once.
+// Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL
+// share a Statement, so each connection prepares it only once for each default database.
 type Statement struct {
 	SQL  string
 	refs atomic.Int64
@@ -37,9 +44,10 @@ func (h *handles) clear() {
 	h.order = h.order[:0]
 }
 
-// Handle returns the server's id of the statement on this connection, if it is prepared here.
+// Handle returns the server's id of the statement on this connection, if it was prepared here in
+// the current default database.
 func (c *Conn) Handle(s *Statement) (uint32, bool) {
-	if h, ok := c.handles.byKey[s]; ok {
+	if h, ok := c.handles.byKey[handleKey{s, c.database}]; ok {
 		return h.id, true
 	}
 	return 0, false
@@ -50,7 +58,7 @@ func (c *Conn) Handle(s *Statement) (uint32, bool) {
 func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool) {
 	h := &c.handles
 	if h.byKey == nil {
-		h.byKey = make(map[*Statement]*handle, 8)
+		h.byKey = make(map[handleKey]*handle, 8)
 	}
 	if len(h.order) >= h.max {
 		old := h.order[0]
@@ -58,8 +66,9 @@ func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool)
 		evicted, evict = h.byKey[old].id, true
 		delete(h.byKey, old)
 	}
-	h.byKey[s] = &handle{id: id}
-	h.order = append(h.order, s)
+	key := handleKey{s, c.database}
+	h.byKey[key] = &handle{id: id}
+	h.order = append(h.order, key)
 	return evicted, evict
 }
 
@@ -67,12 +76,13 @@ func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool)
 // it as unknown.
 func (c *Conn) RemoveHandle(s *Statement) {
 	h := &c.handles
-	if _, ok := h.byKey[s]; !ok {
+	key := handleKey{s, c.database}
+	if _, ok := h.byKey[key]; !ok {
 		return
 	}
-	delete(h.byKey, s)
+	delete(h.byKey, key)
 	for i, o := range h.order {
-		if o == s {
+		if o == key {
 			h.order = append(h.order[:i], h.order[i+1:]...)
 			return
 		}

@@ -18,7 +18,7 @@ type Identity struct {
 	// Account and Version select the server account; see privilege.Account. If Account is empty,
 	// the gateway's own account is used.
 	Account, Version string
-	// NoDatabase is set if the account has no privileges in the pool's database.
+	// NoDatabase is set if the account has no privileges in any database of the keyspace.
 	NoDatabase bool
 	// ReadOnly puts the connection into READ ONLY transaction mode.
 	ReadOnly bool
@@ -38,9 +38,6 @@ func (p *Pool) dialConfig(id *Identity) (cfg client.Config, passwords []string) 
 	if id != nil && id.Account != "" {
 		login = login.Derive(id.Account, id.Version)
 	}
-	if id != nil && id.NoDatabase {
-		cfg.Database = ""
-	}
 	passwords = login.Accepted()
 	cfg.User, cfg.Password = login.User, passwords[0]
 	return cfg, passwords
@@ -53,8 +50,9 @@ func (p *Pool) ownConfig() client.Config {
 }
 
 // loginAs opens a connection. During a rotation, a user's account has either of two passwords.
-func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class) (c *client.Conn, err error) {
+func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Database) (c *client.Conn, err error) {
 	cfg, passwords := p.dialConfig(id)
+	cfg.Database = db.Name
 	cfg.DeprecateEOF = class&DeprecateEOF != 0
 	cfg.SessionTrack = class&SessionTrack != 0
 	cfg.FoundRows = class&FoundRows != 0
@@ -71,19 +69,22 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class) (c *clien
 
 // changeUser gives an idle connection to another user, which saves the TCP and TLS handshakes of a
 // new one. If it returns false, the caller must close the connection.
-func (c *Conn) changeUser(ctx context.Context, id *Identity, settings *Settings) bool {
+func (c *Conn) changeUser(ctx context.Context, r *Request) bool {
 	const timeout = 250 * time.Millisecond // MariaDB delays a refusal by a second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	cfg, _ := c.pool.dialConfig(id)
-	if c.ChangeUser(ctx, cfg.User, cfg.Password, cfg.Database) != nil {
+	cfg, _ := c.pool.dialConfig(r.Identity)
+	if c.ChangeUser(ctx, cfg.User, cfg.Password, r.Database.Name) != nil {
 		return false
 	}
 	c.pool.userChanges.Add(1)
 	// The server drops prepared statements when the user changes.
 	c.handles.clear()
-	c.identity, c.settings, c.Dirty, c.writable = id, nil, false, false // a fence may have missed it
-	return c.apply(ctx, settings) == nil
+	c.identity = r.Identity
+	c.database, c.mayHaveLeft = r.Database, false
+	c.settings, c.Dirty = nil, false
+	c.writable = false // a fence may have missed it
+	return c.apply(ctx, r.Settings) == nil
 }
 
 // ErrNeedsLogin means that changed grants cannot be applied to an open connection.
@@ -97,13 +98,14 @@ func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	}
 	if *id != *c.identity && !id.NoDatabase {
 		// The login succeeds only once the server has the account's new version.
-		probe, err := c.pool.loginAs(ctx, id, 0)
+		probe, err := c.pool.loginAs(ctx, id, 0, NoDatabase())
 		if err != nil {
 			return err
 		}
 		_ = probe.Close() // only the login matters
-		// The server reloads the grants on a database when it is selected.
-		if err := c.InitDB(ctx, c.pool.cfg.Dial.Database); err != nil {
+		// The server keeps the grants on the default database until another is selected. The user
+		// may have lost this one, so it is left to the next statement to select its own.
+		if err := c.Select(ctx, NoDatabase()); err != nil {
 			return err
 		}
 		c.refreshed = true // it keeps its global privileges, so it must not return to the pool

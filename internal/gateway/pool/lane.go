@@ -44,6 +44,7 @@ type Request struct {
 	Identity *Identity // nil for the gateway's account
 	Class    Class
 	Settings *Settings
+	Database Database // the zero value stands for the keyspace's first database
 	// Holder is the session that asks, or nil. A session that has a connection is served before
 	// those that have none, because it frees several when it finishes.
 	Holder *Holder
@@ -68,7 +69,8 @@ type share struct {
 
 // grant lets a claim proceed, with an idle connection or with a login.
 type grant struct {
-	// conn may have any class, identity and settings. If it is nil, the claim must log in.
+	// conn may have any class, identity, settings and database. If it is nil, the claim must log
+	// in.
 	conn     *Conn
 	priority capacity.Priority
 	err      error
@@ -85,7 +87,7 @@ type lane struct {
 	// limit is the number of connections that may be in use at once.
 	limit int
 	// spares is the number of idle connections from which one is reconfigured instead of another
-	// being opened. A few users or settings that alternate thus keep a connection each.
+	// being opened. A few users, settings or databases that alternate thus keep a connection each.
 	spares int
 
 	open   int     // in use, idle or logging in
@@ -226,17 +228,23 @@ func (l *lane) dequeue(w *waiter) bool {
 // matches. Otherwise it returns that of the best one to reconfigure, or -1, and how many it saw.
 func (l *lane) search(r *Request, short bool) (index int, matches bool, seen int) {
 	index = -1
+	similar := 0 // connections that differ only in their database, which is the cheapest to change
 	for i := len(l.idle) - 1; i >= 0; i-- {
 		c := l.idle[i]
 		if c.class != r.Class {
 			continue
 		}
-		if c.identity == r.Identity && c.settings == r.Settings {
+		isSimilar := c.identity == r.Identity && c.settings == r.Settings
+		if isSimilar && c.database == r.Database {
 			return i, true, seen
 		}
 		// Taking the least recently used of all would rotate through them, and none would ever
 		// reach its idle time.
-		if seen < l.spares {
+		switch {
+		case isSimilar && similar < l.spares:
+			index = i
+			similar++
+		case similar == 0 && seen < l.spares:
 			index = i
 		}
 		seen++

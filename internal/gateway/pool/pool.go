@@ -1,10 +1,11 @@
 // Package pool implements the gateway's bounded connection pools, one per server. Connections are
 // reused in LIFO order, so that a few stay warm and the rest time out.
 //
-// A connection has an identity, a class and settings. The class consists of protocol options that
-// affect the wire format and cannot change after login. The identity and the settings (session
-// variables, character set, database) can change. Acquire prefers an idle connection that matches
-// all three. Otherwise it reconfigures an idle one, or opens one if hardly any are idle.
+// A connection has an identity, a class, settings and a default database. The class consists of
+// protocol options that affect the wire format and cannot change after login. The identity, the
+// settings (session variables and character set) and the database can change. Acquire prefers an
+// idle connection that matches all four. Otherwise it reconfigures an idle one, or opens one if
+// hardly any are idle.
 //
 // Two limits apply. The pool has one for each Use. The server's max_connections is shared with
 // other gateways by the rules of package capacity. See docs/design/connections.md.
@@ -25,6 +26,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -81,7 +83,7 @@ func IsBusy(err error) bool { return errors.Is(err, ErrExhausted) || errors.Is(e
 
 // Config configures a Pool.
 type Config struct {
-	Dial client.Config // address, account and database; the pool sets the class options
+	Dial client.Config // address, account and first database; the pool sets the class options
 	// Login is the gateway's account. It defaults to the one in Dial.
 	Login credentials.Login
 	// Max is how many connections sessions may use at once. The limits of the other uses follow
@@ -188,6 +190,7 @@ type Conn struct {
 	class    Class
 	settings *Settings
 	identity *Identity
+	database Database
 	lane     *lane
 	rank     capacity.Rank
 	share    *share  // set while a user has the connection
@@ -210,6 +213,7 @@ type Conn struct {
 	writable    bool // read_only was off when checked on this connection
 	checked     bool // CheckOnce has succeeded, with checkResult
 	checkResult uint64
+	mayHaveLeft bool        // its default database may differ from the field database
 	refreshed   bool        // its grants changed after login
 	discarded   bool        // closed, and its slot released
 	invalidated atomic.Bool // aborted, or opened during a primary term that has ended
@@ -247,9 +251,6 @@ func (c *Conn) Writable(ctx context.Context) (bool, error) {
 	return c.writable, nil
 }
 
-// Database returns the name of the keyspace's database on the server.
-func (p *Pool) Database() string { return p.cfg.Dial.Database }
-
 // RecordKey returns the key that signs the redo records of multi-shard transactions.
 func (p *Pool) RecordKey() []byte { return redo.Key(p.cfg.Login.Secret()) }
 
@@ -276,6 +277,7 @@ func (p *Pool) GetAs(ctx context.Context, id *Identity, class Class, settings *S
 // fails with an error that wraps ErrExhausted or ErrFull.
 func (p *Pool) Acquire(ctx context.Context, r Request) (*Conn, error) {
 	l := &p.lanes[r.Use]
+	r.Database = p.databaseFor(&r)
 	state := claim{Request: r}
 	for {
 		g, err := p.take(ctx, l, &state)
@@ -312,7 +314,7 @@ func (p *Pool) prepare(ctx context.Context, l *lane, state *claim, g grant) (*Co
 	// The class cannot change after login, but the user can.
 	usable := c.class == state.Class
 	if usable && c.identity != state.Identity {
-		usable = c.changeUser(ctx, state.Identity, state.Settings)
+		usable = c.changeUser(ctx, &state.Request)
 	}
 	// A new connection takes its place. Trying the next idle one instead would let a user whose
 	// login is refused destroy them all.
@@ -324,30 +326,39 @@ func (p *Pool) prepare(ctx context.Context, l *lane, state *claim, g grant) (*Co
 		p.mu.Unlock()
 		return p.dial(ctx, l, state, g.priority)
 	}
-	if c.settings == state.Settings && !c.Dirty {
+	var err error
+	if c.settings != state.Settings || c.Dirty {
+		err = c.resetTo(ctx, state.Settings)
+	}
+	if err == nil {
+		err = c.Select(ctx, state.Database)
+	}
+	if err == nil {
 		return c, nil
 	}
-	if err := c.resetTo(ctx, state.Settings); err != nil {
-		c.Discard()
-		// The server would refuse the settings on any connection, and a caller that has given up
-		// would fail on each.
-		if _, fromServer := errors.AsType[*wire.MySQLError](err); fromServer || ctx.Err() != nil {
-			return nil, err
-		}
-		return nil, nil
+	// The clients of a dropped database must not destroy the connections of all others.
+	if errno.Is(err, errno.NoSuchDatabase, errno.DatabaseAccessDenied) {
+		c.Release()
+		return nil, err
 	}
-	return c, nil
+	c.Discard()
+	// The server would refuse the settings on any connection, and a caller that has given up would
+	// fail on each.
+	if _, fromServer := errors.AsType[*wire.MySQLError](err); fromServer || ctx.Err() != nil {
+		return nil, err
+	}
+	return nil, nil
 }
 
 // dial opens a connection that the lane and the claim's share already count. It returns nil without
 // an error if the server is full.
 func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacity.Priority) (*Conn, error) {
 	c := &Conn{
-		pool: p, lane: l, class: state.Class, identity: state.Identity, share: state.share,
+		pool: p, lane: l, class: state.Class, identity: state.Identity, database: state.Database, share: state.share,
 		openedAt: time.Now(), handles: newHandles(p.cfg.MaxHandles),
 	}
 	var err error
-	c.Conn, err = p.loginAs(ctx, c.identity, c.class)
+	c.Conn, err = p.loginAs(ctx, c.identity, c.class, c.database)
 	if err == nil {
 		// From here on the watchdog supervises it.
 		p.mu.Lock()

@@ -9,33 +9,56 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Database translates statements for a database that has another name on the servers.
+// Database is a database that has another name on the servers.
 type Database struct {
 	Name, DBName string
 }
 
+// Databases translates statements for the servers of one keyspace.
+type Databases []Database
+
 // Affects reports whether Translate may change sql. It does not allocate.
-func (d Database) Affects(sql []byte) bool {
-	if d.DBName == d.Name || d.DBName == "" {
-		return false
-	}
+func (list Databases) Affects(sql []byte) bool {
 	// This only saves work. Translate decides on the tree what the words mean.
-	return bytes.Contains(sql, []byte(d.Name)) || containsFold(sql, "_schema")
+	isMentioned := func(d Database) bool { return d.isMentionedIn(sql) }
+	return len(list) > 0 && (slices.ContainsFunc(list, isMentioned) || containsFold(sql, "_schema"))
 }
 
-// Translate replaces the clients' name wherever it names a database, including in routine bodies.
-// It makes information_schema report the clients' name; columns lists the columns of such a table.
-func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table string) ([]string, error)) ([]byte, error) {
-	t := translation{Database: d, isDatabase: map[int]bool{}}
+func (d Database) isMentionedIn(sql []byte) bool {
+	// These characters may be escaped in the text.
+	return bytes.Contains(sql, []byte(d.Name)) || strings.ContainsAny(d.Name, "`\"'\\")
+}
+
+// ClientName returns the clients' name for a name on the servers. It does not allocate.
+func (list Databases) ClientName(dbName []byte) (name string, isRenamed bool) {
+	for _, d := range list {
+		if d.DBName == string(dbName) {
+			return d.Name, true
+		}
+	}
+	return "", false
+}
+
+// Translate replaces the clients' names wherever they name a database, including in routine bodies.
+// It makes information_schema report the clients' names; columns lists the columns of such a table.
+func (list Databases) Translate(
+	sql []byte, mode parse.Mode, columns func(table string) ([]string, error),
+) ([]byte, error) {
+	t := translation{isDatabase: map[int]bool{}}
 	stmt, err := parse.Parse(sql, mode)
 	if err != nil {
 		stmt = &parse.OtherStmt{} // the tokens decide
 	}
 	parse.Walk(stmt, t.classify)
 	tokens := parse.Lexemes(sql, mode)
-	t.replaceNames(tokens)
-	if show, ok := stmt.(*parse.ShowStmt); ok && show.Where != nil {
-		t.replaceInShow(tokens)
+	for _, d := range list {
+		if !d.isMentionedIn(sql) {
+			continue
+		}
+		t.replaceNames(d, tokens)
+		if show, ok := stmt.(*parse.ShowStmt); ok && show.Where != nil {
+			t.replaceInShow(d, tokens)
+		}
 	}
 	var known []string
 	if ddl, ok := stmt.(*parse.DDLStmt); !ok || ddl.Object != "VIEW" {
@@ -44,7 +67,7 @@ func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table stri
 			if err != nil {
 				return nil, err
 			}
-			t.replaceMetadata(ref, names)
+			t.replaceMetadata(list, ref, names)
 			known = append(known, names...)
 		}
 	}
@@ -65,7 +88,6 @@ func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table stri
 }
 
 type translation struct {
-	Database
 	isDatabase map[int]bool // by offset, for the identifiers that the syntax tree explains
 	metadata   []*parse.TableRef
 	edits      parse.Edits
@@ -115,7 +137,7 @@ func (t *translation) classify(n parse.Node) bool {
 
 // replaceNames replaces the database name. Without a syntax tree, a.b names a table unless the text
 // also has a table or alias called a. In that case the neighboring tokens decide.
-func (t *translation) replaceNames(tokens []parse.Lexeme) {
+func (t *translation) replaceNames(d Database, tokens []parse.Lexeme) {
 	word := func(i int) string {
 		if i < 0 || i >= len(tokens) {
 			return ""
@@ -124,12 +146,12 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 	}
 	shadowed := false
 	for i, x := range tokens {
-		shadowed = shadowed || x.Name == t.Name && word(i+1) != "."
+		shadowed = shadowed || x.Name == d.Name && word(i+1) != "."
 	}
 	beforeTable := strings.Fields("FROM JOIN STRAIGHT_JOIN INTO INSERT REPLACE UPDATE IGNORE TABLE TRUNCATE EXISTS " +
 		"REFERENCES CALL HANDLER FOR")
 	for i, x := range tokens {
-		if x.Name != t.Name {
+		if x.Name != d.Name {
 			continue
 		}
 		database, known := t.isDatabase[x.Start]
@@ -139,20 +161,20 @@ func (t *translation) replaceNames(tokens []parse.Lexeme) {
 			database = !shadowed || qualifiesObject || slices.Contains(beforeTable, word(i-1))
 		}
 		if database || word(i+1) == "." && slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, word(i-2)) {
-			t.replace(x.Span, value.Ident(t.DBName))
+			t.replace(x.Span, value.Ident(d.DBName))
 		}
 	}
 }
 
 // replaceInShow translates the WHERE clause of SHOW.
-func (t *translation) replaceInShow(tokens []parse.Lexeme) {
+func (t *translation) replaceInShow(d Database, tokens []parse.Lexeme) {
 	column := ""
 	for _, x := range tokens {
 		switch {
-		case strings.EqualFold(x.Name, "Tables_in_"+t.Name):
-			t.replace(x.Span, value.Ident("Tables_in_"+t.DBName))
-		case x.Value == t.Name && (column == "DB" || column == "DATABASE"):
-			t.replace(x.Span, String(t.DBName))
+		case strings.EqualFold(x.Name, "Tables_in_"+d.Name):
+			t.replace(x.Span, value.Ident("Tables_in_"+d.DBName))
+		case x.Value == d.Name && (column == "DB" || column == "DATABASE"):
+			t.replace(x.Span, String(d.DBName))
 		case x.Name != "" && !slices.Contains([]string{"IN", "LIKE", "NOT"}, x.Word):
 			column = strings.ToUpper(x.Name)
 		}
@@ -160,16 +182,24 @@ func (t *translation) replaceInShow(tokens []parse.Lexeme) {
 }
 
 // replaceMetadata replaces an information_schema table with a derived table that renames the
-// database. It hides an unrelated database that has the clients' name.
-func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
+// databases. It hides unrelated databases that have the clients' names.
+func (t *translation) replaceMetadata(list Databases, ref *parse.TableRef, columns []string) {
+	var cases strings.Builder
+	var clientNames, serverNames []string
+	for _, d := range list {
+		cases.WriteString(" WHEN " + String(d.DBName) + " THEN " + String(d.Name))
+		clientNames = append(clientNames, String(d.Name))
+		serverNames = append(serverNames, String(d.DBName))
+	}
 	items, where := make([]string, len(columns)), ""
 	for i, name := range columns {
 		c := value.Ident(name)
 		items[i] = c
 		if strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
-			items[i] = "IF(" + c + " = " + String(t.DBName) + ", " + String(t.Name) + ", " + c + ") AS " + c
+			items[i] = "CASE " + c + cases.String() + " ELSE " + c + " END AS " + c
 			if where == "" {
-				where = " WHERE " + c + " <> " + String(t.Name)
+				where = " WHERE " + c + " NOT IN (" + strings.Join(clientNames, ", ") + ") OR " +
+					c + " IN (" + strings.Join(serverNames, ", ") + ")"
 			}
 		}
 	}

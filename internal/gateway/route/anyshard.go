@@ -168,7 +168,7 @@ func (r *Router) Substitute(h *BufferState, sh *discovery.Shard) *discovery.Endp
 	if h.Choice == plan.NoChoice || h.losses > 1 {
 		return nil
 	}
-	if r.Targets.Moved(sh) { // the statement needs another plan, which Buffer reports
+	if r.moved(sh) { // the statement needs another plan, which Buffer reports
 		return nil
 	}
 	return r.substituteIn(r.Snapshot(), h, sh)

@@ -147,7 +147,7 @@ func (r *Router) Buffer(
 	for retryDue := false; ; {
 		// The channel is taken before the state is read, so that no change in between is missed.
 		changed := r.Targets.Changed()
-		if r.Targets.Moved(sh) {
+		if r.moved(sh) {
 			h.stopErr = movedError(sh)
 			return nil, false
 		}

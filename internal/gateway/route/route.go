@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -92,8 +93,8 @@ func SystemSchema(name string) bool {
 	return false
 }
 
-// Router selects shards and servers for one session. All methods except Find are safe for
-// concurrent use.
+// Router selects shards and servers for one session. All methods except Find and SetDatabases are
+// safe for concurrent use.
 type Router struct {
 	Targets     *discovery.Watcher
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
@@ -107,11 +108,39 @@ type Router struct {
 	// be within the lag limit, or nil. It prefers the gateway's cell. It may be nil.
 	FreshReplica func(sh *discovery.Shard) *discovery.Endpoint
 
-	scratch [64]byte // keyspace ID buffer for Find
+	together []*discovery.Database // see Databases
+	scratch  [64]byte              // keyspace ID buffer for Find
 }
 
 // Snapshot returns the current topology for the session's tablet type.
 func (r *Router) Snapshot() *discovery.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
+
+// SetDatabases records the databases of the plan that is about to run.
+func (r *Router) SetDatabases(snap *discovery.Snapshot, names []string) {
+	clear(r.together)
+	r.together = r.together[:0]
+	if len(names) < 2 {
+		return
+	}
+	for _, name := range names {
+		if db := snap.Databases[name]; db != nil {
+			r.together = append(r.together, db)
+		}
+	}
+}
+
+// Databases returns the databases of the running plan if it has several. A query for the shard of
+// one may then use the tables of the others too.
+func (r *Router) Databases() []*discovery.Database { return r.together }
+
+// moved reports whether the running statement needs another plan, because rows that it expects on
+// sh may now be elsewhere.
+func (r *Router) moved(sh *discovery.Shard) bool {
+	return r.Targets.Moved(sh) || slices.ContainsFunc(r.together, func(db *discovery.Database) bool {
+		there := db.On(sh)
+		return there != nil && r.Targets.Moved(there)
+	})
+}
 
 // ErrMoved means that a shard is no longer serving and its rows have moved to other shards. Nothing
 // was sent, and the caller must plan the statement again.

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -16,12 +15,8 @@ import (
 
 // resultNames replaces the servers' database names with the clients' in a result.
 type resultNames struct {
-	databases []rewrite.Database
+	databases rewrite.Databases
 	report    bool // the rows come from SHOW or table maintenance, and may contain the names
-}
-
-func renamed(db *discovery.Database) bool {
-	return db != nil && db.DBName != db.Name && db.DBName != ""
 }
 
 func isReport(p *plan.Plan) bool { return p.Class == plan.Show || p.Class == plan.DDL }
@@ -32,67 +27,93 @@ func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
 		return true
 	}
 	// Forwarding replaces the database name in column definitions, but not in rows.
-	return isReport(p) && p.Fast != nil && renamed(snap.Databases[p.Fast.Database])
+	return isReport(p) && p.Fast != nil && len(resultNamesOf(snap, p).databases) > 0
 }
 
 func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
-	tables := p.Tables
-	// A statement such as SHOW TABLES has a database but no tables.
-	if p.Fast != nil {
-		tables = []string{p.Fast.Database}
-	}
-	for _, table := range tables {
-		if name, _, _ := strings.Cut(table, "."); renamed(snap.Databases[name]) {
-			n.databases = append(n.databases, backend.DatabaseOf(snap.Databases[name]))
-			n.report = isReport(p)
+	route, isRoute := p.Root.(*plan.Route)
+	switch {
+	// One server answers, and may name any of its databases.
+	case p.Fast != nil:
+		if ks := snap.KeyspaceOf(p.Fast.Database); ks != nil {
+			n.databases = ks.Renamed
 		}
+	case isRoute && p.Class == plan.Show:
+		n.add(snap, route.Dest.Databases)
+	default:
+		n.add(snap, p.Tables)
 	}
+	n.report = len(n.databases) > 0 && isReport(p)
 	return n
 }
 
+// add adds the renamed ones among some databases, or among the databases of qualified tables.
+func (n *resultNames) add(snap *discovery.Snapshot, names []string) {
+	for _, qualified := range names {
+		name, _, _ := strings.Cut(qualified, ".")
+		if db := snap.Databases[name]; db != nil && db.DBName != db.Name && db.DBName != "" {
+			n.databases = append(n.databases, rewrite.Database{Name: db.Name, DBName: db.DBName})
+		}
+	}
+}
+
 func (n resultNames) columns(cols []wire.Column) []wire.Column {
-	for _, d := range n.databases {
-		// The definitions belong to the caller.
-		cols = slices.Clone(cols)
-		for i := range cols {
-			if cols[i].Schema == d.DBName {
-				cols[i].Schema = d.Name
-			}
+	if len(n.databases) == 0 {
+		return cols
+	}
+	// The definitions belong to the caller.
+	cols = slices.Clone(cols)
+	for i := range cols {
+		if name, ok := n.databases.ClientName([]byte(cols[i].Schema)); ok {
+			cols[i].Schema = name
+		}
+		for _, d := range n.databases {
 			// The column of SHOW TABLES is named after the database, and may end with the LIKE
 			// pattern.
-			if rest, ok := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.DBName); ok && n.report {
+			rest, hasPrefix := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.DBName)
+			isWholeName := rest == "" || strings.HasPrefix(rest, " (")
+			if n.report && hasPrefix && isWholeName {
 				cols[i].Name = "Tables_in_" + d.Name + rest
+				break
 			}
 		}
 	}
 	return cols
 }
 
-func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
-	d := n.databases[0] // a report is about one database
-	values = slices.Clone(values)
-	from, to := value.Ident(d.DBName), value.Ident(d.Name)
+func (n resultNames) row(cols []wire.Column, original [][]byte) [][]byte {
+	values := slices.Clone(original)
 	for i, v := range values {
-		// Only these columns contain the database name. Elsewhere the same text would be data.
-		switch name := cols[i].Name; {
+		// Only these columns contain a database name. Elsewhere the same text would be data.
+		switch column := cols[i].Name; {
 		case len(v) == 0:
-		case (name == "Db" || name == "Database") && string(v) == d.DBName,
-			name == "Table" && bytes.HasPrefix(v, []byte(d.DBName+".")):
-			values[i] = append([]byte(d.Name), v[len(d.DBName):]...)
-		case name == "Create Database":
-			values[i] = bytes.Replace(v, []byte(from), []byte(to), 1)
-		case strings.HasPrefix(name, "Create "), strings.HasSuffix(name, "Statement"):
-			values[i] = bytes.ReplaceAll(v, []byte(from+"."), []byte(to+"."))
+		case column == "Db", column == "Database":
+			if name, ok := n.databases.ClientName(v); ok {
+				values[i] = []byte(name)
+			}
+		case column == "Table":
+			dbName, table, isQualified := bytes.Cut(v, []byte("."))
+			if name, ok := n.databases.ClientName(dbName); ok && isQualified {
+				values[i] = append([]byte(name+"."), table...)
+			}
+		case column == "Create Database": // the column Database precedes it
+			values[i] = bytes.Replace(v, []byte(value.Ident(string(original[0]))),
+				[]byte(value.Ident(string(values[0]))), 1)
+		case strings.HasPrefix(column, "Create "), strings.HasSuffix(column, "Statement"):
+			for _, d := range n.databases {
+				v = bytes.ReplaceAll(v, []byte(value.Ident(d.DBName)+"."), []byte(value.Ident(d.Name)+"."))
+			}
+			values[i] = v
 		}
 	}
 	return values
 }
 
 // headerPatcher replaces the database name in the column definitions that begin a forwarded
-// response. It reuses its buffers, and does nothing if the database has the same name on the
+// response. It reuses its buffers, and does nothing if all databases have the same names on the
 // servers.
 type headerPatcher struct {
-	database     rewrite.Database
+	databases    rewrite.Databases
 	left         int // definitions still to come; -1 before the column count
 	partial, out []byte
 }
@@ -100,7 +121,7 @@ type headerPatcher struct {
 func (h *headerPatcher) reset(kind wire.ResponseKind) {
 	h.left, h.partial = 0, h.partial[:0]
 	hasColumns := kind == wire.ResponseQuery || kind == wire.ResponseCursor
-	if hasColumns && h.database.DBName != h.database.Name && h.database.DBName != "" {
+	if hasColumns && len(h.databases) > 0 {
 		h.left = -1
 	}
 }
@@ -110,17 +131,16 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 	if h.left == 0 {
 		return chunk
 	}
-	const header, schemaAt = 4, 8 // the schema follows the length-encoded string "def"
+	const header = 4
 	h.partial = append(h.partial, chunk...)
 	h.out = h.out[:0]
-	in, from, to := h.partial, h.database.DBName, h.database.Name
+	in := h.partial
 	for h.left != 0 && len(in) >= header {
 		size := int(in[0]) | int(in[1])<<8 | int(in[2])<<16
 		if len(in) < header+size {
 			break
 		}
 		packet := in[:header+size]
-		end := schemaAt + 1 + len(from) // of the schema, if it is the database
 		in = in[len(packet):]
 		h.left--
 		// The first packet is the column count, unless the response is an OK or an error.
@@ -130,9 +150,9 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 				n, _ := wire.LenencInt(packet[header:])
 				h.left = int(n)
 			}
-		} else if len(packet) > end && int(packet[schemaAt]) == len(from) && string(packet[schemaAt+1:end]) == from {
+		} else if to, end := h.renamedSchema(packet); to != "" {
 			// The packet keeps its sequence number, and gets a new length.
-			size += len(to) - len(from)
+			size += len(to) - (end - schemaAt - 1)
 			h.out = append(append(h.out, byte(size), byte(size>>8), byte(size>>16)), packet[3:schemaAt]...)
 			h.out = wire.AppendLenencString(h.out, to)
 			packet = packet[end:]
@@ -145,4 +165,22 @@ func (h *headerPatcher) patch(chunk []byte) []byte {
 	}
 	h.partial = append(h.partial[:0], in...)
 	return h.out
+}
+
+// schemaAt is the offset of the schema in a column definition. It follows the packet's header and
+// the length-encoded string "def".
+const schemaAt = 8
+
+// renamedSchema returns the clients' name for the schema of a column definition and the offset at
+// which the schema ends, or "" if it has no other name.
+func (h *headerPatcher) renamedSchema(packet []byte) (name string, end int) {
+	if len(packet) <= schemaAt {
+		return "", 0
+	}
+	end = schemaAt + 1 + int(packet[schemaAt]) // a name has at most 192 bytes, so its length has one
+	if len(packet) <= end {
+		return "", 0
+	}
+	name, _ = h.databases.ClientName(packet[schemaAt+1 : end])
+	return name, end
 }

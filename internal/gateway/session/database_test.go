@@ -18,7 +18,7 @@ func resultIn(schema string) (out []byte) {
 }
 
 func patchInChunks(response []byte, size int) (out []byte) {
-	h := headerPatcher{database: rewrite.Database{Name: "legacy", DBName: "olddb"}}
+	h := headerPatcher{databases: rewrite.Databases{{Name: "old", DBName: "o"}, {Name: "legacy", DBName: "olddb"}}}
 	h.reset(wire.ResponseQuery)
 	for chunk := range slices.Chunk(response, size) {
 		out = append(out, h.patch(chunk)...)

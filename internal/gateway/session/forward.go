@@ -65,7 +65,7 @@ func (s *Session) requestFor(st *statement) (request, error) {
 		s.buf.rewritten = edits.Append(s.buf.rewritten[:0], st.sql, st.slots)
 		req = request{sql: s.buf.rewritten}
 	}
-	if !s.buf.header.database.Affects(req.sql) {
+	if !s.buf.header.databases.Affects(req.sql) {
 		return req, nil
 	}
 	sql, err := s.back.ForServer(st.shard, req.sql)
@@ -75,7 +75,7 @@ func (s *Session) requestFor(st *statement) (request, error) {
 // forwardToShard runs st on st.shard, inside or outside a transaction.
 func (s *Session) forwardToShard(st *statement) (err error) {
 	sh, p := st.shard, st.plan
-	s.buf.header.database = backend.DatabaseOf(sh.Database)
+	s.buf.header.databases = sh.Keyspace.Renamed
 	var req request
 	if st.prepared == nil {
 		if req, err = s.requestFor(st); err != nil {
@@ -123,7 +123,7 @@ func (s *Session) runAutocommit(st *statement, ep *discovery.Endpoint, f func(*p
 	write := st.plan.Writes()
 	buffering := route.BufferState{Choice: st.choice}
 	for attempt := 0; ; attempt++ {
-		c, err := s.back.Get(ep, write, buffering.BriefWait(st.shard))
+		c, err := s.back.Get(&buffering, st.shard, ep, write)
 		if err != nil {
 			// Nothing was sent, so even a write can wait for another server.
 			next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, st.shard, ep, err)

@@ -57,6 +57,7 @@ func (s *Session) applyRules(shape *digests.Shape, sql []byte, slots []parse.Slo
 // because an interrupted write can have an unknown outcome.
 func (s *Session) beginPlan(p *plan.Plan) {
 	s.stmt.digest.Type = p.Type()
+	s.back.Route.SetDatabases(s.stmt.snap, p.Databases)
 	// The stricter limit applies. The gateway's own exempts locking reads; a rule's does not.
 	limit, global := s.stmt.ticket.Timeout, s.shared.Limits.QueryTimeout
 	globalIsStricter := global > 0 && (limit == 0 || global < limit)

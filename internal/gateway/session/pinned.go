@@ -133,8 +133,9 @@ func (s *Session) pinnedTarget(q *query) (backend.Target, error) {
 				"a named lock in a statement on shard "+to.Shard.Keyspace.Name+"/"+to.Shard.Name,
 				"take the lock in a separate statement")
 		}
+		return backend.Target{Shard: to.Shard}, nil // this value has the statement's database
 	}
-	return backend.Target{Shard: lockShard}, nil
+	return backend.Target{Shard: s.back.InSessionDatabase(q.snap, lockShard)}, nil
 }
 
 // queryPinned runs a statement on c and reads back the state that it changed.

@@ -222,6 +222,7 @@ func (s *Session) admit(st *statement) error {
 		c.Observe(&s.cutovers, s.back.Tx.OnServers())
 	}
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot()}
+	s.back.Route.SetDatabases(nil, nil)
 	st.local, st.explicitID = false, false
 	if st.prepared != nil {
 		return nil // comExecute has applied the rules, and the plan is not in the shared cache

@@ -42,7 +42,7 @@ type Participant struct {
 	Term            uint64
 	// Conn is the connection with the application's open transaction. The caller keeps ownership.
 	Conn *pool.Conn
-	// Database is the connection's default database.
+	// Database is the default database of the statements in Redo that name none.
 	Database string
 	// Settings is the SET statement for the session's settings, or "". A replay runs it first.
 	Settings string

@@ -119,6 +119,13 @@ func CheckStatementSet(stmt parse.Statement) error {
 	if !ok || st.Special != "STATEMENT" {
 		return nil
 	}
+	// It would change the default database of a pooled connection, and not that of the session.
+	if _, isUse := st.Body.(*parse.UseStmt); isUse {
+		return errcode.New(errcode.Unsupported, "SET STATEMENT for USE", "send USE by itself")
+	}
+	if err := CheckStatementSet(st.Body); err != nil {
+		return err
+	}
 	for i := range st.Items {
 		e := st.Items[i].Value
 		if u, ok := e.(*parse.Unary); ok {

@@ -1,10 +1,12 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -224,6 +226,24 @@ func (k *call) ok() (wire.OK, error) {
 func (c *Conn) Ping(ctx context.Context) error {
 	_, err := c.simpleCommand(ctx, wire.ComPing)
 	return err
+}
+
+// InitDBUTF8 is InitDB for a name in UTF-8 on a connection that may use another character set.
+func (c *Conn) InitDBUTF8(ctx context.Context, db string) error {
+	if !strings.ContainsFunc(db, func(r rune) bool { return r >= utf8.RuneSelf }) {
+		return c.InitDB(ctx, db)
+	}
+	// A server reads the name in character_set_client.
+	const saved = "@_pelorus_charset"
+	if _, err := c.Exec(ctx, "SET "+saved+" = @@character_set_client, character_set_client = utf8mb4"); err != nil {
+		return err
+	}
+	failure := c.InitDB(ctx, db)
+	if _, err := c.Exec(ctx, "SET character_set_client = "+saved+", "+saved+" = NULL"); err != nil {
+		_ = c.Kill() // it would misread the next statements
+		return cmp.Or(failure, err)
+	}
+	return failure
 }
 
 // InitDB changes the default database.
