@@ -14,15 +14,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 )
 
-func (a *Agent) storedObjects() objects.Database {
-	return objects.Database{DB: cmp.Or(a.rootDB(), a.db), Name: a.database()}
+// storedObjects returns the database with the given name on the server, or the first for "".
+func (a *Agent) storedObjects(name string) objects.Database {
+	return objects.Database{DB: cmp.Or(a.rootDB(), a.db), Name: cmp.Or(name, a.database())}
 }
 
 // ReadObjects describes the views, routines, triggers and events of the keyspace's database.
 func (s *service) ReadObjects(
-	ctx context.Context, _ *connect.Request[tabletv1.ReadObjectsRequest],
+	ctx context.Context, req *connect.Request[tabletv1.ReadObjectsRequest],
 ) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
-	resp, err := s.agent.storedObjects().Read(ctx)
+	resp, err := s.agent.storedObjects(req.Msg.GetDatabase()).Read(ctx)
 	if err != nil {
 		return nil, executeError(err)
 	}
@@ -59,7 +60,7 @@ func (s *service) ApplyObjects(
 		return nil, connect.NewError(connect.CodeAborted,
 			fmt.Errorf("the movement of %s has changed since the request was made", req.Msg.GetWorkflow()))
 	}
-	if err := a.storedObjects().Apply(ctx, req.Msg, a.log); err != nil {
+	if err := a.storedObjects(req.Msg.GetDatabase()).Apply(ctx, req.Msg, a.log); err != nil {
 		return nil, executeError(err)
 	}
 	return connect.NewResponse(&tabletv1.ApplyObjectsResponse{}), nil

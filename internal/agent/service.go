@@ -668,7 +668,7 @@ func executeError(err error) error {
 func (s *service) GetSchema(
 	ctx context.Context, req *connect.Request[tabletv1.GetSchemaRequest],
 ) (*connect.Response[tabletv1.GetSchemaResponse], error) {
-	database := s.agent.database()
+	database := cmp.Or(req.Msg.GetDatabase(), s.agent.database())
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
 		if req.Msg.GetSizesOnly() {

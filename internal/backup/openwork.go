@@ -129,7 +129,7 @@ func (p *planner) hasStarted(ctx context.Context, m *reshardv1.Movement, all []S
 	hasRun := func(m *reshardv1.Movement) bool {
 		return m.GetGeneration() > 1 || m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_STOPPED
 	}
-	if hasRun(m) || !move.AcrossKeyspaces(m) {
+	if hasRun(m) || move.Reshards(m) {
 		return true, nil
 	}
 	for i := len(all) - 1; i >= max(0, len(all)-maxSnapshotSearch); i-- {

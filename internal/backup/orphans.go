@@ -42,7 +42,7 @@ func copiedTables(m *reshardv1.Movement) (names []string) {
 
 // orphansOf returns what a restore removes of a movement. started is Orphan.started.
 func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
-	if !move.AcrossKeyspaces(m) { // the targets of a reshard do not serve, so they are not restored
+	if move.Reshards(m) { // the targets of a reshard do not serve, so they are not restored
 		return nil
 	}
 	if hasEnded(m) {
@@ -93,13 +93,13 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 	hasReceiving := slices.Contains(keyspaces, receiving)
 	switch {
 	case hasEnded(m):
-		if hasReceiving && move.AcrossKeyspaces(m) {
+		if hasReceiving && !move.Reshards(m) {
 			notes = append(notes, fmt.Sprintf("the pending cleanup of workflow %s is finished", id))
 		}
 		return notes
 	case !hasServing && !hasReceiving:
 		return nil
-	case !move.AcrossKeyspaces(m):
+	case move.Reshards(m):
 		return []string{fmt.Sprintf("reshard %s is not restored; %s has the shards that took its writes", id, serving)}
 	case !hasReceiving:
 		notes = append(notes, fmt.Sprintf("workflow %s, which was copying rows from %s to %s, is not restored",
@@ -231,7 +231,7 @@ func (t *Topology) needsOtherKeyspace(r vschema.Rule, restored []string) bool {
 
 // endsWithWorkflow reports whether a rule belongs to a movetables workflow and is not restored.
 func endsWithWorkflow(r vschema.Rule, m *reshardv1.Movement) bool {
-	if !move.AcrossKeyspaces(m) || move.Materializes(m) || hasEnded(m) {
+	if move.Reshards(m) || move.Materializes(m) || hasEnded(m) {
 		return false
 	}
 	from, _, forOneType := strings.Cut(r.FromTable, "@")

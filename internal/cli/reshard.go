@@ -72,12 +72,12 @@ func (a *app) materializeCommand() *cobra.Command {
 }
 
 func (a *app) materializeCreate() *cobra.Command {
-	var source, query, into string
+	var source, target, query, into string
 	var copyOpts copyFlags
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use:   "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE",
-		Short: "Create a materialized table in KEYSPACE and keep it in sync",
+		Use:   "create KEYSPACE.NAME --source DATABASE [--target DATABASE] --query SELECT --into TABLE",
+		Short: "Create a materialized table in a database of KEYSPACE and keep it in sync",
 		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
 			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
 		Args: exactArgs("KEYSPACE.NAME"),
@@ -88,7 +88,7 @@ func (a *app) materializeCreate() *cobra.Command {
 			req := &controlv1.CreateMaterializeRequest{
 				Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun,
 				By: proto.String(currentUser()), NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
-				CopyFrom: copyOpts.from,
+				CopyFrom: copyOpts.from, Target: &target,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMaterialize, req)
 			if err != nil {
@@ -98,7 +98,8 @@ func (a *app) materializeCreate() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().StringVar(&source, "source", "", "keyspace that the query reads from (required)")
+	cmd.Flags().StringVar(&source, "source", "", "database that the query reads from (required)")
+	cmd.Flags().StringVar(&target, "target", "", "database of KEYSPACE that gets the result (default: its first)")
 	cmd.Flags().StringVar(&query, "query", "",
 		"SELECT statement on one source table, optionally with GROUP BY (required)")
 	cmd.Flags().StringVar(&into, "into", "", "name of the table to create for the result (required)")
@@ -236,14 +237,14 @@ func (a *app) reportCopy(
 }
 
 func (a *app) moveTablesCreate() *cobra.Command {
-	var source string
+	var source, target string
 	var tables []string
 	var all bool
 	var copyOpts copyFlags
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use:     "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables",
-		Short:   "Start copying tables from the source keyspace into KEYSPACE",
+		Use:     "create KEYSPACE.NAME --source DATABASE [--target DATABASE] --tables A,B|--all-tables",
+		Short:   "Start copying tables from the source into a database of KEYSPACE",
 		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
 		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -256,7 +257,7 @@ func (a *app) moveTablesCreate() *cobra.Command {
 			req := &controlv1.CreateMoveTablesRequest{
 				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(currentUser()),
 				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
-				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from,
+				OnDdl: copyOpts.onDDL.value, CopyFrom: copyOpts.from, Target: &target,
 			}
 			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMoveTables, req)
 			if err != nil {
@@ -266,9 +267,10 @@ func (a *app) moveTablesCreate() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().StringVar(&source, "source", "", "keyspace to move the tables from (required)")
+	cmd.Flags().StringVar(&source, "source", "", "database to move the tables from (required)")
+	cmd.Flags().StringVar(&target, "target", "", "database of KEYSPACE to move the tables to (default: its first)")
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to move")
-	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source keyspace except sequence tables")
+	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source except sequence tables")
 	copyOpts.register(cmd)
 	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd

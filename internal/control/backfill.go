@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -19,8 +18,12 @@ func (s ReshardService) BackfillLookup(
 	ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest],
 ) (*connect.Response[controlv1.BackfillLookupResponse], error) {
 	m := req.Msg
+	db, err := s.Movement.Resolve(ctx, m.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
 	request := run.Request{
-		ID: backfill.WorkflowID(m.GetKeyspace(), m.GetVindex(), time.Now()), Kind: backfill.Kind,
+		ID: backfill.WorkflowID(db.Keyspace, db.Name, m.GetVindex(), time.Now()), Kind: backfill.Kind,
 		Title:  "backfill the " + m.GetVindex() + " lookup vindex",
 		Spec:   &reshardv1.BackfillSpec{Keyspace: m.Keyspace, Vindex: m.Vindex},
 		Claims: []string{"vindex " + m.GetKeyspace() + "." + m.GetVindex()}, By: m.GetBy(),
@@ -31,19 +34,13 @@ func (s ReshardService) BackfillLookup(
 	}
 	// Claim the shards' rows to exclude movements: rows that arrive through a stream get no lookup
 	// rows.
-	doc, err := s.Movement.VSchemaDocument(ctx, m.GetKeyspace())
-	if err != nil {
-		return nil, err
+	holder := db
+	if name, _, ok := strings.Cut(db.Doc.Vindexes[m.GetVindex()].Params["table"], "."); ok {
+		if holder, err = s.Movement.Resolve(ctx, strings.Trim(name, "`")); err != nil {
+			return nil, err
+		}
 	}
-	lookupKeyspace, _, ok := strings.Cut(strings.Trim(doc.Vindexes[m.GetVindex()].Params["table"], "`"), ".")
-	if !ok {
-		lookupKeyspace = m.GetKeyspace()
-	}
-	_, _, rowClaims, err := s.servingShards(ctx, m.GetKeyspace(), strings.Trim(lookupKeyspace, "`"))
-	if err != nil {
-		return nil, err
-	}
-	request.Claims = append(request.Claims, slices.Compact(slices.Sorted(slices.Values(rowClaims)))...)
+	request.Claims = append(request.Claims, rowsClaims(db, holder)...)
 	w, err := s.Workflows.Begin(ctx, request)
 	return respond(&controlv1.BackfillLookupResponse{Workflow: w}, err)
 }

@@ -135,10 +135,21 @@ func (s ReshardService) CreateMoveTables(
 	if err := validateMovement(m.GetId(), m.GetCopyFrom()); err != nil {
 		return nil, err
 	}
-	target, _, _ := strings.Cut(m.GetId(), ".")
+	from, to, err := s.resolveEnds(ctx, m.GetId(), m.GetSource(), m.GetTarget())
+	if err != nil {
+		return nil, err
+	}
+	target := to.Name
 	spec := &reshardv1.MoveTablesSpec{
+		SourceShards: from.Shards, TargetShards: to.Shards,
 		Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes,
 		NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority, CopyFrom: m.GetCopyFrom(),
+	}
+	if !from.IsFirst() {
+		spec.SourceKeyspace = &from.Keyspace
+	}
+	if !to.IsFirst() {
+		spec.TargetKeyspace = &to.Keyspace
 	}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {
@@ -148,11 +159,7 @@ func (s ReshardService) CreateMoveTables(
 		ID: m.GetId(), Kind: movetables.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("move %s from %s to %s", what, spec.GetSource(), target),
 	}
-	var err error
-	if spec.SourceShards, spec.TargetShards, request.Claims, err = s.servingShards(ctx, spec.GetSource(),
-		target); err != nil {
-		return nil, err
-	}
+	request.Claims = rowsClaims(from, to)
 	list, err := s.preflight(ctx, request, m.GetDryRun())
 	if err != nil {
 		return nil, err
@@ -164,30 +171,34 @@ func (s ReshardService) CreateMoveTables(
 	return respond(&controlv1.CreateMoveTablesResponse{Workflow: w}, err)
 }
 
-// servingShards returns the serving shards of the source and target keyspaces, and the workflow
-// claims on their rows.
-func (s ReshardService) servingShards(
-	ctx context.Context, source, target string,
-) (from, to, claims []string, err error) {
-	for _, side := range []struct {
-		keyspace string
-		shards   *[]string
-	}{{source, &from}, {target, &to}} {
-		if _, _, err := s.Movement.Topo.Keyspace(ctx, side.keyspace); err != nil {
-			return nil, nil, nil, fmt.Errorf("keyspace %s: %w", side.keyspace, err)
-		}
-		list, err := s.Movement.Topo.Shards(ctx, side.keyspace)
-		if err != nil {
-			return nil, nil, nil, err
-		}
-		for _, sh := range list {
-			if sh.GetServing() {
-				*side.shards = append(*side.shards, sh.GetName())
-				claims = append(claims, topo.RowsClaim(side.keyspace, sh.GetName()))
-			}
+// resolveEnds returns the source and the target of a workflow between databases. An empty target is
+// the first database of the keyspace that the ID names.
+func (s ReshardService) resolveEnds(
+	ctx context.Context, id, source, target string,
+) (from, to *movement.Database, err error) {
+	keyspace, name, _ := strings.Cut(id, ".")
+	if from, err = s.Movement.Resolve(ctx, source); err != nil {
+		return nil, nil, err
+	}
+	if to, err = s.Movement.Resolve(ctx, cmp.Or(target, keyspace)); err != nil {
+		return nil, nil, err
+	}
+	if to.Keyspace != keyspace {
+		return nil, nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
+			"a workflow is named after the keyspace of its target; use %s.%s with --target %s", to.Keyspace, name, to.Name))
+	}
+	return from, to, nil
+}
+
+// rowsClaims returns the workflow claims on the rows of the shards that serve the databases.
+func rowsClaims(databases ...*movement.Database) (claims []string) {
+	for _, db := range databases {
+		for _, shard := range db.Shards {
+			claims = append(claims, topo.RowsClaim(db.Keyspace, shard))
 		}
 	}
-	return from, to, claims, nil
+	slices.Sort(claims)
+	return slices.Compact(claims)
 }
 
 // CreateMaterialize implements the API.
@@ -198,18 +209,19 @@ func (s ReshardService) CreateMaterialize(
 	if err := validateMovement(m.GetId(), m.GetCopyFrom()); err != nil {
 		return nil, err
 	}
-	target, _, _ := strings.Cut(m.GetId(), ".")
+	from, to, err := s.resolveEnds(ctx, m.GetId(), m.GetSource(), m.GetTarget())
+	if err != nil {
+		return nil, err
+	}
+	target := to.Name
 	spec := &reshardv1.MaterializeSpec{
+		SourceShards: from.Shards, TargetShards: to.Shards,
 		Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, NoThrottle: m.NoThrottle, Priority: m.Priority,
 		CopyFrom: m.GetCopyFrom(),
 	}
 	request := run.Request{
 		ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource()),
-	}
-	var err error
-	if spec.SourceShards, spec.TargetShards, _, err = s.servingShards(ctx, spec.GetSource(), target); err != nil {
-		return nil, err
 	}
 	request.Claims = []string{"table " + target + "." + m.GetInto()} // other workflows may read the same source
 	if m.GetDryRun() {

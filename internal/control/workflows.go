@@ -142,21 +142,28 @@ func (s *Server) listWorkflows(ctx context.Context, f run.Filter) ([]*workflowv1
 	wantsBackfills := f.Kind == "" || f.Kind == backfill.Kind
 	for name, view := range s.Fleet.Keyspaces() {
 		selected := f.Keyspace == "" || f.Keyspace == name
-		// A failed backfill leaves its vindex write-only. This test spares most keyspaces a listing
-		// of their finished workflows.
-		mayHaveFailed := strings.Contains(view.VSchema, backfill.WriteOnly)
-		if !wantsBackfills || !selected || !mayHaveFailed {
+		if !wantsBackfills || !selected {
 			continue
 		}
-		doc, err := vschema.Parse(view.VSchema)
-		if err != nil {
-			continue // reported as vschema_problem
+		// A failed backfill leaves its vindex write-only. This test spares most keyspaces a listing
+		// of their finished workflows.
+		docs := map[string]*vschema.Document{}
+		for _, db := range view.Databases {
+			if !strings.Contains(db.VSchema, backfill.WriteOnly) {
+				continue
+			}
+			if doc, err := vschema.Parse(db.VSchema); err == nil { // otherwise reported as vschema_problem
+				docs[db.Name] = doc
+			}
+		}
+		if len(docs) == 0 {
+			continue
 		}
 		history, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: name, Kind: backfill.Kind, Finished: true})
 		if err != nil {
 			return nil, err
 		}
-		for _, w := range backfill.Unresolved(history, doc) {
+		for _, w := range backfill.Unresolved(history, docs) {
 			list = append(slices.DeleteFunc(list, func(o *workflowv1.Workflow) bool { return o.GetId() == w.GetId() }),
 				w)
 		}

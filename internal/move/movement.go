@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -27,7 +27,7 @@ func ParseStreamID(id string) (workflow string, generation uint32, ok bool) {
 
 // TargetsOf returns the indexes of the targets that receive rows from a source. These are the
 // targets whose key ranges overlap the source's. All targets are included if this source supplies
-// the tables that every target holds in full, or if they are in another keyspace.
+// the tables that every target holds in full, or unless the movement is a reshard.
 func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
 	ranges, err := KeyRanges(m.GetTargets())
 	if err != nil {
@@ -43,15 +43,23 @@ func targetsOf(m *reshardv1.Movement, source int, ranges []vindex.KeyRange) ([]i
 	if err != nil {
 		return nil, err
 	}
-	isHeldInFull := func(t *reshardv1.MovedTable) bool { return t.GetOnTargets() == nil }
-	toAll := source == 0 && slices.ContainsFunc(m.GetTables(), isHeldInFull)
+	toAll := !Reshards(m) || source == 0 && hasTableHeldInFull(m)
 	var out []int
-	for i, t := range m.GetTargets() {
-		if toAll || t.GetKeyspace() != from.GetKeyspace() || sourceRange.Intersects(ranges[i]) {
+	for i := range m.GetTargets() {
+		if toAll || sourceRange.Intersects(ranges[i]) {
 			out = append(out, i)
 		}
 	}
 	return out, nil
+}
+
+// hasTableHeldInFull reports whether every target of a reshard gets all rows of some table.
+func hasTableHeldInFull(m *reshardv1.Movement) bool {
+	isHeldInFull := func(t *reshardv1.MovedTable) bool { return t.GetOnTargets() == nil }
+	hasOne := func(d *reshardv1.MovedDatabase) bool {
+		return d.GetSpread() && slices.ContainsFunc(d.GetTables(), isHeldInFull)
+	}
+	return slices.ContainsFunc(m.GetTables(), isHeldInFull) || slices.ContainsFunc(m.GetDatabases(), hasOne)
 }
 
 // KeyRanges returns the key range of each shard.
@@ -89,32 +97,21 @@ func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 // query.
 const StagingTablePrefix = "_rows_of_"
 
-// AcrossKeyspaces reports whether a movement's target is another keyspace. In that case both source
-// and target shards serve, and writes are blocked per table.
-func AcrossKeyspaces(m *reshardv1.Movement) bool {
-	return len(m.GetSources()) > 0 && len(m.GetTargets()) > 0 &&
-		m.GetSources()[0].GetKeyspace() != m.GetTargets()[0].GetKeyspace()
-}
-
 // IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its
 // keyspace.
 func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
-		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
+		return Reshards(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
 				return e.GetKeyspace() == keyspace && e.GetShard() == shard
 			})
 	})
 }
 
-// MovesObjects reports whether views, routines, triggers and events move with the tables. A
-// materialization copies only rows.
-func MovesObjects(m *reshardv1.Movement) bool { return !Materializes(m) }
-
 // Conflict names the object that prevents two movements from running concurrently, or returns "".
 // Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
-	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
+	if Reshards(a) || Reshards(b) {
 		if Materializes(a) || Materializes(b) {
 			return "" // it follows changes of shards and table definitions
 		}
@@ -122,6 +119,12 @@ func Conflict(a, b *reshardv1.Movement) string {
 			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
 		}
 		return ""
+	}
+	// A new home changes the shard of tables that the other movement has yet to add.
+	for _, pair := range [][2]*reshardv1.Movement{{a, b}, {b, a}} {
+		if KindOf(pair[0]) == KindDatabase && UsesDatabase(pair[1], SourceDatabase(pair[0])) {
+			return "database " + SourceDatabase(pair[0])
+		}
 	}
 	writes, reads := tablesOf(a)
 	others, read := tablesOf(b)
@@ -154,22 +157,22 @@ func HasPriorityOver(a, b *reshardv1.Movement) bool {
 }
 
 // tablesOf returns the tables that a movement modifies and those that it only reads, as
-// KEYSPACE.TABLE.
+// DATABASE.TABLE.
 func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 	for _, t := range m.GetTables() {
-		from := m.GetSources()[0].GetKeyspace() + "." + t.GetName()
-		if t.GetInto() != "" {
+		from := SourceDatabase(m) + "." + t.GetName()
+		if Materializes(m) {
 			reads = append(reads, from)
-			writes = append(writes, m.GetTargets()[0].GetKeyspace()+"."+t.GetInto())
-			continue
+		} else {
+			writes = append(writes, from)
 		}
-		writes = append(writes, from, m.GetTargets()[0].GetKeyspace()+"."+t.GetName())
+		writes = append(writes, TargetDatabase(m)+"."+cmp.Or(t.GetInto(), t.GetName()))
 	}
 	return writes, reads
 }
 
-// RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace
-// now serves it.
+// RequiresWriteBlock reports whether a table on a shard must reject writes because another database
+// or shard now serves it.
 func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
 	isHere := func(e interface {
 		GetKeyspace() string
@@ -184,7 +187,7 @@ func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, t
 				return true // the table is about to be dropped
 			}
 		}
-		movesTables := AcrossKeyspaces(m) && !Materializes(m)
+		movesTables := KindOf(m) == KindTables || KindOf(m) == KindDatabase
 		// Each cutover starts a generation, and makes the side that has served the target.
 		switched := m.GetGeneration() > 1
 		ended := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
@@ -208,8 +211,15 @@ func Reverse(m *reshardv1.Movement) {
 	m.Generation = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
 	// The recopies concerned the old targets. The new streams start with complete tables.
-	for _, t := range m.GetTables() {
-		t.OnSources, t.OnTargets, t.Recopy = t.GetOnTargets(), t.GetOnSources(), nil
+	reverse := func(tables []*reshardv1.MovedTable) {
+		for _, t := range tables {
+			t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()
+			t.Recopy = nil
+		}
+	}
+	reverse(m.GetTables())
+	for _, d := range m.GetDatabases() {
+		reverse(d.GetTables())
 	}
 	m.Recopies, m.Obstacles, m.ReadsRestored = nil, nil, nil
 }
@@ -243,6 +253,15 @@ func Pinned(id string) *reshardv1.Placement {
 // IsPinned reports whether a placement is a result of Pinned.
 func IsPinned(p *reshardv1.Placement) bool { return p.GetVindex() == pinnedVindex }
 
+// PinnedID returns the keyspace ID of a result of Pinned, and nil for any other placement.
+func PinnedID(p *reshardv1.Placement) []byte {
+	if !IsPinned(p) {
+		return nil
+	}
+	id, _ := hex.DecodeString(p.GetParams()[pinnedVindex]) // a vschema or a record has supplied it
+	return append([]byte{}, id...)
+}
+
 // PlacementFromProto returns the Placement that spec describes, or nil if spec is nil.
 func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error) {
 	if spec == nil {
@@ -260,27 +279,22 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 	return t.Placement(v, spec.GetColumns())
 }
 
-// Materializes reports whether a movement feeds the staging table of a materialized query.
-func Materializes(m *reshardv1.Movement) bool {
-	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
-}
-
 // FillsTable reports whether the streams of a movement write the rows of a table that they take
-// from another keyspace.
-func FillsTable(m *reshardv1.Movement, keyspace, table string) bool {
-	return AcrossKeyspaces(m) && m.GetTargets()[0].GetKeyspace() == keyspace && WritesTable(m, keyspace, table)
+// from another database.
+func FillsTable(m *reshardv1.Movement, database, table string) bool {
+	return AcrossDatabases(m) && TargetDatabase(m) == database && WritesTable(m, database, table)
 }
 
 // WritesTable reports whether a movement moves or maintains the rows of a table, so that the table
 // cannot be altered online.
-func WritesTable(m *reshardv1.Movement, keyspace, table string) bool {
+func WritesTable(m *reshardv1.Movement, database, table string) bool {
 	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
 		return false
 	}
-	// A reshard moves every table of its keyspace, including those that are created later.
-	if !AcrossKeyspaces(m) {
-		return m.GetSources()[0].GetKeyspace() == keyspace
+	// A reshard moves every table of its databases, including those that are created later.
+	if Reshards(m) {
+		return UsesDatabase(m, database)
 	}
 	writes, _ := tablesOf(m)
-	return slices.Contains(writes, keyspace+"."+table) || slices.Contains(writes, keyspace+"."+StagingTablePrefix+table)
+	return slices.Contains(writes, database+"."+table) || slices.Contains(writes, database+"."+StagingTablePrefix+table)
 }

@@ -300,7 +300,7 @@ func (m *Streamer) reasonToKeepTables(
 	if err != nil {
 		return "", err
 	}
-	if !move.AcrossKeyspaces(owner) && (shard.GetServing() || shard.GetReads() != nil) {
+	if move.Reshards(owner) && (shard.GetServing() || shard.GetReads() != nil) {
 		return "the shard is serving", nil
 	}
 	for _, other := range list {
@@ -340,7 +340,7 @@ func (m *Streamer) runPendingCleanup(
 	}
 	drop, empty := d.GetDrop(), d.GetEmpty()
 	var newer []string
-	if move.AcrossKeyspaces(mv) {
+	if !move.Reshards(mv) {
 		// Applications have been using this shard throughout. A table created since belongs to
 		// them, and a pre-existing table may hold their rows.
 		if drop, newer, err = divideByCreateTime(ctx, conn, d); err != nil {

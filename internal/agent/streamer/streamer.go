@@ -161,7 +161,7 @@ func pollIf(hasRecords bool) <-chan time.Time {
 // reconcile starts and stops streams to match the movements in list.
 func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*reshardv1.Movement) {
 	m.mayHaveWriteBlocks.Store(slices.ContainsFunc(list, func(mv *reshardv1.Movement) bool {
-		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()),
+		return !move.Reshards(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()),
 			m.isLocalShard)
 	}))
 	wanted := map[string]*stream{}

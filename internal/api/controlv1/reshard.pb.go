@@ -194,9 +194,11 @@ func (x *WatchChangesResponse) GetSnapshotRunning() bool {
 
 type CreateMaterializeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is KEYSPACE.NAME, where KEYSPACE is the target keyspace.
-	Id     *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// id is KEYSPACE.NAME, where KEYSPACE is the keyspace of the target.
+	Id *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// source and target are databases. target defaults to the first database of KEYSPACE.
 	Source *string `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
+	Target *string `protobuf:"bytes,10,opt,name=target" json:"target,omitempty"`
 	// query and into are described in MaterializeSpec.
 	Query         *string  `protobuf:"bytes,3,opt,name=query" json:"query,omitempty"`
 	Into          *string  `protobuf:"bytes,4,opt,name=into" json:"into,omitempty"`
@@ -249,6 +251,13 @@ func (x *CreateMaterializeRequest) GetId() string {
 func (x *CreateMaterializeRequest) GetSource() string {
 	if x != nil && x.Source != nil {
 		return *x.Source
+	}
+	return ""
+}
+
+func (x *CreateMaterializeRequest) GetTarget() string {
+	if x != nil && x.Target != nil {
+		return *x.Target
 	}
 	return ""
 }
@@ -1075,9 +1084,11 @@ func (x *CreateReshardResponse) GetSteps() []*Step {
 
 type CreateMoveTablesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// id is KEYSPACE.NAME, where KEYSPACE is the target keyspace.
-	Id     *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// id is KEYSPACE.NAME, where KEYSPACE is the keyspace of the target.
+	Id *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	// source and target are databases. target defaults to the first database of KEYSPACE.
 	Source *string `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
+	Target *string `protobuf:"bytes,10,opt,name=target" json:"target,omitempty"`
 	// tables lists the tables to move; empty means all tables of the source.
 	Tables []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
 	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
@@ -1132,6 +1143,13 @@ func (x *CreateMoveTablesRequest) GetId() string {
 func (x *CreateMoveTablesRequest) GetSource() string {
 	if x != nil && x.Source != nil {
 		return *x.Source
+	}
+	return ""
+}
+
+func (x *CreateMoveTablesRequest) GetTarget() string {
+	if x != nil && x.Target != nil {
+		return *x.Target
 	}
 	return ""
 }
@@ -2269,10 +2287,12 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12B\n" +
 	"\ftransactions\x18\x02 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x16\n" +
 	"\x06cursor\x18\x03 \x01(\tR\x06cursor\x12)\n" +
-	"\x10snapshot_running\x18\x04 \x01(\bR\x0fsnapshotRunning\"\xef\x01\n" +
+	"\x10snapshot_running\x18\x04 \x01(\bR\x0fsnapshotRunning\"\x87\x02\n" +
 	"\x18CreateMaterializeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
-	"\x06source\x18\x02 \x01(\tR\x06source\x12\x14\n" +
+	"\x06source\x18\x02 \x01(\tR\x06source\x12\x16\n" +
+	"\x06target\x18\n" +
+	" \x01(\tR\x06target\x12\x14\n" +
 	"\x05query\x18\x03 \x01(\tR\x05query\x12\x12\n" +
 	"\x04into\x18\x04 \x01(\tR\x04into\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x0e\n" +
@@ -2333,10 +2353,12 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x82\x01\n" +
 	"\x15CreateReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xb3\x02\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xcb\x02\n" +
 	"\x17CreateMoveTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x16\n" +
+	"\x06target\x18\n" +
+	" \x01(\tR\x06target\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x0e\n" +
 	"\x02by\x18\x05 \x01(\tR\x02by\x12#\n" +

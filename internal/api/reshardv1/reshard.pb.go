@@ -140,11 +140,78 @@ func (MovementState) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{1}
 }
 
+// MovementKind says what a movement moves, and between which shards.
+type MovementKind int32
+
+const (
+	// The ends and tables imply one of the next three kinds, which is all that release 0.3 knows.
+	MovementKind_MOVEMENT_KIND_UNSPECIFIED MovementKind = 0
+	// All databases of a keyspace move to shards that do not serve yet.
+	MovementKind_MOVEMENT_KIND_RESHARD MovementKind = 1
+	// Tables move to another database.
+	MovementKind_MOVEMENT_KIND_TABLES MovementKind = 2
+	// A table feeds the staging table of a materialized query.
+	MovementKind_MOVEMENT_KIND_MATERIALIZE MovementKind = 3
+	// Tables move into shadow tables with another placement, in the same database.
+	MovementKind_MOVEMENT_KIND_PLACEMENT MovementKind = 4
+	// The unsharded tables of a database move to another serving shard.
+	MovementKind_MOVEMENT_KIND_DATABASE MovementKind = 5
+)
+
+// Enum value maps for MovementKind.
+var (
+	MovementKind_name = map[int32]string{
+		0: "MOVEMENT_KIND_UNSPECIFIED",
+		1: "MOVEMENT_KIND_RESHARD",
+		2: "MOVEMENT_KIND_TABLES",
+		3: "MOVEMENT_KIND_MATERIALIZE",
+		4: "MOVEMENT_KIND_PLACEMENT",
+		5: "MOVEMENT_KIND_DATABASE",
+	}
+	MovementKind_value = map[string]int32{
+		"MOVEMENT_KIND_UNSPECIFIED": 0,
+		"MOVEMENT_KIND_RESHARD":     1,
+		"MOVEMENT_KIND_TABLES":      2,
+		"MOVEMENT_KIND_MATERIALIZE": 3,
+		"MOVEMENT_KIND_PLACEMENT":   4,
+		"MOVEMENT_KIND_DATABASE":    5,
+	}
+)
+
+func (x MovementKind) Enum() *MovementKind {
+	p := new(MovementKind)
+	*p = x
+	return p
+}
+
+func (x MovementKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MovementKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_reshard_v1_reshard_proto_enumTypes[2].Descriptor()
+}
+
+func (MovementKind) Type() protoreflect.EnumType {
+	return &file_pelorus_reshard_v1_reshard_proto_enumTypes[2]
+}
+
+func (x MovementKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MovementKind.Descriptor instead.
+func (MovementKind) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{2}
+}
+
 // VerifySpec is the spec of a workflow that compares each replica's tables with its primary's. It
 // also checks that each row is on the shard that the vschema assigns.
 type VerifySpec struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	// database limits the verification to one database of the keyspace.
+	Database *string `protobuf:"bytes,6,opt,name=database" json:"database,omitempty"`
 	// shards and tables limit the verification; empty means all.
 	Shards []string `protobuf:"bytes,2,rep,name=shards" json:"shards,omitempty"`
 	Tables []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
@@ -190,6 +257,13 @@ func (*VerifySpec) Descriptor() ([]byte, []int) {
 func (x *VerifySpec) GetKeyspace() string {
 	if x != nil && x.Keyspace != nil {
 		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *VerifySpec) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -413,13 +487,16 @@ func (x *ReshardSpec) GetCopyFrom() []string {
 	return nil
 }
 
-// MoveTablesSpec is the spec of a workflow that moves tables from one keyspace to another.
+// MoveTablesSpec is the spec of a workflow that moves tables from one database to another.
 type MoveTablesSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// source is the keyspace that serves the tables before the cutover, and target the one after it.
+	// source is the database that serves the tables before the cutover, and target the one after it.
 	Source *string `protobuf:"bytes,1,opt,name=source" json:"source,omitempty"`
 	Target *string `protobuf:"bytes,2,opt,name=target" json:"target,omitempty"`
-	// source_shards and target_shards are the serving shards of the two keyspaces.
+	// source_keyspace and target_keyspace are absent for the first database of a keyspace.
+	SourceKeyspace *string `protobuf:"bytes,10,opt,name=source_keyspace,json=sourceKeyspace" json:"source_keyspace,omitempty"`
+	TargetKeyspace *string `protobuf:"bytes,11,opt,name=target_keyspace,json=targetKeyspace" json:"target_keyspace,omitempty"`
+	// source_shards and target_shards are the serving shards of the two databases.
 	SourceShards []string `protobuf:"bytes,3,rep,name=source_shards,json=sourceShards" json:"source_shards,omitempty"`
 	TargetShards []string `protobuf:"bytes,4,rep,name=target_shards,json=targetShards" json:"target_shards,omitempty"`
 	// tables lists the tables to move; empty means all tables of the source.
@@ -474,6 +551,20 @@ func (x *MoveTablesSpec) GetSource() string {
 func (x *MoveTablesSpec) GetTarget() string {
 	if x != nil && x.Target != nil {
 		return *x.Target
+	}
+	return ""
+}
+
+func (x *MoveTablesSpec) GetSourceKeyspace() string {
+	if x != nil && x.SourceKeyspace != nil {
+		return *x.SourceKeyspace
+	}
+	return ""
+}
+
+func (x *MoveTablesSpec) GetTargetKeyspace() string {
+	if x != nil && x.TargetKeyspace != nil {
+		return *x.TargetKeyspace
 	}
 	return ""
 }
@@ -535,17 +626,17 @@ func (x *MoveTablesSpec) GetCopyFrom() []string {
 }
 
 // MaterializeSpec is the spec of a workflow that maintains a table as a full copy of a table in
-// another keyspace, or as the result of a query on it.
+// another database, or as the result of a query on it.
 type MaterializeSpec struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Source *string                `protobuf:"bytes,1,opt,name=source" json:"source,omitempty"`
 	Target *string                `protobuf:"bytes,2,opt,name=target" json:"target,omitempty"`
-	// source_shards and target_shards are the serving shards of the two keyspaces.
+	// source_shards and target_shards are the serving shards of the two databases.
 	SourceShards []string `protobuf:"bytes,3,rep,name=source_shards,json=sourceShards" json:"source_shards,omitempty"`
 	TargetShards []string `protobuf:"bytes,4,rep,name=target_shards,json=targetShards" json:"target_shards,omitempty"`
 	// query selects from one table, with or without GROUP BY.
 	Query *string `protobuf:"bytes,5,opt,name=query" json:"query,omitempty"`
-	// into is the table to create in the target keyspace.
+	// into is the table to create in the target database.
 	Into          *string  `protobuf:"bytes,6,opt,name=into" json:"into,omitempty"`
 	NoThrottle    *bool    `protobuf:"varint,7,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	Priority      *int32   `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
@@ -999,8 +1090,8 @@ type Movement struct {
 	// no longer have them.
 	JoinedTables  []string `protobuf:"bytes,21,rep,name=joined_tables,json=joinedTables" json:"joined_tables,omitempty"`
 	DroppedTables []string `protobuf:"bytes,22,rep,name=dropped_tables,json=droppedTables" json:"dropped_tables,omitempty"`
-	// obstacles maps the name of a table to the reason why it cannot join the movement or be copied
-	// again yet.
+	// obstacles maps a table to the reason why it cannot join the movement or be copied again yet. A
+	// table of a MovedDatabase is named `DATABASE`.`TABLE`, and the database itself `DATABASE`.
 	Obstacles map[string]string `protobuf:"bytes,23,rep,name=obstacles" json:"obstacles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// reads_restored is why replica reads were last routed back to the shards that take writes. The
 	// next switch of reads clears it.
@@ -1010,7 +1101,13 @@ type Movement struct {
 	// objects lists the views, routines, triggers and events that have moved so far.
 	Objects []*MovedObject `protobuf:"bytes,41,rep,name=objects" json:"objects,omitempty"`
 	// copy_from is initialized from the spec. It also applies to the tables that are copied again.
-	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
+	CopyFrom []string      `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
+	Kind     *MovementKind `protobuf:"varint,12,opt,name=kind,enum=pelorus.reshard.v1.MovementKind" json:"kind,omitempty"`
+	// databases lists the further databases of a reshard, sorted by name. The ends, tables and objects
+	// above describe the keyspace's first database.
+	Databases []*MovedDatabase `protobuf:"bytes,13,rep,name=databases" json:"databases,omitempty"`
+	// home is the home of the database that a reshard's ends name. Absent means the default.
+	Home          []byte `protobuf:"bytes,14,opt,name=home" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1171,6 +1268,125 @@ func (x *Movement) GetCopyFrom() []string {
 	return nil
 }
 
+func (x *Movement) GetKind() MovementKind {
+	if x != nil && x.Kind != nil {
+		return *x.Kind
+	}
+	return MovementKind_MOVEMENT_KIND_UNSPECIFIED
+}
+
+func (x *Movement) GetDatabases() []*MovedDatabase {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
+func (x *Movement) GetHome() []byte {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
+// MovedDatabase is a database of a reshard, other than the keyspace's first. The workflow has created
+// it on the targets, and everything in it.
+type MovedDatabase struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name, db_name, id and home are those of the database's record.
+	Name   *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	DbName *string `protobuf:"bytes,2,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
+	Id     *uint64 `protobuf:"fixed64,3,opt,name=id" json:"id,omitempty"`
+	Home   []byte  `protobuf:"bytes,4,opt,name=home" json:"home,omitempty"`
+	// spread is true if every shard has the database. Otherwise only one source and one target do, and
+	// the tables have no placements.
+	Spread *bool `protobuf:"varint,5,opt,name=spread" json:"spread,omitempty"`
+	// A table has keys only if its indexes are built after the copy.
+	Tables        []*MovedTable  `protobuf:"bytes,6,rep,name=tables" json:"tables,omitempty"`
+	Objects       []*MovedObject `protobuf:"bytes,7,rep,name=objects" json:"objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MovedDatabase) Reset() {
+	*x = MovedDatabase{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MovedDatabase) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MovedDatabase) ProtoMessage() {}
+
+func (x *MovedDatabase) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MovedDatabase.ProtoReflect.Descriptor instead.
+func (*MovedDatabase) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *MovedDatabase) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *MovedDatabase) GetDbName() string {
+	if x != nil && x.DbName != nil {
+		return *x.DbName
+	}
+	return ""
+}
+
+func (x *MovedDatabase) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *MovedDatabase) GetHome() []byte {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
+func (x *MovedDatabase) GetSpread() bool {
+	if x != nil && x.Spread != nil {
+		return *x.Spread
+	}
+	return false
+}
+
+func (x *MovedDatabase) GetTables() []*MovedTable {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *MovedDatabase) GetObjects() []*MovedObject {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
 // MovedObject is a view, routine, trigger or event of a movement. The serving side has its definition.
 type MovedObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1193,7 +1409,7 @@ type MovedObject struct {
 
 func (x *MovedObject) Reset() {
 	*x = MovedObject{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1421,7 @@ func (x *MovedObject) String() string {
 func (*MovedObject) ProtoMessage() {}
 
 func (x *MovedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1434,7 @@ func (x *MovedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
 func (*MovedObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovedObject) GetKind() string {
@@ -1283,13 +1499,16 @@ type MovementEnd struct {
 	// movement on this shard, except for those in not_created_tables and Movement.joined_tables.
 	CreatedAll       *bool    `protobuf:"varint,5,opt,name=created_all,json=createdAll" json:"created_all,omitempty"`
 	NotCreatedTables []string `protobuf:"bytes,6,rep,name=not_created_tables,json=notCreatedTables" json:"not_created_tables,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// logical_database is the name by which clients know the database. It is absent for the keyspace's
+	// first database.
+	LogicalDatabase *string `protobuf:"bytes,7,opt,name=logical_database,json=logicalDatabase" json:"logical_database,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1520,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1533,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1359,6 +1578,13 @@ func (x *MovementEnd) GetNotCreatedTables() []string {
 	return nil
 }
 
+func (x *MovementEnd) GetLogicalDatabase() string {
+	if x != nil && x.LogicalDatabase != nil {
+		return *x.LogicalDatabase
+	}
+	return ""
+}
+
 // MovedTable is a table whose rows are moved.
 type MovedTable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1382,7 +1608,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1620,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1633,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1475,7 +1701,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1713,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1726,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1557,7 +1783,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1795,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1808,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1620,14 +1846,18 @@ type PendingCleanup struct {
 	// does not belong to the workflow.
 	Since *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since" json:"since,omitempty"`
 	// index lists tables that are kept and still need the indexes in MovedTable.keys.
-	Index         []string `protobuf:"bytes,7,rep,name=index" json:"index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Index []string `protobuf:"bytes,7,rep,name=index" json:"index,omitempty"`
+	// drop_databases is true if the shard must drop its copies of Movement.databases. index_databases
+	// is true if it keeps them, and their tables still need the indexes in MovedTable.keys.
+	DropDatabases  *bool `protobuf:"varint,8,opt,name=drop_databases,json=dropDatabases" json:"drop_databases,omitempty"`
+	IndexDatabases *bool `protobuf:"varint,9,opt,name=index_databases,json=indexDatabases" json:"index_databases,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1639,7 +1869,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1652,7 +1882,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1704,14 +1934,29 @@ func (x *PendingCleanup) GetIndex() []string {
 	return nil
 }
 
+func (x *PendingCleanup) GetDropDatabases() bool {
+	if x != nil && x.DropDatabases != nil {
+		return *x.DropDatabases
+	}
+	return false
+}
+
+func (x *PendingCleanup) GetIndexDatabases() bool {
+	if x != nil && x.IndexDatabases != nil {
+		return *x.IndexDatabases
+	}
+	return false
+}
+
 var File_pelorus_reshard_v1_reshard_proto protoreflect.FileDescriptor
 
 const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/reshard/v1/reshard.proto\x12\x12pelorus.reshard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
+	" pelorus/reshard/v1/reshard.proto\x12\x12pelorus.reshard.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbd\x01\n" +
 	"\n" +
 	"VerifySpec\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1a\n" +
+	"\bdatabase\x18\x06 \x01(\tR\bdatabase\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\x12/\n" +
 	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x16\n" +
@@ -1731,10 +1976,13 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\x06 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
 	"\bpriority\x18\a \x01(\x05R\bpriority\x12\x1b\n" +
-	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\xd3\x02\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\xa5\x03\n" +
 	"\x0eMoveTablesSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
-	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12'\n" +
+	"\x0fsource_keyspace\x18\n" +
+	" \x01(\tR\x0esourceKeyspace\x12'\n" +
+	"\x0ftarget_keyspace\x18\v \x01(\tR\x0etargetKeyspace\x12#\n" +
 	"\rsource_shards\x18\x03 \x03(\tR\fsourceShards\x12#\n" +
 	"\rtarget_shards\x18\x04 \x03(\tR\ftargetShards\x12\x16\n" +
 	"\x06tables\x18\x05 \x03(\tR\x06tables\x12#\n" +
@@ -1779,7 +2027,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xf5\x06\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x80\b\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1802,10 +2050,21 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x12\x1a\n" +
 	"\brecopies\x18\x19 \x01(\rR\brecopies\x129\n" +
 	"\aobjects\x18) \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\x12\x1b\n" +
-	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\x1a<\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\x124\n" +
+	"\x04kind\x18\f \x01(\x0e2 .pelorus.reshard.v1.MovementKindR\x04kind\x12?\n" +
+	"\tdatabases\x18\r \x03(\v2!.pelorus.reshard.v1.MovedDatabaseR\tdatabases\x12\x12\n" +
+	"\x04home\x18\x0e \x01(\fR\x04home\x1a<\n" +
 	"\x0eObstaclesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xeb\x01\n" +
+	"\rMovedDatabase\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04home\x18\x04 \x01(\fR\x04home\x12\x16\n" +
+	"\x06spread\x18\x05 \x01(\bR\x06spread\x126\n" +
+	"\x06tables\x18\x06 \x03(\v2\x1e.pelorus.reshard.v1.MovedTableR\x06tables\x129\n" +
+	"\aobjects\x18\a \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\"\xc8\x01\n" +
 	"\vMovedObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -1813,7 +2072,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vpreexisting\x18\x04 \x01(\bR\vpreexisting\x12\x12\n" +
 	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
 	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
-	"\aenabled\x18\a \x01(\bR\aenabled\"\xd1\x01\n" +
+	"\aenabled\x18\a \x01(\bR\aenabled\"\xfc\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -1821,7 +2080,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\x12\x1f\n" +
 	"\vcreated_all\x18\x05 \x01(\bR\n" +
 	"createdAll\x12,\n" +
-	"\x12not_created_tables\x18\x06 \x03(\tR\x10notCreatedTables\"\xf8\x01\n" +
+	"\x12not_created_tables\x18\x06 \x03(\tR\x10notCreatedTables\x12)\n" +
+	"\x10logical_database\x18\a \x01(\tR\x0flogicalDatabase\"\xf8\x01\n" +
 	"\n" +
 	"MovedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12<\n" +
@@ -1848,7 +2108,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\acolumns\x18\x03 \x03(\tR\acolumns\x1a9\n" +
 	"\vParamsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x02\n" +
 	"\x0ePendingCleanup\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -1856,7 +2116,9 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x04drop\x18\x04 \x03(\tR\x04drop\x12\x14\n" +
 	"\x05empty\x18\x05 \x03(\tR\x05empty\x120\n" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
-	"\x05index\x18\a \x03(\tR\x05index*U\n" +
+	"\x05index\x18\a \x03(\tR\x05index\x12%\n" +
+	"\x0edrop_databases\x18\b \x01(\bR\rdropDatabases\x12'\n" +
+	"\x0findex_databases\x18\t \x01(\bR\x0eindexDatabases*U\n" +
 	"\x05OnDdl\x12\x16\n" +
 	"\x12ON_DDL_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vON_DDL_STOP\x10\x01\x12\x10\n" +
@@ -1866,7 +2128,14 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x1aMOVEMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16MOVEMENT_STATE_STOPPED\x10\x01\x12\x1a\n" +
 	"\x16MOVEMENT_STATE_RUNNING\x10\x02\x12\"\n" +
-	"\x1eMOVEMENT_STATE_CLEANUP_PENDING\x10\x03B?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
+	"\x1eMOVEMENT_STATE_CLEANUP_PENDING\x10\x03*\xba\x01\n" +
+	"\fMovementKind\x12\x1d\n" +
+	"\x19MOVEMENT_KIND_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15MOVEMENT_KIND_RESHARD\x10\x01\x12\x18\n" +
+	"\x14MOVEMENT_KIND_TABLES\x10\x02\x12\x1d\n" +
+	"\x19MOVEMENT_KIND_MATERIALIZE\x10\x03\x12\x1b\n" +
+	"\x17MOVEMENT_KIND_PLACEMENT\x10\x04\x12\x1a\n" +
+	"\x16MOVEMENT_KIND_DATABASE\x10\x05B?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_reshard_v1_reshard_proto_rawDescOnce sync.Once
@@ -1880,59 +2149,65 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 	return file_pelorus_reshard_v1_reshard_proto_rawDescData
 }
 
-var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
-	(*VerifySpec)(nil),            // 2: pelorus.reshard.v1.VerifySpec
-	(*IndexSpec)(nil),             // 3: pelorus.reshard.v1.IndexSpec
-	(*ReshardSpec)(nil),           // 4: pelorus.reshard.v1.ReshardSpec
-	(*MoveTablesSpec)(nil),        // 5: pelorus.reshard.v1.MoveTablesSpec
-	(*MaterializeSpec)(nil),       // 6: pelorus.reshard.v1.MaterializeSpec
-	(*BackfillSpec)(nil),          // 7: pelorus.reshard.v1.BackfillSpec
-	(*SwitchArgs)(nil),            // 8: pelorus.reshard.v1.SwitchArgs
-	(*ResumeArgs)(nil),            // 9: pelorus.reshard.v1.ResumeArgs
-	(*CompleteArgs)(nil),          // 10: pelorus.reshard.v1.CompleteArgs
-	(*CancelArgs)(nil),            // 11: pelorus.reshard.v1.CancelArgs
-	(*Movement)(nil),              // 12: pelorus.reshard.v1.Movement
-	(*MovedObject)(nil),           // 13: pelorus.reshard.v1.MovedObject
-	(*MovementEnd)(nil),           // 14: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 15: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 16: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 17: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 18: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 19: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 20: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 21: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 22: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
+	(MovementKind)(0),             // 2: pelorus.reshard.v1.MovementKind
+	(*VerifySpec)(nil),            // 3: pelorus.reshard.v1.VerifySpec
+	(*IndexSpec)(nil),             // 4: pelorus.reshard.v1.IndexSpec
+	(*ReshardSpec)(nil),           // 5: pelorus.reshard.v1.ReshardSpec
+	(*MoveTablesSpec)(nil),        // 6: pelorus.reshard.v1.MoveTablesSpec
+	(*MaterializeSpec)(nil),       // 7: pelorus.reshard.v1.MaterializeSpec
+	(*BackfillSpec)(nil),          // 8: pelorus.reshard.v1.BackfillSpec
+	(*SwitchArgs)(nil),            // 9: pelorus.reshard.v1.SwitchArgs
+	(*ResumeArgs)(nil),            // 10: pelorus.reshard.v1.ResumeArgs
+	(*CompleteArgs)(nil),          // 11: pelorus.reshard.v1.CompleteArgs
+	(*CancelArgs)(nil),            // 12: pelorus.reshard.v1.CancelArgs
+	(*Movement)(nil),              // 13: pelorus.reshard.v1.Movement
+	(*MovedDatabase)(nil),         // 14: pelorus.reshard.v1.MovedDatabase
+	(*MovedObject)(nil),           // 15: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 16: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 17: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 18: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 19: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 20: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 21: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 22: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 23: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	22, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	24, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	22, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	24, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	14, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	14, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	15, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	18, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	16, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	16, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	17, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	20, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	19, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	13, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
-	17, // 13: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	17, // 14: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	16, // 15: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	20, // 16: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	21, // 17: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	23, // 18: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	21, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	15, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	2,  // 13: pelorus.reshard.v1.Movement.kind:type_name -> pelorus.reshard.v1.MovementKind
+	14, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
+	17, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
+	15, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
+	19, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	19, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	18, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	22, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	23, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	25, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	23, // [23:23] is the sub-list for method output_type
+	23, // [23:23] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }
@@ -1945,8 +2220,8 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   20,
+			NumEnums:      3,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

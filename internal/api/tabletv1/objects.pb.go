@@ -165,7 +165,9 @@ func (x *StoredObject) GetEnabled() bool {
 }
 
 type ReadObjectsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is the name on the server. It defaults to the keyspace's first database.
+	Database      *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -198,6 +200,13 @@ func (x *ReadObjectsRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ReadObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ReadObjectsRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_tablet_v1_objects_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ReadObjectsRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
 }
 
 type ReadObjectsResponse struct {
@@ -286,7 +295,18 @@ type ApplyObjectsRequest struct {
 	// trigger_tables lists the tables that must have exactly the triggers in create.
 	TriggerTables []string `protobuf:"bytes,5,rep,name=trigger_tables,json=triggerTables" json:"trigger_tables,omitempty"`
 	// event_status lists events to enable or disable, by name.
-	EventStatus   []*StoredObject `protobuf:"bytes,6,rep,name=event_status,json=eventStatus" json:"event_status,omitempty"`
+	EventStatus []*StoredObject `protobuf:"bytes,6,rep,name=event_status,json=eventStatus" json:"event_status,omitempty"`
+	// database is the name on the server. It defaults to the keyspace's first database.
+	Database *string `protobuf:"bytes,7,opt,name=database" json:"database,omitempty"`
+	// others holds the changes to further databases. They have no workflow, revision or others.
+	Others []*ApplyObjectsRequest `protobuf:"bytes,8,rep,name=others" json:"others,omitempty"`
+	// create_database, if present, first creates the database. It is what follows the name in the result
+	// of SHOW CREATE DATABASE. A database that exists is left alone.
+	CreateDatabase *string `protobuf:"bytes,9,opt,name=create_database,json=createDatabase" json:"create_database,omitempty"`
+	// collation, if present, becomes the default of the database.
+	Collation *string `protobuf:"bytes,10,opt,name=collation" json:"collation,omitempty"`
+	// drop_database first drops the database. An agent refuses that on a serving shard.
+	DropDatabase  *bool `protobuf:"varint,11,opt,name=drop_database,json=dropDatabase" json:"drop_database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -363,6 +383,41 @@ func (x *ApplyObjectsRequest) GetEventStatus() []*StoredObject {
 	return nil
 }
 
+func (x *ApplyObjectsRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *ApplyObjectsRequest) GetOthers() []*ApplyObjectsRequest {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+func (x *ApplyObjectsRequest) GetCreateDatabase() string {
+	if x != nil && x.CreateDatabase != nil {
+		return *x.CreateDatabase
+	}
+	return ""
+}
+
+func (x *ApplyObjectsRequest) GetCollation() string {
+	if x != nil && x.Collation != nil {
+		return *x.Collation
+	}
+	return ""
+}
+
+func (x *ApplyObjectsRequest) GetDropDatabase() bool {
+	if x != nil && x.DropDatabase != nil {
+		return *x.DropDatabase
+	}
+	return false
+}
+
 type ApplyObjectsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -417,20 +472,27 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\x12database_collation\x18\n" +
 	" \x01(\tR\x11databaseCollation\x12\x1b\n" +
 	"\ttime_zone\x18\v \x01(\tR\btimeZone\x12\x18\n" +
-	"\aenabled\x18\f \x01(\bR\aenabled\"\x14\n" +
-	"\x12ReadObjectsRequest\"\xb5\x01\n" +
+	"\aenabled\x18\f \x01(\bR\aenabled\"0\n" +
+	"\x12ReadObjectsRequest\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"\xb5\x01\n" +
 	"\x13ReadObjectsResponse\x129\n" +
 	"\aobjects\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\aobjects\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x1c\n" +
 	"\tdatabases\x18\x03 \x03(\tR\tdatabases\x12-\n" +
-	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\xa6\x02\n" +
+	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\xee\x03\n" +
 	"\x13ApplyObjectsRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x127\n" +
 	"\x06create\x18\x03 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\x06create\x123\n" +
 	"\x04drop\x18\x04 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\x04drop\x12%\n" +
 	"\x0etrigger_tables\x18\x05 \x03(\tR\rtriggerTables\x12B\n" +
-	"\fevent_status\x18\x06 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\veventStatus\"\x16\n" +
+	"\fevent_status\x18\x06 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\veventStatus\x12\x1a\n" +
+	"\bdatabase\x18\a \x01(\tR\bdatabase\x12>\n" +
+	"\x06others\x18\b \x03(\v2&.pelorus.tablet.v1.ApplyObjectsRequestR\x06others\x12'\n" +
+	"\x0fcreate_database\x18\t \x01(\tR\x0ecreateDatabase\x12\x1c\n" +
+	"\tcollation\x18\n" +
+	" \x01(\tR\tcollation\x12#\n" +
+	"\rdrop_database\x18\v \x01(\bR\fdropDatabase\"\x16\n" +
 	"\x14ApplyObjectsResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (
@@ -458,11 +520,12 @@ var file_pelorus_tablet_v1_objects_proto_depIdxs = []int32{
 	0, // 1: pelorus.tablet.v1.ApplyObjectsRequest.create:type_name -> pelorus.tablet.v1.StoredObject
 	0, // 2: pelorus.tablet.v1.ApplyObjectsRequest.drop:type_name -> pelorus.tablet.v1.StoredObject
 	0, // 3: pelorus.tablet.v1.ApplyObjectsRequest.event_status:type_name -> pelorus.tablet.v1.StoredObject
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	3, // 4: pelorus.tablet.v1.ApplyObjectsRequest.others:type_name -> pelorus.tablet.v1.ApplyObjectsRequest
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_objects_proto_init() }

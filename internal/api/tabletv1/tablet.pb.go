@@ -5070,8 +5070,10 @@ func (x *Value) GetText() []byte {
 }
 
 type GetSchemaRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Tables []string               `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is the name on the server. It defaults to the keyspace's first database.
+	Database *string  `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
+	Tables   []string `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
 	// sizes_only omits the definitions of the tables.
 	SizesOnly     *bool `protobuf:"varint,90,opt,name=sizes_only,json=sizesOnly" json:"sizes_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5106,6 +5108,13 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
 	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *GetSchemaRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
 }
 
 func (x *GetSchemaRequest) GetTables() []string {
@@ -6624,8 +6633,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x03Row\x120\n" +
 	"\x06values\x18\x01 \x03(\v2\x18.pelorus.tablet.v1.ValueR\x06values\"\x1b\n" +
 	"\x05Value\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"I\n" +
-	"\x10GetSchemaRequest\x12\x16\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"e\n" +
+	"\x10GetSchemaRequest\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x16\n" +
 	"\x06tables\x18\x01 \x03(\tR\x06tables\x12\x1d\n" +
 	"\n" +
 	"sizes_only\x18Z \x01(\bR\tsizesOnly\"g\n" +

@@ -203,22 +203,19 @@ func (a TableAdapter) describe(ctx context.Context, s *Sessions, c *tableChange,
 		}
 		return err
 	}
-	for _, side := range []struct {
-		end       *reshardv1.MovementEnd
-		placement **reshardv1.Placement
-	}{{s.Movement.GetSources()[0], &c.spec.OnSources}, {s.Movement.GetTargets()[0], &c.spec.OnTargets}} {
-		doc, err := a.Job.VSchemaDocument(ctx, side.end.GetKeyspace())
-		if err != nil {
-			return err
-		}
-		placement, err := Placement(c.Table, side.end.GetKeyspace(), doc)
-		if err != nil {
-			return run.Permanent(err)
-		}
-		// The rows of a table that is already moved were placed by its recorded vindex.
-		if joins {
-			*side.placement = placement
-		}
+	source, target, err := a.Job.Databases(ctx, s.Movement)
+	if err != nil {
+		return err
+	}
+	onSources, sourceErr := source.Placement(c.Table)
+	onTargets, targetErr := target.Placement(c.Table)
+	if err := cmp.Or(sourceErr, targetErr); err != nil {
+		return run.Permanent(err)
+	}
+	// The rows of a table that is already moved were placed by its recorded vindex.
+	if joins {
+		c.spec.OnSources = onSources
+		c.spec.OnTargets = onTargets
 	}
 	return nil
 }
@@ -259,7 +256,9 @@ func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshar
 	if err != nil {
 		return err
 	}
-	alone := &reshardv1.Movement{Sources: m.GetSources(), Targets: m.GetTargets(), Tables: []*reshardv1.MovedTable{t}}
+	alone := &reshardv1.Movement{
+		Kind: m.Kind, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: []*reshardv1.MovedTable{t},
+	}
 	for _, other := range all {
 		if other.GetWorkflow() != m.GetWorkflow() && move.Conflict(alone, other) != "" &&
 			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
@@ -268,7 +267,7 @@ func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshar
 	}
 	for at, e := range m.GetTargets() {
 		taken, err := applier.TableExists(ctx, s.Targets[at], e.GetDatabase(), t.GetName())
-		if taken && !move.AcrossKeyspaces(m) {
+		if taken && move.Reshards(m) {
 			var rows [][]client.Value
 			_, rows, err = s.Targets[at].QueryAll(ctx,
 				"SELECT 1 FROM "+value.Ident(e.GetDatabase())+"."+value.Ident(t.GetName())+" LIMIT 1")

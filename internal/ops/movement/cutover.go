@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -408,7 +408,7 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 	}
 	progress := copier.CopiedProgress
 	// Change feeds on the old shards find the place to continue in this progress.
-	if !move.AcrossKeyspaces(m) {
+	if move.Reshards(m) {
 		_, revision, err := j.Movement(ctx)
 		if err != nil {
 			return err

@@ -63,8 +63,9 @@ func inRangeOrder(ranges []vindex.KeyRange) []int {
 // shares the tables.
 func subset(m *reshardv1.Movement, sources, targets []int) *reshardv1.Movement {
 	return &reshardv1.Movement{
-		Workflow: m.Workflow, Generation: m.Generation, Tables: m.GetTables(),
-		Sources: pick(m.GetSources(), sources), Targets: pick(m.GetTargets(), targets),
+		Workflow: m.Workflow, Generation: m.Generation, Kind: m.Kind, Tables: m.GetTables(),
+		Databases: m.GetDatabases(),
+		Sources:   pick(m.GetSources(), sources), Targets: pick(m.GetTargets(), targets),
 	}
 }
 
@@ -82,7 +83,7 @@ func pick[T any](all []T, indexes []int) []T {
 // get slower with each shard.
 func (s *Sessions) forTable(spec *reshardv1.MovedTable) ([]*Sessions, error) {
 	sharded := spec.GetOnSources() != nil && spec.GetOnTargets() != nil
-	if !sharded || move.AcrossKeyspaces(s.Movement) || shardCount(s.Movement) <= maxUngroupedShards {
+	if !sharded || !move.Reshards(s.Movement) || shardCount(s.Movement) <= maxUngroupedShards {
 		return []*Sessions{s}, nil
 	}
 	var err error

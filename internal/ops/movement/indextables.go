@@ -26,19 +26,17 @@ const (
 	indexDDLSession = "SET SESSION lock_wait_timeout = 2"
 )
 
-// ServingPrimaries returns the primaries of the serving shards of a keyspace.
-func (d Deps) ServingPrimaries(ctx context.Context, keyspace string) ([]*Primary, error) {
-	list, err := d.Topo.Shards(ctx, keyspace)
+// ServingPrimaries returns the primaries of the serving shards that have a database.
+func (d Deps) ServingPrimaries(ctx context.Context, database string) ([]*Primary, error) {
+	db, err := d.Topo.ResolveDatabase(ctx, database)
 	if err != nil {
 		return nil, err
 	}
 	var names []string
-	for _, s := range list {
-		if s.GetServing() {
-			names = append(names, s.GetName())
-		}
+	for _, s := range db.Shards {
+		names = append(names, s.GetName())
 	}
-	return d.Primaries(ctx, keyspace, names, true)
+	return d.Primaries(ctx, db.Keyspace, names, true)
 }
 
 // WithIndexLock runs fn while no other control node changes the index tables of a keyspace. A build
@@ -170,16 +168,16 @@ func (d Deps) DropIndexesOf(ctx context.Context, keyspace string, match func(tab
 	})
 }
 
-// dropTargetIndexes must precede the start of streams into another keyspace, because the rows that
+// dropTargetIndexes must precede the start of streams into another database, because the rows that
 // they write get no entries. A reshard moves the entries with the rows.
 func (j *Job) dropTargetIndexes(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	if w.Dry() || !move.AcrossKeyspaces(m) {
+	if w.Dry() || !move.AcrossDatabases(m) {
 		return nil
 	}
-	keyspace := m.GetTargets()[0].GetKeyspace()
-	return j.DropIndexesOf(ctx, keyspace, func(table string) bool { return move.FillsTable(m, keyspace, table) })
+	database := move.TargetDatabase(m)
+	return j.DropIndexesOf(ctx, database, func(table string) bool { return move.FillsTable(m, database, table) })
 }

@@ -48,7 +48,8 @@ func (j *Job) readObjects(
 	if err != nil {
 		return nil, err
 	}
-	resp, err := j.Agents.Agent(p.Tablet).ReadObjects(ctx, connect.NewRequest(&tabletv1.ReadObjectsRequest{}))
+	resp, err := j.Agents.Agent(p.Tablet).ReadObjects(ctx,
+		connect.NewRequest(&tabletv1.ReadObjectsRequest{Database: e.Database}))
 	if err != nil {
 		return nil, fmt.Errorf("read the views and stored code of %s: %w", p.Path(), err)
 	}
@@ -67,7 +68,7 @@ func (j *Job) planObjects(ctx context.Context, m *reshardv1.Movement) (*objectPl
 func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 	return stored.Scope{
 		From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[0].GetDatabase(), Tables: TableNames(m),
-		Everything: !move.AcrossKeyspaces(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
+		Everything: move.Reshards(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
 	}
 }
 
@@ -103,7 +104,7 @@ func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *obj
 	}
 	errs = append(errs, obstacles...)
 	existing := map[stored.ID]bool{}
-	if len(plan.Objects) > 0 || !move.AcrossKeyspaces(m) {
+	if len(plan.Objects) > 0 || move.Reshards(m) {
 		var existingMu sync.Mutex
 		obstacles := make([]error, len(m.GetTargets()))
 		if err := cmp.Or(ForEach(ctx, len(obstacles), func(i int) error {
@@ -176,12 +177,12 @@ func checkNamesFree(
 		case other == nil && !takenByTable:
 		case other != nil && o.GetKind() == stored.Trigger && isMoved(other.GetTable()):
 			// The movement replaces all triggers of its tables.
-		case other != nil && !move.AcrossKeyspaces(m),
+		case other != nil && move.Reshards(m),
 			other != nil && o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other):
 			existing[id] = true
 		default:
 			errs = append(errs,
-				preflight.Obstacle(stored.Describe(o), "keyspace "+e.GetKeyspace()+" has another one with that name",
+				preflight.Obstacle(stored.Describe(o), "database "+move.DatabaseOf(e)+" has another one with that name",
 					"drop or rename one of the two"))
 		}
 	}
@@ -270,7 +271,7 @@ func (j *Job) objectWriter(
 			From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[at].GetDatabase(), Names: names,
 			MySQL8: fl.Has(flavor.StrictSQLModes),
 		}
-		req := new(tabletv1.ApplyObjectsRequest)
+		req := &tabletv1.ApplyObjectsRequest{}
 		for _, o := range plan.Objects {
 			// The original source keeps using a shared object, as does a keyspace that had it
 			// before.
@@ -279,7 +280,7 @@ func (j *Job) objectWriter(
 			if isReverse(m) {
 				hadItBefore = r.GetOriginalDefiner() != ""
 			}
-			own := move.AcrossKeyspaces(m) && r.GetShared() && hadItBefore
+			own := !move.Reshards(m) && r.GetShared() && hadItBefore
 			if want(o.GetKind()) && !own {
 				req.Create = append(req.Create, to.Translate(o, definer(o)))
 			}
@@ -290,7 +291,7 @@ func (j *Job) objectWriter(
 		if want(stored.Trigger) {
 			req.TriggerTables = TableNames(m)
 		}
-		return j.applyObjects(ctx, p, revision, req)
+		return j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
 	}, nil
 }
 
@@ -304,13 +305,15 @@ func recorded(m *reshardv1.Movement, match func(*reshardv1.MovedObject) bool) (o
 	return out
 }
 
-func (j *Job) applyObjects(ctx context.Context, p *Primary, revision int64, req *tabletv1.ApplyObjectsRequest) error {
+func (j *Job) applyObjects(
+	ctx context.Context, p *Primary, e *reshardv1.MovementEnd, revision int64, req *tabletv1.ApplyObjectsRequest,
+) error {
 	if proto.Size(req) == 0 {
 		return nil
 	}
 	// Callers share one request among the goroutines of all shards.
 	req = proto.CloneOf(req)
-	req.Workflow, req.Revision = &j.ID, &revision
+	req.Workflow, req.Revision, req.Database = &j.ID, &revision, e.Database
 	_, err := j.Agents.Agent(p.Tablet).ApplyObjects(ctx, connect.NewRequest(req))
 	return err
 }
@@ -353,7 +356,7 @@ func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 // Calls of new objects are routed to the sources from the same moment.
 func (j *Job) saveObjects(ctx context.Context, w *run.Work, m *reshardv1.Movement, revision int64) (int64, error) {
 	change, err := topo.MovementChange(m, revision)
-	if err == nil && move.AcrossKeyspaces(m) {
+	if err == nil && move.AcrossDatabases(m) {
 		var routing topo.Change
 		routing, err = j.Switcher.RoutingChange(ctx, w, m, nil, false)
 		change.If = append(change.If, routing.If...)
@@ -373,8 +376,8 @@ func (j *Job) dropObjects(ctx context.Context, w *run.Work, match func(*reshardv
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop views, routines and events",
-		func(ctx context.Context, _ int, p *Primary, _ *client.Conn) error {
-			return j.applyObjects(ctx, p, revision, req)
+		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+			return j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
 		})
 }
 

@@ -3,15 +3,12 @@ package movement
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -22,8 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -59,29 +54,17 @@ func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, se
 	return out, nil
 }
 
-// Database returns the name of a keyspace's database on its servers.
-func (d Deps) Database(ctx context.Context, keyspace string) (string, error) {
-	rec, _, err := d.Topo.Keyspace(ctx, keyspace)
-	return cmp.Or(rec.GetDbName(), keyspace), err
-}
-
-// MovementEnds converts the shards of one keyspace into sources or targets of a movement.
-func (d Deps) MovementEnds(ctx context.Context, primaries []*Primary) ([]*reshardv1.MovementEnd, error) {
-	database, err := d.Database(ctx, primaries[0].Shard.GetKeyspace())
-	return movementEnds(primaries, database), err
-}
-
-func movementEnds(primaries []*Primary, database string) []*reshardv1.MovementEnd {
+func movementEnds(primaries []*Primary, dbName string) []*reshardv1.MovementEnd {
 	out := make([]*reshardv1.MovementEnd, len(primaries))
 	for i, p := range primaries {
-		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &database}
+		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &dbName}
 	}
 	return out
 }
 
 // CheckTablets checks that the primaries respond and that the targets have disk space for the
-// tables (all tables if the list is empty).
-func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tables []string) error {
+// tables (all tables if the list is empty) of the database that has the name dbName on the sources.
+func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, dbName string, tables []string) error {
 	var used atomic.Uint64
 	free := make([]*uint64, len(targets))
 	all := slices.Concat(sources, targets)
@@ -96,7 +79,7 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tab
 			return nil
 		}
 		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
-			connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables, SizesOnly: new(true)}))
+			connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &dbName, Tables: tables, SizesOnly: new(true)}))
 		if err != nil {
 			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
 		}
@@ -154,19 +137,6 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 		"free or add disk space")
 }
 
-// VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
-func (d Deps) VSchemaDocument(ctx context.Context, keyspace string) (*vschema.Document, error) {
-	rec, _, err := d.Topo.VSchema(ctx, keyspace)
-	if err != nil && !errors.Is(err, topo.ErrNotFound) {
-		return nil, err
-	}
-	doc, err := vschema.Parse(rec.GetJson())
-	if err != nil {
-		return nil, run.Permanent(fmt.Errorf("parse vschema of %s: %w", keyspace, err))
-	}
-	return doc, nil
-}
-
 // AutoIncrementTables returns the definitions of those tables that have an AUTO_INCREMENT column,
 // by name.
 func AutoIncrementTables(
@@ -180,129 +150,6 @@ func AutoIncrementTables(
 		}
 	}
 	return out, err
-}
-
-// Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
-// table cannot be moved. It returns nil if every shard holds all rows.
-func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
-	return PlacementAs(t, t.Name, func(column string) string { return column }, keyspace, doc)
-}
-
-// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that
-// table to a column of t, or to "" if there is none.
-func PlacementAs(
-	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
-) (*reshardv1.Placement, error) {
-	refuse := func(problem, fix string) (*reshardv1.Placement, error) {
-		return nil, preflight.Obstacle("table "+as, problem, fix)
-	}
-	if !t.Streamable() {
-		return refuse("its key has a generated column, so it cannot be copied online",
-			"add a unique key on NOT NULL columns that are not generated")
-	}
-	if !doc.Sharded {
-		return nil, nil
-	}
-	doc = doc.ForTable(as)
-	known, listed := doc.Tables[as]
-	if !listed {
-		for name := range doc.Tables {
-			if strings.EqualFold(name, as) {
-				return refuse("it is spelled "+name+" in the vschema of "+keyspace,
-					"use the same case so that gateways can find it")
-			}
-		}
-	}
-	switch {
-	case !listed:
-		return refuse("it is not in the vschema of "+keyspace+", so its rows cannot be routed",
-			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
-	case known.Type == vschema.TypeReference:
-		return nil, nil
-	case known.Pinned != "":
-		return move.Pinned(known.Pinned), nil
-	case len(known.ColumnVindexes) == 0:
-		return refuse("it has no primary vindex in the vschema of "+keyspace, "add one with `pelorus vschema apply`")
-	}
-	out := PrimaryVindex(doc, as)
-	for i, c := range out.Columns {
-		if out.Columns[i] = from(c); out.Columns[i] == "" {
-			return refuse("its sharding column "+c+" in the vschema of "+keyspace+
-				" must be an unmodified column of table "+t.Name, "choose another column")
-		}
-	}
-	placement, err := t.PlacementFromProto(out)
-	if err == nil {
-		err = placement.CheckStreamable()
-	}
-	if err != nil {
-		fix := ""
-		if e, ok := errors.AsType[*move.PlacementError](err); ok {
-			err, fix = e.Problem, e.Fix // the refusal names the table itself
-		}
-		return refuse(err.Error(), cmp.Or(fix, "correct its primary vindex in the vschema of "+keyspace))
-	}
-	return out, nil
-}
-
-// PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.
-func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
-	doc = doc.ForTable(table)
-	list := doc.Tables[table].ColumnVindexes
-	if len(list) == 0 {
-		return nil
-	}
-	v := doc.Vindexes[list[0].Name]
-	out := &reshardv1.Placement{Vindex: &v.Type, Params: v.Params, Columns: slices.Clone(list[0].Columns)}
-	if list[0].Column != "" {
-		out.Columns = []string{list[0].Column}
-	}
-	return out
-}
-
-// checkVindexesUnchanged rejects a cutover if a primary vindex has changed, because the rows were
-// distributed by the old one.
-func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement) error {
-	from, to := m.GetSources()[0], m.GetTargets()[0]
-	sourceDoc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
-	if err != nil {
-		return err
-	}
-	targetDoc, err := j.VSchemaDocument(ctx, to.GetKeyspace())
-	if err != nil || len(m.GetTables()) == 0 {
-		return err
-	}
-	return j.OnPrimary(ctx, from, func(_ *Primary, conn *client.Conn) error {
-		list, err := tabledef.Load(ctx, conn, from.GetDatabase(), TableNames(m))
-		if err != nil {
-			return err
-		}
-		specs := tablesByName(m)
-		for _, t := range list {
-			for _, side := range []struct {
-				keyspace string
-				doc      *vschema.Document
-				planned  *reshardv1.Placement
-			}{
-				{from.GetKeyspace(), sourceDoc, specs[t.Name].GetOnSources()},
-				{to.GetKeyspace(), targetDoc, specs[t.Name].GetOnTargets()},
-			} {
-				current, err := Placement(t, side.keyspace, side.doc)
-				if err == nil && proto.Equal(current, side.planned) {
-					continue
-				}
-				cause := ""
-				if err != nil {
-					cause = fmt.Sprintf(" (%v)", err)
-				}
-				return run.Refused(
-					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere%s; "+
-						"restore the vindex, or cancel and recreate the workflow",
-					side.keyspace, j.ID, t.Name, cause)
-			}
-		}
-		return nil
-	})
 }
 
 // UnmovedTables returns the tables of a database that are not part of a movement, such as those
@@ -323,8 +170,8 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 	return out, nil
 }
 
-// staysBehind reports whether a movement never moves a table. Another keyspace builds its own
+// staysBehind reports whether a movement never moves a table. Another database builds its own
 // global indexes.
 func staysBehind(m *reshardv1.Movement, table string) bool {
-	return move.IsHelperTable(table) || move.AcrossKeyspaces(m) && catalog.IsIndexTable(table)
+	return move.IsHelperTable(table) || move.AcrossDatabases(m) && catalog.IsIndexTable(table)
 }

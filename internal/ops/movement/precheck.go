@@ -8,18 +8,17 @@ import (
 	"slices"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -56,7 +55,7 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
 	}
-	if err := j.checkVindexesUnchanged(ctx, m); err != nil {
+	if err := j.checkPlacementsUnchanged(ctx, m); err != nil {
 		return err
 	}
 	if err := j.checkStreams(ctx, m); err != nil {

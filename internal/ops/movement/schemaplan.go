@@ -69,7 +69,7 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 		return nil
 	}
 	vschemas, err := j.Compile(ctx)
-	keyspace := m.GetTargets()[0].GetKeyspace()
+	database := move.TargetDatabase(m)
 	if err != nil {
 		return err
 	}
@@ -84,8 +84,8 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 				preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
 		}
 	}
-	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(keyspace, shard))}
-	for _, f := range schema.Faults(keyspace) {
+	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(database, shard))}
+	for _, f := range schema.Faults(database) {
 		// Other checks report missing vschema entries, and keys that link different shards.
 		lacksEntry := f.Deferred && !strings.Contains(f.Reason, "may need")
 		linksShards := strings.HasPrefix(f.Object, "foreign key") && !strings.HasPrefix(f.Reason, "with ON")
@@ -99,8 +99,8 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 				fix += " and add the sharding column to its primary key"
 			}
 		}
-		errs = append(errs, preflight.Obstacle(strings.Replace(f.Object, " "+keyspace+".", " ", 1),
-			"it cannot work on the shards of "+keyspace+": "+f.Reason, fix))
+		errs = append(errs, preflight.Obstacle(strings.Replace(f.Object, " "+database+".", " ", 1),
+			"it cannot work on the shards of "+database+": "+f.Reason, fix))
 	}
 	return errors.Join(errs...)
 }

@@ -67,7 +67,7 @@ func command(m *reshardv1.Movement, verb string) string {
 	switch {
 	case move.Materializes(m):
 		kind = "materialize"
-	case move.AcrossKeyspaces(m):
+	case !move.Reshards(m):
 		kind = "movetables"
 	}
 	return fmt.Sprintf("`pelorus %s %s %s`", kind, verb, m.GetWorkflow())

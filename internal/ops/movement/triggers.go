@@ -132,9 +132,9 @@ func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
 	}
 	req := &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(m)}
 	return j.Each(ctx, w, m.GetTargets(), "drop the triggers on the shards that receive the streams",
-		func(ctx context.Context, _ int, p *Primary, _ *client.Conn) error {
+		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
 			for attempt := 1; ; attempt++ { // a reshard's old primary is about to become writable
-				err := j.applyObjects(ctx, p, revision, req)
+				err := j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
 				if connect.CodeOf(err) != connect.CodeUnavailable || attempt == writablePolls ||
 					retry.Sleep(ctx, 10*pollInterval) != nil {
 					return err
@@ -195,8 +195,8 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		return j.Each(ctx, w, shards, detail, func(ctx context.Context, _ int, p *Primary, _ *client.Conn) error {
-			return j.applyObjects(ctx, p, revision, &tabletv1.ApplyObjectsRequest{EventStatus: list})
+		return j.Each(ctx, w, shards, detail, func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+			return j.applyObjects(ctx, p, shards[at], revision, &tabletv1.ApplyObjectsRequest{EventStatus: list})
 		})
 	}
 	var disabled []*stored.Object

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -52,9 +52,10 @@ type Deps struct {
 }
 
 // WorkflowID returns the ID of a vindex's backfill: KEYSPACE.VINDEX, as the operator has typed it.
-// A vindex whose name is not valid for a workflow gets a generated ID.
-func WorkflowID(keyspace, vindex string, now time.Time) string {
-	if id := keyspace + "." + vindex; topo.ValidateWorkflowID(id) == nil {
+// The ID is generated for a database other than the keyspace's first, and for a vindex whose name
+// is not valid for a workflow.
+func WorkflowID(keyspace, database, vindex string, now time.Time) string {
+	if id := keyspace + "." + vindex; database == keyspace && topo.ValidateWorkflowID(id) == nil {
 		return id
 	}
 	return run.NewID(keyspace, Kind, now)
@@ -110,17 +111,22 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 }
 
 // Unresolved returns the failed backfills that left their vindex unusable, each with its condition
-// set. history holds the backfills of one keyspace, newest first, and doc is its vschema. A failure
-// is resolved by a later backfill, or by removing or enabling the vindex.
-func Unresolved(history []*workflowv1.Workflow, doc *vschema.Document) []*workflowv1.Workflow {
+// set. history holds the backfills of one keyspace, newest first, and docs the vschemas of its
+// databases. A failure is resolved by a later backfill, or by removing or enabling the vindex.
+func Unresolved(history []*workflowv1.Workflow, docs map[string]*vschema.Document) []*workflowv1.Workflow {
 	var out []*workflowv1.Workflow
-	seen := map[string]bool{}
+	seen := map[[2]string]bool{}
 	for _, w := range history {
 		spec := new(reshardv1.BackfillSpec)
-		if w.GetSpec().UnmarshalTo(spec) != nil || seen[spec.GetVindex()] {
+		if w.GetSpec().UnmarshalTo(spec) != nil {
 			continue
 		}
-		seen[spec.GetVindex()] = true
+		key := [2]string{spec.GetKeyspace(), spec.GetVindex()}
+		doc := docs[spec.GetKeyspace()]
+		if seen[key] || doc == nil {
+			continue
+		}
+		seen[key] = true
 		if w.GetState() == workflowv1.State_STATE_FAILED && doc.Vindexes[spec.GetVindex()].Params[WriteOnly] == "true" {
 			w.Condition = workflow.NewCondition(workflow.Failed,
 				"the backfill has failed: "+w.GetOperation().GetError(),
@@ -159,7 +165,7 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	database := compiled.Database(j.spec.GetKeyspace())
 	if database == nil || database.Vindex(name) == nil {
 		return nil,
-			run.Refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
+			run.Refused("database %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
 				j.spec.GetKeyspace(), name)
 	}
 	for _, t := range database.Tables() {

@@ -240,7 +240,7 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	if _, err := f.conn.Exec(ctx, "SET SESSION wait_timeout = 10"); err != nil {
 		return err
 	}
-	database, err := f.job.Database(ctx, p.Shard.GetKeyspace())
+	database, err := f.job.Database(ctx, f.owner.Database.Name)
 	if err != nil {
 		return err
 	}
@@ -257,12 +257,12 @@ func (f *filler) open(ctx context.Context, p *movement.Primary) (err error) {
 	if f.projection, err = f.ownerTable.Project(slices.Concat(primaryVindex.Columns, f.from)); err != nil {
 		return run.Permanent(err)
 	}
-	keyspace := f.table.Database
-	if f.database, err = f.job.Database(ctx, keyspace.Name); err != nil {
+	holder := f.table.Database
+	if f.database, err = f.job.Database(ctx, holder.Name); err != nil {
 		return err
 	}
-	for _, s := range keyspace.Shards {
-		shardPrimary, err := movement.FindPrimary(ctx, f.job.Topo, keyspace.Name, s.Name)
+	for _, s := range holder.Shards {
+		shardPrimary, err := movement.FindPrimary(ctx, f.job.Topo, holder.Keyspace, s.Name)
 		if err != nil {
 			return err
 		}
@@ -351,6 +351,12 @@ func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 
 // lookupShard returns the index of the lookup table's shard that owns v.
 func (f *filler) lookupShard(v vindex.Value) (int, error) {
+	if id := f.table.KeyspaceID(); id != nil && f.table.Database.Sharded {
+		if at := vschema.Locate(f.table.Database.Shards, id); at >= 0 {
+			return at, nil
+		}
+		return 0, fmt.Errorf("no shard serves the lookup table %s", f.table)
+	}
 	primaryVindex := f.table.Primary()
 	if !f.table.Database.Sharded || primaryVindex == nil {
 		return 0, nil

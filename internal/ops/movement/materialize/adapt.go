@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -19,8 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Job implements movement.AdaptingKind.
@@ -47,18 +47,16 @@ func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MaterializeSpec, v 
 func (j *job) rebuiltResult() string  { return movement.HelperName("result", j.ID) }
 func (j *job) replacedResult() string { return movement.HelperName("stale", j.ID) }
 
-// servingEnds returns the serving shards of the keyspace of e.
-func (j *job) servingEnds(ctx context.Context, e *reshardv1.MovementEnd) (out []*reshardv1.MovementEnd, err error) {
-	shards, err := j.Topo.Shards(ctx, e.GetKeyspace())
-	for _, s := range shards {
-		if s.GetServing() {
-			out = append(out, &reshardv1.MovementEnd{Keyspace: e.Keyspace, Shard: s.Name, Database: e.Database})
-		}
+// servingEnds returns the serving shards of the database of e.
+func (j *job) servingEnds(ctx context.Context, e *reshardv1.MovementEnd) ([]*reshardv1.MovementEnd, error) {
+	db, err := j.Resolve(ctx, move.DatabaseOf(e))
+	if err != nil {
+		return nil, err
 	}
-	if err == nil && len(out) == 0 {
-		err = fmt.Errorf("keyspace %s has no serving shards", e.GetKeyspace())
+	if len(db.Shards) == 0 {
+		return nil, fmt.Errorf("database %s has no serving shards", db.Name)
 	}
-	return out, err
+	return db.Ends(db.Shards), nil
 }
 
 func sameShards(a, b []*reshardv1.MovementEnd) bool {
@@ -78,10 +76,10 @@ func (j *job) resharded(ctx context.Context, m *reshardv1.Movement) (*reshardv1.
 		return nil, err
 	}
 	next := proto.CloneOf(m)
-	keyspace := j.spec.GetSource()
+	keyspace := sources[0].GetKeyspace()
 	newTargets := !sameShards(targets, m.GetTargets())
 	if newTargets {
-		keyspace = j.spec.GetTarget()
+		keyspace = targets[0].GetKeyspace()
 	}
 	// An even generation would count as reverse replication.
 	next.Sources, next.Targets, next.Generation, next.Recopies = sources, targets, new(m.GetGeneration()+2), nil
@@ -206,7 +204,7 @@ func (j *job) requestRecopy(ctx context.Context, s *movement.Sessions, fence []t
 	if d.Table == nil {
 		return run.Permanent(errors.New("the source has no such table"))
 	}
-	source, err := movement.FindPrimary(ctx, j.Topo, j.spec.GetSource(), m.GetSources()[0].GetShard())
+	source, err := movement.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}

@@ -1,5 +1,5 @@
 // Package materialize implements the workflow that maintains the result of a query on one table of
-// another keyspace, until it is canceled. The query can include grouped sums and counts. The common
+// another database, until it is canceled. The query can include grouped sums and counts. The common
 // steps are in package movement.
 //
 // The source rows are copied and replicated unchanged into a staging table on the target. Triggers
@@ -13,9 +13,12 @@ import (
 	"fmt"
 	"slices"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -29,9 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // Kind is the name of the workflow kind.
@@ -63,7 +63,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	if spec.GetSource() == spec.GetTarget() || len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
-			"source and target must be different keyspaces with serving shards")
+			"source and target must be different databases with serving shards")
 	}
 	if err := topo.ValidateKeyspaceName(spec.GetInto()); err != nil {
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "invalid table name: "+err.Error())
@@ -80,30 +80,38 @@ type job struct {
 
 // Plan implements movement.TrafficSwitcher.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
-	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
+	from, to, err := j.databases(ctx)
 	if err != nil {
 		return nil, err
 	}
-	targets, err := j.Primaries(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
+	sources, err := j.Primaries(ctx, from.Keyspace, j.spec.GetSourceShards(), true)
 	if err != nil {
 		return nil, err
 	}
-	if err := j.CheckTablets(ctx, sources, targets, []string{j.view.table}); err != nil {
+	targets, err := j.Primaries(ctx, to.Keyspace, j.spec.GetTargetShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	if err := j.CheckTablets(ctx, sources, targets, from.DBName, []string{j.view.table}); err != nil {
 		return nil, err
 	}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
 		NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority, CopyFrom: j.spec.GetCopyFrom(),
-	}
-	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
-		return nil, err
-	}
-	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
-		return nil, err
+		Sources: from.Ends(j.spec.GetSourceShards()), Targets: to.Ends(j.spec.GetTargetShards()),
 	}
 	moved, err := j.movedTable(ctx, sources[0], m)
 	m.Tables = []*reshardv1.MovedTable{moved}
 	return m, err
+}
+
+// databases returns the source and the target.
+func (j *job) databases(ctx context.Context) (from, to *movement.Database, err error) {
+	if from, err = j.Resolve(ctx, j.spec.GetSource()); err != nil {
+		return nil, nil, err
+	}
+	to, err = j.Resolve(ctx, j.spec.GetTarget())
+	return from, to, err
 }
 
 // movedTable validates the query against the source table and both vschemas. source is the primary
@@ -111,11 +119,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 func (j *job) movedTable(
 	ctx context.Context, source *movement.Primary, m *reshardv1.Movement,
 ) (*reshardv1.MovedTable, error) {
-	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
-	if err != nil {
-		return nil, err
-	}
-	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
+	from, to, err := j.databases(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -123,15 +127,15 @@ func (j *job) movedTable(
 	if err != nil {
 		return nil, err
 	}
-	if err := checkKeysUnique(m, t, from); err != nil {
+	if err := checkKeysUnique(m, t, from.Doc); err != nil {
 		return nil, err
 	}
 	if !t.Copyable() {
 		return nil, run.Refused("table %s: %v", t.Name, copier.ErrNoKey)
 	}
 	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
-	if moved.OnSources, err = movement.Placement(t, j.spec.GetSource(), from); err == nil {
-		moved.OnTargets, err = movement.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn, j.spec.GetTarget(), to)
+	if moved.OnSources, err = from.Placement(t); err == nil {
+		moved.OnTargets, err = to.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn)
 	}
 	if err != nil {
 		return nil, err
@@ -169,7 +173,7 @@ func (j *job) sourceTable(ctx context.Context, p *movement.Primary, database str
 // staging table could hold only one of those rows.
 func checkKeysUnique(m *reshardv1.Movement, t *move.Table, doc *vschema.Document) error {
 	known := doc.Tables[t.Name]
-	severalShards := len(m.GetSources()) > 1 && known.Type != vschema.TypeReference
+	severalShards := len(m.GetSources()) > 1 && doc.Placement(t.Name) == vschema.Sharded
 	localCounter := known.AutoIncrement == nil && doc.IsShardLocal(t.Name, vschema.AutoIncrement)
 	if !severalShards || !localCounter {
 		return nil

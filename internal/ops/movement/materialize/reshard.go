@@ -37,7 +37,7 @@ func CheckReshard(ctx context.Context, d movement.Deps, keyspace string) error {
 		if err != nil {
 			return err
 		}
-		source, err := movement.FindPrimary(ctx, d.Topo, j.spec.GetSource(), sources[0].GetShard())
+		source, err := movement.FindPrimary(ctx, d.Topo, sources[0].GetKeyspace(), sources[0].GetShard())
 		if err != nil {
 			return err
 		}

@@ -72,7 +72,7 @@ func parseView(query string) (*view, error) {
 	}
 	from, ok := q.From[0].(*parse.TableRef)
 	if !ok || from.Table.Schema.Name != "" {
-		return nil, unsupported("FROM must name one table of the source keyspace, without its keyspace qualifier")
+		return nil, unsupported("FROM must name one table of the source database, without a qualifier")
 	}
 	v := &view{src: src, table: from.Table.Name.Name, where: q.Where, grouped: q.GroupBy != nil}
 	if v.where != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
@@ -33,14 +34,14 @@ func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.MoveTablesSpec) *jo
 	return j
 }
 
-// isForward reports whether the streams flow from the workflow's source keyspace.
+// isForward reports whether the streams flow from the workflow's source database.
 func (j *job) isForward(m *reshardv1.Movement) bool {
-	return m.GetSources()[0].GetKeyspace() == j.spec.GetSource()
+	return move.SourceDatabase(m) == j.spec.GetSource()
 }
 
 // Joins implements movement.TableRules. A moved table that was dropped returns when it is created
-// again. Other tables join only a move of all tables, and only from the source keyspace, because
-// the target keyspace has tables of its own.
+// again. Other tables join only a move of all tables, and only from the source database, because
+// the target database has tables of its own.
 func (j *job) Joins(ctx context.Context, m *reshardv1.Movement, tables []string) ([]string, error) {
 	if len(j.spec.GetTables()) == 0 && j.isForward(m) {
 		return j.excludeSequences(ctx, j.spec.GetSource(), tables)
@@ -87,7 +88,7 @@ func (j *job) Admit(
 func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped []string) (topo.Change, error) {
 	source := j.spec.GetSource()
 	target := j.spec.GetTarget()
-	to := m.GetSources()[0].GetKeyspace()
+	to := move.SourceDatabase(m)
 	all := &reshardv1.Movement{Tables: slices.Clone(m.GetTables()), Objects: m.GetObjects()}
 	for _, name := range dropped {
 		all.Tables = append(all.Tables, &reshardv1.MovedTable{Name: &name})

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -89,9 +89,9 @@ func (j *job) reroute(
 func (j *job) RoutingChange(
 	ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
 ) (topo.Change, error) {
-	to := m.GetSources()[0].GetKeyspace()
+	to := move.SourceDatabase(m)
 	if targets {
-		to = m.GetTargets()[0].GetKeyspace()
+		to = move.TargetDatabase(m)
 	}
 	return j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
 		where := routesOf(rules, j.spec.GetSource(), table)
@@ -234,14 +234,14 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		return nil
 	}
 	// Only a workflow that moves all tables promises to leave none behind.
-	if len(j.spec.GetTables()) == 0 && m.GetSources()[0].GetKeyspace() == j.spec.GetSource() {
+	if len(j.spec.GetTables()) == 0 && j.isForward(m) {
 		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables",
 			func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 				others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 				if err != nil {
 					return err
 				}
-				if others, err = j.excludeSequences(ctx, p.Shard.GetKeyspace(), others); err != nil ||
+				if others, err = j.excludeSequences(ctx, j.spec.GetSource(), others); err != nil ||
 					len(others) == 0 {
 					return err
 				}
@@ -286,8 +286,8 @@ func (j *job) recheckSchema(ctx context.Context, m *reshardv1.Movement) error {
 	}))
 }
 
-func (j *job) excludeSequences(ctx context.Context, keyspace string, names []string) ([]string, error) {
-	doc, err := j.VSchemaDocument(ctx, keyspace)
+func (j *job) excludeSequences(ctx context.Context, database string, names []string) ([]string, error) {
+	doc, err := j.VSchemaDocument(ctx, database)
 	if err != nil {
 		return nil, err
 	}

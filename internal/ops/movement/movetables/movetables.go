@@ -1,26 +1,27 @@
-// Package movetables implements the workflow that moves tables online to another keyspace, which
+// Package movetables implements the workflow that moves tables online to another database, which
 // can have different shards and vindexes. The common steps are in package movement. This package
 // manages the routing rules and the write blocks of the moved tables, and leaves all other tables
 // alone.
 //
-// The vschema of the target keyspace must already describe the tables.
+// A table that the vschema of the target does not declare is unsharded there.
 package movetables
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // Kind is the name of the workflow kind.
@@ -39,7 +40,7 @@ type Deps struct {
 	movement.Deps
 	// Trusted lists the accounts that are exempt from write blocks: the stream and agent accounts.
 	Trusted []string
-	// VSchema compiles the current vschema of all keyspaces.
+	// VSchema compiles the current vschemas of all databases.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 }
 
@@ -59,12 +60,12 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	if spec.GetSource() == spec.GetTarget() {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
-			"the tables are already in keyspace "+spec.GetTarget()+"; specify a different source")
+			"the tables are already in database "+spec.GetTarget()+"; specify a different source")
 	}
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
 		len(spec.GetTargetShards()) == 0 || n > movement.MaxShards {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
-			fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", movement.MaxShards))
+			fmt.Sprintf("both databases must have serving shards, at most %d in total", movement.MaxShards))
 	}
 	if name == movement.Complete && args != nil {
 		complete := new(reshardv1.CompleteArgs)
@@ -89,10 +90,14 @@ type job struct {
 func (j *job) Locks() []string {
 	var out []string
 	for _, s := range j.spec.GetSourceShards() {
-		out = append(out, topo.ShardLock(j.spec.GetSource(), s))
+		out = append(out, topo.ShardLock(cmp.Or(j.spec.GetSourceKeyspace(), j.spec.GetSource()), s))
 	}
 	for _, s := range j.spec.GetTargetShards() {
-		out = append(out, topo.ShardLock(j.spec.GetTarget(), s))
+		// Two databases of a keyspace can share shards.
+		if lock := topo.ShardLock(cmp.Or(j.spec.GetTargetKeyspace(), j.spec.GetTarget()), s); !slices.Contains(out,
+			lock) {
+			out = append(out, lock)
+		}
 	}
 	return out
 }
@@ -106,7 +111,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		return slices.Insert(steps, at, run.Step{
 			Step: workflow.Step{
 				Name:    "route",
-				Changes: "routes queries for these tables to the source, regardless of the keyspace they name",
+				Changes: "routes queries for these tables to the source, regardless of the database they name",
 				Tries:   maxStepAttempts,
 			},
 			Do: j.routeToSource, Undo: j.restoreRules,

@@ -25,33 +25,23 @@ import (
 // Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an
 // unreachable component.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
-	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
+	from, to, err := j.databases(ctx)
 	if err != nil {
 		return nil, err
 	}
-	targets, err := j.Primaries(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
+	sources, err := j.Primaries(ctx, from.Keyspace, j.spec.GetSourceShards(), true)
 	if err != nil {
 		return nil, err
 	}
-	found := []error{j.CheckTablets(ctx, sources, targets, j.spec.GetTables())}
+	targets, err := j.Primaries(ctx, to.Keyspace, j.spec.GetTargetShards(), true)
+	if err != nil {
+		return nil, err
+	}
+	found := []error{j.CheckTablets(ctx, sources, targets, from.DBName, j.spec.GetTables())}
 	m := &reshardv1.Movement{
 		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
-		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(),
-	}
-	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
-	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
-		return nil, err
-	}
-	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
-		return nil, err
-	}
-	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
-	if err != nil {
-		return nil, err
-	}
-	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
-	if err != nil {
-		return nil, err
+		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(), OnDdl: j.spec.OnDdl, Priority: j.spec.Priority,
+		Sources: from.Ends(j.spec.GetSourceShards()), Targets: to.Ends(j.spec.GetTargetShards()),
 	}
 	m.Tables, err = movement.SourceTables(ctx, sources, func(at int) ([]*reshardv1.MovedTable, error) {
 		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), from, to)
@@ -60,7 +50,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	switch n := len(m.GetTables()); {
 	case n == 0:
 		return nil,
-			cmp.Or(preflight.Report(found...), run.Refused("keyspace %s has no tables to move", j.spec.GetSource()))
+			cmp.Or(preflight.Report(found...), run.Refused("database %s has no tables to move", j.spec.GetSource()))
 	case n > MaxTables:
 		found = append(found, preflight.Obstacle("workflow "+j.ID, fmt.Sprintf("it cannot switch %d tables at once", n),
 			fmt.Sprintf("list at most %d with --tables and move the others afterward", MaxTables)))
@@ -68,6 +58,15 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	found = append(found, j.PlanSchema(ctx, m), j.checkRoutingRules(ctx, m), j.checkLookupVindexes(ctx, m),
 		j.checkTargetTablesAbsent(ctx, targets, m))
 	return m, preflight.Report(found...)
+}
+
+// databases returns the workflow's source and target, whichever of them serves.
+func (j *job) databases(ctx context.Context) (from, to *movement.Database, err error) {
+	if from, err = j.Resolve(ctx, j.spec.GetSource()); err != nil {
+		return nil, nil, err
+	}
+	to, err = j.Resolve(ctx, j.spec.GetTarget())
+	return from, to, err
 }
 
 // checkTargetTablesAbsent rejects targets that already have tables with these names, because the
@@ -84,24 +83,24 @@ func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*movement.P
 		for _, t := range existing {
 			if moved[t.Name] {
 				errs = append(errs, preflight.Obstacle("table "+t.Name,
-					"keyspace "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
+					"database "+j.spec.GetTarget()+" already has a table "+t.Name, "drop it or rename one of the two"))
 			}
 		}
 		return errors.Join(errs...)
 	})...)
 }
 
-// checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will
+// checkLookupVindexes rejects active lookup vindexes owned by the tables in the database that will
 // serve them. Their lookup tables lack the moved rows, so gateways would not find those rows.
 func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) error {
 	compiled, err := j.deps.VSchema(ctx)
 	if err != nil {
 		return err
 	}
-	keyspace := m.GetTargets()[0].GetKeyspace()
-	db := compiled.Database(keyspace)
+	database := move.TargetDatabase(m)
+	db := compiled.Database(database)
 	if db == nil {
-		return fmt.Errorf("keyspace %s no longer exists", keyspace)
+		return fmt.Errorf("database %s no longer exists", database)
 	}
 	errs := []error{checkVSchemaReferences(compiled, m)}
 	for _, name := range movement.TableNames(m) {
@@ -112,11 +111,11 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		for _, cv := range t.ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
 				errs = append(errs,
-					preflight.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, keyspace, name),
+					preflight.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, database, name),
 						"it has no entries for the moved rows",
 						fmt.Sprintf("empty its table %s, set the parameter write_only, and run "+
 							"`pelorus backfill %s.%s` "+
-							"after switching traffic", lookup.Table().Name, keyspace, cv.Name)))
+							"after switching traffic", lookup.Table().Name, database, cv.Name)))
 			}
 		}
 	}
@@ -140,9 +139,9 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	return errors.Join(errs...)
 }
 
-// tables returns the tables to move from a source, with their primary vindexes in both keyspaces.
+// tables returns the tables to move from a source, with their primary vindexes in both databases.
 func (j *job) tables(
-	ctx context.Context, p *movement.Primary, database string, from, to *vschema.Document,
+	ctx context.Context, p *movement.Primary, database string, from, to *movement.Database,
 ) ([]*reshardv1.MovedTable, error) {
 	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
@@ -157,7 +156,7 @@ func (j *job) tables(
 		return nil, err
 	}
 	sequence := func(t *move.Table) bool {
-		return from.Tables[t.Name].Type == vschema.TypeSequence
+		return from.Doc.Tables[t.Name].Type == vschema.TypeSequence
 	}
 	var out []*reshardv1.MovedTable
 	var names []string
@@ -174,8 +173,8 @@ func (j *job) tables(
 			}
 			continue
 		}
-		onSources, sourceErr := movement.Placement(t, j.spec.GetSource(), from)
-		onTargets, err := movement.Placement(t, j.spec.GetTarget(), to)
+		onSources, sourceErr := from.Placement(t)
+		onTargets, err := to.Placement(t)
 		out = append(out, &reshardv1.MovedTable{
 			Name: &t.Name, OnSources: onSources, OnTargets: onTargets,
 		})
@@ -189,14 +188,14 @@ func (j *job) tables(
 	inDatabase := func(object []string) bool { return object[1] == database }
 	return out, errors.Join(append(errs, preflight.CheckTables(ctx, conn, database, names),
 		j.checkDependents(ctx, p, database, names, inDatabase),
-		j.checkAutoIncrement(ctx, conn, database, out, from, to),
-		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, to))...)
+		j.checkAutoIncrement(ctx, conn, database, out, from.Doc, to.Doc),
+		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, to.Doc))...)
 }
 
-// checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
+// checkVSchemaReferences rejects tables that gateways access in a fixed database: lookup tables and
 // the sources of reference tables.
 func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) error {
-	from := m.GetSources()[0].GetKeyspace()
+	from := move.SourceDatabase(m)
 	names := movement.TableNames(m)
 	moved := func(t *vschema.Table) bool {
 		return t != nil && t.Database.Name == from && slices.Contains(names, t.Name)
@@ -241,7 +240,7 @@ func (j *job) checkDependents(
 	for _, r := range rows {
 		if table := dependsOn(r, database, names); table != "" && !skip(r) {
 			errs = append(errs, preflight.Obstacle(fmt.Sprintf("%s %s.%s of %s", r[0], r[1], r[2], p.Path()),
-				"it uses table "+table+" and would break", "drop it and recreate it in the table's new keyspace"))
+				"it uses table "+table+" and would break", "drop it and recreate it in the table's new database"))
 		}
 	}
 	return errors.Join(errs...)
@@ -302,7 +301,8 @@ func (j *job) checkAutoIncrement(
 		}
 		errs = append(errs, checkTableAutoIncrement(name, column, from.Tables[name], to.Tables[name],
 			func() error {
-				if len(j.spec.GetTargetShards()) == 1 || !to.IsShardLocal(name, vschema.AutoIncrement) {
+				isSplit := len(j.spec.GetTargetShards()) > 1 && !move.IsPinned(t.GetOnTargets())
+				if !isSplit || !to.IsShardLocal(name, vschema.AutoIncrement) {
 					return nil
 				}
 				return preflight.CheckLocalCounter(definitions[name], t.GetOnTargets().GetColumns())

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -13,17 +13,17 @@ import (
 // readTypes lists the tablet types that can be routed separately from writes.
 var readTypes = []string{vschema.Replica, vschema.ReadOnly}
 
-// routes maps each tablet type to the keyspace that serves a table.
+// routes maps each tablet type to the database that serves a table.
 type routes map[string]string
 
-// tableAliases maps each name by which a query can refer to a table to the keyspace that it
+// tableAliases maps each name by which a query can refer to a table to the database that it
 // implies, or to "" if it is unqualified.
 func tableAliases(source, target, table string) map[string]string {
 	return map[string]string{source + "." + table: source, target + "." + table: target, table: ""}
 }
 
 // objectRuleNames returns the names under which rules route the views and routines of a movement.
-// unrouted holds those that no longer move, or that both keyspaces keep.
+// unrouted holds those that no longer move, or that both databases keep.
 func objectRuleNames(m *reshardv1.Movement) (routed, unrouted []string) {
 	prefixes := map[string]string{
 		stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix,
@@ -41,13 +41,13 @@ func objectRuleNames(m *reshardv1.Movement) (routed, unrouted []string) {
 	return routed, unrouted
 }
 
-// routesOf returns the current routes of a table in the source keyspace.
+// routesOf returns the current routes of a table in the source database.
 func routesOf(rules *vschema.Rules, source, table string) routes {
 	find := func(from string) (string, bool) {
 		for _, r := range rules.Rules {
 			if r.FromTable == from && len(r.ToTables) == 1 {
-				keyspace, _, ok := strings.Cut(r.ToTables[0], ".")
-				return keyspace, ok
+				database, _, ok := strings.Cut(r.ToTables[0], ".")
+				return database, ok
 			}
 		}
 		return "", false
@@ -87,11 +87,11 @@ func removeRules(rules *vschema.Rules, source, target, table string) (removed []
 // setRules replaces the rules for a table so that all of its names resolve to the given routes.
 func setRules(rules *vschema.Rules, source, target, table string, to routes) {
 	removeRules(rules, source, target, table)
-	rule := func(from, keyspace string) {
-		rules.Rules = append(rules.Rules, vschema.Rule{FromTable: from, ToTables: []string{keyspace + "." + table}})
+	rule := func(from, database string) {
+		rules.Rules = append(rules.Rules, vschema.Rule{FromTable: from, ToTables: []string{database + "." + table}})
 	}
 	for _, from := range []string{source + "." + table, target + "." + table, table} {
-		// A name that already implies the serving keyspace needs no rule.
+		// A name that already implies the serving database needs no rule.
 		if tableAliases(source, target, table)[from] != to[vschema.Primary] {
 			rule(from, to[vschema.Primary])
 		}
@@ -127,17 +127,14 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 // reroute that table. Otherwise it returns empty strings.
 func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow, table string) {
 	for _, m := range moving {
-		if !move.AcrossKeyspaces(m) || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		if move.KindOf(m) != move.KindTables || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			continue
 		}
 		for _, t := range m.GetTables() {
 			name := t.GetName()
-			if t.GetInto() != "" { // materialized, not moved
-				continue
-			}
 			encodeRules := func(rules *vschema.Rules) string {
 				copied := &vschema.Rules{Rules: slices.Clone(rules.Rules)}
-				removed := removeRules(copied, m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace(), name)
+				removed := removeRules(copied, move.SourceDatabase(m), move.TargetDatabase(m), name)
 				// The order of the rules has no effect on routing.
 				slices.SortFunc(removed, func(a, b vschema.Rule) int {
 					return strings.Compare(a.FromTable, b.FromTable)

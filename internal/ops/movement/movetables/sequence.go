@@ -8,8 +8,9 @@ import (
 	"strings"
 	"sync"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -31,7 +32,7 @@ func (t sequenceTable) sharesShard(other sequenceTable) bool {
 	shard := other.primary.Shard
 	keys, err := vindex.ParseShardName(shard.GetName())
 	sequence := t.autoInc.Sequence
-	return err == nil && shard.GetKeyspace() == sequence.Database.Name && keys.Contains(sequence.Pinned)
+	return err == nil && other.autoInc.Sequence.Database == sequence.Database && keys.Contains(sequence.KeyspaceID())
 }
 
 // advanceSequences moves the sequences and AUTO_INCREMENT counters past the IDs that the sources
@@ -83,15 +84,15 @@ func (j *job) advanceSequences(
 	return nil
 }
 
-// sequenceTables returns the tables that have a sequence in the target keyspace.
+// sequenceTables returns the tables that have a sequence in the target database.
 func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequenceTable, error) {
 	compiled, err := j.deps.VSchema(ctx)
 	if err != nil {
 		return nil, err
 	}
-	database := compiled.Database(m.GetTargets()[0].GetKeyspace())
+	database := compiled.Database(move.TargetDatabase(m))
 	if database == nil {
-		return nil, fmt.Errorf("keyspace %s no longer exists", m.GetTargets()[0].GetKeyspace())
+		return nil, fmt.Errorf("database %s no longer exists", move.TargetDatabase(m))
 	}
 	var out []sequenceTable
 	for _, t := range m.GetTables() {
@@ -100,30 +101,31 @@ func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequ
 			continue
 		}
 		c := sequenceTable{name: t.GetName(), autoInc: known.AutoIncrement}
-		at := c.autoInc.Sequence.Database.Name
+		holder := c.autoInc.Sequence.Database
 		// Most sequences share a shard, and each lookup takes four requests to etcd.
 		if i := slices.IndexFunc(out, c.sharesShard); i >= 0 {
 			c.primary, c.database = out[i].primary, out[i].database
 			out = append(out, c)
 			continue
 		}
-		shards, err := j.Topo.Shards(ctx, at)
+		shards, err := j.Topo.Shards(ctx, holder.Keyspace)
 		if err != nil {
 			return nil, err
 		}
 		for _, s := range shards {
 			keys, err := vindex.ParseShardName(s.GetName())
-			if err != nil || !s.GetServing() || !keys.Contains(c.autoInc.Sequence.Pinned) {
+			if err != nil || !s.GetServing() || !keys.Contains(c.autoInc.Sequence.KeyspaceID()) {
 				continue
 			}
-			if c.primary, err = movement.FindPrimary(ctx, j.Topo, at, s.GetName()); err != nil {
+			if c.primary, err = movement.FindPrimary(ctx, j.Topo, holder.Keyspace, s.GetName()); err != nil {
 				return nil, err
 			}
 		}
 		if c.primary == nil {
-			return nil, fmt.Errorf("keyspace %s, which holds the sequence of %s, has no serving shard", at, c.name)
+			return nil, fmt.Errorf("database %s, which holds the sequence of %s, has no serving shard",
+				holder.Name, c.name)
 		}
-		if c.database, err = j.Database(ctx, at); err != nil {
+		if c.database, err = j.Database(ctx, holder.Name); err != nil {
 			return nil, err
 		}
 		out = append(out, c)

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -40,9 +40,9 @@ func CheckForeignKeysOf(
 		}
 		return byName[name]
 	}
-	placed := func(table string) bool {
-		_, ok := target.Tables[table]
-		return ok || !target.Sharded
+	// A table that the caller has refused has no placement, like a reference table.
+	placed := func(t *reshardv1.MovedTable) bool {
+		return t.GetOnTargets() != nil || !target.Sharded || target.Placement(t.GetName()) == vschema.Reference
 	}
 	var errs []error
 	for _, k := range keys {
@@ -58,7 +58,7 @@ func CheckForeignKeysOf(
 					cmp.Or(k.ParentDatabase, schema.DBName), k.ParentTable),
 				"move both tables or drop the key"))
 		case child == nil, target == nil: // both stay, or both move to one shard
-		case !placed(k.ChildTable), !placed(k.ParentTable): // the caller reports what the vschema lacks
+		case !placed(child), !placed(parent): // the caller reports what the vschema lacks
 		case target.IsShardLocal(k.ChildTable, vschema.ForeignKeys):
 		case !colocated(child.GetOnTargets(), parent.GetOnTargets(), k.ForeignKey):
 			errs = append(errs, Obstacle("foreign key "+k.Name,

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -19,8 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an
@@ -42,26 +42,22 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(),
 	}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
-	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
-		return nil, err
-	}
-	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
-		return nil, err
-	}
-	// Obstacles are collected and not returned, so that the operator sees all of them in one
-	// report.
-	found := []error{j.CheckTablets(ctx, sources, targets, nil)}
-	doc, err := j.VSchemaDocument(ctx, j.spec.GetKeyspace())
+	db, err := j.Resolve(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
-	if !doc.Sharded {
+	m.Sources = db.Ends(j.spec.GetSourceShards())
+	m.Targets = db.Ends(j.spec.GetTargetShards())
+	// Obstacles are collected and not returned, so that the operator sees all of them in one
+	// report.
+	found := []error{j.CheckTablets(ctx, sources, targets, db.DBName, nil)}
+	if !db.Doc.Sharded {
 		found = append(found, preflight.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
 			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
 	}
 	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
 	m.Tables, err = movement.SourceTables(ctx, sources, func(at int) ([]*reshardv1.MovedTable, error) {
-		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), doc)
+		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), db)
 	})
 	found = append(found, err)
 	return m, preflight.Report(append(found, j.PlanSchema(ctx, m))...)
@@ -118,8 +114,9 @@ func combinedRange(names []string) (vindex.KeyRange, error) {
 
 // tables returns the tables of a source with their primary vindexes.
 func (j *job) tables(
-	ctx context.Context, p *movement.Primary, database string, doc *vschema.Document,
+	ctx context.Context, p *movement.Primary, database string, db *movement.Database,
 ) ([]*reshardv1.MovedTable, error) {
+	doc := db.Doc
 	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
@@ -135,7 +132,7 @@ func (j *job) tables(
 		if move.IsHelperTable(t.Name) {
 			continue
 		}
-		placement, err := movement.Placement(t, j.spec.GetKeyspace(), doc)
+		placement, err := db.Placement(t)
 		out = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement})
 		errs = append(errs, err)
 	}

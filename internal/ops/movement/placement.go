@@ -1,0 +1,235 @@
+package movement
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// Database is a database with its parsed vschema, which together place its rows. To try another
+// vschema, change Doc and Spread in a copy.
+type Database struct {
+	*topo.Database
+	// Doc is empty if the database has no vschema.
+	Doc *vschema.Document
+	// Spread is true if every shard has the database. Shards names the serving ones that have it.
+	Spread bool
+	Shards []string
+	// RequireEntries is that of vschema.Input.
+	RequireEntries bool
+}
+
+// Resolve reads a database that clients can use.
+func (d Deps) Resolve(ctx context.Context, name string) (*Database, error) {
+	resolved, err := d.Topo.ResolveDatabase(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	version, err := d.Topo.ClusterVersion(ctx)
+	if err != nil {
+		return nil, err
+	}
+	db, err := NewDatabase(resolved)
+	if err != nil {
+		return nil, err
+	}
+	db.RequireEntries = !upgrade.Placement.Active(version)
+	return db, nil
+}
+
+// NewDatabase parses the vschema of a database. Its error is permanent.
+func NewDatabase(resolved *topo.ResolvedDatabase) (*Database, error) {
+	doc, err := vschema.Parse(resolved.VSchema)
+	if err != nil {
+		return nil, run.Permanent(fmt.Errorf("parse vschema of %s: %w", resolved.Name, err))
+	}
+	db := &Database{Database: resolved.Database, Doc: doc, Spread: resolved.Spread}
+	for _, shard := range resolved.Shards {
+		db.Shards = append(db.Shards, shard.GetName())
+	}
+	return db, nil
+}
+
+// Database returns the name of a database on its servers.
+func (d Deps) Database(ctx context.Context, name string) (string, error) {
+	db, err := d.Topo.Database(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	return db.DBName, nil
+}
+
+// VSchemaDocument returns the uncompiled vschema of a database, or an empty one if it has none.
+func (d Deps) VSchemaDocument(ctx context.Context, database string) (*vschema.Document, error) {
+	rec, _, err := d.Topo.VSchema(ctx, database)
+	if err != nil && !errors.Is(err, topo.ErrNotFound) {
+		return nil, err
+	}
+	doc, err := vschema.Parse(rec.GetJson())
+	if err != nil {
+		return nil, run.Permanent(fmt.Errorf("parse vschema of %s: %w", database, err))
+	}
+	return doc, nil
+}
+
+// Ends returns the database on the given shards as the sources or targets of a movement.
+func (db *Database) Ends(shards []string) []*reshardv1.MovementEnd {
+	ends := make([]*reshardv1.MovementEnd, len(shards))
+	for i, shard := range shards {
+		ends[i] = &reshardv1.MovementEnd{Keyspace: new(db.Keyspace), Shard: &shard, Database: new(db.DBName)}
+		if !db.IsFirst() {
+			ends[i].LogicalDatabase = new(db.Name)
+		}
+	}
+	return ends
+}
+
+// PlacementOf returns how the vschema distributes a table's rows, without checking that they can be
+// moved. It returns nil if every shard that has the database holds all rows.
+func (db *Database) PlacementOf(table string) *reshardv1.Placement {
+	switch placement := db.Doc.Placement(table); {
+	case !db.Spread, placement == vschema.Reference:
+		return nil
+	case placement == vschema.Sharded:
+		return PrimaryVindex(db.Doc, table)
+	}
+	return move.Pinned(hex.EncodeToString(db.Doc.KeyspaceID(table, db.Home())))
+}
+
+// Placement is like PlacementOf, but returns an Obstacle if the table cannot be moved.
+func (db *Database) Placement(t *move.Table) (*reshardv1.Placement, error) {
+	return db.PlacementAs(t, t.Name, func(column string) string { return column })
+}
+
+// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that
+// table to a column of t, or to "" if there is none.
+func (db *Database) PlacementAs(
+	t *move.Table, as string, from func(column string) string,
+) (*reshardv1.Placement, error) {
+	refuse := func(problem, fix string) (*reshardv1.Placement, error) {
+		return nil, preflight.Obstacle("table "+as, problem, fix)
+	}
+	if !t.Streamable() {
+		return refuse("its key has a generated column, so it cannot be copied online",
+			"add a unique key on NOT NULL columns that are not generated")
+	}
+	if !db.Spread {
+		return nil, nil
+	}
+	doc := db.Doc.ForTable(as)
+	known, listed := doc.Tables[as]
+	if !listed {
+		// With lower_case_table_names, gateways would look for the rows by that entry.
+		for name := range doc.Tables {
+			if strings.EqualFold(name, as) {
+				return refuse("it is spelled "+name+" in the vschema of "+db.Name,
+					"use the same case so that gateways can find it")
+			}
+		}
+	}
+	out := db.PlacementOf(as)
+	// A vschema that is not sharded at all is the caller's to report.
+	lacksEntry := db.RequireEntries && doc.Sharded && move.IsPinned(out) && known.Pinned == ""
+	switch {
+	case lacksEntry && !listed:
+		return refuse("it is not in the vschema of "+db.Name+", so its rows cannot be routed",
+			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
+	case lacksEntry:
+		return refuse("it has no primary vindex in the vschema of "+db.Name, "add one with `pelorus vschema apply`")
+	case out == nil, move.IsPinned(out):
+		return out, nil
+	}
+	for i, c := range out.Columns {
+		if out.Columns[i] = from(c); out.Columns[i] == "" {
+			return refuse("its sharding column "+c+" in the vschema of "+db.Name+
+				" must be an unmodified column of table "+t.Name, "choose another column")
+		}
+	}
+	placement, err := t.PlacementFromProto(out)
+	if err == nil {
+		err = placement.CheckStreamable()
+	}
+	if err != nil {
+		fix := ""
+		if e, ok := errors.AsType[*move.PlacementError](err); ok {
+			err, fix = e.Problem, e.Fix // the refusal names the table itself
+		}
+		return refuse(err.Error(), cmp.Or(fix, "correct its primary vindex in the vschema of "+db.Name))
+	}
+	return out, nil
+}
+
+// PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.
+func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
+	doc = doc.ForTable(table)
+	list := doc.Tables[table].ColumnVindexes
+	if len(list) == 0 {
+		return nil
+	}
+	v := doc.Vindexes[list[0].Name]
+	out := &reshardv1.Placement{Vindex: &v.Type, Params: v.Params, Columns: slices.Clone(list[0].Columns)}
+	if list[0].Column != "" {
+		out.Columns = []string{list[0].Column}
+	}
+	return out
+}
+
+// Placer is a TrafficSwitcher that places rows otherwise than the stored vschemas do, for example
+// because its cutover changes one.
+type Placer interface {
+	// Databases returns what places the rows on the current sources and targets of a movement.
+	Databases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error)
+}
+
+// Databases returns what places the rows on the current sources and targets of a movement.
+func (j *Job) Databases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error) {
+	if placer, ok := j.Switcher.(Placer); ok {
+		return placer.Databases(ctx, m)
+	}
+	if source, err = j.Resolve(ctx, move.SourceDatabase(m)); err != nil {
+		return nil, nil, err
+	}
+	target, err = j.Resolve(ctx, move.TargetDatabase(m))
+	return source, target, err
+}
+
+// checkPlacementsUnchanged rejects a cutover if a placement has changed, because the rows were
+// distributed by the old one.
+func (j *Job) checkPlacementsUnchanged(ctx context.Context, m *reshardv1.Movement) error {
+	source, target, err := j.Databases(ctx, m)
+	if err != nil {
+		return err
+	}
+	for _, t := range m.GetTables() {
+		if db := replacedIn(t, source, target); db != nil {
+			return run.Refused("the vschema of %s has changed since %s started, and rows of table %s now belong "+
+				"elsewhere; restore the vindex, or cancel and recreate the workflow", db.Name, j.ID, t.GetName())
+		}
+	}
+	return nil
+}
+
+// replacedIn returns the database that no longer places a table as the movement does, or nil.
+func replacedIn(t *reshardv1.MovedTable, source, target *Database) *Database {
+	switch {
+	case !proto.Equal(source.PlacementOf(t.GetName()), t.GetOnSources()):
+		return source
+	case !proto.Equal(target.PlacementOf(t.GetName()), t.GetOnTargets()):
+		return target
+	}
+	return nil
+}
