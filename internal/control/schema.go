@@ -60,5 +60,5 @@ func (s keyspaceService) ApplySchema(
 }
 
 func (s *Server) schemas() schema.Client {
-	return schema.Client{Topo: s.Topo, Agents: s.Agents, Streams: s.Streams, Log: s.Log}
+	return schema.Client{Topo: s.Topo, Agents: s.Agents, Streams: s.Streams, DBA: s.DBA, Log: s.Log}
 }

@@ -45,15 +45,19 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		Handlers: []bus.Handler{
 			bus.Handle(g.handleReloadUsers), bus.Handle(g.handleReloadRules), bus.Handle(g.handleList),
 			bus.Handle(g.handleKill), bus.HandleSchemaChanges(g.schemas.Receive),
-			bus.Handle(g.shared.Backend.IndexFence.Confirm),
+			bus.Handle(g.shared.Backend.Fence.Confirm),
 		},
 		Describe: func() bus.Gateway { return g.describe(listen) },
 		Joined: func(number uint32) {
 			g.shared.Clients.SetRange(bus.FirstConnectionID(number))
 			g.schemas.EtcdResponded()
+			g.shared.Backend.Fence.Joined()
 			joined()
 		},
-		Renewed: g.schemas.EtcdResponded,
+		Renewed: func() {
+			g.schemas.EtcdResponded()
+			g.shared.Backend.Fence.Renewed()
+		},
 	}
 	wg.Go(func() { m.Run(ctx) })
 	return registered

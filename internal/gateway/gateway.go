@@ -33,9 +33,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
-	"github.com/pelorusdb/pelorus/internal/gateway/indexfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
@@ -46,6 +46,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -330,7 +331,9 @@ func (g *gateway) initShared(ctx context.Context) error {
 			ClusterVersion: g.clusterVersion,
 			ReloadCatalog:  g.schemas.Reload,
 			Replicas:       replicaread.NewMonitor(g.targets, g.reg),
-			IndexFence:     indexfence.New(g.targets.Current, g.schemas.Reload),
+			Fence: planfence.New(planfence.Config{
+				Targets: g.targets, Reload: g.schemas.Reload, StoredGeneration: g.storedGeneration,
+			}),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
@@ -352,6 +355,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
+		Fence:          gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
 		Sealer:         g.creds.Sealer(),
 		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}

@@ -82,7 +82,7 @@ func Begin(ctx context.Context, servers Servers, change *globalindex.Change, log
 		return nil, fmt.Errorf("drop the global indexes that the change invalidates: %w", err)
 	}
 
-	if change.Proof == globalindex.AbsentBefore || change.Proof == globalindex.EmptyBefore {
+	if change.Proof == globalindex.AbsentBefore {
 		o.discardUnproven(ctx)
 	}
 	return o, nil
@@ -134,7 +134,8 @@ func (o *Operation) End(ctx context.Context, succeeded bool) (changed []string) 
 	// A gateway claims by its own definition of the table. While that is the old one, it does not
 	// claim in an index table that has only the new identity.
 	checksAfter := o.change.Proof == globalindex.EmptyAfter && len(o.created) > 0
-	if succeeded && (len(o.renames) > 0 || checksAfter) {
+	changesDefinitions := len(o.change.Tables) > 0 // a vschema does not
+	if succeeded && changesDefinitions && (len(o.renames) > 0 || checksAfter) {
 		err := o.servers.Announce(ctx, o.change.Tables)
 		o.report(err)
 		succeeded = err == nil

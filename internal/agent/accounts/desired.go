@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -81,6 +82,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	}
 	app.grants = parseGrants(app.initial)
 	app.grants.execute(flavor.KillProcedure)
+	app.grants.execute(gatewayfence.WriteProcedure)
 	if table := fl.LockWaitsTable(); table != "" {
 		app.grants.on("performance_schema", table, grant.Select)
 	}
@@ -104,6 +106,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.on(flavor.Sidecar, "decision", grant.Insert)
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
+	commit.grants.execute(gatewayfence.ReadProcedure)
 	list := []*account{
 		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
 		commit, owner, recovery, sequence,
@@ -146,6 +149,7 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired) map[stri
 					}
 				}
 				a.grants.execute(redo.CommitProcedure)
+				a.grants.execute(gatewayfence.ReadProcedure)
 				if want.Guarded != "" {
 					a.grants.execute(redo.StatementProcedure)
 				}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -48,6 +49,7 @@ func TestForgedUser(t *testing.T) {
 		allowed := grants{}
 		allowed.on("shop", "", grant.DatabaseLevel)
 		allowed.execute(redo.CommitProcedure)
+		allowed.execute(gatewayfence.ReadProcedure)
 		allowed.add(fl.RoutineReader())
 		got := userAccounts(fl, creds.App, &Desired{
 			Databases: map[string]string{"shop": "shop"},

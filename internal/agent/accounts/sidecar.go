@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -29,6 +30,8 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
 		{redo.CommitProcedure, flavor.CommitAccount, redo.StepDefinition()},
 		{redo.RecoveryProcedure, m.creds.DBA.User, redo.StepDefinition()},
+		{gatewayfence.ReadProcedure, flavor.CommitAccount, gatewayfence.ReadDefinition()},
+		{gatewayfence.WriteProcedure, m.creds.DBA.User, gatewayfence.WriteDefinition()},
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
 	}
 	if m.desired.GuardLookups {

@@ -586,33 +586,30 @@ func (x *IndexBuild) GetTables() []string {
 	return nil
 }
 
-// FenceIndexes is answered with an IndexFence. See docs/design/global-indexes.md.
-type FenceIndexes struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	// index_tables exist on all shards. tables are the tables that they index.
-	IndexTables []string `protobuf:"bytes,2,rep,name=index_tables,json=indexTables" json:"index_tables,omitempty"`
-	Tables      []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
+// Fence is answered with a FenceReply. See docs/design/fence.md.
+type Fence struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Databases []*Fence_Database      `protobuf:"bytes,1,rep,name=databases" json:"databases,omitempty"`
 	// uptimes has the uptime of each primary's server, by tablet alias.
-	Uptimes       map[string]*durationpb.Duration `protobuf:"bytes,4,rep,name=uptimes" json:"uptimes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Uptimes       map[string]*durationpb.Duration `protobuf:"bytes,2,rep,name=uptimes" json:"uptimes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FenceIndexes) Reset() {
-	*x = FenceIndexes{}
+func (x *Fence) Reset() {
+	*x = Fence{}
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FenceIndexes) String() string {
+func (x *Fence) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FenceIndexes) ProtoMessage() {}
+func (*Fence) ProtoMessage() {}
 
-func (x *FenceIndexes) ProtoReflect() protoreflect.Message {
+func (x *Fence) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -624,64 +621,50 @@ func (x *FenceIndexes) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FenceIndexes.ProtoReflect.Descriptor instead.
-func (*FenceIndexes) Descriptor() ([]byte, []int) {
+// Deprecated: Use Fence.ProtoReflect.Descriptor instead.
+func (*Fence) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *FenceIndexes) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
-	}
-	return ""
-}
-
-func (x *FenceIndexes) GetIndexTables() []string {
+func (x *Fence) GetDatabases() []*Fence_Database {
 	if x != nil {
-		return x.IndexTables
+		return x.Databases
 	}
 	return nil
 }
 
-func (x *FenceIndexes) GetTables() []string {
-	if x != nil {
-		return x.Tables
-	}
-	return nil
-}
-
-func (x *FenceIndexes) GetUptimes() map[string]*durationpb.Duration {
+func (x *Fence) GetUptimes() map[string]*durationpb.Duration {
 	if x != nil {
 		return x.Uptimes
 	}
 	return nil
 }
 
-// IndexFence is a gateway's answer to FenceIndexes.
-type IndexFence struct {
+// FenceReply is a gateway's answer to Fence.
+type FenceReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// old_writes counts the sessions that may still commit rows without their entries.
-	OldWrites *uint32 `protobuf:"varint,1,opt,name=old_writes,json=oldWrites" json:"old_writes,omitempty"`
+	// old_statements counts the sessions that may still run or commit a plan without the change.
+	OldStatements *uint32 `protobuf:"varint,1,opt,name=old_statements,json=oldStatements" json:"old_statements,omitempty"`
 	// connections has the server's IDs of the gateway's open connections, by tablet alias.
-	Connections   map[string]*IndexFence_Connections `protobuf:"bytes,2,rep,name=connections" json:"connections,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Connections   map[string]*FenceReply_Connections `protobuf:"bytes,2,rep,name=connections" json:"connections,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IndexFence) Reset() {
-	*x = IndexFence{}
+func (x *FenceReply) Reset() {
+	*x = FenceReply{}
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IndexFence) String() string {
+func (x *FenceReply) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IndexFence) ProtoMessage() {}
+func (*FenceReply) ProtoMessage() {}
 
-func (x *IndexFence) ProtoReflect() protoreflect.Message {
+func (x *FenceReply) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -693,19 +676,19 @@ func (x *IndexFence) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IndexFence.ProtoReflect.Descriptor instead.
-func (*IndexFence) Descriptor() ([]byte, []int) {
+// Deprecated: Use FenceReply.ProtoReflect.Descriptor instead.
+func (*FenceReply) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *IndexFence) GetOldWrites() uint32 {
-	if x != nil && x.OldWrites != nil {
-		return *x.OldWrites
+func (x *FenceReply) GetOldStatements() uint32 {
+	if x != nil && x.OldStatements != nil {
+		return *x.OldStatements
 	}
 	return 0
 }
 
-func (x *IndexFence) GetConnections() map[string]*IndexFence_Connections {
+func (x *FenceReply) GetConnections() map[string]*FenceReply_Connections {
 	if x != nil {
 		return x.Connections
 	}
@@ -876,28 +859,35 @@ func (x *SchemaVersion) GetBehind() bool {
 	return false
 }
 
-type IndexFence_Connections struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ids           []uint32               `protobuf:"varint,1,rep,packed,name=ids" json:"ids,omitempty"`
+// Database is described by the Go type gatewayfence.Change.
+type Fence_Database struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// generation is that of the vschema with which statements must be planned from now on.
+	Generation    *uint64  `protobuf:"varint,2,opt,name=generation" json:"generation,omitempty"`
+	Tables        []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
+	AllTables     *bool    `protobuf:"varint,4,opt,name=all_tables,json=allTables" json:"all_tables,omitempty"`
+	Ddl           *bool    `protobuf:"varint,5,opt,name=ddl" json:"ddl,omitempty"`
+	IndexTables   []string `protobuf:"bytes,6,rep,name=index_tables,json=indexTables" json:"index_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IndexFence_Connections) Reset() {
-	*x = IndexFence_Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+func (x *Fence_Database) Reset() {
+	*x = Fence_Database{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *IndexFence_Connections) String() string {
+func (x *Fence_Database) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*IndexFence_Connections) ProtoMessage() {}
+func (*Fence_Database) ProtoMessage() {}
 
-func (x *IndexFence_Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+func (x *Fence_Database) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,12 +898,91 @@ func (x *IndexFence_Connections) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use IndexFence_Connections.ProtoReflect.Descriptor instead.
-func (*IndexFence_Connections) Descriptor() ([]byte, []int) {
+// Deprecated: Use Fence_Database.ProtoReflect.Descriptor instead.
+func (*Fence_Database) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11, 0}
+}
+
+func (x *Fence_Database) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *Fence_Database) GetGeneration() uint64 {
+	if x != nil && x.Generation != nil {
+		return *x.Generation
+	}
+	return 0
+}
+
+func (x *Fence_Database) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *Fence_Database) GetAllTables() bool {
+	if x != nil && x.AllTables != nil {
+		return *x.AllTables
+	}
+	return false
+}
+
+func (x *Fence_Database) GetDdl() bool {
+	if x != nil && x.Ddl != nil {
+		return *x.Ddl
+	}
+	return false
+}
+
+func (x *Fence_Database) GetIndexTables() []string {
+	if x != nil {
+		return x.IndexTables
+	}
+	return nil
+}
+
+type FenceReply_Connections struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []uint32               `protobuf:"varint,1,rep,packed,name=ids" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FenceReply_Connections) Reset() {
+	*x = FenceReply_Connections{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FenceReply_Connections) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FenceReply_Connections) ProtoMessage() {}
+
+func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FenceReply_Connections.ProtoReflect.Descriptor instead.
+func (*FenceReply_Connections) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12, 0}
 }
 
-func (x *IndexFence_Connections) GetIds() []uint32 {
+func (x *FenceReply_Connections) GetIds() []uint32 {
 	if x != nil {
 		return x.Ids
 	}
@@ -932,7 +1001,7 @@ type SchemaVersion_Summary struct {
 
 func (x *SchemaVersion_Summary) Reset() {
 	*x = SchemaVersion_Summary{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1013,7 @@ func (x *SchemaVersion_Summary) String() string {
 func (*SchemaVersion_Summary) ProtoMessage() {}
 
 func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1069,7 @@ type SchemaVersion_Baseline struct {
 
 func (x *SchemaVersion_Baseline) Reset() {
 	*x = SchemaVersion_Baseline{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1081,7 @@ func (x *SchemaVersion_Baseline) String() string {
 func (*SchemaVersion_Baseline) ProtoMessage() {}
 
 func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,25 +1162,32 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\n" +
 	"IndexBuild\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
-	"\x06tables\x18\x02 \x03(\tR\x06tables\"\x81\x02\n" +
-	"\fFenceIndexes\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12!\n" +
-	"\findex_tables\x18\x02 \x03(\tR\vindexTables\x12\x16\n" +
-	"\x06tables\x18\x03 \x03(\tR\x06tables\x12C\n" +
-	"\auptimes\x18\x04 \x03(\v2).pelorus.bus.v1.FenceIndexes.UptimesEntryR\auptimes\x1aU\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\"\x87\x03\n" +
+	"\x05Fence\x12<\n" +
+	"\tdatabases\x18\x01 \x03(\v2\x1e.pelorus.bus.v1.Fence.DatabaseR\tdatabases\x12<\n" +
+	"\auptimes\x18\x02 \x03(\v2\".pelorus.bus.v1.Fence.UptimesEntryR\auptimes\x1a\xaa\x01\n" +
+	"\bDatabase\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\x12\x16\n" +
+	"\x06tables\x18\x03 \x03(\tR\x06tables\x12\x1d\n" +
+	"\n" +
+	"all_tables\x18\x04 \x01(\bR\tallTables\x12\x10\n" +
+	"\x03ddl\x18\x05 \x01(\bR\x03ddl\x12!\n" +
+	"\findex_tables\x18\x06 \x03(\tR\vindexTables\x1aU\n" +
 	"\fUptimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05value:\x028\x01\"\x83\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05value:\x028\x01\"\x8b\x02\n" +
 	"\n" +
-	"IndexFence\x12\x1d\n" +
-	"\n" +
-	"old_writes\x18\x01 \x01(\rR\toldWrites\x12M\n" +
-	"\vconnections\x18\x02 \x03(\v2+.pelorus.bus.v1.IndexFence.ConnectionsEntryR\vconnections\x1a\x1f\n" +
+	"FenceReply\x12%\n" +
+	"\x0eold_statements\x18\x01 \x01(\rR\roldStatements\x12M\n" +
+	"\vconnections\x18\x02 \x03(\v2+.pelorus.bus.v1.FenceReply.ConnectionsEntryR\vconnections\x1a\x1f\n" +
 	"\vConnections\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\rR\x03ids\x1af\n" +
 	"\x10ConnectionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
-	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.IndexFence.ConnectionsR\x05value:\x028\x01\"\xd7\x01\n" +
+	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\xd7\x01\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
@@ -1149,7 +1225,7 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
@@ -1162,37 +1238,39 @@ var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Connections)(nil),             // 8: pelorus.bus.v1.Connections
 	(*BuildIndexes)(nil),            // 9: pelorus.bus.v1.BuildIndexes
 	(*IndexBuild)(nil),              // 10: pelorus.bus.v1.IndexBuild
-	(*FenceIndexes)(nil),            // 11: pelorus.bus.v1.FenceIndexes
-	(*IndexFence)(nil),              // 12: pelorus.bus.v1.IndexFence
+	(*Fence)(nil),                   // 11: pelorus.bus.v1.Fence
+	(*FenceReply)(nil),              // 12: pelorus.bus.v1.FenceReply
 	(*SchemaChange)(nil),            // 13: pelorus.bus.v1.SchemaChange
 	(*SchemaVersion)(nil),           // 14: pelorus.bus.v1.SchemaVersion
-	nil,                             // 15: pelorus.bus.v1.FenceIndexes.UptimesEntry
-	(*IndexFence_Connections)(nil),  // 16: pelorus.bus.v1.IndexFence.Connections
-	nil,                             // 17: pelorus.bus.v1.IndexFence.ConnectionsEntry
-	(*SchemaVersion_Summary)(nil),   // 18: pelorus.bus.v1.SchemaVersion.Summary
-	(*SchemaVersion_Baseline)(nil),  // 19: pelorus.bus.v1.SchemaVersion.Baseline
-	(*anypb.Any)(nil),               // 20: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 21: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 22: pelorus.topo.v1.ClientConnection
-	(*durationpb.Duration)(nil),     // 23: google.protobuf.Duration
+	(*Fence_Database)(nil),          // 15: pelorus.bus.v1.Fence.Database
+	nil,                             // 16: pelorus.bus.v1.Fence.UptimesEntry
+	(*FenceReply_Connections)(nil),  // 17: pelorus.bus.v1.FenceReply.Connections
+	nil,                             // 18: pelorus.bus.v1.FenceReply.ConnectionsEntry
+	(*SchemaVersion_Summary)(nil),   // 19: pelorus.bus.v1.SchemaVersion.Summary
+	(*SchemaVersion_Baseline)(nil),  // 20: pelorus.bus.v1.SchemaVersion.Baseline
+	(*anypb.Any)(nil),               // 21: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 22: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 23: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 24: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	20, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	21, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	21, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	22, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
 	5,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
 	5,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	22, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	15, // 5: pelorus.bus.v1.FenceIndexes.uptimes:type_name -> pelorus.bus.v1.FenceIndexes.UptimesEntry
-	17, // 6: pelorus.bus.v1.IndexFence.connections:type_name -> pelorus.bus.v1.IndexFence.ConnectionsEntry
-	18, // 7: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
-	19, // 8: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
-	23, // 9: pelorus.bus.v1.FenceIndexes.UptimesEntry.value:type_name -> google.protobuf.Duration
-	16, // 10: pelorus.bus.v1.IndexFence.ConnectionsEntry.value:type_name -> pelorus.bus.v1.IndexFence.Connections
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	23, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	15, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
+	16, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
+	18, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
+	19, // 8: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
+	20, // 9: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
+	24, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
+	17, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_bus_v1_bus_proto_init() }
@@ -1206,7 +1284,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -122,7 +122,7 @@ func workflowKinds(
 	n identity, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet, log *slog.Logger,
 ) []run.Kind {
 	compiled := tp.CompileVSchemas
-	schemas := schema.Client{Topo: tp, Agents: dialer, Streams: n.accounts.Stream, Log: log}
+	schemas := schema.Client{Topo: tp, Agents: dialer, Streams: n.accounts.Stream, DBA: n.accounts.DBA, Log: log}
 	// A cutover must not block or kill the connections that carry it out.
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}

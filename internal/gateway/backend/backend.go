@@ -23,7 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
-	"github.com/pelorusdb/pelorus/internal/gateway/indexfence"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -55,7 +55,7 @@ type Config struct {
 	// waits for a server to get it.
 	FindAccount func(grant.Name) *users.Account
 	AccountWait time.Duration
-	IndexFence  *indexfence.Fence // may be nil
+	Fence       *planfence.Fence // may be nil
 	// ClusterVersion determines the grants of the users' server accounts.
 	ClusterVersion *clusterversion.Tracker
 	// ReloadCatalog returns when Targets has the current schema of a database.
@@ -80,7 +80,7 @@ type Backend struct {
 	ReplicaReads ReplicaReads
 	Visits       Visits
 	Memory       budget.Account // the session's memory reservations
-	Writes       indexfence.Writer
+	Fence        planfence.Session
 
 	cfg          *Config
 	id           uint32
@@ -126,7 +126,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
 	b.waiter.Running = b.awaitedConns
-	b.Writes.Fence = cfg.IndexFence
+	b.Fence.Fence = cfg.Fence
 	b.Route.FreshReplica = b.freshReplica
 	b.resetWaitContext()
 	return b
@@ -154,7 +154,7 @@ func (b *Backend) BeginCommand(bytes int) {
 func (b *Backend) EndCommand() {
 	b.waiter.End()
 	b.settleWrites()
-	b.EndWrite()
+	b.LeaveFence()
 	b.Route.SetDatabases(nil, nil) // an idle session must not retain an old topology
 	// The next command is never a retry of this one, even if it has the same text.
 	b.effects = effectMemo{}
@@ -164,8 +164,8 @@ func (b *Backend) EndCommand() {
 	}
 }
 
-// EndWrite tells the index fence that no write is running.
-func (b *Backend) EndWrite() { b.Writes.EndStatement(b.Tx.Open()) }
+// LeaveFence records that no plan is running, so that fences wait only for the open transaction.
+func (b *Backend) LeaveFence() { b.Fence.EndStatement(b.Tx.Open()) }
 
 // ReserveMemory reserves n bytes of gateway memory until the command ends, waiting if necessary.
 func (b *Backend) ReserveMemory(n int) error {
@@ -402,7 +402,7 @@ func (b *Backend) BufferIfUnreachable(
 		return next, true
 	}
 	// Connecting has already waited for the account.
-	if !route.IsUnreachable(err) || errcode.Has(err, errcode.AccountNotReady) || errors.Is(err, indexfence.ErrStale) {
+	if !route.IsUnreachable(err) || errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err) {
 		return nil, false
 	}
 	return b.Route.Buffer(waitCtx, h, sh, ep)
@@ -429,7 +429,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if stall := pool.StallCause(err); stall != nil {
 		return errcode.Wrap(errcode.ServerStalled, stall)
 	}
-	if errcode.Has(err, errcode.AccountNotReady) || errors.Is(err, indexfence.ErrStale) {
+	if errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err) {
 		return err
 	}
 	if busy := BusyError(ep, err); busy != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -149,15 +150,32 @@ func (b *Backend) connectWithin(
 		c, err = ep.GetFor(ctx, request, write)
 		return err
 	})
+	if err == nil {
+		c, err = b.admit(ctx, ep, c)
+	}
 	// Only a session's own connections write the rows of application tables.
 	if err != nil || !write || use != pool.Session {
 		return c, err
 	}
-	if err := b.Writes.Admit(ctx, sh.Database.Name, c, &b.holder); err != nil {
+	if err := b.Fence.AdmitWrite(ctx, ep.Keyspace, c, &b.holder); err != nil {
 		c.Release()
 		return nil, err
 	}
 	return c, nil
+}
+
+// admit passes a connection from a pool through the fence. It returns c, or gives it up.
+func (b *Backend) admit(ctx context.Context, ep *discovery.Endpoint, c *pool.Conn) (*pool.Conn, error) {
+	err := b.Fence.Admit(ctx, ep, c)
+	switch {
+	case err == nil:
+		return c, nil
+	case planfence.IsRefusal(err):
+		c.Release()
+	default:
+		c.Discard()
+	}
+	return nil, err
 }
 
 // connectScratch returns a connection to ep for short statements outside the transaction. It costs
@@ -191,7 +209,10 @@ func (b *Backend) connectOutsideTxn(
 		c, err = ep.Pool.Acquire(ctx, request)
 		return err
 	})
-	return c, err
+	if err != nil {
+		return nil, err
+	}
+	return b.admit(ctx, ep, c)
 }
 
 // ExplainDenial adds the reason to a server's refusal of a query that the gateway derived from the

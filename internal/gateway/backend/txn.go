@@ -167,7 +167,7 @@ func (b *Backend) Reset() {
 func (b *Backend) Close() {
 	b.Rollback()
 	b.closeReservedConns()
-	b.Writes.Close()
+	b.Fence.Close()
 	b.wait.Load().cancel(nil)
 }
 
@@ -325,7 +325,7 @@ func (b *Backend) rejoin(ctx context.Context, p *ShardSession, sh *discovery.Sha
 
 // admitWrite passes a connection that the session already has through the index fence.
 func (b *Backend) admitWrite(ctx context.Context, p *ShardSession, sh *discovery.Shard) error {
-	err := b.Writes.Admit(ctx, sh.Database.Name, p.Conn, &b.holder)
+	err := b.Fence.AdmitWrite(ctx, sh.Keyspace.Name, p.Conn, &b.holder)
 	if err == nil {
 		return nil
 	}
@@ -524,7 +524,7 @@ func (b *Backend) finishTxn() {
 	t.savepoints, t.snapshot = nil, nil
 	t.redoBytes, t.firstWriter = 0, nil
 	t.view = txnView{}
-	b.Writes.EndTransaction()
+	b.Fence.EndTransaction()
 	b.releaseConns()
 }
 

@@ -12,7 +12,7 @@ func TestCheckOnce(t *testing.T) {
 	var runs uint64
 	expect := func(c *Conn, want uint64) {
 		t.Helper()
-		got, err := c.CheckOnce(t.Context(), func() (uint64, error) {
+		got, err := c.CheckOnce(t.Context(), "shop", func() (uint64, error) {
 			runs++
 			return runs, nil
 		})
@@ -24,7 +24,8 @@ func TestCheckOnce(t *testing.T) {
 	first := get(t, p, 0, nil)
 	defer first.Release()
 	failure := errors.New("the server does not answer")
-	if _, err := first.CheckOnce(t.Context(), func() (uint64, error) { return 0, failure }); !errors.Is(err, failure) {
+	fail := func() (uint64, error) { return 0, failure }
+	if _, err := first.CheckOnce(t.Context(), "shop", fail); !errors.Is(err, failure) {
 		t.Errorf("got %v", err)
 	}
 	expect(first, 1)
@@ -32,6 +33,9 @@ func TestCheckOnce(t *testing.T) {
 	second := get(t, p, 0, nil)
 	defer second.Release()
 	expect(second, 2) // the first run is older than this connection
+	if _, err := second.CheckOnce(t.Context(), "blog", fail); !errors.Is(err, failure) {
+		t.Errorf("another key got %v, want a run of its own", err)
+	}
 
 	if ids := p.ConnectionIDs(time.Hour); len(ids) != 2 {
 		t.Errorf("got the connections %v, want two", ids)

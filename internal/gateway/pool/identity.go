@@ -26,6 +26,9 @@ type Identity struct {
 	Guarded privilege.Tables
 }
 
+// IsUser reports whether id, which may be nil, logs in with the account of a user.
+func (id *Identity) IsUser() bool { return id != nil && id.User != "" }
+
 // Identity returns the connection's identity, which may be nil.
 func (c *Conn) Identity() *Identity { return c.identity }
 
@@ -80,6 +83,8 @@ func (c *Conn) changeUser(ctx context.Context, r *Request) bool {
 	c.pool.userChanges.Add(1)
 	// The server drops prepared statements when the user changes.
 	c.handles.clear()
+	// A fence of gateways ignores the idle connections of other accounts than those of users.
+	c.HasReadFence = c.HasReadFence && c.identity.IsUser()
 	c.identity = r.Identity
 	c.database, c.mayHaveLeft = r.Database, false
 	c.settings, c.Dirty = nil, false

@@ -209,14 +209,16 @@ type Conn struct {
 	// KillHard means that the running statement must be stopped by killing its connection. In
 	// MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync
 	// ACK.
-	KillHard    atomic.Bool
-	writable    bool // read_only was off when checked on this connection
-	checked     bool // CheckOnce has succeeded, with checkResult
-	checkResult uint64
-	mayHaveLeft bool        // its default database may differ from the field database
-	refreshed   bool        // its grants changed after login
-	discarded   bool        // closed, and its slot released
-	invalidated atomic.Bool // aborted, or opened during a primary term that has ended
+	KillHard atomic.Bool
+	// HasReadFence is set by the gateway once it has read on this connection what the primary
+	// requires of it. A fence that begins later finds the connection in the process list.
+	HasReadFence bool
+	writable     bool        // read_only was off when checked on this connection
+	askedAt      time.Time   // of the first call of CheckOnce
+	mayHaveLeft  bool        // its default database may differ from the field database
+	refreshed    bool        // its grants changed after login
+	discarded    bool        // closed, and its slot released
+	invalidated  atomic.Bool // aborted, or opened during a primary term that has ended
 }
 
 // Class returns the connection's class.

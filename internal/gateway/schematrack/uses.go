@@ -2,6 +2,7 @@ package schematrack
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -169,4 +170,12 @@ func (d *dependents) reachedBy(u Uses, database string) bool {
 	}
 	usesTable := includes(u.Tables, d.onAccess, d.fold) || includes(u.Written, d.onWrite, d.fold)
 	return usesTable || includes(u.Routines, d.routines, strings.ToLower) || u.DynamicIn == database
+}
+
+// UsersOf returns the given tables of db, which may be nil, with the views and tables through which
+// a statement can reach them. viaRoutine is true if a routine reaches them too.
+func UsersOf(db *catalog.Database, tables []string) (names []string, viaRoutine bool) {
+	d := dependentsOf(db, tables...)
+	names = slices.AppendSeq(slices.Collect(maps.Keys(d.onAccess)), maps.Keys(d.onWrite))
+	return names, len(d.routines) > 0
 }

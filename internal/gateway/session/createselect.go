@@ -66,11 +66,11 @@ func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
 	for {
 		ok, r, err := s.attemptStep(sql)
 		// The earlier steps have had their effects, so only this one can start again. It has been
-		// undone, and its next plan has the current indexes.
-		if !indexesChanged(err) {
+		// undone, and its next plan is current.
+		if !planIsStale(err) {
 			return ok, r, err
 		}
-		if err := s.back.HandleError(err); !indexesChanged(err) {
+		if err := s.back.HandleError(err); !planIsStale(err) {
 			return wire.OK{}, nil, err
 		}
 		r.RepeatStep()
@@ -109,8 +109,9 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	}
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	r := s.back.Statement(snap)
-	defer s.back.EndWrite()
-	if err := s.beginWrite(q, planned); err != nil {
+	defer s.back.LeaveFence()
+	if err := s.enterFence(q, planned); err != nil {
+		s.publishDDL(false) // it undoes the work on index tables
 		return wire.OK{}, r, err
 	}
 	ok, err := s.runPlan(r, q, s.resp.Rows(false, false))

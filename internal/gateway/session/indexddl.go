@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -131,7 +132,8 @@ func (s *Session) endIndexDDL(succeeded bool, announcement *bus.SchemaChange) {
 func (s *Session) storeVSchema(c VSchemaChange) error {
 	isSharded := c.Before.Database(c.Database).Sharded || c.After.Database(c.Database).Sharded
 	if !isSharded || s.shared.Schemas == nil || !s.shared.ClusterVersion.Active(upgrade.GlobalIndexes) {
-		return c.Put()
+		_, err := s.putVSchema(c)
+		return err
 	}
 	if err := s.loadDatabase(c.Database, true); err != nil {
 		return err
@@ -146,9 +148,24 @@ func (s *Session) storeVSchema(c VSchemaChange) error {
 	for _, t := range c.After.Database(c.Database).Tables() {
 		s.stmt.indexes.tables = append(s.stmt.indexes.tables, t.Name)
 	}
-	err = c.Put()
-	s.endIndexDDL(err == nil, nil)
+	fenced, err := s.putVSchema(c)
+	s.endIndexDDL(fenced, nil)
 	return err
+}
+
+// putVSchema writes a vschema to the topology, and reports whether all gateways use it. If they may
+// not, the statement gets a warning.
+func (s *Session) putVSchema(c VSchemaChange) (fenced bool, _ error) {
+	if err := c.Put(); err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), gatewayfence.ApplyTimeout)
+	defer cancel()
+	err := s.requireVSchemas(ctx, gatewayfence.Between(c.Before, c.After, c.Database))
+	if err != nil {
+		s.AddWarnings([]backend.Warning{warningOf(err)})
+	}
+	return err == nil, nil
 }
 
 // awaitIndexes waits until the indexes that the running statement has added or invalidated are

@@ -40,6 +40,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -92,6 +93,9 @@ type Shared struct {
 	MariaDB        bool   // announced flavor
 	Version        string // announced version, such as 9.7.4-pelorus
 	Log            *slog.Logger
+
+	// Fence is for statements that change a vschema.
+	Fence gatewayfence.Fence
 
 	FingerprintSeed uint64 // random; see parse.Mode
 
@@ -559,7 +563,7 @@ func (s *Session) status(more bool) uint16 {
 // fail responds to the command with an error. The session continues unless the response cannot be
 // sent. An error that startsAgain accepts is returned instead of being sent.
 func (s *Session) fail(err error) error {
-	if errors.Is(err, route.ErrMoved) || indexesChanged(err) {
+	if errors.Is(err, route.ErrMoved) || planIsStale(err) {
 		s.back.MarkRetry() // the attempt may have used sequence values or written lookup rows
 	}
 	if startsAgain(err) {

@@ -115,7 +115,7 @@ func (s *Session) runAttempts(st *statement) error {
 // startsAgain reports whether an attempt that ended with err had no effect and must be repeated.
 // route.ErrMoved means that a cutover has replaced the statement's shards.
 func startsAgain(err error) bool {
-	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved) || indexesChanged(err)
+	return errors.Is(err, errRestart) || errors.Is(err, route.ErrMoved) || planIsStale(err)
 }
 
 // runStages is one attempt to run a statement and respond to it. Text, prepared and multi-statement
@@ -170,14 +170,25 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
-	if err := s.beginWrite(q, planned); err != nil {
+	if err := s.enterFence(q, planned); err != nil {
 		return s.fail(err)
+	}
+	// DDL can wait for a workflow, whose fence must not wait for it in turn. It enters the fence
+	// again if this session goes on to run it with its plan.
+	isDDL := q.plan.Class == plan.DDL
+	if isDDL {
+		s.back.LeaveFence()
 	}
 	if needsPlan {
 		if handled, err := s.runUncacheable(st); handled {
 			return err
 		}
 		s.cachePlan(st)
+	}
+	if isDDL {
+		if err := s.enterFence(q, planned); err != nil {
+			return s.fail(err)
+		}
 	}
 	// A forwarded response would bypass the filter of errors and warnings.
 	st.hidesRows = s.changesUnreadable(q.plan)
@@ -215,7 +226,7 @@ func (s *Session) runStages(st *statement) error {
 
 // admit starts an attempt. On the first one, it also applies the query rules.
 func (s *Session) admit(st *statement) error {
-	s.back.EndWrite() // that of the previous attempt, or of an earlier statement of the command
+	s.back.LeaveFence() // that of the previous attempt, or of an earlier statement of the command
 	// A cutover publishes the new schema before it ends. In this order, a statement either sees
 	// the cutover or gets a snapshot with that schema.
 	if c := s.shared.Cutovers; c != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -157,6 +158,29 @@ func (b *build) create(ctx context.Context, w *run.Work) error {
 		}
 		return b.RunIndexSteps(ctx, b.spec.GetKeyspace(), steps)
 	})
+}
+
+// fence returns when no row can be committed any more without its entries in the new index tables.
+func (b *build) fence(ctx context.Context, w *run.Work) error {
+	facts := w.Facts()
+	names, _ := facts.Texts(factCreated)
+	tables, _ := facts.Texts(factTables)
+	if len(names) == 0 {
+		return nil
+	}
+	database := b.spec.GetKeyspace()
+	b.AnnounceIndexTables(ctx, database, names)
+	d, err := b.Topo.ResolveDatabase(ctx, database)
+	if err != nil {
+		return err
+	}
+	// A reshard has been reversed since the tables were created. Gateways do not look for index
+	// tables in a database with one shard, so their answers would prove nothing.
+	if len(d.Shards) < 2 {
+		return w.Set(factCreated, nil)
+	}
+	f := gatewayfence.Fence{Topo: b.Topo, Dial: gatewayfence.DialAs(b.DBA), Act: w.Act}
+	return f.Require(ctx, gatewayfence.Change{Database: database, Tables: tables, IndexTables: names})
 }
 
 // publish makes the filled index tables readable.

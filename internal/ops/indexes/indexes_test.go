@@ -7,7 +7,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
@@ -15,29 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
-
-func TestOldConnections(t *testing.T) {
-	const confirmed, withOldWrite, silent, busy, agent, closed, later = 1, 2, 3, 4, 5, 6, 7
-	idle := process{user: flavor.UserAccountPrefix + "app", command: "Sleep"}
-	list := map[uint32]process{
-		confirmed: idle, withOldWrite: idle, silent: idle, closed: idle,
-		busy:  {user: idle.user, command: "Query"},
-		agent: {user: flavor.AccountPrefix + "agent", command: "Sleep"},
-	}
-	began := time.Now()
-	old := newOldConnections(list, began)
-	delete(list, closed)
-	list[later] = idle
-	old.answer([]uint32{confirmed}, false, began)
-	if remaining, kill := old.review(list, began); remaining != 3 || len(kill) > 0 {
-		t.Errorf("at first %d remain and %v are killed, want 3 and none", remaining, kill)
-	}
-	now := began.Add(killDelay)
-	old.answer([]uint32{withOldWrite, later}, true, now)
-	if remaining, kill := old.review(list, now); remaining != 3 || !slices.Equal(kill, []uint32{silent}) {
-		t.Errorf("later %d remain and %v are killed, want 3 and the silent one", remaining, kill)
-	}
-}
 
 // testSurvey has a table t that wants one index. If state is not empty, it has an index table.
 func testSurvey(t *testing.T, state catalog.IndexState, more ...*catalog.Table) *survey {

@@ -145,7 +145,7 @@ func (d Deps) IndexTables(ctx context.Context, keyspace string, match func(table
 	var mu sync.Mutex
 	found := map[string]bool{}
 	err := d.onServingPrimaries(ctx, keyspace, func(conn *client.Conn) error {
-		_, rows, err := conn.QueryAll(ctx, globalindex.ListSQL("table_name, table_comment"))
+		_, rows, err := conn.QueryAll(ctx, globalindex.ListSQL("table_name, table_comment", ""))
 		mu.Lock()
 		defer mu.Unlock()
 		for _, row := range rows {

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -270,7 +271,8 @@ func (c Client) awaitIndexes(
 }
 
 // StoreVSchema calls put, which replaces the vschemas from with to, and changes the index tables of
-// the keyspace to match. It returns when the new indexes are readable, or else with a warning.
+// the keyspace to match. It returns when all gateways use the vschema and the new indexes are
+// readable, or else with a warning.
 func (c Client) StoreVSchema(
 	ctx context.Context, keyspace string, from, to map[string]vschema.Input, put func() error,
 ) (warnings []string, _ error) {
@@ -281,9 +283,20 @@ func (c Client) StoreVSchema(
 	if err := cmp.Or(err, nextErr); err != nil {
 		return nil, err
 	}
+	putAndFence := func() (unfenced []string, _ error) {
+		if err := put(); err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, gatewayfence.ApplyTimeout)
+		defer cancel()
+		if err := c.Fence().Require(ctx, gatewayfence.Between(old, next, keyspace)); err != nil {
+			return []string{err.Error()}, nil
+		}
+		return nil, nil
+	}
 	db := next.Database(keyspace)
 	if !had && !has || len(db.Shards) == 0 {
-		return nil, put()
+		return putAndFence()
 	}
 
 	limited, cancel := c.Topo.WithTimeout(ctx, ReadTimeout+time.Duration(len(db.Tables()))*readTimePerTable, 8)
@@ -292,20 +305,22 @@ func (c Client) StoreVSchema(
 	// A vschema must be repairable while servers are down, and can precede the first primary.
 	if err != nil {
 		c.Log.Info("a control node will adapt the global indexes to the vschema", "keyspace", keyspace, "error", err)
-		return nil, put()
+		return putAndFence()
 	}
 	before := schemaOf(old, current)
 	operation, err := indexddl.Begin(ctx, servers, globalindex.PlanNextVSchema(before, keyspace, next), c.Log)
 	if err != nil {
 		return nil, err
 	}
-	err = put()
-	changed := operation.End(ctx, err == nil)
+	warnings, err = putAndFence()
+	fenced := err == nil && len(warnings) == 0
+	changed := operation.End(ctx, fenced)
 	if len(changed) > 0 {
 		c.announce(ctx, bus.SchemaChange{Database: keyspace, Object: "TABLE", Names: changed})
 	}
-	if err != nil || len(globalindex.NewlyUnbuilt(before, schemaOf(next, current), keyspace)) == 0 {
-		return nil, err
+	// A build would wait for the same gateways as the fence did.
+	if !fenced || len(globalindex.NewlyUnbuilt(before, schemaOf(next, current), keyspace)) == 0 {
+		return warnings, err
 	}
 	return c.awaitIndexes(ctx, before, next, keyspace), nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -36,7 +37,14 @@ type Client struct {
 	}
 	// Streams is the account with which DDL resets AUTO_INCREMENT counters.
 	Streams credentials.Login
-	Log     *slog.Logger
+	// DBA is the account with which a fence lists and ends connections.
+	DBA credentials.Login
+	Log *slog.Logger
+}
+
+// Fence returns the fence that stops gateways with an old vschema.
+func (c Client) Fence() gatewayfence.Fence {
+	return gatewayfence.Fence{Topo: c.Topo, Dial: gatewayfence.DialAs(c.DBA)}
 }
 
 // Primary pairs a shard's name with its primary tablet.

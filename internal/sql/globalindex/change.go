@@ -52,10 +52,8 @@ const (
 	// AbsentBefore means that no shard had the table after the gateways learned of the index table.
 	// It does not matter then which of several CREATE TABLE IF NOT EXISTS has created it.
 	AbsentBefore Proof = iota + 1
-	// EmptyBefore means that the table had no rows at that time, and no vschema entry. Gateways
-	// cannot write such a table.
-	EmptyBefore
-	// EmptyAfter means that the table has no rows after the gateways have learned its definition.
+	// EmptyAfter means that the table has no rows after the gateways have learned its definition
+	// and its vschema entry, and have ended the writes that they planned without them.
 	EmptyAfter
 	// Truncated means that the statement has removed all rows.
 	Truncated
@@ -78,7 +76,7 @@ func (p Proof) Objections(table string) []Check {
 	switch p {
 	case AbsentBefore:
 		return []Check{{SQL: ExistsCheck(table).SQL + " UNION " + events}}
-	case EmptyBefore, EmptyAfter:
+	case EmptyAfter:
 		// A plain read would miss an uncommitted row. This one fails for it.
 		rows := "SELECT 1 FROM " + value.Ident(table) + " LIMIT 1 FOR UPDATE NOWAIT"
 		return []Check{{SQL: rows, OpensTable: true}, {SQL: events + " LIMIT 1"}}
@@ -195,18 +193,20 @@ func PlanRevert(s constraint.Schema, database string, x *parse.DDLStmt) *Change 
 // maxCreatedByVSchema limits the work of one change of a vschema. A control node builds the rest.
 const maxCreatedByVSchema = 500
 
-// PlanNextVSchema returns the Change for replacing s.VSchema with next.
+// PlanNextVSchema returns the Change for replacing s.VSchema with next. The change counts as
+// having succeeded only after its fence: until then, gateways write an undeclared table on its home
+// shard, without entries.
 func PlanNextVSchema(s constraint.Schema, database string, next *vschema.Cluster) *Change {
 	db := s.VSchema.Database(database)
 	if db == nil {
 		return &Change{}
 	}
-	isUnusable := func(table string) bool { return db.Sharded && db.Table(table) == nil }
-	change := &Change{Proof: EmptyBefore}
+	isUndeclared := func(table string) bool { return db.Sharded && db.Table(table) == nil }
+	change := &Change{Proof: EmptyAfter}
 	for _, table := range PlanVSchema(s, database, next) {
 		// Another client may be creating or declaring its table right now.
 		isAwaited := slices.ContainsFunc(table.Identities, func(id catalog.IndexIdentity) bool {
-			return isUnusable(id.Table) || s.Catalog.Table(database, id.Table) == nil
+			return isUndeclared(id.Table) || s.Catalog.Table(database, id.Table) == nil
 		})
 		if !isAwaited || table.State != catalog.Building {
 			change.Drop = append(change.Drop, table)
@@ -217,7 +217,7 @@ func PlanNextVSchema(s constraint.Schema, database string, next *vschema.Cluster
 	}
 	s.VSchema = next
 	for _, x := range Compare(s, database).Wanted {
-		if isUnusable(x.Table.Name) && len(change.Create) < maxCreatedByVSchema {
+		if isUndeclared(x.Table.Name) && len(change.Create) < maxCreatedByVSchema {
 			change.Create = append(change.Create, x)
 		}
 	}

@@ -401,7 +401,7 @@ func checkStatements(t *testing.T, o *oracle) {
 		t.Errorf("found %d entries, want only the one that is stored", len(found))
 	}
 	isListed := func(row [][]byte) bool { return string(row[0]) == table }
-	if !slices.ContainsFunc(o.run(ListSQL("table_name")), isListed) {
+	if !slices.ContainsFunc(o.run(ListSQL("table_name", "")), isListed) {
 		t.Errorf("%s is not listed", table)
 	}
 

@@ -15,12 +15,16 @@ import (
 func TableName(random uint64) string { return fmt.Sprintf("%s%016x", catalog.IndexTablePrefix, random) }
 
 // ListSQL returns a query for some columns of information_schema.tables, with a row for each index
-// table in the session's database.
-func ListSQL(columns string) string {
+// table in the database with the given name on the servers, or else in the session's.
+func ListSQL(columns, dbName string) string {
+	schema := "DATABASE()"
+	if dbName != "" {
+		schema = nameLiteral(dbName)
+	}
 	// A backslash is no escape character under NO_BACKSLASH_ESCAPES.
 	pattern := strings.ReplaceAll(catalog.IndexTablePrefix, "_", "!_") + "%"
-	return "SELECT " + columns + " FROM information_schema.tables WHERE table_schema = DATABASE() " +
-		"AND table_name LIKE '" + pattern + "' ESCAPE '!' LIMIT 1000000"
+	return "SELECT " + columns + " FROM information_schema.tables WHERE table_schema = " + schema +
+		" AND table_name LIKE '" + pattern + "' ESCAPE '!' LIMIT 1000000"
 }
 
 // Step is DDL on an index table, for the table's database under any session settings. The caller

@@ -31,7 +31,7 @@ const (
 func ReplyTime(gateways int) time.Duration { return time.Duration(gateways) * 500 * time.Microsecond }
 
 // broadcast is a request to the registered gateways. A gateway that lost contact with etcd more
-// than registrationTTL ago takes no part.
+// than RegistrationTTL ago takes no part.
 type broadcast struct {
 	request proto.Message
 	// to selects the recipients. If it is nil, all gateways receive the request.

@@ -69,7 +69,7 @@ func TestBroadcast(t *testing.T) {
 		if n := <-old; n != number {
 			t.Errorf("after losing its lease, gateway %d has number %d", number, n)
 		}
-		_ = retry.Sleep(ctx, 3*registrationTTL)
+		_ = retry.Sleep(ctx, 3*RegistrationTTL)
 
 		warnings := Notify(ctx, top, new(busv1.ReloadUsers))
 		if len(warnings) != 2 {

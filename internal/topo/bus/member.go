@@ -25,8 +25,8 @@ import (
 const (
 	// maxGuesses is how many random numbers a gateway tries before it lists the registrations.
 	maxGuesses = 8
-	// registrationTTL limits how long a crashed gateway delays broadcasts.
-	registrationTTL = 10 * time.Second
+	// RegistrationTTL limits how long a crashed gateway delays broadcasts.
+	RegistrationTTL = 10 * time.Second
 	// maxQueued limits the requests of one type that wait for their handler.
 	maxQueued = 1024
 )
@@ -101,7 +101,7 @@ func (m *Member) Run(ctx context.Context) {
 
 // join registers the gateway under a free number and a new lease.
 func (m *Member) join(ctx context.Context) error {
-	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 8)
+	ctx, cancel := m.Topo.WithTimeout(ctx, RegistrationTTL, 8)
 	defer cancel()
 	// The previous number is part of the IDs of open connections. Checking only that key also keeps
 	// thousands of gateways from listing each other when etcd comes back.
@@ -111,7 +111,7 @@ func (m *Member) join(ctx context.Context) error {
 	}
 	// The gateway's own registration may have outlived the interruption.
 	available := err != nil || previous.Lease == m.lease
-	lease, err := m.Topo.Grant(ctx, m.Topo.LeaseTTL(registrationTTL))
+	lease, err := m.Topo.Grant(ctx, m.Topo.LeaseTTL(RegistrationTTL))
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (m *Member) serve(ctx context.Context) {
 	defer cancel()
 	renewing.Go(func() {
 		defer cancel() // Run joins again
-		_ = retry.Poll(ctx, registrationTTL/3, func() (bool, error) { return false, m.renew(ctx) })
+		_ = retry.Poll(ctx, RegistrationTTL/3, func() (bool, error) { return false, m.renew(ctx) })
 	})
 
 	// Requests that were sent during a short interruption are still there.
@@ -219,7 +219,7 @@ func (m *Member) serve(ctx context.Context) {
 
 // renew keeps the registration alive and current.
 func (m *Member) renew(ctx context.Context) error {
-	ctx, cancel := m.Topo.WithTimeout(ctx, registrationTTL, 2)
+	ctx, cancel := m.Topo.WithTimeout(ctx, RegistrationTTL, 2)
 	defer cancel()
 	if _, err := m.Topo.KeepAlive(ctx, m.lease); err != nil {
 		return err

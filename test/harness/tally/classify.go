@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -70,12 +71,13 @@ func gatewayWork(entries []entry, mariaDB bool) (w Work) {
 }
 
 // checksConnection recognizes the queries that a pool sends once on each connection: whether the
-// socket leads to the right server, whether that server has room, and whether it is writable. A
-// pool repeats the count of connections while it uses a busy server.
+// socket leads to the right server, whether that server has room, whether it is writable, and
+// which vschemas it requires. A pool repeats the count of connections while it uses a busy server.
 func checksConnection(text string, words parse.Cursor) bool {
 	readsGlobal := func(name string) bool { return words.Starts("SELECT", "@@", "GLOBAL", ".", name, "LIMIT") }
 	countsConnections := readsGlobal("MAX_CONNECTIONS") || text == "SHOW GLOBAL STATUS LIKE 'Threads_connected'"
-	return words.Starts("SELECT", "@@", "PORT") || countsConnections || readsGlobal("READ_ONLY")
+	checksServer := words.Starts("SELECT", "@@", "PORT") || readsGlobal("READ_ONLY")
+	return checksServer || countsConnections || strings.HasPrefix(text, "CALL "+gatewayfence.ReadProcedure)
 }
 
 // ownKind classifies a statement of the gateway's own account. That account also does foreground

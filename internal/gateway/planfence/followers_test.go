@@ -1,4 +1,4 @@
-package indexfence
+package planfence
 
 import (
 	"slices"
