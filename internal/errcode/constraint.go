@@ -23,7 +23,7 @@ func constraintErrors() []Info {
 			Text:  "table %s has rows that would be misplaced or inconsistent after %s; %s",
 			Args:  []string{"table", "change", "next step"},
 			Cause: "The change assigns existing rows to other shards, but does not move them.",
-			Hint:  "Copy the rows into a table with the new definition, or use pelorus movetables."},
+			Hint:  "Move the rows with ALTER TABLE ... SHARD BY, or copy them into a table with the new definition."},
 		{Code: ForeignKeysRefused, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text:  "cannot create a foreign key in keyspace %s, whose foreign_key_mode is disallow",
 			Args:  []string{"keyspace"},

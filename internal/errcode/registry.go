@@ -26,7 +26,11 @@ func areas() []area {
 		{1600, "Sharding keys, vindexes and sequences",
 			slices.Concat(vindexErrors(), writeErrors(), insertErrors(), constraintErrors(), globalIndexErrors())},
 		{1700, "Topology, terms and control", topoErrors()},
-		{1800, "MySQL and MariaDB servers", slices.Concat(serverErrors(), fenceErrors())},
+		{1800, "Servers, databases and placement", slices.Concat(
+			serverErrors(),
+			placementErrors(),
+			fenceErrors(),
+		)},
 		{1900, "Internal errors", internalErrors()},
 		{2000, "Workflows", workflowErrors()},
 		{2100, "The orchestrator", recoveryErrors()},

@@ -32,7 +32,7 @@ func (g *gateway) compileWith(database, text string) *vschema.Cluster {
 func (g *gateway) checkVSchemaChange(ctx context.Context, database string, before, after *vschema.Cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
 	defer cancel()
-	if !constraint.Applies(after.Database(database)) {
+	if !constraint.Applies(before.Database(database)) && !constraint.Applies(after.Database(database)) {
 		return nil
 	}
 	movements, err := g.topo.Movements(ctx)

@@ -42,7 +42,7 @@ var pure = []string{
 	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/shardschema",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
-	"internal/sql/globalindex",
+	"internal/sql/globalindex", "internal/sql/placement",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",

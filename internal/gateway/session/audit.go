@@ -95,6 +95,9 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 				names = append(names, cmp.Or(t.Schema.Name, scope.Database)+"."+name)
 			}
 		}
+		if x.Object == "DATABASE" && len(names) == 0 { // ALTER DATABASE without a name
+			names = []string{scope.Database}
+		}
 		detail := ""
 		if scope.Shard != "" {
 			detail = "on shard " + scope.Shard

@@ -171,6 +171,29 @@ const (
 	ApplierMetadata        = 1872 // ER_REPLICA_AM_INIT_REPOSITORY
 )
 
+// Numbers of DDL that a foreign key forbids. Those from 3000 on are MySQL's.
+const (
+	CannotCreateTable        = 1005 // ER_CANT_CREATE_TABLE
+	TableIsReferenced        = 1217 // ER_ROW_IS_REFERENCED
+	WrongForeignKey          = 1239 // ER_WRONG_FK_DEF
+	PartitionedForeignKey    = 1506 // ER_FOREIGN_KEY_ON_PARTITIONED
+	KeyNeedsIndex            = 1553 // ER_DROP_INDEX_FK
+	CannotTruncateParent     = 1701 // ER_TRUNCATE_ILLEGAL_FK
+	ExchangeHasForeignKey    = 1740 // ER_PARTITION_EXCHANGE_FOREIGN_KEY
+	NoParentIndex            = 1822 // ER_FK_NO_INDEX_PARENT
+	CannotOpenParent         = 1824 // ER_FK_CANNOT_OPEN_PARENT
+	KeyNeedsColumn           = 1828 // ER_FK_COLUMN_CANNOT_DROP
+	KeyNeedsParentColumn     = 1829 // ER_FK_COLUMN_CANNOT_DROP_CHILD
+	KeyColumnNotNull         = 1830 // ER_FK_COLUMN_NOT_NULL
+	CannotChangeKeyColumn    = 1832 // ER_FK_COLUMN_CANNOT_CHANGE
+	CannotChangeParentColumn = 1833 // ER_FK_COLUMN_CANNOT_CHANGE_CHILD
+	CannotDropParent         = 3730 // ER_FK_CANNOT_DROP_PARENT
+	NoParentColumn           = 3734 // ER_FK_NO_COLUMN_PARENT
+	KeyNeedsEngine           = 3776 // ER_FK_CANNOT_CHANGE_ENGINE
+	IncompatibleKeyColumns   = 3780 // ER_FK_INCOMPATIBLE_COLUMNS
+	NoUniqueParentKey        = 6125 // ER_FK_NO_UNIQUE_INDEX_PARENT
+)
+
 // Numbers of the client library. A replica reports them for its connection to the source.
 const (
 	SocketFailed     = 2002 // CR_CONNECTION_ERROR

@@ -62,12 +62,16 @@ func MayQuoteRows(number uint32) bool {
 		NoSuchTrigger, NotInsertable, PartitionNeedsValues, RangeNotIncreasing, DropMissingPartition,
 		DropLastPartition, DuplicatePartition, EventExists, NoSuchEvent, UnknownPartition, NotPartitioned,
 		OnlineLogTooBig, DuplicateConstraint, AlterNotSupported, GeneratedValue,
-		1005, 1025, // ER_CANT_CREATE_TABLE, ER_ERROR_ON_RENAME
+		1025,                                                 // ER_ERROR_ON_RENAME
 		1059, 1063, 1071, 1075, 1089, 1090, 1101, 1170, 1171, // a name, a column or a key is not valid
 		1069, 1070, WrongDatabaseName, 1103, 1166, 1280, // too many keys or key parts, or an invalid name
 		1286, 1291, 1294, 1425, 1426, 1427, 1439, // an engine or a column type is not valid
-		4161,                                                       // MariaDB's ER_UNKNOWN_DATA_TYPE
-		1215, 1553, 1822, 1824, 1828, 1829, 1832, 1833, 3730, 3780, // a foreign key forbids the change
+		4161, // MariaDB's ER_UNKNOWN_DATA_TYPE
+		1215, // ER_CANNOT_ADD_FOREIGN
+		CannotCreateTable, TableIsReferenced, WrongForeignKey, PartitionedForeignKey, KeyNeedsIndex,
+		CannotTruncateParent, ExchangeHasForeignKey, NoParentIndex, CannotOpenParent, KeyNeedsColumn,
+		KeyNeedsParentColumn, KeyColumnNotNull, CannotChangeKeyColumn, CannotChangeParentColumn, CannotDropParent,
+		NoParentColumn, KeyNeedsEngine, IncompatibleKeyColumns, NoUniqueParentKey,
 		1347, 1419, 1449, // ER_WRONG_OBJECT, ER_BINLOG_CREATE_ROUTINE_NEED_SUPER, ER_NO_SUCH_USER
 		1503, 1831, 1845: // a key lacks a partitioning column or is redundant; ALGORITHM is refused
 		return false

@@ -28,7 +28,7 @@ func State(number uint16) string {
 		return "22012"
 	case InvalidLogarithm:
 		return "2201E"
-	case AmbiguousName, DuplicateEntry, NoParentRow:
+	case AmbiguousName, DuplicateEntry, NoParentRow, RowIsReferenced, TableIsReferenced:
 		return "23000"
 	case TransactionInProgress:
 		return "25001"
@@ -44,11 +44,11 @@ func State(number uint16) string {
 		SelectTooBig, UnknownCharset, NoSuchAccount, NoSuchGrant, TableAccessDenied, IllegalGrant,
 		NoSuchTableGrant, CommandNotAllowed, UserLimitReached, PrivilegeNeeded, WrongVariableValue,
 		WrongVariableType, NotSupportedYet, NoSuchRoutine, GrantCreatesUser, TooManyStatements,
-		LocalFilesDisabled:
+		LocalFilesDisabled, NoSuchKeyColumn, WrongForeignKey, CannotTruncateParent:
 		return "42000"
 	case TableExists:
 		return "42S01"
-	case NoSuchTable:
+	case NoSuchTable, DropMissingTable:
 		return "42S02"
 	case DuplicateColumn:
 		return "42S21"

@@ -178,6 +178,13 @@ func (f *Flavor) DefaultCollation(charset string) string {
 	return charset + "_general_ci"
 }
 
+// HasImplicitForeignKeys reports whether REFERENCES in the definition of a column creates a foreign
+// key, and whether a key can leave out the parent's columns.
+func (f *Flavor) HasImplicitForeignKeys() bool { return f.IsMariaDB() || f.mysqlAtLeast(9, 0, 0) }
+
+// NeedsUniqueParentKey reports whether a new foreign key must by default refer to a whole unique key.
+func (f *Flavor) NeedsUniqueParentKey() bool { return f.mysqlAtLeast(8, 4, 0) }
+
 // AdvertisedVersion returns the version string that a gateway reports for such backend servers. It
 // is the form for the handshake if greeting is true, and for SELECT VERSION() otherwise.
 func (f *Flavor) AdvertisedVersion(release string, greeting bool) string {

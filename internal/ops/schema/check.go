@@ -52,7 +52,7 @@ func (c Client) CheckPlacement(
 	if err := move.CheckVSchemaChange(movements, old, next); err != nil {
 		return nil, err
 	}
-	if old == nil || !constraint.Applies(next) {
+	if old == nil || !constraint.Applies(old) && !constraint.Applies(next) {
 		return nil, nil
 	}
 	shards, err := c.Topo.Shards(ctx, keyspace)
@@ -75,6 +75,12 @@ func (c Client) CheckPlacement(
 		related[cmp.Or(t.Source, t).Database] = true
 		for _, cv := range t.ColumnVindexes {
 			related[cmp.Or(cv.Lookup, t).Database] = true
+		}
+	}
+	// A table that loses its entry becomes unsharded.
+	for _, previous := range old.Tables() {
+		if t := next.Resolve(previous.Name); t != nil && previous.Placement() != vschema.Unsharded {
+			changesPlacement = changesPlacement || t.Placement() == vschema.Unsharded
 		}
 	}
 	var loaded []*catalog.Database

@@ -105,7 +105,11 @@ func (db Properties) CollationOf(options parse.Options, inherited string) string
 }
 
 func (db Properties) defaultCollation(charset string) string {
-	// The real name may differ, as for latin1_swedish_ci, but every other default collation also
+	// The choice of a vindex depends on this one, which is the default of older servers.
+	if charset == "latin1" {
+		return "latin1_swedish_ci"
+	}
+	// The real name may differ, as for sjis_japanese_ci, but every other default collation also
 	// ignores case and trailing spaces.
 	general := charset + "_general_ci"
 	if db.Flavor == nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -84,6 +85,41 @@ func ChangesChildren(rule string) bool { return rule == Cascade || rule == "SET 
 // Cascades reports whether an update or a delete of a parent row can change child rows.
 func (k *ForeignKey) Cascades() bool {
 	return ChangesChildren(k.OnUpdate) || ChangesChildren(k.OnDelete)
+}
+
+// DefaultAction returns the rule that information_schema shows for a key without ON UPDATE or ON
+// DELETE.
+func DefaultAction(f *flavor.Flavor) string {
+	if f.IsMariaDB() {
+		return "RESTRICT"
+	}
+	return "NO ACTION"
+}
+
+// SQL returns the key as SHOW CREATE TABLE and the errors 1451 and 1452 print it.
+func (k *ForeignKey) SQL(f *flavor.Flavor) string {
+	parent := value.Ident(k.ParentTable)
+	if k.ParentDatabase != "" {
+		parent = value.Ident(k.ParentDatabase) + "." + parent
+	}
+	sql := fmt.Sprintf("CONSTRAINT %s FOREIGN KEY (%s) REFERENCES %s (%s)",
+		value.Ident(k.Name), Idents(k.Columns), parent, Idents(k.ParentColumns))
+	if k.OnDelete != "" && k.OnDelete != DefaultAction(f) {
+		sql += " ON DELETE " + k.OnDelete
+	}
+	if k.OnUpdate != "" && k.OnUpdate != DefaultAction(f) {
+		sql += " ON UPDATE " + k.OnUpdate
+	}
+	return sql
+}
+
+// Idents returns names in backticks, separated by commas and spaces.
+func Idents(names []string) string {
+	quoted := make([]string, len(names))
+	for i, name := range names {
+		quoted[i] = value.Ident(name)
+	}
+	return strings.Join(quoted, ", ")
 }
 
 // Reference is a foreign key together with the name of its child table.

@@ -49,7 +49,7 @@ func (s Schema) Bypasses(database string) *Bypasses {
 	}
 	var cascades []bypass
 	for _, def := range current.Tables() {
-		t := declared(db, def.Name)
+		t := placed(db, def.Name)
 		if t == nil {
 			continue
 		}
@@ -80,7 +80,7 @@ func (s Schema) Bypasses(database string) *Bypasses {
 			continue
 		}
 		for _, ref := range current.Children(w.Table.Name) {
-			child := declared(db, ref.Table)
+			child := placed(db, ref.Table)
 			step := cascade{ref.Key, w.Event}
 			affectsChildren := w.Event == Delete || w.assigns(s.def(w.Table), ref.Key.ParentColumns...)
 			if child != nil && affectsChildren && !seen[step] {
@@ -184,6 +184,7 @@ func (x *code) mayWrite(statement string) {
 		if t == nil || def == nil {
 			continue
 		}
+		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}), x.skipsRemoteKey(Write{Table: t, Event: Delete})))
 		var columns []string
 		for _, c := range def.Columns {
 			columns = append(columns, c.Name)

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/hex"
 	"fmt"
+	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -55,36 +57,103 @@ func (s Schema) CheckDDL(database string, statements []string, query Query) erro
 	if d.AddsForeignKey && forbidsForeignKeys {
 		return errcode.New(errcode.ForeignKeysRefused, database)
 	}
-	c := change{
-		s, s, query, "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`",
+	after := s
+	after.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(database, &d.Shard))...)
+	if err := s.CheckRows(after, database, d.Origins, query); err != nil {
+		return err
 	}
-	c.after.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(database, &d.Shard))...)
-	return c.check(db, d.Origins)
+	return cmp.Or(s.NewFaults(after, database)...).Err()
+}
+
+// CheckRows returns an error if DDL would hide or misplace rows, or leave duplicates in a unique
+// key. after is the schema that it leads to. origins has the tables of the database to check, under
+// their new names.
+func (s Schema) CheckRows(after Schema, database string, origins map[string]*ddl.Origin, query Query) error {
+	c := change{s, after, query, "first run ALTER TABLE ... SHARD BY NONE, or copy the rows into a new table"}
+	if db := s.VSchema.Database(database); db != nil && db.RequireEntries {
+		c.advice = "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`"
+	}
+	return c.checkRows(after.VSchema.Database(database), origins)
 }
 
 // CheckVSchema is like CheckDDL for new vschemas. It checks the databases that the catalog has.
 func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
-	c := change{s, s, query, "move the rows with pelorus movetables, or use pelorus vschema apply --force"}
+	c := change{s, s, query, "move the rows with ALTER TABLE ... SHARD BY, or use pelorus vschema apply --force"}
 	c.after.VSchema = next
 	for _, current := range s.Catalog.Databases() {
-		if db := next.Database(current.Name); db != nil && s.VSchema.Database(db.Name) != nil {
-			if err := c.check(db, ddl.NewDraft(current, s.Mode).Origins); err != nil {
-				return err
-			}
+		old := s.VSchema.Database(current.Name)
+		db := next.Database(current.Name)
+		if db == nil || old == nil {
+			continue
+		}
+		if db.RequireEntries {
+			c.advice = "move the rows with pelorus movetables, or use pelorus vschema apply --force"
+		}
+		if err := keepsDefinitions(current, old, db); err != nil {
+			return err
+		}
+		if err := c.checkRows(db, ddl.NewDraft(current, s.Mode).Origins); err != nil {
+			return err
+		}
+		if err := cmp.Or(s.NewFaults(c.after, db.Name)...).Err(); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func (c *change) check(db *vschema.Database, origins map[string]*ddl.Origin) error {
-	for _, t := range db.Tables() {
-		o := origins[t.Name]
-		def := c.after.def(t)
+// keepsDefinitions refuses a vschema that changes what only DDL can change.
+func keepsDefinitions(current *catalog.Database, old, db *vschema.Database) error {
+	const operation = "apply the vschema of database "
+	hasOtherShards := max(len(old.Shards), len(db.Shards)) > 1
+	if old.Sharded != db.Sharded && hasOtherShards && !db.IsFirst() {
+		return errcode.New(errcode.PlacementRefused, operation+db.Name,
+			`"sharded" says which shards have its tables, and a vschema does not create or drop them`,
+			"keep that field, which the first SHARD BY sets")
+	}
+	// A file from before the keys were added would drop them silently, and new ones are not checked
+	// against the rows.
+	for _, def := range current.Tables() {
+		before := old.Document().Tables[def.Name].ForeignKeys
+		if !reflect.DeepEqual(before, db.Document().Tables[def.Name].ForeignKeys) {
+			return errcode.New(errcode.PlacementRefused, operation+db.Name,
+				"it changes the foreign_keys of table "+def.Name,
+				"start from the output of pelorus vschema show, and change foreign keys with ALTER TABLE")
+		}
+	}
+	return nil
+}
+
+// NewFaults returns the faults that the objects of a database have in after, and not in s. An
+// object that is faulty already must not block other changes, such as its own repair.
+func (s Schema) NewFaults(after Schema, database string) (faults []*Fault) {
+	known := map[string]bool{}
+	for _, f := range s.Faults(database) {
+		known[f.Object] = !f.Deferred
+	}
+	for _, f := range after.Faults(database) {
+		if !f.Deferred && !known[f.Object] {
+			faults = append(faults, f)
+		}
+	}
+	return faults
+}
+
+func (c *change) checkRows(db *vschema.Database, origins map[string]*ddl.Origin) error {
+	if db == nil || !db.Sharded {
+		return nil
+	}
+	// Losing its entry makes a table unsharded, so the undeclared tables count too.
+	for _, name := range slices.Sorted(maps.Keys(origins)) {
+		o := origins[name]
+		t := placed(db, name)
+		def := c.after.Catalog.Table(db.Name, name)
 		mayHaveRows := o != nil && def != nil && def.View == nil
-		if !mayHaveRows || t.Err() != nil || !db.Sharded {
+		if !mayHaveRows || t == nil {
 			continue
 		}
-		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(db.Name, o.Table)}
+		r := rowCheck{change: c, origin: o, table: t, database: cmp.Or(o.Database, db.Name)}
+		r.old = c.before.Catalog.Table(r.database, o.Table)
 		r.placement()
 		if def != r.old { // the draft copies each table that a statement touches
 			r.vindexColumns(def)
@@ -95,26 +164,17 @@ func (c *change) check(db *vschema.Database, origins map[string]*ddl.Origin) err
 			return r.err
 		}
 	}
-	// An object that was already faulty must not block other changes, such as its own repair.
-	known := map[string]bool{}
-	for _, f := range c.before.Faults(db.Name) {
-		known[f.Object] = !f.Deferred
-	}
-	for _, f := range c.after.Faults(db.Name) {
-		if !f.Deferred && !known[f.Object] {
-			return f.Err()
-		}
-	}
 	return nil
 }
 
 // rowCheck tests the existing rows of one table. Its methods do nothing after a failure.
 type rowCheck struct {
 	*change
-	origin *ddl.Origin
-	table  *vschema.Table // after the change
-	old    *catalog.Table
-	err    error
+	origin   *ddl.Origin
+	table    *vschema.Table // after the change
+	old      *catalog.Table
+	database string // of old
+	err      error
 }
 
 func (r *rowCheck) read(database, table, item, where string, limit int) (rows map[string][]string) {
@@ -126,7 +186,7 @@ func (r *rowCheck) read(database, table, item, where string, limit int) (rows ma
 }
 
 func (r *rowCheck) rows(item, where string, limit int) map[string][]string {
-	return r.read(r.table.Database.Name, r.old.Name, item, where, limit)
+	return r.read(r.database, r.old.Name, item, where, limit)
 }
 
 func hasRows(shards map[string][]string) bool {
@@ -171,12 +231,16 @@ func sameVindex(old, cv *vschema.ColumnVindex, o *ddl.Origin) bool {
 // placement checks that the vschema entry after the change still finds the existing rows.
 func (r *rowCheck) placement() {
 	t := r.table
-	db := r.before.VSchema.Database(t.Database.Name)
-	old := declared(db, r.old.Name)
+	db := r.before.VSchema.Database(r.database)
+	old := placed(db, r.old.Name)
 	missing := func(name string) bool { return r.old.Column(name) == nil }
 	// An entry that names a missing column has not placed the rows. The column was renamed on each
 	// shard, and the vschema now follows.
 	wasPlaced := old != nil && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing))
+	// The shards of an adopted keyspace have their rows before any table has an entry.
+	if _, hasEntry := db.Document().Tables[r.old.Name]; !hasEntry {
+		wasPlaced = false
+	}
 	switch {
 	case old != nil && samePlacement(old, t, r.origin):
 	case wasPlaced && db.Sharded:

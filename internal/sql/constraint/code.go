@@ -97,6 +97,7 @@ func (c *checker) analyzeTrigger(t *vschema.Table, def *catalog.Trigger) *code {
 	if len(w.Columns) > 0 {
 		x.record(w)
 		x.fail(t, c.unmaintained(w))
+		x.fail(t, c.skipsRemoteKey(w))
 	}
 	// A single server generates the value after its BEFORE triggers, but a gateway does so first.
 	precedesInsert := def.Timing == "BEFORE" && def.Event == Insert
@@ -488,6 +489,7 @@ func (x *code) write(w Write) {
 		}
 	}
 	x.fail(t, x.unmaintained(w))
+	x.fail(t, x.skipsRemoteKey(w))
 	x.fail(t, x.reactions(w))
 }
 

@@ -3,7 +3,8 @@
 //
 // A server runs these objects on its own rows only. An object is accepted if every row that it uses
 // is provably on that shard, and if it writes nothing that gateways maintain. Anything else is a
-// Fault, unless the vschema opts out. See docs/design/constraints.md.
+// Fault, unless the vschema opts out. Package placement avoids the fault of a foreign key by making
+// it remote, so that gateways enforce it. See docs/design/constraints.md.
 package constraint
 
 import (
@@ -35,7 +36,7 @@ type Fault struct {
 	Reason, Fix string
 	OptOut      string // the vschema setting that accepts the object
 	// Deferred is true if the object may be created, so that only its use is refused. It usually
-	// names a table that is not declared yet.
+	// names a table that does not exist yet.
 	Deferred bool
 }
 
@@ -52,7 +53,12 @@ func optOut(f vschema.Feature, where string) string {
 }
 
 // Applies reports whether the objects of a database, which may be nil, need to be checked.
-func Applies(db *vschema.Database) bool { return db != nil && (db.Sharded || db.HasCopies) }
+func Applies(db *vschema.Database) bool {
+	if db == nil {
+		return false
+	}
+	return db.Sharded || db.HasCopies || db.HasForeignKeys
+}
 
 // checker holds the results of one question, which may reach an object several times.
 type checker struct {
@@ -76,15 +82,12 @@ func (s Schema) key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
 	return shardkey.New(s.Catalog, t, cv, s.Session)
 }
 
-// declared returns a table whose placement is known, or nil.
-func declared(db *vschema.Database, name string) *vschema.Table {
-	switch t := db.Table(name); {
-	case t != nil && t.Err() == nil:
+// placed returns a table whose placement is known, or nil.
+func placed(db *vschema.Database, name string) *vschema.Table {
+	if t := db.Resolve(name); t != nil && t.Err() == nil {
 		return t
-	case db.Sharded:
-		return nil
 	}
-	return &vschema.Table{Database: db, Name: name}
+	return nil
 }
 
 // Faults returns the faults of all objects in a database. It ignores routing rules, which may still
@@ -92,7 +95,7 @@ func declared(db *vschema.Database, name string) *vschema.Table {
 func (s Schema) Faults(database string) (out []*Fault) {
 	s.VSchema = s.VSchema.WithoutRules()
 	db, c := s.VSchema.Database(database), s.checker()
-	if !Applies(db) {
+	if !Applies(db) && !s.reachesRemoteKeys(db) {
 		return nil
 	}
 	add := func(f *Fault) {
@@ -101,9 +104,12 @@ func (s Schema) Faults(database string) (out []*Fault) {
 		}
 	}
 	for _, def := range s.Catalog.Database(database).Tables() {
-		t := declared(db, def.Name)
+		t := placed(db, def.Name)
 		if t == nil {
 			continue
+		}
+		for _, key := range t.ForeignKeys {
+			add(s.remoteKey(key))
 		}
 		for _, version := range def.Versions() {
 			for i := range version.ForeignKeys {

@@ -30,7 +30,7 @@ func (r *rowCheck) uniqueKeys(def *catalog.Table) {
 	if r.table.Primary() == nil || r.table.ShardLocal(vschema.UniqueKeys) {
 		return
 	}
-	unchanged := rowCheck{change: r.change, origin: &ddl.Origin{}, old: r.old}
+	unchanged := rowCheck{change: r.change, origin: &ddl.Origin{}, old: r.old, database: r.database}
 	for _, index := range def.Indexes {
 		if r.after.Scope(r.table, index) == LocalKey {
 			continue
@@ -181,7 +181,7 @@ func (r *rowCheck) repeatedDigests(digest string, pass, passes int) (repeated []
 	var shards map[string][]string
 	// LIMIT makes the server compute each digest only once. A group is cut off only if it has
 	// duplicates.
-	shards, r.err = r.query(r.table.Database.Name,
+	shards, r.err = r.query(r.database,
 		fmt.Sprintf("%s GROUP_CONCAT(d) FROM (SELECT CAST(LEFT(%s, %d) AS BINARY) AS d FROM %s "+
 			"HAVING CRC32(d) %% %d = %d LIMIT %d) AS digests GROUP BY LEFT(d, 2) LIMIT %d",
 			verb, digest, digestChars, value.Ident(r.old.Name), passes, pass, 2*passRows, SampleRows))

@@ -90,11 +90,17 @@ func writesOf(s *semantics.Statement) (out []Write) {
 
 // Reacts reports whether a write to a table can involve a trigger or a foreign key.
 func (s Schema) Reacts(database, table string) bool {
+	known := s.VSchema.Database(database)
+	if !Applies(known) {
+		return false
+	}
+	if t := known.Table(table); t != nil && len(t.Children) > 0 {
+		return true
+	}
 	db := s.Catalog.Database(database)
-	return Applies(s.VSchema.Database(database)) && (len(db.Children(table)) > 0 ||
-		slices.ContainsFunc(db.Table(table).Versions(), func(t *catalog.Table) bool {
-			return len(t.Triggers)+len(t.ForeignKeys) > 0
-		}))
+	return len(db.Children(table)) > 0 || slices.ContainsFunc(db.Table(table).Versions(), func(t *catalog.Table) bool {
+		return len(t.Triggers)+len(t.ForeignKeys) > 0
+	})
 }
 
 // CheckWrites returns the fault of a trigger or foreign key that a client's statement relies on.
@@ -129,6 +135,11 @@ func (c *checker) reactions(w Write) (f *Fault) {
 			}
 		}
 	}
+	for _, key := range w.Table.Children {
+		if w.Event == Delete || w.assigns(c.def(w.Table), key.ParentColumns...) {
+			f = cmp.Or(f, c.remoteAction(key, w.Event))
+		}
+	}
 	return cmp.Or(f, c.children(w))
 }
 
@@ -140,7 +151,7 @@ type cascade struct {
 // children checks the foreign keys that refer to the changed rows, and follows their cascades.
 func (c *checker) children(w Write) (f *Fault) {
 	for _, ref := range c.Catalog.Database(w.Table.Database.Name).Children(w.Table.Name) {
-		child := declared(w.Table.Database, ref.Table)
+		child := placed(w.Table.Database, ref.Table)
 		step := cascade{ref.Key, w.Event}
 		affectsChildren := w.Event == Delete || w.assigns(c.def(w.Table), ref.Key.ParentColumns...)
 		// Foreign keys can form cycles, so each step is followed once.
@@ -181,23 +192,27 @@ func keyFault(child *vschema.Table, key *catalog.ForeignKey, f *Fault) *Fault {
 	return f
 }
 
-// foreignKey checks that each child row is on a shard that has its parent.
+// foreignKey checks that each child row of a key on the servers is on a shard that has its parent.
 func (c *checker) foreignKey(child *vschema.Table, key *catalog.ForeignKey) *Fault {
 	f := &Fault{
 		Reason: "a row and its parent in table " + key.ParentTable + " can be on different shards",
-		Fix: "shard both tables by the key's columns with the same vindex and an exact collation, make the parent " +
-			"a reference table, drop the key",
+		Fix: "place the tables with ALTER TABLE ... SHARD BY, or drop the key and add it through a gateway; " +
+			"gateways then enforce it",
 	}
-	switch parent := declared(child.Database, key.ParentTable); {
+	if child.Database.RequireEntries {
+		f.Fix = "run pelorus upgrade finalize, after which gateways enforce such a key"
+	}
+	switch parent := c.parentOf(child, key); {
 	case !child.Database.Sharded:
 		return nil
-	case key.ParentDatabase != "": // another database has other shards
-	case parent == nil:
+	case parent == nil && key.ParentDatabase == "":
 		f = undeclared(key.ParentTable)
-	case parent.Reference, parent.Pinned != nil && slices.Equal(parent.Pinned, child.Pinned),
-		c.follows(child, parent, key):
+	case parent == nil:
+	case c.together(child, parent, key):
 		return nil
-	case len(key.ParentColumns) == 0, c.lacksKey(child), c.lacksKey(parent):
+	case parent.Database.Keyspace != child.Database.Keyspace:
+		f.Fix = "drop the key, or move both tables into one keyspace"
+	case c.def(parent) == nil, len(key.ParentColumns) == 0, c.lacksKey(child), c.lacksKey(parent):
 		// The parent has yet to be created, or the vschema has yet to follow a column's new name.
 		f.Deferred = true
 	}
@@ -220,8 +235,22 @@ func (c *checker) follows(child, parent *vschema.Table, key *catalog.ForeignKey)
 	})
 }
 
-// action checks the ON DELETE or ON UPDATE clause of a foreign key.
+// action checks the ON DELETE or ON UPDATE clause of a foreign key on the servers.
 func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event string) *Fault {
+	w, rule := actionOf(child, key, event)
+	if rule == "" {
+		return nil
+	}
+	f := cmp.Or(c.unsafeAction(child, key, event), c.skipsRemoteKey(w))
+	if f != nil {
+		f.Reason = "with ON " + event + " " + rule + ", " + f.Reason
+		f.Fix = "use RESTRICT and change the children first"
+	}
+	return keyFault(child, key, f)
+}
+
+// unsafeAction explains why a server cannot run an action, apart from remote keys.
+func (c *checker) unsafeAction(child *vschema.Table, key *catalog.ForeignKey, event string) *Fault {
 	w, rule := actionOf(child, key, event)
 	if rule == "" {
 		return nil
@@ -232,21 +261,16 @@ func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event st
 			return child.Primary().Index(name) >= 0 && len(child.ColumnVindexes) == 1
 		})
 	}
-	f := c.unmaintained(w)
 	if child.Source != nil || len(child.ReferencedBy) > 0 {
-		f = oneCopy(child)
+		return oneCopy(child)
 	}
-	if f != nil {
-		f.Reason = "with ON " + event + " " + rule + ", " + f.Reason
-		f.Fix = "use RESTRICT and change the children first"
-	}
-	return keyFault(child, key, f)
+	return c.unmaintained(w)
 }
 
 // copiesParentKey reports whether the rule of a foreign key sets the child's sharding key to that
 // of its parent.
 func (c *checker) copiesParentKey(child *vschema.Table, key *catalog.ForeignKey, rule string) bool {
-	parent := declared(child.Database, key.ParentTable)
+	parent := c.parentOf(child, key)
 	follows := rule == "CASCADE" && parent != nil && c.follows(child, parent, key)
 	return follows && !child.Primary().Vindex.NeedsLookup()
 }

@@ -26,7 +26,8 @@ type Draft struct {
 
 // Origin says where the rows of a table were before the statements.
 type Origin struct {
-	Table string
+	Database string // empty for that of the table; a Draft does not set it
+	Table    string
 	// Uncertain has the names that occur in opaque clauses on the table. Those clauses may have
 	// changed such columns in any way.
 	Uncertain []string

@@ -347,6 +347,9 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		for _, t := range x.Tables {
 			n.database(t.Name.Name, grant.Named(x.Verb))
 		}
+		if len(x.Tables) == 0 && n.env.Database != "" { // ALTER DATABASE of the session's database
+			n.database("", grant.Named(x.Verb))
+		}
 		return
 	case x.Temporary: // its creator may do anything with it
 		for _, t := range x.Tables {
@@ -376,6 +379,7 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		}
 	}
 	n.table(x.Like, grant.Select)
+	n.parents(x)
 	switch {
 	case x.Object == "EVENT":
 		n.database(x.Name.Schema.Name, grant.Event)
@@ -383,6 +387,24 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		n.database(x.Name.Schema.Name, grant.CreateRoutine)
 	case x.Name.Name.Name != "": // the server checks the privileges on an existing routine
 		n.database(x.Name.Schema.Name, 0)
+	}
+}
+
+// parents adds the needs of new foreign keys. No server checks those of a remote key, with which a
+// user could probe the values of any table and block its deletes.
+func (n *needFinder) parents(x *parse.DDLStmt) {
+	privilege := grant.References
+	if n.env.Mode.MariaDB { // it accepts any privilege on the parent
+		privilege = grant.TableLevel
+	}
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
+		parent := key.Parent
+		parent.Schema.Name = cmp.Or(parent.Schema.Name, x.Tables[0].Schema.Name)
+		if len(key.Columns) == 0 { // older MySQL servers ignore REFERENCES in a column's definition
+			n.table(parent, grant.TableLevel)
+		} else {
+			n.table(parent, privilege)
+		}
 	}
 }
 

@@ -319,7 +319,7 @@ func (d *Document) addTable(a Alter) error {
 		if a.Op == AddSequence {
 			return fmt.Errorf("sequence %s belongs in an unsharded keyspace", a.Table)
 		}
-		return fmt.Errorf("table %s needs a vindex in a sharded keyspace: ALTER VSCHEMA ON %s ADD VINDEX name (column)",
+		return fmt.Errorf("table %s needs no entry to be unsharded; to shard it, use ALTER TABLE %s SHARD BY (column)",
 			a.Table, a.Table)
 	}
 	t := TableDoc{}
@@ -420,7 +420,7 @@ func (d *Document) addTableVindex(a Alter) error {
 }
 
 // dropTableVindex removes a vindex from a table. Removing the last one also removes the table from
-// the vschema, because a sharded table needs a vindex.
+// the vschema, unless its entry has foreign keys.
 func (d *Document) dropTableVindex(a Alter) error {
 	t, ok := d.Tables[a.Table]
 	if !ok {
@@ -439,7 +439,7 @@ func (d *Document) dropTableVindex(a Alter) error {
 		d.Vindexes[a.Vindex] = v
 	}
 	t.ColumnVindexes = slices.Delete(t.ColumnVindexes, i, i+1)
-	if len(t.ColumnVindexes) == 0 {
+	if len(t.ColumnVindexes) == 0 && len(t.ForeignKeys) == 0 {
 		delete(d.Tables, a.Table)
 		return nil
 	}

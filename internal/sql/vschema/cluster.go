@@ -54,12 +54,14 @@ type Database struct {
 	RequireExplicitRouting bool   // exclude its tables from global routing
 	ForeignKeyMode         string // "" or unspecified, disallow, unmanaged, managed
 	HasCopies              bool   // one of its tables is a copy or the source of a reference table
+	HasForeignKeys         bool   // one of its tables is the child or the parent of a remote foreign key
 
-	local    []Feature
-	tables   map[string]*Table
-	vindexes map[string]vindex.Vindex
-	broken   error // set if the whole vschema is invalid
-	source   *source
+	sharesForeignKeys bool // with another database
+	local             []Feature
+	tables            map[string]*Table
+	vindexes          map[string]vindex.Vindex
+	broken            error // set if the whole vschema is invalid
+	source            *source
 	// hasProblems is set if the database or any of its entries is invalid.
 	hasProblems bool
 }
@@ -83,6 +85,9 @@ type Table struct {
 	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by database
 	Columns        []Column       // the columns listed in the vschema
 	Authoritative  bool           // Columns is complete and in table order
+	// ForeignKeys has the table's remote foreign keys, and Children those that refer to it, from any
+	// database. The catalog has the other keys.
+	ForeignKeys, Children []*ForeignKey
 
 	local  []Feature
 	broken error // set if the table's definition is invalid

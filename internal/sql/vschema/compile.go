@@ -50,6 +50,15 @@ func (in Input) Equal(other Input) bool {
 // Input returns the definition from which a Cluster has compiled db.
 func (db *Database) Input() Input { return db.source.Input }
 
+// Document returns the vschema from which a Cluster has compiled db. It is empty if there is none or
+// it is invalid, and must not be modified.
+func (db *Database) Document() *Document {
+	if db.source == nil || db.source.doc == nil {
+		return &Document{}
+	}
+	return db.source.doc
+}
+
 // source is a parsed Input. It is immutable, and shared by the Clusters that Recompile derives.
 type source struct {
 	Input
@@ -59,6 +68,8 @@ type source struct {
 	namesTables bool
 	// copied has the database, which may be empty, and the table of each reference table's source.
 	copied [][2]string
+	// parents has the other databases that the foreign keys of doc name.
+	parents []string
 }
 
 // newSource parses an input, unless previous has the same text. previous may be nil.
@@ -83,6 +94,11 @@ func newSource(in Input, previous *Database) *source {
 	}
 	for _, t := range doc.Tables {
 		src.namesTables = src.namesTables || t.AutoIncrement != nil || t.Source != ""
+		for _, key := range t.ForeignKeys {
+			if key.ParentDatabase != "" {
+				src.parents = append(src.parents, key.ParentDatabase)
+			}
+		}
 		if database, table, err := splitTable(strings.TrimSpace(t.Source)); err == nil {
 			src.copied = append(src.copied, [2]string{database, table})
 		}
@@ -121,6 +137,20 @@ func (c *Cluster) With(documents map[string]string) (*Cluster, []error) {
 	return c.Recompile(inputs, c.rulesText, c.version)
 }
 
+// WithHome returns c with another home for a database.
+func (c *Cluster) WithHome(database string, home []byte) *Cluster {
+	inputs := make(map[string]Input, len(c.databases))
+	for name, db := range c.databases {
+		in := db.Input()
+		if name == database {
+			in.Home = home
+		}
+		inputs[name] = in
+	}
+	next, _ := c.Recompile(inputs, c.rulesText, c.version) // a home makes nothing invalid
+	return next
+}
+
 // Recompile is like NewCluster, but parses only the documents that differ from c's, and shares with
 // c the databases that the change cannot affect. c may be nil, and is not modified.
 func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint64) (*Cluster, []error) {
@@ -134,16 +164,21 @@ func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint6
 	names := slices.Sorted(maps.Keys(inputs))
 	sources := make([]*source, len(names))
 	var copied [][2]string
+	hasChildren := map[string]bool{} // by database; addForeignKeys modifies the tables of these
 	for i, name := range names {
 		sources[i] = newSource(inputs[name], c.databases[name])
 		copied = append(copied, sources[i].copied...)
+		for _, parent := range sources[i].parents {
+			hasChildren[parent] = true
+		}
 	}
 
 	b := &builder{cluster: next}
 	var rebuilt []*Database
 	for i, name := range names {
 		db := c.databases[name]
-		if db == nil || !db.Input().Equal(inputs[name]) || !db.standsAlone(copied) {
+		isUnchanged := db != nil && db.Input().Equal(inputs[name])
+		if !isUnchanged || !db.standsAlone(copied) || hasChildren[name] {
 			db = b.addDatabase(name, sources[i])
 			rebuilt = append(rebuilt, db)
 		}
@@ -151,7 +186,9 @@ func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint6
 		next.sorted = append(next.sorted, db)
 	}
 	// Add all tables before resolving the references between them.
-	steps := []func(*Database, *Document){b.addTables, b.addVindexes, b.addColumnVindexes, b.addSequences, b.addSources}
+	steps := []func(*Database, *Document){
+		b.addTables, b.addVindexes, b.addColumnVindexes, b.addSequences, b.addSources, b.addForeignKeys,
+	}
 	for _, step := range steps {
 		for _, db := range rebuilt {
 			if doc := db.source.doc; doc != nil {
@@ -175,6 +212,9 @@ func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint6
 func (db *Database) standsAlone(copied [][2]string) bool {
 	// Problems are found, and so reported again, only by compiling.
 	if db.source.namesTables || db.HasCopies || db.hasProblems {
+		return false
+	}
+	if db.sharesForeignKeys {
 		return false
 	}
 	// addSources adds a copy to the ReferencedBy of its source.

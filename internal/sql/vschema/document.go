@@ -23,6 +23,9 @@ type Document struct {
 	Tables          map[string]TableDoc  `json:"tables,omitempty"`
 	MultiTenantSpec *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
 	ShardLocal      []Feature            `json:"shard_local,omitempty"`
+	// ShardLocalRoutines opts single routines and events out, each written as "PROCEDURE name",
+	// "FUNCTION name" or "EVENT name".
+	ShardLocalRoutines []string `json:"shard_local_routines,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -44,6 +47,10 @@ type TableDoc struct {
 	ColumnListAuthoritative bool              `json:"column_list_authoritative,omitempty"`
 	Source                  string            `json:"source,omitempty"` // database.table of a reference table's source
 	ShardLocal              []Feature         `json:"shard_local,omitempty"`
+	ForeignKeys             []ForeignKeyDoc   `json:"foreign_keys,omitempty"`
+	// FromDDL is true if DDL has created the entry. It then ends with its table. Other entries may
+	// come before their tables and outlive them.
+	FromDDL bool `json:"from_ddl,omitempty"`
 }
 
 // ColumnVindexDoc ties columns to a vindex: Column for one, Columns for several, not both.
@@ -118,6 +125,7 @@ func (d *Document) decode(n node) error {
 		"sharded":                  func(n node) error { return n.value(&d.Sharded, "true or false") },
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
 		"shard_local":              func(n node) error { return n.features(&d.ShardLocal) },
+		"shard_local_routines":     func(n node) error { return n.routines(&d.ShardLocalRoutines) },
 		"foreign_key_mode": func(n node) error {
 			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {
 				return nil
@@ -188,6 +196,15 @@ func (t *TableDoc) decode(n node) error {
 		"column_list_authoritative": func(n node) error { return n.value(&t.ColumnListAuthoritative, "true or false") },
 		"source":                    func(n node) error { return n.text(&t.Source) },
 		"shard_local":               func(n node) error { return n.features(&t.ShardLocal) },
+		"from_ddl":                  func(n node) error { return n.value(&t.FromDDL, "true or false") },
+		"foreign_keys": func(n node) error {
+			return n.items(func(n node) error {
+				var key ForeignKeyDoc
+				err := key.decode(n)
+				t.ForeignKeys = append(t.ForeignKeys, key)
+				return err
+			})
+		},
 		"column_vindexes": func(n node) error {
 			return n.items(func(n node) error {
 				var c ColumnVindexDoc

@@ -1,0 +1,214 @@
+package placement
+
+import (
+	"bytes"
+	"encoding/hex"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Related returns the sorted names of the databases whose catalogs PlanMove and PlanHome need for a
+// database. The catalogs should include events.
+func Related(c *vschema.Cluster, database string) []string { return related(c, []string{database}) }
+
+// PlanMove returns the Change that gives an existing table another placement. Its Move is nil if
+// the table has that already. The result holds for the vschemas of s, so a workflow must plan again
+// for its cutover, since other tables may have moved by then. To revert, pass the old TargetOf.
+func PlanMove(s constraint.Schema, database, table string, target Target) (*Change, error) {
+	if s.VSchema.Database(database) == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	p, err := newPlanner(s, Related(s.VSchema, database))
+	if err != nil {
+		return nil, err
+	}
+	p.flavor = p.shards[database].Flavor
+	n := p.named(database, table)
+	if p.def(n) == nil {
+		return nil, noTable(n)
+	}
+	for _, column := range target.Columns {
+		if p.def(n).Column(column) == nil {
+			return nil, noKeyColumn(column)
+		}
+	}
+	if !p.hasTarget(n, target) {
+		if err := p.move(n, target); err != nil {
+			return nil, err
+		}
+	}
+	if err := p.finish(); err != nil {
+		return nil, err
+	}
+	return p.change, nil
+}
+
+// PlanHome returns the Change that gives a database another home. It has only Documents,
+// Conversions, Obstacles and After. Storing the home is up to the caller.
+func PlanHome(s constraint.Schema, database string, home []byte) (*Change, error) {
+	db := s.VSchema.Database(database)
+	if db == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	p, err := newPlanner(s, Related(s.VSchema, database))
+	if err != nil {
+		return nil, err
+	}
+	p.flavor = p.shards[database].Flavor
+	p.base = s.VSchema.WithHome(database, home)
+	for _, k := range p.keys {
+		if (k.child.database == database) != (k.ParentDatabase == database) {
+			k.reopen()
+		}
+	}
+	if err := p.finish(); err != nil {
+		return nil, err
+	}
+	if !bytes.Equal(home, db.Home) {
+		p.addReaders(func(reader, used, _ string) bool { return reader == database || used == database })
+	}
+	p.addFaults()
+	return p.change, nil
+}
+
+// SpreadDocument returns the vschema to store for a compact database once all shards of its keyspace
+// have its definitions. All its tables stay unsharded.
+func SpreadDocument(c *vschema.Cluster, database string) (string, error) {
+	if c.Database(database) == nil {
+		return "", errcode.New(errcode.NoSuchDatabase, database)
+	}
+	if err := c.Database(database).Err(); err != nil {
+		return "", err
+	}
+	p := &planner{before: constraint.Schema{VSchema: c}, change: &Change{}, documents: map[string]*vschema.Document{}}
+	p.spread(database)
+	if len(p.change.Spread) > 0 {
+		if err := p.checkSpread(database); err != nil {
+			return "", err
+		}
+	}
+	return p.document(database).Encode(), nil
+}
+
+// hasTarget reports whether an existing table has a placement already.
+func (p *planner) hasTarget(n tableName, target Target) bool {
+	current := targetIn(p.document(n.database), n.table)
+	if target.Pinned == "" && current.Pinned == hex.EncodeToString(p.before.VSchema.Database(n.database).Home) {
+		current.Pinned = ""
+	}
+	return current.Equal(target)
+}
+
+func (p *planner) move(n tableName, target Target) error {
+	from := p.before.VSchema.Database(n.database).Resolve(n.table)
+	if from == nil {
+		return errcode.New(errcode.NoSuchTable, n.database, n.table)
+	}
+	if from.Err() != nil { // it is unknown where the rows are
+		return from.Err()
+	}
+	p.change.Move = &Move{From: from, Target: target}
+	// Changing an entry that others depend on would make those invalid, and hide the obstacle.
+	if !p.isLinked(n) && from.Source == nil {
+		p.setTarget(n, target)
+	}
+	p.reopenKeys(n)
+	return nil
+}
+
+func (p *planner) addObstacle(object, reason, fix string) {
+	p.change.Obstacles = append(p.change.Obstacles, &constraint.Fault{Object: object, Reason: reason, Fix: fix})
+}
+
+// findObstacles lists what prevents the Move. Whether the rows can be copied is for the workflow to
+// check.
+func (p *planner) findObstacles() {
+	from := p.change.Move.From
+	n := nameOf(from)
+	def := p.def(n)
+	object := "table " + n.String()
+	switch {
+	case def.View != nil:
+		p.addObstacle("view "+n.String(), "it has no rows of its own", "change the placement of its tables")
+	case def.Sequence || from.Type == vschema.TypeSequence:
+		p.addObstacle(object, "it is a sequence", "leave it unsharded")
+	case !isInnoDB(def):
+		p.addObstacle(object, "its engine "+def.Engine+" has no transactions", "run ALTER TABLE ... ENGINE=InnoDB")
+	}
+	if def.Drift != nil {
+		p.addObstacle(object, "its definitions differ: "+def.Drift.Detail, "make them equal; see SHOW PELORUS DRIFT")
+	}
+	for i := 1; i < len(from.ColumnVindexes); i++ {
+		p.addObstacle("vindex "+from.ColumnVindexes[i].Name+" of "+object, "it depends on the old keyspace IDs",
+			"remove it from the vschema, and use a global index")
+	}
+	for _, l := range linksTo(p.before.VSchema, n) {
+		p.addObstacle("table "+l.user.String(), "its vschema entry uses "+object, "remove that from the entry")
+	}
+	if from.Source != nil {
+		p.addObstacle(object, "it is a copy of "+from.Source.String(), "remove the source from its vschema entry")
+	}
+	if c := def.AutoIncrement(); c != nil && from.Primary() != nil {
+		if from.AutoIncrement == nil && !constraint.Counts(from, c.Name) {
+			p.addObstacle(object, "each shard has numbered its own rows, so values of "+c.Name+" can repeat",
+				"make them unique, and remove auto_increment from shard_local")
+		}
+	}
+	if p.change.Move.Target.needsAllShards() {
+		p.addReaders(func(_, database, table string) bool { return p.named(database, table) == n })
+	}
+	p.addFaults()
+}
+
+// addFaults lists the keys and stored code that work now, and would not afterwards.
+func (p *planner) addFaults() {
+	c := p.change
+	for _, database := range c.databases {
+		c.Obstacles = append(c.Obstacles, p.before.NewFaults(c.After, database)...)
+	}
+}
+
+// addReaders lists the views and stored code that name a table or routine of another database which
+// leaves their shard. A server evaluates them, and would find an empty table or none.
+func (p *planner) addReaders(leaves func(reader, database, name string) bool) {
+	for _, reader := range p.change.databases {
+		shard := p.shards[reader]
+		check := func(kind, name, sql, sqlMode string) {
+			mode := constraint.ModeOf(p.before.Catalog.Database(reader)).WithSQLMode(sqlMode)
+			for t := parse.Lexemes([]byte(sql), mode); !t.Empty(); t.Next() {
+				used := p.databaseOnServers(t.At(0).Name)
+				isQualifier := used != "" && used != reader && t.At(1).Word == "."
+				if isQualifier && leaves(reader, used, t.At(2).Name) {
+					p.addObstacle(kind+" "+reader+"."+name, "it uses "+used+"."+t.At(2).Name+" from another database",
+						"drop it, or create it in database "+used)
+					return
+				}
+			}
+		}
+		for _, def := range p.before.Catalog.Database(reader).Tables() {
+			if def.View != nil {
+				check("view", def.Name, def.View.Definition, "")
+			}
+			for _, trigger := range def.Triggers {
+				check("trigger", trigger.Name, trigger.Body, trigger.SQLMode)
+			}
+		}
+		for _, r := range shard.Routines {
+			check(strings.ToLower(r.Kind), r.Name, r.Body, r.SQLMode)
+		}
+	}
+}
+
+// databaseOnServers returns the database that has a name on the servers, or "".
+func (p *planner) databaseOnServers(name string) string {
+	names := p.change.databases
+	if i := slices.IndexFunc(names, func(database string) bool { return p.shards[database].DBName == name }); i >= 0 {
+		return names[i]
+	}
+	return ""
+}
