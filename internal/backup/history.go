@@ -96,9 +96,11 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 					continue
 				}
 				next.Decided = true
-				// RENAME TABLE leaves the foreign keys with the old table, until a later statement
-				// adds them to the new one.
-				if renames := s.renames || c.InstantAlgorithm == nil; renames && len(c.GetOldForeignKeys()) > 0 {
+				// RENAME TABLE leaves the triggers and foreign keys with the old table. The statement
+				// that adds the table's own keys is the last of those that move them.
+				renames := s.renames || c.InstantAlgorithm == nil
+				endsWithKeys := c.GetExtended() || len(c.GetOldForeignKeys()) > 0
+				if renames && endsWithKeys {
 					next.DoneAt = cut.Never
 				}
 			}

@@ -46,6 +46,9 @@ func ChangedObjects(text string) []string {
 // readStatement interprets the text of a DDL mark. ok is false if it does not change the
 // application's schema.
 func readStatement(text string) (s statement, ok bool) {
+	if strings.HasPrefix(text, move.RelatedComment) { // it lies within a swap, or changes nothing
+		return s, false
+	}
 	submitted, rest, isSwap := cutComment(text, move.SwapComment)
 	id, rest, _ := cutComment(rest, move.ChangeComment)
 	if rest != "" { // otherwise the ID may be incomplete

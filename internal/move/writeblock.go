@@ -34,6 +34,10 @@ const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
 // ChangeComment holds the ID of the change.
 const SwapComment, ChangeComment = "/* pelorus:alter ", "/* pelorus:change "
 
+// RelatedComment takes the place of ChangeComment in the statements on the children of the changed
+// table. Together they leave a child's definition as it was, so readers of the binlog ignore them.
+const RelatedComment = "/* pelorus:related "
+
 func writeBlockName(table string) string {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(table)) // never fails

@@ -9,7 +9,7 @@ import (
 // makes the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
 var (
 	alterComment  = regexp.MustCompile(`^\s*(?i:RENAME\s+)?/\* pelorus:alter ((?:[0-9a-fA-F]{2})+) \*/`)
-	changeComment = regexp.MustCompile(`^\s*/\* pelorus:change \S+ \*/`)
+	changeComment = regexp.MustCompile(`^\s*/\* pelorus:(?:change|related) \S+ \*/`)
 )
 
 // Statement returns the text with which a feed reports a binlog statement, or "" if it omits it.

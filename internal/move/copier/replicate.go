@@ -237,6 +237,9 @@ func (c *copier) collect(
 
 // checkStatement returns ErrAltered for a statement that may affect a copied table.
 func (c *copier) checkStatement(q tailer.Statement) error {
+	if strings.HasPrefix(q.Text, move.RelatedComment) {
+		return nil
+	}
 	scope := ddl.ScopeOf([]byte(q.Text), q.Mode())
 	if scope.Trigger && (c.IgnoreTriggers || move.IsWriteBlockStatement(q.Text)) {
 		return nil

@@ -168,7 +168,21 @@ func rotates(x *parse.DDLStmt) bool {
 // applyStatement handles a statement from the binlog. It repeats TRUNCATE and partition rotation on
 // the target. Any other change of the definition is an error, because a cutover would undo it.
 func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
-	if strings.Contains(q.Text, s.tag()) || !copier.Affects(q, s.GetDatabase(), s.GetTable()) {
+	if strings.Contains(q.Text, s.tag()) {
+		return nil
+	}
+	// The cutover reads the triggers itself, and moves those that the table has by then.
+	if s.GetExtended() && ddl.ScopeOf([]byte(q.Text), q.Mode()).Trigger {
+		return nil
+	}
+	// No server enforces a gained key yet, so its parent can be truncated or dropped.
+	for _, x := range s.parents {
+		if !x.cascades && copier.Affects(q, s.GetDatabase(), x.ParentTable) {
+			return fmt.Errorf("%w: DDL has changed table %s, the parent of foreign key %s", ErrAltered,
+				x.ParentTable, x.Name)
+		}
+	}
+	if !copier.Affects(q, s.GetDatabase(), s.GetTable()) {
 		return nil
 	}
 	stmt, _ := parse.Parse([]byte(q.Text), q.Mode())
@@ -176,6 +190,8 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	case x == nil: // such as a write in statement format
 		return rowdata.Errorf("%w: %s", ErrAltered, rowdata.Statement(q.Text, 200))
 	case len(x.Tables) != 1:
+	// A write block does not stop DDL, and the rows may have been copied already.
+	case s.GetBlocking():
 	// In standby the helper table has no rows.
 	case x.Verb == "TRUNCATE" && s.progress.Phase == Standby:
 		return nil

@@ -54,17 +54,33 @@ func (p pair) value(alias string) string {
 }
 
 // guard is a condition on a source row whose value the server would alter without an error.
-type guard struct{ condition, cause string }
+type guard struct {
+	pair
+	condition, cause string
+	kind             guardKind
+}
+
+func (g guard) Error() string { return g.cause }
+
+// guardKind distinguishes the guards for which ALTER TABLE does more than convert a value.
+type guardKind int
+
+const (
+	conversionGuard guardKind = iota
+	nullGuard                 // the target is NOT NULL
+	numberGuard               // the target is AUTO_INCREMENT, and would replace the value
+)
 
 // guards returns the conditions under which the conversion loses information. ALTER TABLE rounds
 // and trims such values, at most with a note.
 func (p pair) guards(alias string) (out []guard) {
 	from, to, v := p.from, p.to, p.from.in(alias)
 	add := func(condition, cause string) {
-		out = append(out, guard{condition, "column " + from.Name + " " + cause})
+		out = append(out, guard{pair: p, condition: condition, cause: "column " + from.Name + " " + cause})
 	}
 	if from.Nullable && !to.Nullable {
 		add(v+" IS NULL", "is NULL")
+		out[0].kind = nullGuard
 	}
 	rounded := "would be rounded to fit " + to.SQL
 	toExact := to.isExactNumber() || to.is("bit")
@@ -178,14 +194,14 @@ func (c *column) match(alias string, origin *column, other string) string {
 	return c.lookup(alias, other) + " AND " + bytes(c.in(alias)) + " = " + bytes(other)
 }
 
-// matchLiteral is match for the nth of several literals that are combined with OR. MariaDB 10.11
-// merges k = CONVERT('a' ...) OR k = CONVERT('A' ...) into one equality, even for a binary
-// collation. The number keeps the expressions distinct.
-func (c *column) matchLiteral(alias string, origin *column, literal string, n int) string {
+// distinctLiteral returns an expression for the nth of several literals that are combined with OR.
+// MariaDB 10.11 merges k = CONVERT('a' ...) OR k = CONVERT('A' ...) into one equality, even for a
+// binary collation. The number keeps the expressions distinct.
+func (c *column) distinctLiteral(literal string, n int) string {
 	if c.isText() {
-		literal = fmt.Sprintf("IF(%d, %s, NULL)", n+1, literal)
+		return fmt.Sprintf("IF(%d, %s, NULL)", n+1, literal)
 	}
-	return c.match(alias, origin, literal)
+	return literal
 }
 
 // keyExpr returns the expression from which move.Table.KeyOf reads a literal for column as.

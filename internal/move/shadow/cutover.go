@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -40,6 +39,8 @@ const (
 var (
 	// ErrBusy means that another session is running a cutover of the same change.
 	ErrBusy = errors.New("another session is cutting the table over")
+	// ErrLocked means that other sessions keep a table locked.
+	ErrLocked = errors.New("cannot lock table")
 	// ErrNotInstant means that the server accepted instant DDL on an empty copy but not on the
 	// table.
 	ErrNotInstant = errors.New("the table cannot be altered instantly")
@@ -55,6 +56,9 @@ type Cutover struct {
 	// blocked.
 	Admin  blockers.Query
 	Exempt []string
+	// DialAdmin opens a session that may name any account as a definer. It must be initialized with
+	// move.SessionSQL.
+	DialAdmin func(ctx context.Context) (*client.Conn, error)
 	// Force kills the sessions that keep Block waiting.
 	Force bool
 	// ExtraIdleTime is added to the time after which the server closes the idle session.
@@ -63,17 +67,24 @@ type Cutover struct {
 	PollInterval time.Duration
 	// Unblocked, if set, is called by Unblock as soon as applications can write again.
 	Unblocked func()
-	// revert is the result of revertSQL, if Prepare has prepared a revert.
-	revert string
+	// Children lists the tables whose foreign keys the swap moves. Prepare sets it.
+	Children []string
+	// renames is true once Prepare has succeeded. revert is then the result of revertSQL, for a
+	// revert.
+	renames bool
+	revert  string
+}
+
+func (c *Cutover) initSession(ctx context.Context) error {
+	idleSeconds := int((idleTimeout + c.ExtraIdleTime).Seconds())
+	// A statement that waits for a metadata lock blocks all other users of the table.
+	return c.Conn.ExecAll(ctx, "USE "+value.Ident(c.GetDatabase()),
+		fmt.Sprintf("SET SESSION lock_wait_timeout = 1, wait_timeout = %d, foreign_key_checks = 0", idleSeconds))
 }
 
 // Lock initializes the session and takes the named lock, or returns ErrBusy after wait.
 func (c *Cutover) Lock(ctx context.Context, wait time.Duration) error {
-	idleSeconds := int((idleTimeout + c.ExtraIdleTime).Seconds())
-	// A statement that waits for a metadata lock blocks all other users of the table.
-	if err := c.Conn.ExecAll(ctx, "USE "+value.Ident(c.GetDatabase()),
-		fmt.Sprintf("SET SESSION lock_wait_timeout = 1, wait_timeout = %d, foreign_key_checks = 0", idleSeconds),
-	); err != nil {
+	if err := c.initSession(ctx); err != nil {
 		return err
 	}
 	if err := c.getLock(ctx, 0); !errors.Is(err, ErrBusy) {
@@ -112,7 +123,7 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 		return false, false, err
 	}
 	// An instant change renames nothing, so only the definition shows that it has run.
-	if p.Phase == Standby && c.GetGeneration() == 1 {
+	if p.Phase == Standby && c.GetGeneration() == 1 && !c.GetBlocking() {
 		current, err := Digest(ctx, c.Conn, c.Change)
 		return current != p.Digest, true, err
 	}
@@ -121,9 +132,13 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 	return !exists, false, err
 }
 
-// Prepare does the work that need not delay writes. It gives the target statistics, which replicas
-// also compute. It blocks the target's writes, so that the table stays blocked after the swap.
+// Prepare does the work before a rename that need not delay writes. It gives the target statistics,
+// which replicas also compute. It blocks the target's writes, so that the table stays blocked after
+// the swap. It returns errcode.NotOnline if other DDL has made the swap impossible.
 func (c *Cutover) Prepare(ctx context.Context) (err error) {
+	if err := c.check(ctx); err != nil {
+		return err
+	}
 	if !c.Forward() {
 		if c.revert, err = c.revertSQL(ctx); err != nil {
 			return err
@@ -132,21 +147,27 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
 	}
-	if len(c.GetOldForeignKeys()) > 0 {
+	if len(c.GetOldForeignKeys())+len(c.GetNewForeignKeys()) > 0 {
 		if err := pinIndexes(ctx, c.Conn, c.Change, c.Target()); err != nil {
 			return err
 		}
 	}
+	if err := c.pinChildren(ctx); err != nil {
+		return err
+	}
 	_, receiving := c.sides()
-	return c.block(ctx, c.Target(), receiving)
+	err = c.block(ctx, c.Target(), receiving)
+	c.renames = err == nil
+	return err
 }
 
-// Block rejects application writes to the table and its parents.
+// Block rejects application writes to the table and its parents. After Prepare, it also saves what
+// Unblock must move after a swap.
 func (c *Cutover) Block(ctx context.Context) error {
 	// A cascade from a parent changes the table without firing its triggers, so the parents are
 	// blocked too.
 	for i, parent := range c.GetParents() {
-		if err := c.block(ctx, parent, "parent"+strconv.Itoa(i)); err != nil {
+		if err := c.block(ctx, parent, parentLabel+strconv.Itoa(i)); err != nil {
 			return err
 		}
 	}
@@ -154,33 +175,70 @@ func (c *Cutover) Block(ctx context.Context) error {
 	if err := c.block(ctx, c.GetTable(), serving); err != nil {
 		return err
 	}
+	if c.renames && c.GetExtended() {
+		if err := c.checkAlone(ctx); err != nil {
+			return err
+		}
+		d, err := c.findDependents(ctx)
+		if err != nil {
+			return err
+		}
+		if err := c.saveDependents(ctx, d); err != nil {
+			return err
+		}
+	}
 	return applier.WaitForCrossShardCommits(ctx, c.Conn, crossShardTimeout) // replays bypass the block
 }
+
+// checkAlone fails if a parent or a child of the table is being cut over too. Both cutovers would
+// move the key between them. Both block the parent first, so at least one notices the other.
+func (c *Cutover) checkAlone(ctx context.Context) error {
+	for _, table := range append([]string{c.GetTable()}, c.GetParents()...) {
+		_, rows, err := c.Conn.QueryAll(ctx, "SELECT trigger_name FROM information_schema.triggers WHERE "+
+			c.triggersOf(table)+" AND "+flavor.HasPrefixSQL("trigger_name", move.SchemaChangeBlockPrefix))
+		if err != nil {
+			return err
+		}
+		for _, r := range rows {
+			name := r[0].String()
+			// Two children of one parent have no key in common.
+			bySibling := table != c.GetTable() && strings.Contains(name, "_"+parentLabel)
+			if !strings.HasPrefix(name, c.blockPrefix()) && !bySibling {
+				return fmt.Errorf("another migration has blocked table %s for its cutover", table)
+			}
+		}
+	}
+	return nil
+}
+
+// parentLabel starts the labels of the write blocks on parents.
+const parentLabel = "parent"
 
 func (c Change) blockPrefix() string { return move.SchemaChangeBlockPrefix + c.GetId() + "_" }
 
 // block creates the triggers of one table. They are named after a label that a swap does not
 // change.
 func (c *Cutover) block(ctx context.Context, table, label string) error {
-	return c.withTable(ctx, table, c.Force, move.NamedWriteBlockSQL(c.blockPrefix()+label, c.GetDatabase(), table,
-		c.Exempt))
+	statements := move.NamedWriteBlockSQL(c.blockPrefix()+label, c.GetDatabase(), table, c.Exempt)
+	return c.withTable(ctx, table, c.Force, func() error { return c.execTriggerDDL(ctx, statements) })
 }
 
-// withTable runs statements while it holds a table's lock.
-func (c *Cutover) withTable(ctx context.Context, table string, kill bool, statements []string) error {
+// withTable calls fn while it holds a table's lock.
+func (c *Cutover) withTable(ctx context.Context, table string, kill bool, fn func() error) error {
 	if err := c.execLocking(ctx, "LOCK TABLES "+c.qualified(table)+" WRITE", kill, table); err != nil {
 		return err
 	}
-	var err error
+	return errors.Join(fn(), c.Conn.ExecAll(ctx, "UNLOCK TABLES"))
+}
+
+// execTriggerDDL runs statements. It skips the triggers that an earlier attempt has created.
+func (c *Cutover) execTriggerDDL(ctx context.Context, statements []string) error {
 	for _, sql := range statements {
-		// An earlier attempt may have created the trigger.
-		if _, err = c.Conn.Exec(ctx, sql); errno.Is(err, errno.TriggerExists) {
-			err = nil
-		} else if err != nil {
-			break
+		if _, err := c.Conn.Exec(ctx, sql); err != nil && !errno.Is(err, errno.TriggerExists) {
+			return err
 		}
 	}
-	return errors.Join(err, c.Conn.ExecAll(ctx, "UNLOCK TABLES"))
+	return nil
 }
 
 // execLocking runs a statement that needs exclusive locks on tables.
@@ -200,7 +258,7 @@ func (c *Cutover) retryLocking(ctx context.Context, kill bool, tables []string, 
 		}
 		if !kill || attempt == maxLockAttempts {
 			names, cause, _ := blockers.Describe(ctx, c.Admin, c.GetDatabase(), sessions, tables)
-			return fmt.Errorf("cannot lock table %s: %s", names, cause)
+			return fmt.Errorf("%w %s: %s", ErrLocked, names, cause)
 		}
 		blockers.Kill(ctx, c.Admin, sessions, c.GetDatabase(), c.Exempt)
 	}
@@ -234,7 +292,7 @@ func (c *Cutover) Drain(ctx context.Context, timeout time.Duration) error {
 // Swap gives the table its other definition. The caller must have blocked and drained it. Sessions
 // that have started to read the table since then are killed if they delay the swap.
 func (c *Cutover) Swap(ctx context.Context, instant bool) error {
-	tables := []string{c.GetTable(), c.Target()}
+	tables := append([]string{c.GetTable(), c.Target()}, c.Children...) // MySQL locks the children too
 	if instant {
 		s, err := c.statement(c.Conn)
 		if err != nil {
@@ -245,7 +303,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
 					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, nil))
 		})
-		if errno.Of(err) != 0 && errors.Is(c.rejection(err), ErrRejected) {
+		if isRejection(err) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)
 		}
 		return err
@@ -318,12 +376,11 @@ func (c *Cutover) carryCounter(ctx context.Context) error {
 	if counters[0] <= counters[1] {
 		return nil
 	}
-	return c.execLocking(ctx, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", c.tag(), c.qualified(c.Target()),
-		counters[0]), true, c.Target())
+	return c.setCounter(ctx, counters[0])
 }
 
-// Unblock moves the foreign keys to the serving table and removes all write blocks of the change.
-// It does nothing if there are none. It kills the sessions that delay it.
+// Unblock moves the triggers and foreign keys to the serving table, and then removes all write
+// blocks of the change. It does nothing if there are none. It kills the sessions that delay it.
 func (c *Cutover) Unblock(ctx context.Context) error {
 	_, rows, err := c.Conn.QueryAll(ctx, "SELECT event_object_table, trigger_name FROM information_schema.triggers "+
 		"WHERE trigger_schema = "+value.String(c.GetDatabase())+" AND "+
@@ -331,19 +388,22 @@ func (c *Cutover) Unblock(ctx context.Context) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	if err := c.moveForeignKeys(ctx); err != nil {
-		return fmt.Errorf("move the foreign keys: %w", err)
+	if err := c.restoreDependents(ctx); err != nil {
+		return err
 	}
 	drops := map[string][]string{}
 	for _, r := range rows {
 		drops[r[0].String()] = append(drops[r[0].String()], "DROP TRIGGER IF EXISTS "+c.qualified(r[1].String()))
 	}
+	unblock := func(table string) error {
+		return c.withTable(ctx, table, true, func() error { return c.execTriggerDDL(ctx, drops[table]) })
+	}
 	// Applications wait for their own tables, and not for the helper table.
 	var helpers []string
-	for table, statements := range drops {
+	for table := range drops {
 		if helperName.MatchString(table) {
 			helpers = append(helpers, table)
-		} else if err := c.withTable(ctx, table, true, statements); err != nil {
+		} else if err := unblock(table); err != nil {
 			return err
 		}
 	}
@@ -351,53 +411,21 @@ func (c *Cutover) Unblock(ctx context.Context) error {
 		c.Unblocked()
 	}
 	for _, table := range helpers {
-		if err := c.withTable(ctx, table, true, drops[table]); err != nil {
+		if err := unblock(table); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// moveForeignKeys completes a swap of a table with foreign keys. The parents are still blocked, so
-// the rows need no check.
-func (c *Cutover) moveForeignKeys(ctx context.Context) error {
-	if len(c.GetOldForeignKeys()) == 0 {
-		return nil
-	}
-	helper, wanted := c.helper(newSide), c.GetOldForeignKeys()
-	// The helper table is named after the definition that does not serve.
-	if exists, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), helper); err != nil {
-		return err
-	} else if !exists {
-		helper, wanted = c.helper(oldSide), c.GetNewForeignKeys()
-	}
-	// The serving table still has its keys if there was no swap, or if an earlier attempt has moved
-	// them.
-	current, err := loadConstraints(ctx, c.Conn, c.Change, c.GetTable())
-	if err != nil || slices.ContainsFunc(current, constraint.isForeignKey) {
-		return err
-	}
-	// The names of foreign keys are unique in a database, so the old table must give them up first.
-	stale, err := loadConstraints(ctx, c.Conn, c.Change, helper)
-	if err != nil {
-		return err
-	}
-	tables := append([]string{c.GetTable(), helper}, c.GetParents()...)
-	if sql := c.dropForeignKeysSQL(helper, stale); sql != "" {
-		if err := c.execLocking(ctx, sql, true, tables...); err != nil {
-			return err
-		}
-	}
-	return c.execLocking(ctx, c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+" ADD "+strings.Join(wanted, ", ADD "),
-		true, tables...)
-}
-
 // Remove deletes the change's streams, write blocks and helper tables. The caller must hold the
 // lock.
 func (c *Cutover) Remove(ctx context.Context) error {
 	// Deleting the streams first fences them, so that none writes to the tables that are dropped.
+	// Unblock still needs the dependents.
 	if err := c.Conn.ExecAll(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
-		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())); err != nil {
+		"DELETE FROM "+move.StreamTable+" WHERE "+flavor.HasPrefixSQL("id", c.streamPrefix())+
+			" AND id <> "+value.String(c.dependentsID())); err != nil {
 		return err
 	}
 	if err := c.Unblock(ctx); err != nil {
@@ -416,22 +444,30 @@ type Trace struct {
 	Blocked bool
 }
 
-// Traces lists the changes that have helper tables or write blocks on a server.
-func Traces(ctx context.Context, conn *client.Conn) (out []Trace, _ error) {
-	_, tables, err := conn.QueryAll(ctx, "SELECT table_schema, table_name FROM information_schema.tables WHERE "+
-		"table_name LIKE '\\_plr\\_%'")
-	if err != nil || len(tables) == 0 {
-		return nil, err // a change that has write blocks also has a helper table
+// Traces lists the changes that have helper tables in a database, or in any if database is "".
+func Traces(ctx context.Context, conn *client.Conn, database string) (out []Trace, _ error) {
+	// MariaDB answers from the names of the files, without opening a table.
+	query := "SELECT table_schema, table_name FROM information_schema.tables WHERE table_name LIKE '\\_plr\\_%'"
+	if database != "" {
+		query += " AND table_schema = " + value.String(database)
 	}
-	_, triggers, err := conn.QueryAll(ctx, "SELECT trigger_name FROM information_schema.triggers WHERE "+
-		flavor.HasPrefixSQL("trigger_name", move.SchemaChangeBlockPrefix))
+	_, tables, err := conn.QueryAll(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	// A change that has write blocks also has a helper table.
 	for _, r := range tables {
-		if m := helperName.FindStringSubmatch(r[1].String()); m != nil {
-			c := Change{&migrationv1.SchemaChange{Id: &m[1], Database: new(r[0].String())}}
-			out = append(out, Trace{c, slices.ContainsFunc(triggers, func(t []client.Value) bool {
-				return strings.HasPrefix(t[0].String(), c.blockPrefix())
-			})})
+		m := helperName.FindStringSubmatch(r[1].String())
+		if m == nil {
+			continue
 		}
+		c := Change{&migrationv1.SchemaChange{Id: &m[1], Database: new(r[0].String())}}
+		_, blocks, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.triggers WHERE trigger_schema = "+
+			value.String(c.GetDatabase())+" AND "+flavor.HasPrefixSQL("trigger_name", c.blockPrefix())+" LIMIT 1")
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, Trace{Change: c, Blocked: len(blocks) > 0})
 	}
-	return out, err
+	return out, nil
 }

@@ -4,176 +4,229 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
-	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// ancestors returns the tables whose writes could violate the foreign keys of a table or cascade
-// into it. chained is true if a cascade can reach the table through another one.
-func ancestors(keys []catalog.Reference, table string) (names []string, chained bool) {
-	cascadesIn := map[string]bool{} // the parents whose changes cascade into the table
-	for _, k := range keys {
-		if k.ChildTable != table {
-			continue
-		}
-		if !slices.Contains(names, k.ParentTable) {
-			names = append(names, k.ParentTable)
-		}
-		if k.Cascades() {
-			cascadesIn[k.ParentTable] = true
-		}
+// foreignKey is a key as SHOW CREATE TABLE prints it. A rule that the server omits is empty. It
+// must stay so, because MariaDB turns an explicit RESTRICT into NO ACTION when it adds a key in
+// place.
+type foreignKey struct{ catalog.ForeignKey }
+
+// String returns the CONSTRAINT clause.
+func (k foreignKey) String() string {
+	parent := value.Ident(k.ParentTable)
+	if k.ParentDatabase != "" {
+		parent = value.Ident(k.ParentDatabase) + "." + parent
 	}
-	// names grows during the loop, because a write to a grandparent can change a parent.
-	for i := 0; i < len(names); i++ {
-		for _, k := range keys {
-			if k.ChildTable != names[i] || !k.Cascades() {
-				continue
-			}
-			chained = chained || cascadesIn[k.ChildTable]
-			if !slices.Contains(names, k.ParentTable) {
-				names = append(names, k.ParentTable)
-			}
-		}
+	clause := fmt.Sprintf("CONSTRAINT %s FOREIGN KEY (%s) REFERENCES %s (%s)",
+		value.Ident(k.Name), move.IdentList(k.Columns), parent, move.IdentList(k.ParentColumns))
+	if k.OnDelete != "" {
+		clause += " ON DELETE " + k.OnDelete
 	}
-	return names, chained
+	if k.OnUpdate != "" {
+		clause += " ON UPDATE " + k.OnUpdate
+	}
+	return clause
 }
 
-// parent is a table whose changes cascade into the source. The binlog lacks the cascaded rows.
-// MySQL 9.7 has them, but not for sessions that were reset, as pooled ones are.
-type parent struct {
-	table *move.Table
-	// referenced holds the positions of the referenced columns, and columns the referring ones.
-	referenced []int
-	columns    []pair
-}
-
-func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent, _ error) {
-	for _, k := range p.source.Definition.ForeignKeys {
-		dropped := len(k.Columns) == 0 // while the definition was read
-		if !k.Cascades() || dropped {
-			continue
-		}
-		t, err := tabledef.LoadOne(ctx, conn, p.source.Database, k.ParentTable)
-		if err != nil {
-			return nil, err
-		}
-		x := &parent{table: t, referenced: positions(t, k.ParentColumns)}
-		for _, name := range k.Columns {
-			column, ok := p.pairOf(name)
-			if !ok {
-				return nil, ddl.Refuse("foreign key " + k.Name + " cascades into the generated column " + name)
-			}
-			x.columns = append(x.columns, column)
-		}
-		out = append(out, x)
-	}
-	return out, nil
-}
-
-// decodeParentRows adds entries for deleted parent rows and for changed referenced values.
-func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry, error) {
-	parents = slices.DeleteFunc(slices.Clone(parents), func(x *parent) bool { return !isTable(x.table, rows.Table) })
-	if len(parents) == 0 {
-		return all, nil
-	}
-	if err := parents[0].table.Define(rows.Table); err != nil {
-		return nil, fmt.Errorf("%w: its parent %s has changed: %w", ErrAltered, rows.Table.Name, err)
-	}
-	for rows.Next() {
-		for _, x := range parents {
-			before, after, err := keysOf(rows, x.referenced)
-			if err != nil {
-				return nil, err
-			}
-			if slices.Equal(before, after) {
-				continue
-			}
-			all = append(all, entry{key: before, parent: x})
-			if after != nil {
-				all = append(all, entry{key: after, parent: x, updated: true})
-			}
-		}
-	}
-	return all, nil
-}
-
-// childrenSQL returns a query for the keys of the rows that a parent's change may have reached. The
-// target still has the old values, and the source has the new ones.
-func (x *parent) childrenSQL(p *plan, e entry) string {
-	if e.updated {
-		return "SELECT " + p.sourceKey() + " FROM " + p.source.String() + " s WHERE " +
-			join(x.columns, " AND ", func(i int, c pair) string { return c.from.lookup("s", e.key[i]) })
-	}
-	return "SELECT " + p.targetKey() + " FROM " + p.target.String() + " t WHERE " +
-		join(x.columns, " AND ", func(i int, c pair) string { return c.to.lookup("t", e.key[i]) })
-}
-
-// constraint is a CHECK or FOREIGN KEY line of SHOW CREATE TABLE.
-type constraint struct {
-	// body follows the name.
-	name, body string
-	foreignKey bool
-}
-
-// named returns the same constraint with another name.
-func (k constraint) named(name string) constraint {
-	k.name = name
+// named returns the same key with another name.
+func (k foreignKey) named(name string) foreignKey {
+	k.Name = name
 	return k
 }
 
-func (k constraint) isForeignKey() bool { return k.foreignKey }
+// refersTo reports whether the parent is a table of the child's database.
+func (k foreignKey) refersTo(table string) bool {
+	return k.ParentDatabase == "" && k.ParentTable == table
+}
 
-func (k constraint) String() string { return "CONSTRAINT " + value.Ident(k.name) + " " + k.body }
+// isMoving reports whether the cutover of the key's parent has yet to restore the key.
+func (k foreignKey) isMoving() bool {
+	return helperName.MatchString(k.ParentTable) || strings.HasPrefix(k.Name, infoschema.ShadowTablePrefix)
+}
 
-func loadConstraints(ctx context.Context, conn *client.Conn, c Change, table string) (out []constraint, _ error) {
+// findKey returns the key with a name. Such names are case-insensitive.
+func findKey(keys []foreignKey, name string) (foreignKey, bool) {
+	if i := slices.IndexFunc(keys, func(k foreignKey) bool { return strings.EqualFold(k.Name, name) }); i >= 0 {
+		return keys[i], true
+	}
+	return foreignKey{}, false
+}
+
+func foreignKeysOf(d *ddl.Definition) (keys []foreignKey) {
+	names := func(columns []parse.Ident) (out []string) {
+		for _, c := range columns {
+			out = append(out, c.Name)
+		}
+		return out
+	}
+	for _, e := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
+		keys = append(keys, foreignKey{catalog.ForeignKey{
+			Name: e.Name.Name, Columns: names(e.Columns), OnDelete: e.OnDelete, OnUpdate: e.OnUpdate,
+			ParentDatabase: e.Parent.Schema.Name, ParentTable: e.Parent.Name.Name,
+			ParentColumns: names(e.ParentColumns),
+		}})
+	}
+	return keys
+}
+
+func loadForeignKeys(ctx context.Context, conn *client.Conn, c Change, table string) ([]foreignKey, error) {
 	d, err := readDefinition(ctx, conn, c, table)
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range d.Elements {
-		switch e := e.(type) {
-		case *parse.ForeignKeyDef:
-			out = append(out, constraint{name: e.Name.Name, body: d.Through(e.Definition), foreignKey: true})
-		case *parse.CheckDef:
-			out = append(out, constraint{name: e.Name.Name, body: d.Through(e.Definition)})
-		case *parse.Opaque:
-			// It may be a constraint, which the new table would silently lack.
-			return nil, ddl.Refuse(fmt.Sprintf("table %s has the unknown syntax %.60q", table, d.Through(e)))
+	return foreignKeysOf(d), nil
+}
+
+// parseForeignKeys is the inverse of clausesOf.
+func parseForeignKeys(clauses []string) ([]foreignKey, error) {
+	if len(clauses) == 0 {
+		return nil, nil
+	}
+	d, err := ddl.ParseDefinition("CREATE TABLE t (" + strings.Join(clauses, ", ") + ")")
+	if err != nil {
+		return nil, err
+	}
+	return foreignKeysOf(d), nil
+}
+
+func clausesOf(keys []foreignKey) (clauses []string) {
+	for _, k := range keys {
+		clauses = append(clauses, k.String())
+	}
+	return clauses
+}
+
+// foreignKeys returns the table's own keys in the definition that serves and in the other one.
+func (c Change) foreignKeys() (serving, receiving []foreignKey, err error) {
+	before, err := parseForeignKeys(c.GetOldForeignKeys())
+	if err != nil {
+		return nil, nil, err
+	}
+	after, err := parseForeignKeys(c.GetNewForeignKeys())
+	if c.Forward() {
+		return before, after, err
+	}
+	return after, before, err
+}
+
+// alterKeysClauses returns the clauses that drop and add foreign keys in one atomic statement.
+func alterKeysClauses(drop, add []foreignKey) string {
+	var clauses []string
+	for _, k := range drop {
+		clauses = append(clauses, "DROP FOREIGN KEY "+value.Ident(k.Name))
+	}
+	for _, k := range add {
+		clauses = append(clauses, "ADD "+k.String())
+	}
+	return strings.Join(clauses, ", ")
+}
+
+// alterKeys drops and adds foreign keys of a table that applications do not use.
+func alterKeys(ctx context.Context, conn *client.Conn, c Change, table string, drop, add []foreignKey) error {
+	if len(drop)+len(add) == 0 {
+		return nil
+	}
+	return conn.ExecAll(ctx, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+alterKeysClauses(drop, add))
+}
+
+// childKey is a foreign key by which another table refers to the changed one.
+type childKey struct {
+	Table string     `json:"table"`
+	Key   foreignKey `json:"key"`
+}
+
+// isChildKey reports whether a key leads from another table of the application to the changed one.
+func (c Change) isChildKey(k catalog.Reference) bool {
+	// The helper table of a child's own change has the key during its trial.
+	isOther := k.ChildTable != c.GetTable() && !helperName.MatchString(k.ChildTable)
+	return isOther && k.ParentDatabase == "" && k.ParentTable == c.GetTable()
+}
+
+// loadChildKeys returns the keys by which other tables of the database refer to the changed one,
+// sorted by table.
+func loadChildKeys(ctx context.Context, conn *client.Conn, c Change) (out []childKey, _ error) {
+	all, err := tabledef.Reader(ctx, conn, c.GetDatabase()).ForeignKeys()
+	if err != nil {
+		return nil, err
+	}
+	for _, k := range all {
+		if !c.isChildKey(k) {
+			continue
 		}
+		// Only the definition shows which rules are implicit.
+		keys, err := loadForeignKeys(ctx, conn, c, k.ChildTable)
+		if err != nil {
+			return nil, err
+		}
+		key, found := findKey(keys, k.Name)
+		if !found {
+			return nil, fmt.Errorf("foreign key %s is missing from the definition of table %s", k.Name, k.ChildTable)
+		}
+		out = append(out, childKey{Table: k.ChildTable, Key: key})
 	}
 	return out, nil
 }
 
-// dropForeignKeysSQL returns the statement that drops the foreign keys among constraints, or "".
-func (c Change) dropForeignKeysSQL(table string, constraints []constraint) string {
-	keys := slices.DeleteFunc(slices.Clone(constraints), func(k constraint) bool { return !k.isForeignKey() })
-	if len(keys) == 0 {
-		return ""
+// childTables returns the names of the tables that have the sorted keys.
+func childTables(keys []childKey) (names []string) {
+	for _, k := range keys {
+		names = append(names, k.Table)
 	}
-	return c.tag() + "ALTER TABLE " + c.qualified(table) + " " +
-		join(keys, ", ", func(_ int, k constraint) string { return "DROP FOREIGN KEY " + value.Ident(k.name) })
+	return slices.Compact(names)
 }
 
-// pinIndexes makes the indexes that foreign keys have created permanent. A server replaces such an
-// index when a foreign key is added, which would change its name and could rebuild it.
-func pinIndexes(ctx context.Context, conn *client.Conn, c Change, table string) error {
+// ancestors returns the other tables whose writes could violate some foreign keys of a table, or
+// cascade into it. all has the keys of the whole database. The result is sorted.
+func ancestors(all []catalog.Reference, table string, own []foreignKey) (names []string) {
+	add := func(k catalog.ForeignKey) {
+		if k.ParentDatabase == "" && k.ParentTable != table && !slices.Contains(names, k.ParentTable) {
+			names = append(names, k.ParentTable)
+		}
+	}
+	for _, k := range own {
+		add(k.ForeignKey)
+	}
+	// names grows during the loop, because a write to a grandparent can change a parent.
+	for i := 0; i < len(names); i++ {
+		for _, k := range all {
+			if k.ChildTable == names[i] && k.Cascades() {
+				add(k.ForeignKey)
+			}
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// pinIndexesClauses returns the clauses that make the indexes which foreign keys have created
+// permanent, or "". A server replaces such an index when a foreign key is added, which would change
+// its name and could rebuild it.
+func pinIndexesClauses(ctx context.Context, conn *client.Conn, c Change, table string) (string, error) {
 	t, err := tabledef.LoadOne(ctx, conn, c.GetDatabase(), table)
 	if err != nil {
-		return err
+		return "", err
 	}
 	indexes := slices.DeleteFunc(t.IndexesByName(), func(x catalog.Index) bool { return x.Unique })
-	if len(indexes) == 0 {
-		return nil
+	return join(indexes, ", ", func(_ int, x catalog.Index) string {
+		return "RENAME INDEX " + value.Ident(x.Name) + " TO " + value.Ident(x.Name)
+	}), nil
+}
+
+// pinIndexes runs pinIndexesClauses on a helper table.
+func pinIndexes(ctx context.Context, conn *client.Conn, c Change, table string) error {
+	clauses, err := pinIndexesClauses(ctx, conn, c, table)
+	if err != nil || clauses == "" {
+		return err
 	}
-	return conn.ExecAll(ctx, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+
-		join(indexes, ", ", func(_ int, x catalog.Index) string {
-			return "RENAME INDEX " + value.Ident(x.Name) + " TO " + value.Ident(x.Name)
-		}))
+	return conn.ExecAll(ctx, c.tag()+"ALTER TABLE "+c.qualified(table)+" "+clauses)
 }

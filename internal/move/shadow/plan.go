@@ -20,17 +20,29 @@ import (
 type plan struct {
 	source, target *table
 	// scan reads the source by the key that identifies rows in both tables, and scanTarget reads
-	// the target by its own key.
+	// the target by its own key. They and the next two groups of fields are set by follow.
 	scan, scanTarget *move.Table
 	// key holds the key's columns. sourceIndex and targetIndex find a row by them.
 	key                      []pair
 	sourceIndex, targetIndex string
-	// copied holds all pairs whose target column is not generated.
-	copied []pair
+	// links and selfLinks hold the keys to follow, to other tables and to the table itself.
+	links, selfLinks []link
+
+	// mapped holds all pairs of columns, and copied those whose target column is not generated.
+	mapped, copied []pair
 	// unmapped lists the other stored columns of the target. If keep is true, they hold values from
 	// the time when the target served, which a new copy of the row must preserve.
 	unmapped []*column
 	keep     bool
+	// enforced holds the foreign keys of the source. gained holds those of the target's definition
+	// against which the rows must be checked.
+	enforced, gained []foreignKey
+	// renumbered is the pair whose target becomes AUTO_INCREMENT, if there is one. A server replaces
+	// its NULL with a new value, and also its 0 unless keepsZero is true.
+	renumbered pair
+	keepsZero  bool
+	// blocking is true if the source does not change during the copy.
+	blocking bool
 }
 
 // mapColumns pairs the columns of the two definitions of a table.
@@ -61,23 +73,22 @@ func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, err := newPlan(source, target, c.GetColumns(), c.Forward())
-	if err == nil {
-		// In the first generation the target has never served, so it has no values of its own.
-		p.keep = c.GetGeneration() > 1 && len(p.unmapped) > 0
-	}
-	return p, err
+	return newPlan(c, source, target)
 }
 
-// newPlan plans the copy into the new definition or, unless forward is true, into the old one.
-func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward bool) (*plan, error) {
-	p := &plan{source: source, target: target, scanTarget: target.Table}
-	for _, n := range names {
+// newPlan plans the copy into the definition that does not serve. A stream must also call follow.
+func newPlan(c Change, source, target *table) (*plan, error) {
+	p := &plan{
+		source: source, target: target, blocking: c.GetBlocking(),
+		keepsZero: strings.Contains(c.GetSqlMode(), "NO_AUTO_VALUE_ON_ZERO"),
+	}
+	for _, n := range c.GetColumns() {
 		from, to := n.GetOldName(), n.GetNewName()
-		if !forward {
+		if !c.Forward() {
 			from, to = to, from
 		}
-		switch x := (pair{source.column(from), target.column(to)}); {
+		x := pair{source.column(from), target.column(to)}
+		switch {
 		case x.from == nil || x.to == nil:
 			return nil, fmt.Errorf("%w: column %s is missing", ErrAltered, from)
 		case x.to.Generated == "" && !x.isConvertible():
@@ -86,26 +97,52 @@ func newPlan(source, target *table, names []*migrationv1.ColumnPair, forward boo
 		case x.to.Generated == "":
 			p.copied = append(p.copied, x)
 		}
-	}
-	for i := range target.Definition.Columns {
-		c := (*column)(&target.Definition.Columns[i])
-		if c.Generated == "" && !slices.ContainsFunc(p.copied, func(x pair) bool { return x.to == c }) {
-			p.unmapped = append(p.unmapped, c)
+		p.mapped = append(p.mapped, x)
+		// A revert restores the values as they are.
+		if c.Forward() && x.to.AutoIncrement && !x.from.AutoIncrement {
+			p.renumbered = x
 		}
 	}
-	for _, x := range source.IndexesByName() {
+	for i := range target.Definition.Columns {
+		stored := (*column)(&target.Definition.Columns[i])
+		if stored.Generated == "" && !slices.ContainsFunc(p.copied, func(x pair) bool { return x.to == stored }) {
+			p.unmapped = append(p.unmapped, stored)
+		}
+	}
+	// In the first generation the target has never served, so it has no values of its own.
+	p.keep = c.GetGeneration() > 1 && len(p.unmapped) > 0
+	serving, receiving, err := c.foreignKeys()
+	p.enforced = serving
+	if !c.GetSkipForeignKeyChecks() {
+		p.gained = p.gainedKeys(serving, receiving)
+	}
+	return p, err
+}
+
+// follow selects the key and the links by which a stream follows changes. Its errors satisfy
+// NeedsBlock.
+func (p *plan) follow() error {
+	if err := p.findLinks(); err != nil {
+		return err
+	}
+	p.scanTarget = p.target.Table
+	for _, x := range p.source.IndexesByName() {
 		// The first usable key is taken, but the primary key replaces it, because rows are stored
 		// in its order.
 		if p.sourceIndex == "" || x.Name == "PRIMARY" {
 			p.tryKey(x)
 		}
 	}
-	if p.sourceIndex == "" || !p.scanTarget.HasKey() {
-		return nil, ddl.Refuse("both definitions need a primary key or a unique key on whole NOT NULL " +
-			"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed " +
-			"and keep their values")
+	switch {
+	case p.sourceIndex != "" && p.scanTarget.HasKey():
+		return nil
+	case len(p.selfLinks) > 0:
+		return needsBlock("foreign key " + p.selfLinks[0].Name + " must refer to a unique key on NOT NULL columns " +
+			"that keep their values")
 	}
-	return p, nil
+	return needsBlock("both definitions need a primary key or a unique key on whole NOT NULL " +
+		"columns other than FLOAT and DOUBLE, and the columns of one such key must stay indexed " +
+		"and keep their values")
 }
 
 // tryKey selects a source index as the key if it can identify rows in both tables.
@@ -123,6 +160,10 @@ func (p *plan) tryKey(x catalog.Index) {
 		}
 		key, targetColumns = append(key, k), append(targetColumns, k.to)
 	}
+	// A stream knows only the key of a removed row, and must find its children by that.
+	if slices.ContainsFunc(p.selfLinks, func(l link) bool { return l.keyPositions(key) == nil }) {
+		return
+	}
 	if index := p.target.indexFor(targetColumns); index != "" {
 		p.scan = scan
 		p.key = key
@@ -139,8 +180,53 @@ func (p *plan) pairOf(name string) (pair, bool) {
 	return pair{}, false
 }
 
+// targetNames returns the target's names for columns of the source, and sourceNames the reverse. A
+// name is empty if the other table lacks the column.
+func (p *plan) targetNames(names []string) []string {
+	return p.otherNames(names, func(x pair) (_, _ *column) { return x.from, x.to })
+}
+
+func (p *plan) sourceNames(names []string) []string {
+	return p.otherNames(names, func(x pair) (_, _ *column) { return x.to, x.from })
+}
+
+func (p *plan) otherNames(names []string, sides func(pair) (given, other *column)) []string {
+	out := make([]string, len(names))
+	for _, x := range p.mapped {
+		given, other := sides(x)
+		for i, name := range names {
+			if strings.EqualFold(name, given.Name) {
+				out[i] = other.Name
+			}
+		}
+	}
+	return out
+}
+
+// numbered returns the target's AUTO_INCREMENT column if the copy may generate its values, or nil.
+func (p *plan) numbered() *column {
+	if i := slices.IndexFunc(p.unmapped, func(c *column) bool { return c.AutoIncrement }); i >= 0 {
+		return p.unmapped[i]
+	}
+	return p.renumbered.to
+}
+
+// needsNumber returns the condition for the source rows in which p.renumbered gets a new value.
+func (p *plan) needsNumber() string { return "(" + p.keptNumber() + " IS NULL)" }
+
+// keptNumber returns the value of p.renumbered, or NULL if the server must generate one.
+func (p *plan) keptNumber() string {
+	if p.keepsZero {
+		return p.renumbered.value("s")
+	}
+	return "NULLIF(" + p.renumbered.value("s") + ", 0)"
+}
+
 // needsUTC reports whether a key has a TIMESTAMP column. Its literals are in UTC.
 func (p *plan) needsUTC() bool {
+	if p.scanTarget == nil { // the copy uses no literals
+		return false
+	}
 	return slices.ContainsFunc(p.key, func(k pair) bool { return k.from.is("timestamp") }) ||
 		slices.ContainsFunc(p.scanTarget.KeyColumns(),
 			func(n string) bool { return p.target.column(n).is("timestamp") })
@@ -190,6 +276,9 @@ func join[T any](items []T, separator string, format func(int, T) string) string
 }
 
 func (p *plan) fromSource() string {
+	if p.sourceIndex == "" {
+		return " FROM " + p.source.String() + " s"
+	}
 	return " FROM " + p.source.String() + " s FORCE INDEX (" + value.Ident(p.sourceIndex) + ")"
 }
 
@@ -216,8 +305,9 @@ func (p *plan) hasKeys(alias string, side func(pair) *column, keys []move.Key) s
 			func(_ int, k move.Key) string { return k[0] }) + ")"
 	}
 	return "(" + join(keys, " OR ", func(n int, key move.Key) string {
-		return join(p.key, " AND ",
-			func(i int, k pair) string { return side(k).matchLiteral(alias, k.from, key[i], n) })
+		return join(p.key, " AND ", func(i int, k pair) string {
+			return side(k).match(alias, k.from, side(k).distinctLiteral(key[i], n))
+		})
 	}) + ")"
 }
 
@@ -242,7 +332,18 @@ func sourceRef(_ int, k pair) string { return k.from.in("s") }
 
 func (p *plan) guards() (out []guard) {
 	for _, x := range p.copied {
-		out = append(out, x.guards("s")...)
+		guards := x.guards("s")
+		if x == p.renumbered {
+			guards = slices.DeleteFunc(guards, func(g guard) bool { return g.kind == nullGuard })
+			// Only a blocking copy knows a value above those of all other rows.
+			if !p.blocking {
+				guards = append(guards, guard{
+					pair: x, condition: p.needsNumber(), kind: numberGuard,
+					cause: "column " + x.from.Name + " is NULL or 0, and needs a new value",
+				})
+			}
+		}
+		out = append(out, guards...)
 	}
 	return out
 }
@@ -254,7 +355,11 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 	var names, values []string
 	for _, x := range p.copied {
 		names = append(names, value.Ident(x.to.Name))
-		values = append(values, x.value("s"))
+		if x == p.renumbered {
+			values = append(values, p.keptNumber())
+		} else {
+			values = append(values, x.value("s"))
+		}
 	}
 	for _, c := range p.unmapped {
 		switch {

@@ -91,9 +91,13 @@ func (s *stream) copyChunks(ctx context.Context) error {
 	scan := s.plan.scan
 	chunks, err := s.forChunks(ctx, scan, func(ctx context.Context, conn *client.Conn, ch *chunkJob) error {
 		ch.err = s.transact(ctx, conn, func() error {
-			ok, err := conn.Exec(ctx, s.plan.insertSQL(scan.RangeCondition("s", ch.Range), false))
+			inChunk := scan.RangeCondition("s", ch.Range)
+			ok, err := conn.Exec(ctx, s.plan.insertSQL(inChunk, false))
+			if err != nil {
+				return err
+			}
 			ch.rows = ok.Affected
-			return err
+			return s.checkParents(ctx, conn, inChunk)
 		})
 		if isDataError(ch.err) || errno.Is(ch.err, errno.Deadlock) {
 			return nil

@@ -3,7 +3,11 @@
 // The server converts the rows itself, with INSERT ... SELECT, so values change as they would in
 // ALTER TABLE. The binlog supplies only the keys of changed rows, which are deleted from the shadow
 // table and copied again. After a swap the same stream runs in the other direction and keeps the
-// previous table current. See docs/design/schema-changes.md.
+// previous table current. A table whose changes cannot be followed is copied at once, while its
+// writes are blocked. See docs/design/schema-changes.md.
+//
+// Cutover swaps the tables and moves the triggers and foreign keys. Only its methods Drain and Fill
+// depend on how the shadow table gets its rows.
 //
 // Package onlineddl coordinates the shards.
 package shadow
@@ -15,6 +19,7 @@ import (
 	"fmt"
 	"regexp"
 	"strconv"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -57,6 +62,24 @@ func (c Change) Target() string {
 	return c.helper(receiving)
 }
 
+// receivingNames returns the names that some columns of the serving definition have in the other
+// one. A name is empty if that lacks the column.
+func (c Change) receivingNames(names []string) []string {
+	out := make([]string, len(names))
+	for _, pair := range c.GetColumns() {
+		from, to := pair.GetOldName(), pair.GetNewName()
+		if !c.Forward() {
+			from, to = to, from
+		}
+		for i, name := range names {
+			if strings.EqualFold(name, from) {
+				out[i] = to
+			}
+		}
+	}
+	return out
+}
+
 func (c Change) qualified(table string) string {
 	return value.Ident(c.GetDatabase()) + "." + value.Ident(table)
 }
@@ -80,7 +103,7 @@ type Phase string
 
 // The phases, in order.
 const (
-	// Standby only watches for conflicting DDL. It belongs to instant changes.
+	// Standby only watches for conflicting DDL. It belongs to instant and blocking changes.
 	Standby Phase = "standby"
 	Copy    Phase = "copy"
 	// Verify looks for missing and different rows, and VerifyExtra for rows that the source lacks.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -42,6 +43,9 @@ func IsPermanent(err error) bool {
 	if errcode.Has(err, errcode.RowDoesNotFit) || errcode.Has(err, errcode.NotOnline) {
 		return true
 	}
+	if e, ok := errors.AsType[*rewordedError](err); ok && e.bare {
+		return true
+	}
 	// A row that really does not fit is reported as RowDoesNotFit. Other data errors can come from
 	// rows that were changing.
 	if applier.IsRejection(err) && !isDataError(err) {
@@ -56,6 +60,8 @@ func IsPermanent(err error) bool {
 // Config configures Run.
 type Config struct {
 	Change
+	// Shard is the name of the server's shard.
+	Shard string
 	// Dial opens a session that is subject to read_only and initialized with move.SessionSQL.
 	// Sessions is the number to use, at least 1.
 	Dial     func(ctx context.Context) (*client.Conn, error)
@@ -110,8 +116,12 @@ func Run(ctx context.Context, cfg Config) error {
 	if err := s.prepare(ctx); err != nil {
 		return err
 	}
-	if err = s.follow(ctx, from); errors.Is(err, dump.ErrPurged) {
+	err = s.follow(ctx, from)
+	switch {
+	case errors.Is(err, dump.ErrPurged):
 		return s.restartAfterPurge(ctx, err)
+	case s.GetPlain() && errcode.Has(err, errcode.RowDoesNotFit):
+		return s.plan.asPlain(ctx, s.conn, s.Change, err)
 	}
 	return err
 }
@@ -161,6 +171,9 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	if s.plan, err = loadPlan(ctx, s.conn, s.Change); err != nil {
 		return err
 	}
+	if err := s.plan.follow(); err != nil {
+		return err
+	}
 	if s.parents, err = loadParents(ctx, s.conn, s.plan); err != nil {
 		return err
 	}
@@ -170,6 +183,11 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	}
 	if _, columns := s.plan.converted(); len(columns) > 0 {
 		statements = append(statements, s.plan.createTemporarySQL(convertedTable, columns))
+	}
+	// The shards generate values at the same time, so each takes every nth one.
+	if s.GetNumbering() == migrationv1.Numbering_NUMBERING_DISTINCT && s.Forward() {
+		statements = append(statements, fmt.Sprintf("SET auto_increment_increment = %d, auto_increment_offset = %d",
+			len(s.GetShards()), slices.Index(s.GetShards(), s.Shard)+1))
 	}
 	for _, conn := range s.conns {
 		if err := conn.ExecAll(ctx, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {

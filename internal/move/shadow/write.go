@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
 
@@ -50,9 +48,26 @@ func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() erro
 // only rows that satisfy the condition copied, because the copy phase has yet to reach the others.
 func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) error {
 	const keysPerTransaction = 10 * maxKeys
-	for group := range slices.Chunk(keys, keysPerTransaction) {
-		if err := s.transact(ctx, s.conn, func() error { return s.replace(ctx, group, copied) }); err != nil {
+	// Each further round has the next level of the subtrees that were removed. A row can be its own
+	// ancestor, so done ends the search.
+	done := map[string]bool{}
+	for len(keys) > 0 {
+		for group := range slices.Chunk(keys, keysPerTransaction) {
+			if err := s.transact(ctx, s.conn, func() error { return s.replace(ctx, group, copied) }); err != nil {
+				return err
+			}
+		}
+		children, err := s.childrenOfRemoved(ctx, keys)
+		if err != nil {
 			return err
+		}
+		keys = nil
+		for _, k := range children {
+			if id := k.String(); !done[id] {
+				done[id] = true
+				keys = append(keys, k)
+				delete(s.suspects, id) // it has changed since it was compared
+			}
 		}
 	}
 	return nil
@@ -72,6 +87,9 @@ func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) er
 	}
 	for batch := range slices.Chunk(keys, maxKeys) {
 		if err := s.insert(ctx, batch, copied); err != nil {
+			return err
+		}
+		if err := s.checkParents(ctx, s.conn, s.plan.inSource(batch)); err != nil {
 			return err
 		}
 	}
@@ -158,28 +176,12 @@ func (s *stream) findConflict(ctx context.Context, condition string) (move.Key, 
 
 // misfit returns the error for a row that the server has rejected.
 func (s *stream) misfit(ctx context.Context, key move.Key, cause error) error {
-	for _, g := range s.plan.guards() {
-		// insertSQL turns every guard into this error, which does not tell which one has held.
-		if !errno.Is(cause, errno.ValueOutOfRange) {
-			break
-		}
-		_, rows, err := s.conn.QueryAll(ctx,
-			"SELECT 1"+s.plan.fromSource()+" WHERE "+s.plan.inSource([]move.Key{key})+" AND "+g.condition)
-		if err != nil {
-			return err
-		}
-		if len(rows) > 0 {
-			return s.rowError(key, errors.New(g.cause))
-		}
+	cause = s.plan.explain(ctx, s.conn, s.Change, s.plan.inSource([]move.Key{key}), cause)
+	_, isGuard := errors.AsType[guard](cause)
+	if _, isServers := errors.AsType[*rewordedError](cause); !isGuard && !isServers {
+		return cause
 	}
-	return s.rowError(key, s.reword(cause))
-}
-
-// reword returns a server's error in terms of the application's table.
-func (s *stream) reword(err error) error {
-	e, _ := errors.AsType[*wire.MySQLError](err)
-	text := strings.TrimSuffix(strings.ReplaceAll(e.Message, s.Target(), s.GetTable()), " at row 1")
-	return &rewordedError{e, strings.ToValidUTF8(text, "?")}
+	return s.rowError(key, cause)
 }
 
 func (s *stream) rowError(key move.Key, cause error) error {

@@ -1,0 +1,279 @@
+package shadow
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// This file follows the changes of parents. There are two reasons to copy a row again when its
+// parent changes. A cascade may have changed the row, which the binlog does not show: MySQL 9.7
+// logs cascades, but not for sessions that were reset, as pooled ones are. Or the row may now
+// violate a foreign key that only the target's definition has.
+
+// link is a foreign key along which a stream follows changes.
+type link struct {
+	foreignKey
+	// columns has the referring columns. Their from is nil unless cascades is true.
+	columns []pair
+	// cascades is true for a key of the source, and false for one that the target gains.
+	cascades bool
+}
+
+// gainedKeys returns the keys of the target's definition that the source does not enforce.
+func (p *plan) gainedKeys(serving, receiving []foreignKey) []foreignKey {
+	return slices.DeleteFunc(slices.Clone(receiving), func(k foreignKey) bool {
+		return slices.ContainsFunc(serving, func(enforced foreignKey) bool {
+			parentColumns := enforced.ParentColumns
+			if enforced.refersTo(p.source.Name) {
+				parentColumns = p.targetNames(parentColumns)
+			}
+			sameParent := enforced.ParentTable == k.ParentTable && sameNames(parentColumns, k.ParentColumns)
+			return sameParent && sameNames(p.targetNames(enforced.Columns), k.Columns)
+		})
+	})
+}
+
+func sameNames(a, b []string) bool { return slices.EqualFunc(a, b, strings.EqualFold) }
+
+// findLinks sets p.links and p.selfLinks.
+func (p *plan) findLinks() error {
+	var all []link
+	for _, k := range p.enforced {
+		if !k.Cascades() {
+			continue
+		}
+		x := link{foreignKey: k, cascades: true}
+		for _, name := range k.Columns {
+			if column, ok := p.pairOf(name); ok {
+				x.columns = append(x.columns, column)
+			}
+		}
+		switch {
+		case len(x.columns) == len(k.Columns):
+			all = append(all, x)
+		case len(x.columns) == 0 && k.OnDelete != catalog.Cascade: // it changes nothing that is copied
+		default:
+			return needsBlock("foreign key " + k.Name + " cascades through a column that is not copied")
+		}
+	}
+	for _, k := range p.gained {
+		x := link{foreignKey: k}
+		for _, name := range k.Columns {
+			x.columns = append(x.columns, pair{to: p.target.column(name)})
+		}
+		if k.refersTo(p.source.Name) {
+			x.ParentColumns = p.sourceNames(k.ParentColumns) // one that is empty matches no key
+		}
+		all = append(all, x)
+	}
+	for _, x := range all {
+		if x.refersTo(p.source.Name) {
+			p.selfLinks = append(p.selfLinks, x)
+		} else {
+			p.links = append(p.links, x)
+		}
+	}
+	return nil
+}
+
+// hiddenCascade returns a link whose parent can change without a trace in the binlog, because that
+// change is itself a cascade. all has the keys of the whole database.
+func (p *plan) hiddenCascade(all []catalog.Reference) (link, bool) {
+	for _, x := range p.links {
+		followsDeletes := !x.cascades || catalog.ChangesChildren(x.OnDelete)
+		followsUpdates := !x.cascades || catalog.ChangesChildren(x.OnUpdate)
+		isReferenced := func(name string) bool {
+			return slices.ContainsFunc(x.ParentColumns, func(c string) bool { return strings.EqualFold(c, name) })
+		}
+		for _, k := range all {
+			if k.ChildTable != x.ParentTable {
+				continue
+			}
+			deletes := k.OnDelete == catalog.Cascade
+			changesColumns := k.OnDelete == "SET NULL" || catalog.ChangesChildren(k.OnUpdate)
+			updates := changesColumns && slices.ContainsFunc(k.Columns, isReferenced)
+			hidesDelete := deletes && followsDeletes
+			hidesUpdate := updates && followsUpdates
+			if hidesDelete || hidesUpdate {
+				return x, true
+			}
+		}
+	}
+	return link{}, false
+}
+
+// parent is the other table of a link.
+type parent struct {
+	link
+	table *move.Table
+	// referenced holds the positions of the referenced columns.
+	referenced []int
+}
+
+func loadParents(ctx context.Context, conn *client.Conn, p *plan) (out []*parent, _ error) {
+	for _, x := range p.links {
+		t, err := tabledef.LoadOne(ctx, conn, p.source.Database, x.ParentTable)
+		if err != nil {
+			return nil, err
+		}
+		referenced := positions(t, x.ParentColumns)
+		if slices.Contains(referenced, -1) {
+			return nil, fmt.Errorf("%w: its parent %s has lost a column of foreign key %s", ErrAltered, t.Name, x.Name)
+		}
+		out = append(out, &parent{link: x, table: t, referenced: referenced})
+	}
+	return out, nil
+}
+
+// decodeParentRows adds entries for deleted parent rows and for changed referenced values.
+func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry, error) {
+	parents = slices.DeleteFunc(slices.Clone(parents), func(x *parent) bool { return !isTable(x.table, rows.Table) })
+	if len(parents) == 0 {
+		return all, nil
+	}
+	if err := parents[0].table.Define(rows.Table); err != nil {
+		return nil, fmt.Errorf("%w: its parent %s has changed: %w", ErrAltered, rows.Table.Name, err)
+	}
+	for rows.Next() {
+		for _, x := range parents {
+			before, after, err := keysOf(rows, x.referenced)
+			if err != nil {
+				return nil, err
+			}
+			if slices.Equal(before, after) {
+				continue
+			}
+			all = append(all, entry{key: before, parent: x})
+			if after != nil && x.cascades {
+				all = append(all, entry{key: after, parent: x, updated: true})
+			}
+		}
+	}
+	return all, nil
+}
+
+// childrenSQL returns a query for the keys of the rows that a parent's change may have reached. The
+// target still has the old values, and the source has the new ones.
+func (x *parent) childrenSQL(p *plan, e entry) string {
+	if e.updated {
+		return "SELECT " + p.sourceKey() + " FROM " + p.source.String() + " s WHERE " +
+			join(x.columns, " AND ", func(i int, c pair) string { return c.from.lookup("s", e.key[i]) })
+	}
+	return "SELECT " + p.targetKey() + " FROM " + p.target.String() + " t WHERE " +
+		join(x.columns, " AND ", func(i int, c pair) string { return c.to.lookup("t", e.key[i]) })
+}
+
+// keyPositions returns the position in key of each column to which a self-reference refers. It
+// returns nil unless those columns are exactly the key.
+func (x link) keyPositions(key []pair) (out []int) {
+	for _, name := range x.ParentColumns {
+		out = append(out, slices.IndexFunc(key, func(k pair) bool { return strings.EqualFold(k.from.Name, name) }))
+	}
+	if len(out) != len(key) || slices.Contains(out, -1) {
+		return nil
+	}
+	return out
+}
+
+// childrenOfRemoved returns the target's rows that refer to those of the given rows which the
+// source no longer has. It asks the source and not the binlog, because a cascade can remove a whole
+// subtree, including rows that the target has never had.
+func (s *stream) childrenOfRemoved(ctx context.Context, keys []move.Key) (children []move.Key, _ error) {
+	p := s.plan
+	if len(p.selfLinks) == 0 {
+		return nil, nil
+	}
+	for batch := range slices.Chunk(keys, maxKeys) {
+		present, err := s.queryKeys(ctx, s.conn, "SELECT "+p.sourceKey()+p.fromSource()+" WHERE "+p.inSource(batch))
+		if err != nil {
+			return nil, err
+		}
+		removed := slices.DeleteFunc(slices.Clone(batch), func(key move.Key) bool {
+			return slices.ContainsFunc(present, func(k move.Key) bool { return slices.Equal(k, key) })
+		})
+		if len(removed) == 0 {
+			continue
+		}
+		for _, x := range p.selfLinks {
+			at := x.keyPositions(p.key)
+			refersToRemoved := join(removed, " OR ", func(n int, key move.Key) string {
+				return join(x.columns, " AND ", func(i int, c pair) string {
+					return c.to.lookup("t", c.to.distinctLiteral(key[at[i]], n))
+				})
+			})
+			found, err := s.queryKeys(ctx, s.conn,
+				"SELECT "+p.targetKey()+" FROM "+p.target.String()+" t WHERE "+refersToRemoved)
+			if err != nil {
+				return nil, err
+			}
+			children = append(children, found...)
+		}
+	}
+	return children, nil
+}
+
+// orphans returns a join and a condition for the target's rows that violate a gained key. self is
+// the table in which a self-reference finds its parents: the source or the target.
+func (p *plan) orphans(k foreignKey, self *table) (parentJoin, condition string) {
+	parent := value.Ident(p.source.Database) + "." + value.Ident(k.ParentTable)
+	referenced := k.ParentColumns
+	isSelf := k.refersTo(p.source.Name)
+	if isSelf {
+		parent = self.String()
+		if self == p.source {
+			referenced = p.sourceNames(referenced)
+		}
+	}
+	child := func(name string) string { return "t." + value.Ident(name) }
+	on := join(k.Columns, " AND ", func(i int, name string) string {
+		if isSelf { // the source may have another collation
+			return self.column(referenced[i]).lookup("p", child(name))
+		}
+		return "p." + value.Ident(referenced[i]) + " = " + child(name)
+	})
+	hasValues := join(k.Columns, " AND ", func(_ int, name string) string { return child(name) + " IS NOT NULL" })
+	return " LEFT JOIN " + parent + " p ON " + on, hasValues + " AND p." + value.Ident(referenced[0]) + " IS NULL"
+}
+
+// checkParents returns the error for a row that violates a gained key, among the source's rows
+// that satisfy a condition. They must just have been copied.
+func (s *stream) checkParents(ctx context.Context, conn *client.Conn, selected string) error {
+	p := s.plan
+	for _, k := range p.gained {
+		parentJoin, isOrphan := p.orphans(k, p.source)
+		// The application may have changed a row, and then deleted its parent. One statement sees
+		// both changes or neither.
+		for _, x := range p.copied {
+			if slices.Contains(k.Columns, x.to.Name) && x.keepsValues() {
+				isOrphan += " AND " + x.from.equal(x.from.in("s"), x.to.in("t"))
+			}
+		}
+		keys, err := s.queryKeys(ctx, conn, "SELECT "+p.sourceKey()+p.fromSource()+" STRAIGHT_JOIN "+p.aliasedTarget()+
+			" ON "+p.findTarget(sourceRef)+parentJoin+" WHERE "+selected+" AND "+isOrphan+" LIMIT 1")
+		if err != nil {
+			return err
+		}
+		if len(keys) > 0 {
+			return s.rowError(keys[0], s.orphanError(k))
+		}
+	}
+	return nil
+}
+
+// orphanError returns the error with which a server refuses to add a key that a row violates.
+func (c Change) orphanError(k foreignKey) error {
+	e := wire.Errorf(errno.NoParentRow, "Cannot add or update a child row: a foreign key constraint fails (%s, %s)",
+		c.qualified(c.GetTable()), k)
+	return &rewordedError{cause: e, text: e.Message}
+}
