@@ -14,7 +14,7 @@ import (
 const SchemaChangesRange = "schemachanges/"
 
 // SchemaClaim returns the exclusive claim that a workflow holds while it alters a table.
-func SchemaClaim(keyspace, table string) string { return "definition of " + keyspace + "." + table }
+func SchemaClaim(database, table string) string { return "definition of " + database + "." + table }
 
 // SchemaChange returns a workflow's schema change record and its revision, or ErrNotFound.
 func (t *Topo) SchemaChange(ctx context.Context, workflow string) (*migrationv1.SchemaChange, int64, error) {
@@ -56,6 +56,14 @@ func (t *Topo) CreateSchemaChange(
 func (t *Topo) UpdateSchemaChange(
 	ctx context.Context, workflow string, fn func(*migrationv1.SchemaChange) error, conds ...Cmp,
 ) error {
+	return t.UpdateSchemaChangeWith(ctx, workflow, fn, Change{If: conds})
+}
+
+// UpdateSchemaChangeWith is like UpdateSchemaChange, and makes another change in the same
+// transaction.
+func (t *Topo) UpdateSchemaChangeWith(
+	ctx context.Context, workflow string, fn func(*migrationv1.SchemaChange) error, also Change,
+) error {
 	return retryOnConflict(ctx, "the schema change record of "+workflow, func() error {
 		rec, rev, err := t.SchemaChange(ctx, workflow)
 		if err != nil {
@@ -66,10 +74,33 @@ func (t *Topo) UpdateSchemaChange(
 		}
 		op, err := encode(SchemaChangesRange+workflow, rec)
 		if err == nil {
-			_, err = t.Txn(ctx, append([]Cmp{{Key: op.Key, Revision: rev}}, conds...), []Op{op})
+			err = t.Commit(ctx, Change{If: []Cmp{{Key: op.Key, Revision: rev}}, Do: []Op{op}}, also)
 		}
 		return err
 	})
+}
+
+// VSchemaEdit replaces the vschema of a database. Before and After are JSON.
+type VSchemaEdit struct{ Database, Before, After string }
+
+// VSchemaChange returns the Change that makes the edits. The error is ErrConflict if a vschema is
+// no longer the one that was edited.
+func (t *Topo) VSchemaChange(ctx context.Context, edits []VSchemaEdit) (all Change, _ error) {
+	for _, edit := range edits {
+		d, err := t.Database(ctx, edit.Database)
+		if err != nil {
+			return Change{}, err
+		}
+		if d.VSchema != edit.Before {
+			return Change{}, fmt.Errorf("edit the vschema of %s: %w", edit.Database, ErrConflict)
+		}
+		change, _, err := d.Change(DatabaseEdit{VSchema: &edit.After})
+		if err != nil {
+			return Change{}, err
+		}
+		all = Combine(all, change)
+	}
+	return all, nil
 }
 
 // DeleteSchemaChange deletes a record if it exists.

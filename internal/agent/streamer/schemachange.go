@@ -71,7 +71,9 @@ func (m *Streamer) localChanges(all []*migrationv1.SchemaChange) []*migrationv1.
 func (m *Streamer) reconcileShadows(ctx context.Context, wg *sync.WaitGroup, list []*migrationv1.SchemaChange) {
 	wanted := map[string]*migrationv1.SchemaChange{}
 	for _, c := range list {
-		if c.GetGeneration() > 0 && !c.GetPaused() && m.cfg.IsPrimary() {
+		// A plain change cannot be reverted, so it needs no stream after its cutover.
+		hasStream := c.GetGeneration() == 1 || c.GetGeneration() > 1 && !c.GetPlain()
+		if hasStream && !c.GetPaused() && m.cfg.IsPrimary() {
 			wanted[c.GetId()] = c
 		}
 	}
@@ -188,7 +190,7 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 	s.status.start(map[string]uint64{s.change.GetTable(): sizes[s.change.GetTable()]})
 	throttler := &throttler{stream: s.stream, conn: conn}
 	return shadow.Run(ctx, shadow.Config{
-		Change: s.change, Sessions: sessionCount(), CheckAllowed: s.checkAllowed,
+		Change: s.change, Shard: s.cfg.Shard, Sessions: sessionCount(), CheckAllowed: s.checkAllowed,
 		Dial: func(ctx context.Context) (*client.Conn, error) {
 			return s.cfg.DialCleanup(ctx, move.SessionSQL())
 		},

@@ -1,9 +1,11 @@
 package streamer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,31 +22,71 @@ const (
 	// recoveryStepTimeout limits reading the topology and draining a stream while a table is
 	// blocked.
 	recoveryStepTimeout = 2 * time.Second
+	// searchShare limits the time spent on searching all databases, to one part in this many.
+	// maxSearchInterval limits the resulting pause.
+	searchShare, maxSearchInterval = 200, 5 * time.Minute
 )
 
 // schemaCleanupLoop finishes or undoes abandoned cutovers of schema changes, and drops helper
 // tables that have no record. It runs until ctx is done.
 func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
-	// blockedSince holds the time when each change's write block was first seen.
 	lastMsg := ""
-	last := time.Time{}
-	blockedSince := map[string]time.Time{}
+	search := &traceSearch{databases: map[string]bool{}, blockedSince: map[string]time.Time{}}
 	for retry.Tick(ctx, writeBlockCheckInterval) == nil {
 		watched := m.schemaChanges.Load()
 		if !m.cfg.IsPrimary() || watched == nil {
+			search.nextFull = time.Time{} // the previous primary may leave orphans
 			continue
 		}
-		// Without a record there can only be orphans, which can wait for the longer interval.
-		if len(*watched) == 0 && time.Since(last) < cleanupInterval {
-			continue
+		for _, c := range *watched {
+			search.databases[c.GetDatabase()] = true
 		}
-		last = time.Now()
-		lastMsg = m.logIfChanged(ctx, lastMsg, m.cleanUpSchemaChanges(ctx, *watched, blockedSince))
+		if len(search.databases) > 0 || !time.Now().Before(search.nextFull) {
+			lastMsg = m.logIfChanged(ctx, lastMsg, m.cleanUpSchemaChanges(ctx, *watched, search))
+		}
 	}
 }
 
+// traceSearch finds the traces of schema changes without reading thousands of databases each time.
+type traceSearch struct {
+	// databases holds those that have a record, or that had a trace in the last search.
+	databases map[string]bool
+	// nextFull is when all databases are searched. Only that finds the orphans of a change whose
+	// record the agent has never seen.
+	nextFull time.Time
+	// blockedSince holds the time when each change's write block was first seen.
+	blockedSince map[string]time.Time
+}
+
+func (s *traceSearch) find(ctx context.Context, conn *client.Conn) (traces []shadow.Trace, _ error) {
+	start := time.Now()
+	isFull := !start.Before(s.nextFull)
+	databases := slices.Collect(maps.Keys(s.databases))
+	if isFull {
+		databases = []string{""}
+	}
+	for _, database := range databases {
+		found, err := shadow.Traces(ctx, conn, database)
+		if err != nil {
+			return nil, err
+		}
+		traces = append(traces, found...)
+	}
+	if isFull {
+		s.nextFull = time.Now().Add(min(max(cleanupInterval, searchShare*time.Since(start)), maxSearchInterval))
+	}
+	clear(s.databases)
+	for _, t := range traces {
+		s.databases[t.GetDatabase()] = true
+	}
+	maps.DeleteFunc(s.blockedSince, func(id string, _ time.Time) bool {
+		return !slices.ContainsFunc(traces, func(t shadow.Trace) bool { return t.Blocked && t.GetId() == id })
+	})
+	return traces, nil
+}
+
 func (m *Streamer) cleanUpSchemaChanges(
-	ctx context.Context, watched []*migrationv1.SchemaChange, blockedSince map[string]time.Time,
+	ctx context.Context, watched []*migrationv1.SchemaChange, search *traceSearch,
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -53,12 +95,8 @@ func (m *Streamer) cleanUpSchemaChanges(
 		return err
 	}
 	defer conn.Close()
-	traces, err := shadow.Traces(ctx, conn)
-	for id := range blockedSince {
-		if !slices.ContainsFunc(traces, func(t shadow.Trace) bool { return t.Blocked && t.GetId() == id }) {
-			delete(blockedSince, id)
-		}
-	}
+	traces, err := search.find(ctx, conn)
+	blockedSince := search.blockedSince
 	for _, t := range traces {
 		record := findChange(watched, t.GetId())
 		// A change that has a record and blocks nothing is simply in progress.
@@ -68,13 +106,17 @@ func (m *Streamer) cleanUpSchemaChanges(
 		if blockedSince[t.GetId()].IsZero() {
 			blockedSince[t.GetId()] = time.Now()
 		}
-		c := &shadow.Cutover{Change: t.Change, Conn: conn, Admin: m.adminQuery, Exempt: m.cfg.Trusted}
+		c := &shadow.Cutover{
+			Change: t.Change, Conn: conn, Admin: m.adminQuery, DialAdmin: m.dialSource,
+			Exempt: m.cfg.Trusted,
+		}
 		failure := c.Lock(ctx, 0)
 		// A control node holds the lock. It is left alone unless it keeps the table blocked for too
-		// long.
+		// long. A blocking copy takes any time, and its session times out if the node stalls.
 		if errors.Is(failure, shadow.ErrBusy) {
 			failure = nil
-			if time.Since(blockedSince[t.GetId()]) > m.cfg.Topo.Allow(maxCutoverDuration, 4) {
+			overdue := time.Since(blockedSince[t.GetId()]) > m.cfg.Topo.Allow(maxCutoverDuration, 4)
+			if overdue && !record.GetBlocking() {
 				failure = c.BreakLock(ctx)
 			}
 		} else if failure == nil {
@@ -124,6 +166,14 @@ func finishSwap(ctx context.Context, c *shadow.Cutover) error {
 	swapped, instant, err := c.Swapped(ctx)
 	if err != nil || swapped {
 		return err
+	}
+	// If the table was unblocked after its copy, only a control node can copy it again: the values
+	// that the shard generates depend on the other shards.
+	if c.GetBlocking() {
+		if filled, err := c.Filled(ctx); err != nil || !filled {
+			return cmp.Or(err, errors.New("the table must be copied again"))
+		}
+		return c.Swap(ctx, false)
 	}
 	// The control node may have unblocked the table since its decision, so all steps are repeated.
 	if !instant {

@@ -76,10 +76,11 @@ func (Numbering) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{0}
 }
 
-// Spec is the spec of a workflow that alters one table on all serving shards of a keyspace.
+// Spec is the spec of a workflow that alters one table on all serving shards of a database.
 type Spec struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// keyspace is the name of any database. The first one of a keyspace has the keyspace's name.
+	Keyspace *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	// sql is one ALTER TABLE, CREATE INDEX or DROP INDEX statement, in UTF-8.
 	Sql *string `protobuf:"bytes,2,opt,name=sql" json:"sql,omitempty"`
 	// prefer_instant uses instant DDL instead of a copy if every shard can.
@@ -263,8 +264,9 @@ func (x *CutoverArgs) GetForce() bool {
 type SchemaChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// workflow is KEYSPACE.NAME. id has eight hexadecimal digits and is part of the helper names.
-	Workflow *string  `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
-	Id       *string  `protobuf:"bytes,2,opt,name=id" json:"id,omitempty"`
+	Workflow *string `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Id       *string `protobuf:"bytes,2,opt,name=id" json:"id,omitempty"`
+	// keyspace has the shards, and database is the name on their servers. See also database_name.
 	Keyspace *string  `protobuf:"bytes,3,opt,name=keyspace" json:"keyspace,omitempty"`
 	Database *string  `protobuf:"bytes,4,opt,name=database" json:"database,omitempty"`
 	Shards   []string `protobuf:"bytes,5,rep,name=shards" json:"shards,omitempty"`
@@ -306,7 +308,9 @@ type SchemaChange struct {
 	// blocking is true if the cutover itself copies the rows, while writes are blocked.
 	Blocking *bool `protobuf:"varint,25,opt,name=blocking" json:"blocking,omitempty"`
 	// numbering is absent unless several shards generate values for a new AUTO_INCREMENT column.
-	Numbering     *Numbering `protobuf:"varint,26,opt,name=numbering,enum=pelorus.migration.v1.Numbering" json:"numbering,omitempty"`
+	Numbering *Numbering `protobuf:"varint,26,opt,name=numbering,enum=pelorus.migration.v1.Numbering" json:"numbering,omitempty"`
+	// database_name is the name that clients use. It is absent for the first database of the keyspace.
+	DatabaseName  *string `protobuf:"bytes,27,opt,name=database_name,json=databaseName" json:"database_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -523,6 +527,13 @@ func (x *SchemaChange) GetNumbering() Numbering {
 	return Numbering_NUMBERING_UNSPECIFIED
 }
 
+func (x *SchemaChange) GetDatabaseName() string {
+	if x != nil && x.DatabaseName != nil {
+		return *x.DatabaseName
+	}
+	return ""
+}
+
 // ColumnPair holds the names of one column before and after the change.
 type ColumnPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -598,7 +609,7 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\xdd\x06\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x82\a\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -629,7 +640,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x05plain\x18\x17 \x01(\bR\x05plain\x125\n" +
 	"\x17skip_foreign_key_checks\x18\x18 \x01(\bR\x14skipForeignKeyChecks\x12\x1a\n" +
 	"\bblocking\x18\x19 \x01(\bR\bblocking\x12=\n" +
-	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\"B\n" +
+	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\x12#\n" +
+	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\"B\n" +
 	"\n" +
 	"ColumnPair\x12\x19\n" +
 	"\bold_name\x18\x01 \x01(\tR\aoldName\x12\x19\n" +

@@ -143,8 +143,8 @@ func workflowKinds(
 			Deps: movementDeps, Trusted: trusted, VSchema: compiled,
 		}),
 		onlineddl.Kinds(onlineddl.Deps{
-			Deps: movementDeps, Trusted: trusted, CheckDDL: schemas.CheckDDL, ResetCounters: schemas.ResetCounters,
-			DropIndexes: schemas.DropIndexesForCutover,
+			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckDDL,
+			ResetCounters: schemas.ResetCounters, DropIndexes: schemas.DropIndexesForCutover,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		indexes.Kinds(indexDeps),

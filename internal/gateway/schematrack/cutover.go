@@ -33,13 +33,15 @@ type cutoverState struct {
 
 // cutover describes the latest cutover of a table.
 type cutover struct {
-	names []string // the table and the parents of its foreign keys
-	// users reach the table. buffered also has those that reach the parents of its foreign keys.
+	names []string // the table, and the parents and children of its foreign keys
+	// users reach the table. buffered also has those that reach the other names.
 	users, buffered *dependents
 	// released is closed when the cutover ends, and nil afterward.
 	released chan struct{}
 	expiry   *time.Timer
 	swapping bool
+	// onlyWrites is true while statements that do not change the tables may pass.
+	onlyWrites bool
 	// swappedAt is the epoch that began with the table's last swap.
 	swappedAt uint64
 }
@@ -73,7 +75,7 @@ func (c *Cutovers) refresh(db *catalog.Database) {
 
 // Apply applies an announced phase of a cutover. k is the database's schema, or nil.
 func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
-	key := Name{change.Database, change.Names[0]} // the other names are the table's parents
+	key := Name{change.Database, change.Names[0]} // the others are related tables
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Statements read the state without a lock, so it is replaced as a whole.
@@ -105,6 +107,7 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 			x.released = make(chan struct{})
 		}
 		x.swapping = x.swapping || change.Phase == bus.Swap
+		x.onlyWrites = change.Phase == bus.BufferWrites && !x.swapping
 		release := change
 		release.Phase = bus.Release
 		x.expiry = time.AfterFunc(bufferTimeout, func() { c.Apply(release, db) })
@@ -153,7 +156,11 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 			}
 			continue
 		}
-		if x.released == nil || !x.buffered.reachedBy(uses, table.Database) {
+		relevant := uses
+		if x.onlyWrites {
+			relevant.Tables = uses.Written
+		}
+		if x.released == nil || !x.buffered.reachedBy(relevant, table.Database) {
 			continue
 		}
 		select {

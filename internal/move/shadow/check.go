@@ -51,7 +51,7 @@ func checkTable(ctx context.Context, conn *client.Conn, admin blockers.Query, c 
 		return nil, err
 	}
 	if len(kind) == 0 || kind[0][0].String() == "VIEW" {
-		return nil, errcode.New(errcode.RecordMissing, "table", c.GetKeyspace()+"."+c.GetTable())
+		return nil, errcode.New(errcode.RecordMissing, "table", c.ClientDatabase()+"."+c.GetTable())
 	}
 	reasons, err := triggerObstacles(ctx, conn, admin, c)
 	if err != nil {

@@ -45,9 +45,9 @@ func TestConversions(t *testing.T) {
 				must(t, err)
 				target, err := loadTable(ctx, f.conn, "online", "u")
 				must(t, err)
-				p, err := newPlan(source, target, []*migrationv1.ColumnPair{
+				p, err := newPlan(Change{&migrationv1.SchemaChange{Columns: []*migrationv1.ColumnPair{
 					{OldName: new("id"), NewName: new("id")}, {OldName: new("v"), NewName: new("v")},
-				}, true)
+				}}}, source, target)
 				if from == to || errcode.Has(err, errcode.NotOnline) {
 					continue
 				}

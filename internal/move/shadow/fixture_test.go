@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -58,6 +59,8 @@ type fixture struct {
 	server *servers.Server
 	conn   *client.Conn
 	Change
+	// settings is merged into the record of the change.
+	settings *migrationv1.SchemaChange
 	// stop ends the stream, which sends its errors to failed.
 	stop   func()
 	failed chan error
@@ -80,6 +83,7 @@ func (f *fixture) dial(user string) *client.Conn {
 func newFixture(t *testing.T, s *servers.Server, setup string) *fixture {
 	t.Helper()
 	f := &fixture{t: t, server: s, stop: func() {}, throttle: func(context.Context) error { return nil }}
+	f.settings = new(migrationv1.SchemaChange)
 	f.conn = f.dial("root")
 	must(t, f.conn.ExecAll(t.Context(), "DROP DATABASE IF EXISTS online", "DROP DATABASE IF EXISTS plain",
 		"CREATE DATABASE online", "CREATE DATABASE plain", "DELETE FROM "+move.StreamTable))
@@ -107,27 +111,35 @@ func (f *fixture) both(script string) {
 	f.in("online", script)
 }
 
-// begin creates the shadow table and starts the stream.
-func (f *fixture) begin(clauses string) error {
+// create creates the shadow table, and returns the result of CheckCopy.
+func (f *fixture) create(clauses string) error {
 	ctx, conn := f.t.Context(), f.dial("root")
 	f.SchemaChange = &migrationv1.SchemaChange{
 		Workflow: new("online.t"), Id: new("0123abcd"), Database: new("online"), Table: new("t"),
-		Sql: new("ALTER TABLE t " + clauses), SqlMode: new(strictMode), TimeZone: new(zone),
+		Sql: new("ALTER TABLE t " + clauses), SqlMode: new(strictMode), TimeZone: new(zone), Extended: new(true),
 	}
+	proto.Merge(f.SchemaChange, f.settings)
 	l, _, err := CreateShadow(ctx, conn, f.Change, "")
-	if err == nil {
-		err = CheckCopy(ctx, conn, f.Change, l, true)
-	}
 	if err != nil {
 		return err
 	}
-	f.Columns, f.OldForeignKeys, f.NewForeignKeys = l.Columns, l.OldForeignKeys, l.NewForeignKeys
-	_, f.Parents, err = Obstacles(ctx, conn, f.Change)
-	must(f.t, err)
-	must(f.t, Start(ctx, conn, f.Change, false))
+	l.Record(f.SchemaChange)
+	return CheckCopy(ctx, conn, f.admin(), f.Change, l, !f.GetPlain())
+}
+
+// begin creates the shadow table and starts the stream.
+func (f *fixture) begin(clauses string) error {
+	if err := f.create(clauses); err != nil {
+		return err
+	}
+	f.start()
+	return nil
+}
+
+func (f *fixture) start() {
+	must(f.t, Start(f.t.Context(), f.dial("root"), f.Change, false))
 	f.Generation = new(uint32(1))
 	f.run()
-	return nil
 }
 
 // run starts the stream, and restarts it after errors that are not permanent.
@@ -137,6 +149,7 @@ func (f *fixture) run() {
 	dial := func(ctx context.Context) (*client.Conn, error) { return f.connect(ctx, "root") }
 	cfg := Config{
 		Change: Change{proto.CloneOf(f.SchemaChange)}, Dial: dial, DialBinlog: dial, Sessions: 2, ServerID: 99,
+		Shard:        "own",
 		CheckAllowed: func(context.Context) error { return nil }, Throttle: f.throttle, OnProgress: func(Progress) {},
 	}
 	failed := make(chan error, 1)
@@ -152,10 +165,14 @@ func (f *fixture) run() {
 	})
 }
 
+func (f *fixture) admin() blockers.Query {
+	conn := f.dial("root")
+	return func(ctx context.Context, sql string) ([][]string, error) { return texts(ctx, conn, sql) }
+}
+
 func (f *fixture) cutover() *Cutover {
-	admin := f.dial("root")
-	c := &Cutover{Change: f.Change, Conn: f.dial("root"), Exempt: []string{"root"}}
-	c.Admin = func(ctx context.Context, sql string) ([][]string, error) { return texts(ctx, admin, sql) }
+	c := &Cutover{Change: f.Change, Conn: f.dial("root"), Admin: f.admin(), Exempt: []string{"root"}}
+	c.DialAdmin = func(ctx context.Context) (*client.Conn, error) { return f.connect(ctx, "root") }
 	must(f.t, c.Lock(f.t.Context(), longWait))
 	return c
 }
@@ -204,7 +221,11 @@ func (f *fixture) verify() {
 
 func (f *fixture) alterPlain(clauses string) error {
 	c := Change{&migrationv1.SchemaChange{SqlMode: new(strictMode), TimeZone: new(zone)}}
-	return runStatement(f.t.Context(), f.conn, c, "ALTER TABLE plain.t ", clauses)
+	proto.Merge(c.SchemaChange, f.settings)
+	conn := f.dial("root")
+	defer conn.Close()
+	must(f.t, conn.ExecAll(f.t.Context(), "USE plain"))
+	return runStatement(f.t.Context(), conn, c, "ALTER TABLE t ", clauses)
 }
 
 func texts(ctx context.Context, conn *client.Conn, sql string) (out [][]string, _ error) {
@@ -235,7 +256,13 @@ var renamedCheck = regexp.MustCompile("CONSTRAINT `_")
 // compare requires the same definition and rows in both databases.
 func (f *fixture) compare() {
 	f.t.Helper()
-	for _, sql := range []string{"SHOW CREATE TABLE %s.t", "SELECT * FROM %s.t ORDER BY 1, 2"} {
+	f.compareQueries("SHOW CREATE TABLE %s.t", "SELECT * FROM %s.t ORDER BY 1, 2")
+}
+
+// compareQueries requires equal results of queries that have %s for the database.
+func (f *fixture) compareQueries(queries ...string) {
+	f.t.Helper()
+	for _, sql := range queries {
 		got, want := f.query(fmt.Sprintf(sql, "online")), f.query(fmt.Sprintf(sql, "plain"))
 		if got = renamedCheck.ReplaceAllString(got, "CONSTRAINT `"); got != want {
 			f.t.Errorf("%s differs from a plain ALTER TABLE:\n got %.1500s\nwant %.1500s", sql, got, want)

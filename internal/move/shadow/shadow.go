@@ -13,6 +13,7 @@
 package shadow
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -44,6 +45,9 @@ var helperName = regexp.MustCompile(`^` + infoschema.ShadowTablePrefix + `([0-9a
 func (c Change) helper(side string) string {
 	return infoschema.ShadowTablePrefix + c.GetId() + "_" + side
 }
+
+// ClientDatabase returns the name by which clients and vschemas know the database.
+func (c Change) ClientDatabase() string { return cmp.Or(c.GetDatabaseName(), c.GetKeyspace()) }
 
 // Forward reports whether the table has its old definition, so that rows flow into the new one.
 func (c Change) Forward() bool { return c.GetGeneration() <= 1 || c.GetGeneration()%2 == 1 }

@@ -164,8 +164,14 @@ func TestRefusals(t *testing.T) {
 	forServers(t, func(t *testing.T, s *servers.Server) {
 		const table = "CREATE TABLE t (" + id + "v int)"
 		for _, c := range [][3]string{
-			{table + "; CREATE TRIGGER x BEFORE INSERT ON t FOR EACH ROW SET NEW.v = 1", "FORCE", "trigger x"},
-			{table + "; CREATE TABLE c (p int, CONSTRAINT fk FOREIGN KEY (p) REFERENCES t (id))", "FORCE", "key fk"},
+			{table + "; CREATE TRIGGER x BEFORE INSERT ON t FOR EACH ROW SET NEW.v = 1", "DROP v", "trigger x uses"},
+			{table + "; CREATE TABLE c (p int, CONSTRAINT fk FOREIGN KEY (p) REFERENCES t (id))", "MODIFY id bigint",
+				"foreign key constraint 'fk'"},
+			{"CREATE TABLE g (id int PRIMARY KEY); " +
+				"CREATE TABLE p (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES g (id) ON DELETE CASCADE); " +
+				"CREATE TABLE t (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES p (id) ON DELETE CASCADE)",
+				"FORCE", "the binlog does not show them"},
+			{table + "; INSERT INTO t VALUES (0, 1)", "MODIFY id int AUTO_INCREMENT", "need new values"},
 			{"CREATE TABLE t (v int)", "ADD PRIMARY KEY (v)", "both definitions need a primary key"},
 			{table, "MODIFY id varchar(9)", "keep their values"},
 			{table, "ENGINE = MyISAM", "must use InnoDB"},
@@ -173,9 +179,12 @@ func TestRefusals(t *testing.T) {
 			{"CREATE TABLE t (id int, at timestamp, d datetime, PRIMARY KEY (id, at))", "MODIFY d timestamp NULL",
 				"UTC"},
 		} {
-			if err := newFixture(t, s, c[0]).begin(c[1]); err == nil || !strings.Contains(err.Error(), c[2]) {
-				t.Errorf("%s; %s: got %v, want %q", c[0], c[1], err, c[2])
-			}
+			t.Run(c[1], func(t *testing.T) {
+				err := newFixture(t, s, c[0]).begin(c[1])
+				if err == nil || !strings.Contains(rowdata.Reveal(err), c[2]) {
+					t.Errorf("%s: got %v, want %q", c[0], err, c[2])
+				}
+			})
 		}
 	})
 }

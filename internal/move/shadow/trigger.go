@@ -64,7 +64,9 @@ func loadTriggers(ctx context.Context, conn *client.Conn, c Change) ([]trigger, 
 	return list, nil
 }
 
-func (t trigger) mode() parse.Mode { return parse.Mode{Version: parse.AnyVersion}.WithSQLMode(t.SQLMode) }
+func (t trigger) mode() parse.Mode {
+	return parse.Mode{Version: parse.AnyVersion}.WithSQLMode(t.SQLMode)
+}
 
 // createSQL returns the statements that create the trigger with its settings. The session then has
 // those settings.

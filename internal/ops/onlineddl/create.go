@@ -5,15 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 
-	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
-	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -24,12 +21,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// factMethod is "instant" or "copy".
+// factMethod is "instant", "copy" or "blocking copy".
 const factMethod = "method"
 
 func (j *job) createSteps() []run.Step {
@@ -61,30 +60,40 @@ func undoneByRegister(context.Context, *run.Work) error { return nil }
 
 // plan returns the record for the spec, without the fields that need a shadow table.
 func (j *job) plan(ctx context.Context) (shadow.Change, error) {
-	keyspace := j.spec.GetKeyspace()
 	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
-		Workflow: &j.ID, Id: new(changeID(j.ID)), Keyspace: &keyspace, Sql: j.spec.Sql, NoThrottle: j.spec.NoThrottle,
+		Workflow: &j.ID, Id: new(changeID(j.ID)), Sql: j.spec.Sql, NoThrottle: j.spec.NoThrottle,
 	}}
-	database, err := j.Database(ctx, keyspace)
+	d, err := j.deps.resolve(ctx, j.spec.GetKeyspace())
+	if err != nil {
+		return c, permanent(err)
+	}
+	c.Keyspace = &d.Keyspace
+	c.Database = &d.DBName
+	if d.Name != d.Keyspace {
+		c.DatabaseName = &d.Name
+	}
+	if c.Shards = shardNames(d); len(c.Shards) == 0 {
+		return c, run.Refused("database %s has no serving shards", d.Name)
+	}
+	version, err := j.Topo.ClusterVersion(ctx)
 	if err != nil {
 		return c, err
 	}
-	if c.Shards, err = j.servingShards(ctx); err != nil {
-		return c, err
+	if upgrade.ExtendedMigrations.Active(version) {
+		c.Extended = new(true)
+		c.Plain = j.spec.Plain
+		c.SkipForeignKeyChecks = j.spec.SkipForeignKeyChecks
 	}
-	if len(c.Shards) == 0 {
-		return c, run.Refused("keyspace %s has no serving shards", keyspace)
-	}
-	_, conn, err := j.deps.connect(ctx, keyspace, c.Shards[0])
+
+	_, conn, err := j.deps.connect(ctx, d.Keyspace, c.Shards[0])
 	if err != nil {
 		return c, err
 	}
 	defer conn.Close()
-	_, defaults, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.sql_mode, @@GLOBAL.time_zone")
+	_, defaults, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.sql_mode, @@GLOBAL.time_zone, @@lower_case_table_names")
 	if err != nil {
 		return c, err
 	}
-	c.Database = &database
 	c.SqlMode = cmp.Or(j.spec.SqlMode, new(defaults[0][0].String()))
 	c.TimeZone = cmp.Or(j.spec.TimeZone, new(defaults[0][1].String()))
 	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
@@ -92,17 +101,60 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, run.Permanent(err)
 	}
 	c.Table = &s.Table
-	return c, nil
+	t, err := tabledef.LoadOne(ctx, conn, d.DBName, s.Table)
+	if errors.Is(err, tabledef.ErrNoTable) {
+		return c, nil // the check reports it
+	}
+	if err != nil {
+		return c, err
+	}
+	// Foreign keys and the binlog have the server's spelling.
+	if foldsNames := defaults[0][2].String() != "0"; foldsNames {
+		c.Table = &t.Name
+	}
+	if c.GetExtended() && len(c.Shards) > 1 && s.NumbersRows(t.Definition) {
+		c.Numbering, err = j.numbering(ctx, d.Name, c.GetTable())
+	}
+	return c, err
 }
 
-func (j *job) servingShards(ctx context.Context) (names []string, _ error) {
-	shards, err := j.Topo.Shards(ctx, j.spec.GetKeyspace())
-	for _, s := range shards {
-		if s.Serving == nil || s.GetServing() {
-			names = append(names, s.GetName())
-		}
+// resolve finds a database. It returns errcode.RecordMissing if there is none.
+func (d Deps) resolve(ctx context.Context, name string) (*topo.ResolvedDatabase, error) {
+	database, err := d.Topo.ResolveDatabase(ctx, name)
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil, errcode.Wrap(errcode.RecordMissing, err, "database", name)
 	}
-	return names, err
+	return database, err
+}
+
+func shardNames(d *topo.ResolvedDatabase) (names []string) {
+	for _, s := range d.Shards {
+		names = append(names, s.GetName())
+	}
+	return names
+}
+
+// numbering returns SchemaChange.numbering for a table that gets an AUTO_INCREMENT column.
+func (j *job) numbering(ctx context.Context, database, table string) (*migrationv1.Numbering, error) {
+	vschemas, err := j.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	db := vschemas.Database(database)
+	if db == nil {
+		return nil, run.Refused("database %s has been dropped", database)
+	}
+	if db.Err() != nil { // the placement of its tables is unknown
+		return nil, run.Permanent(db.Err())
+	}
+	t := db.Table(table)
+	switch {
+	case t == nil || t.Placement() == vschema.Unsharded:
+		return nil, nil
+	case t.Placement() == vschema.Reference:
+		return migrationv1.Numbering_NUMBERING_EQUAL.Enum(), nil
+	}
+	return migrationv1.Numbering_NUMBERING_DISTINCT.Enum(), nil
 }
 
 // each runs fn on the primaries of all shards concurrently. It also does so in a dry run.
@@ -127,9 +179,9 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 		return err
 	}
 	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
-		reasons, _, err := shadow.Obstacles(ctx, conn, c)
-		if err == nil && len(reasons) > 0 && !j.spec.GetPreferInstant() {
-			return shadow.ObstacleError(c, reasons)
+		err := shadow.CheckTable(ctx, conn, j.admin(p), c)
+		if errcode.Has(err, errcode.NotOnline) && prefersInstant(j.spec) { // that needs no copy
+			err = nil
 		}
 		return cmp.Or(err, shadow.CheckStatement(ctx, conn, c))
 	}); err != nil {
@@ -140,7 +192,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 
 // checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their refusal.
 func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
-	err := j.deps.CheckDDL(ctx, c.GetKeyspace(), c.GetSql())
+	err := j.deps.CheckDDL(ctx, c.ClientDatabase(), c.GetSql())
 	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
 		return run.Permanent(err)
 	}
@@ -195,6 +247,9 @@ func (j *job) createShadows(ctx context.Context, w *run.Work) error {
 	if c.InstantAlgorithm != nil {
 		return w.Set(factMethod, workflow.Text("instant"))
 	}
+	if c.GetBlocking() {
+		return w.Set(factMethod, workflow.Text("blocking copy"))
+	}
 	return w.Set(factMethod, workflow.Text("copy"))
 }
 
@@ -207,7 +262,7 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 		return c, err
 	}
 	for i, t := range trials {
-		if t.noInstant != "" && j.spec.GetPreferInstant() {
+		if t.noInstant != "" && prefersInstant(j.spec) {
 			w.Note(c.GetShards()[i], "the table is copied, because "+t.noInstant)
 		}
 	}
@@ -216,9 +271,11 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 		return c, err
 	}
 	instant := result.InstantAlgorithm != nil
+	result.Generation = new(uint32(1))
+	proto.Merge(c.SchemaChange, result)
 	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
 		if !instant {
-			if err := j.checkDiskSpace(ctx, c, p); err != nil {
+			if err := j.checkDiskSpace(ctx, c, p, conn); err != nil {
 				return err
 			}
 		}
@@ -226,8 +283,6 @@ func (j *job) startStreams(ctx context.Context, w *run.Work, c shadow.Change) (s
 	}); err != nil {
 		return c, err
 	}
-	result.Generation = new(uint32(1))
-	proto.Merge(c.SchemaChange, result)
 	return c, j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
 		if record.GetGeneration() == 0 {
 			proto.Merge(record, result)
@@ -243,7 +298,7 @@ func (j *job) rehearse(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	server, p, err := j.lock(ctx, j.helperTables(c.GetDatabase()), c.GetShards()[0])
+	server, p, err := j.lock(ctx, j.helperTables(c.GetKeyspace(), c.GetDatabase()), c.GetShards()[0])
 	if err != nil {
 		return err
 	}
@@ -263,9 +318,9 @@ func (j *job) rehearse(ctx context.Context) error {
 }
 
 // helperTables returns a change that identifies only the workflow's helper tables.
-func (j *job) helperTables(database string) shadow.Change {
+func (j *job) helperTables(keyspace, database string) shadow.Change {
 	return shadow.Change{SchemaChange: &migrationv1.SchemaChange{
-		Id: new(changeID(j.ID)), Keyspace: j.spec.Keyspace, Database: &database,
+		Id: new(changeID(j.ID)), Keyspace: &keyspace, Database: &database,
 	}}
 }
 
@@ -276,11 +331,6 @@ func (j *job) runTrial(
 	if out.algorithm, out.noInstant, err = j.instantAlgorithm(ctx, c, conn); err != nil {
 		return out, err
 	}
-	if _, out.parents, err = shadow.Obstacles(ctx, conn, c); err != nil {
-		return out, err
-	}
-	slices.Sort(out.parents)
-	out.parents = slices.DeleteFunc(out.parents, func(name string) bool { return name == c.GetTable() })
 	instant := false
 	if out.Layout, instant, err = shadow.CreateShadow(ctx, conn, c, out.algorithm); err != nil {
 		return out, err
@@ -296,11 +346,22 @@ func (j *job) runTrial(
 			out.noInstant = "it has used up its instant column changes"
 		}
 	}
-	out.noCopy = shadow.CheckCopy(ctx, conn, c, out.Layout, revertWindow(j.spec) > 0)
-	if !errcode.Has(out.noCopy, errcode.NotOnline) {
-		err = out.noCopy
+	out.noCopy = shadow.CheckCopy(ctx, conn, j.admin(p), c, out.Layout, revertWindow(j.spec) > 0)
+	if out.noCopy != nil && !errcode.Has(out.noCopy, errcode.NotOnline) {
+		return out, out.noCopy
 	}
-	return out, err
+	s, err := ddl.ParseAlter(c.GetSql(), ddl.ModeOf(c.GetSqlMode(), conn.ServerVersion()))
+	if err != nil {
+		return out, run.Permanent(err)
+	}
+	out.needsBlock = shadow.NeedsBlock(out.noCopy) && !s.ForbidsBlocking()
+	if c.GetPlain() && c.Numbering != nil {
+		_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM %s.%s LIMIT 1 OFFSET %d",
+			value.Ident(c.GetDatabase()), value.Ident(c.GetTable()), maxSmallRows))
+		out.small = len(rows) == 0
+		return out, err
+	}
+	return out, nil
 }
 
 // instantAlgorithm returns the ALGORITHM with which the statement may avoid a copy, or else a
@@ -315,6 +376,9 @@ func (j *job) instantAlgorithm(
 	}
 	if reason := whyNotInstant(j.spec, s); reason != "" {
 		return "", reason, nil
+	}
+	if c.Numbering != nil {
+		return "", "each server would number its own rows", nil
 	}
 	if !s.OnlyDropsIndexes {
 		return "INSTANT", "", nil
@@ -354,21 +418,25 @@ func (j *job) rowVersionsExhausted(
 
 // checkDiskSpace requires room for a second copy of the table, and for the same rows in the binlog.
 // It passes if the free space is unknown.
-func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *movement.Primary) error {
+func (j *job) checkDiskSpace(ctx context.Context, c shadow.Change, p *movement.Primary, conn *client.Conn) error {
 	status, err := j.deps.status(ctx, p.Tablet)
 	if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
 		return err
 	}
-	schema, err := j.Agents.Agent(p.Tablet).GetSchema(ctx,
-		connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: []string{c.GetTable()}}))
-	if err != nil {
+	if !conn.IsMariaDB() { // MariaDB does not cache the size
+		if _, err := conn.Exec(ctx, "SET SESSION information_schema_stats_expiry = 0"); err != nil {
+			return err
+		}
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT data_length + index_length FROM information_schema.tables WHERE "+
+		"table_schema = "+value.String(c.GetDatabase())+" AND table_name = "+value.String(c.GetTable()))
+	if err != nil || len(rows) == 0 {
 		return err
 	}
-	for _, t := range schema.Msg.GetTables() {
-		if free := status.GetServer().GetDiskFreeBytes(); free < 2*t.GetDataBytes() {
-			return run.Refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
-				humanize.IBytes(2*t.GetDataBytes()), p.Tablet.GetAlias(), humanize.IBytes(free))
-		}
+	size, _ := strconv.ParseUint(rows[0][0].String(), 10, 64) // NULL counts as 0
+	if free := status.GetServer().GetDiskFreeBytes(); free < 2*size {
+		return run.Refused("not enough disk space: the copy and its binlog need %s, but %s has %s free",
+			humanize.IBytes(2*size), p.Tablet.GetAlias(), humanize.IBytes(free))
 	}
 	return nil
 }
@@ -392,18 +460,18 @@ func (j *job) removeStep(completes bool) run.Step {
 // that keeps failing to its agent, which drops helper tables that have no record.
 func (j *job) remove(ctx context.Context, w *run.Work) error {
 	const attempts = 4
-	keyspace := j.spec.GetKeyspace()
-	database, err := j.Database(ctx, keyspace)
-	shards, shardsErr := j.servingShards(ctx)
-	if err = cmp.Or(err, shardsErr); err != nil && !errors.Is(err, topo.ErrNotFound) {
+	d, err := j.Topo.ResolveDatabase(ctx, j.spec.GetKeyspace())
+	dropped := errors.Is(err, topo.ErrNotFound) // along with its helper tables
+	if err != nil && !dropped {
 		return err
 	}
 	if err := w.Act(ctx, j.ID, "stop the streams", func(ctx context.Context) error {
 		return j.Topo.DeleteSchemaChange(ctx, j.ID, w.Fence()...)
-	}); err != nil {
+	}); err != nil || dropped {
 		return err
 	}
-	c := j.helperTables(database)
+	c := j.helperTables(d.Keyspace, d.DBName)
+	shards := shardNames(d)
 	return w.Each(ctx, shards, run.Quorum{}, "drop the helper tables", func(ctx context.Context, shard string) error {
 		server, _, err := j.lock(ctx, c, shard)
 		if err == nil {

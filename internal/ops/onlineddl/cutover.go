@@ -10,17 +10,19 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 const (
-	// attemptTimeout limits one attempt of a cutover, and unblockTimeout the cleanup after it.
+	// attemptTimeout limits each phase of an attempt, and unblockTimeout the cleanup after it.
 	attemptTimeout, unblockTimeout = 25 * time.Second, 15 * time.Second
 	// lagTimeout limits the wait for the streams before writes are blocked, and drainTimeout the
 	// wait while they are. Both grow with the shards.
@@ -37,9 +39,9 @@ const (
 	// transactionGrace lets short transactions finish after the gateways have begun to buffer new
 	// ones.
 	transactionGrace = 20 * time.Millisecond
-	// renewalInterval is how often a cutover on more than maxUnrenewedShards asks the gateways to
-	// go on buffering. It can take longer than they buffer for one announcement.
-	renewalInterval, maxUnrenewedShards = 2 * time.Second, 16
+	// renewalInterval is how often a cutover asks the gateways to go on buffering. With many shards
+	// or children, it can take longer than they buffer for one announcement.
+	renewalInterval = 2 * time.Second
 	// factGeneration is the generation that the cutover ends.
 	factGeneration = "generation"
 )
@@ -107,10 +109,25 @@ func (j *job) recheck(ctx context.Context, w *run.Work, forward bool) error {
 		return nil
 	}
 	c, err := j.change(ctx)
+	if err == nil {
+		err = j.checkShards(ctx, c)
+	}
 	if err == nil && forward {
 		err = j.checkDDL(ctx, c)
 	}
 	return cmp.Or(err, w.Set(factGeneration, workflow.Number(int64(c.GetGeneration()))))
+}
+
+// checkShards refuses a cutover if the database has moved or spread since the change began.
+func (j *job) checkShards(ctx context.Context, c shadow.Change) error {
+	d, err := j.deps.resolve(ctx, c.ClientDatabase())
+	if err != nil {
+		return permanent(err)
+	}
+	if !slices.Equal(slices.Sorted(slices.Values(shardNames(d))), slices.Sorted(slices.Values(c.GetShards()))) {
+		return run.Refused("database %s is on other shards than when the migration began", d.Name)
+	}
+	return nil
 }
 
 // isCutOver reports whether the cutover step has taken effect.
@@ -130,6 +147,7 @@ func (j *job) isCutOver(ctx context.Context, w *run.Work) fact.Truth {
 type server struct {
 	*shadow.Cutover
 	shard            string
+	primary          *movement.Primary
 	swapped, instant bool
 	// notInstant is true if the server has refused the instant ALTER TABLE.
 	notInstant bool
@@ -150,144 +168,230 @@ func (j *job) cutOver(ctx context.Context, w *run.Work, forward bool) error {
 	// Each attempt does this, because a control node builds the indexes again between attempts.
 	// After the decision, the swap must not depend on anything else.
 	if !c.GetDecided() {
-		swapped, err := j.deps.DropIndexes(ctx, c.GetKeyspace(), c.GetSql(), c.GetSqlMode(), !forward)
+		swapped, err := j.deps.DropIndexes(ctx, c.ClientDatabase(), c.GetSql(), c.GetSqlMode(), !forward)
 		if err != nil {
 			return err
 		}
 		defer swapped()
 	}
-	// Canceling a statement closes its connection. The attempt would then leave the block to the
-	// agents, so it runs to its end.
-	attempt, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), attemptTimeout, attemptRequests)
-	defer cancel()
-	gateways, _ := bus.Gateways(attempt, j.Topo) // without them, the announcements only wait less
-	j.replyTime = bus.ReplyTime(len(gateways))
-	servers := make([]*server, len(c.GetShards()))
+	a := &attempt{job: j, w: w, c: c, servers: make([]*server, len(c.GetShards()))}
+	a.filler = streamFiller{a}
+	if c.GetBlocking() {
+		a.filler = blockingFiller{streamFiller{a}}
+	}
+	err = a.run(ctx)
+	if errors.Is(err, shadow.ErrLocked) {
+		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
+	}
+	return err
+}
+
+// filler is the part of a cutover that depends on how the shadow tables get their rows.
+type filler interface {
+	// checkReady returns an error unless a shard's shadow table can be completed once writes are
+	// blocked.
+	checkReady(ctx context.Context, s *server) error
+	// complete gives the shadow tables all rows. Every shard that has not swapped is blocked. ctx is
+	// that of the step, and has no timeout.
+	complete(ctx context.Context) error
+}
+
+// attempt is one attempt to swap the tables of all shards.
+type attempt struct {
+	*job
+	w *run.Work
+	// c is the record as it was when the attempt began.
+	c       shadow.Change
+	servers []*server
+	filler  filler
+	// edits are the vschema changes that belong to the decision.
+	edits []topo.VSchemaEdit
+	// decided is true once the decision is known to be recorded.
+	decided bool
+}
+
+// phase returns the context for one phase of the attempt. Canceling a statement closes its
+// connection. The attempt would then leave the block to the agents, so it runs to its end.
+func (a *attempt) phase(ctx context.Context) (context.Context, context.CancelFunc) {
+	return a.Topo.WithTimeout(context.WithoutCancel(ctx), attemptTimeout, attemptRequests)
+}
+
+// pending returns the servers that have yet to swap.
+func (a *attempt) pending() []*server {
+	return slices.DeleteFunc(slices.Clone(a.servers), func(s *server) bool { return s.swapped })
+}
+
+func (a *attempt) eachPending(fn func(*server) error) error {
+	return forEach(a.pending(), func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
+}
+
+func (a *attempt) run(ctx context.Context) error {
+	a.decided = a.c.GetDecided()
+	if err := a.planVSchemas(ctx); err != nil {
+		return err
+	}
 	defer func() {
-		for _, s := range servers {
+		for _, s := range a.servers {
 			if s != nil {
 				_ = s.Conn.Close() // releases the lock
 			}
 		}
 	}()
-	if err := forEach(c.GetShards(), func(i int, shard string) (err error) {
-		servers[i], err = j.prepare(attempt, c, shard)
+	preparing, cancel := a.phase(ctx)
+	defer cancel()
+	gateways, _ := bus.Gateways(preparing, a.Topo) // without them, the announcements only wait less
+	a.replyTime = bus.ReplyTime(len(gateways))
+	if err := forEach(a.c.GetShards(), func(i int, shard string) (err error) {
+		a.servers[i], err = a.prepare(preparing, shard)
 		return onShard(shard, err)
 	}); err != nil || ctx.Err() != nil {
 		return cmp.Or(err, context.Cause(ctx))
 	}
-	err = j.swap(attempt, w, c, servers)
-	if slices.ContainsFunc(servers, func(s *server) bool { return s.notInstant }) {
-		return j.fallBackToCopy(ctx, w, servers, err)
+
+	err := a.swap(ctx)
+	if slices.ContainsFunc(a.servers, func(s *server) bool { return s.notInstant }) {
+		return a.fallBackToCopy(ctx, err)
 	}
 	if err != nil {
 		return err
 	}
-	j.deps.ResetCounters(attempt, c.GetKeyspace(), c.GetDatabase(), c.GetSql())
-	return j.update(attempt, w, func(record *migrationv1.SchemaChange) error {
-		record.Generation = new(c.GetGeneration() + 1)
+	finishing, cancel := a.phase(ctx)
+	defer cancel()
+	a.deps.ResetCounters(finishing, a.c.ClientDatabase(), a.c.GetDatabase(), a.c.GetSql())
+	return a.update(finishing, a.w, func(record *migrationv1.SchemaChange) error {
+		record.Generation = new(a.c.GetGeneration() + 1)
 		record.Decided = nil
 		return nil
 	})
 }
 
-// prepare locks the change on a shard and waits until its stream has caught up. It returns the
+// planVSchemas sets a.edits, unless an earlier attempt has stored them.
+func (a *attempt) planVSchemas(ctx context.Context) (err error) {
+	if a.decided || a.deps.EditVSchemas == nil {
+		return nil
+	}
+	a.edits, err = a.deps.EditVSchemas(ctx, a.c.SchemaChange, a.c.Forward())
+	return permanent(err)
+}
+
+// prepare locks the change on a shard and does all that need not delay writes. It returns the
 // server even with an error, unless it could not be locked.
-func (j *job) prepare(ctx context.Context, c shadow.Change, shard string) (*server, error) {
-	cutover, p, err := j.lock(ctx, c, shard)
+func (a *attempt) prepare(ctx context.Context, shard string) (*server, error) {
+	cutover, p, err := a.lock(ctx, a.c, shard)
 	if err != nil {
 		return nil, err
 	}
-	s := &server{Cutover: cutover, shard: shard}
+	s := &server{Cutover: cutover, shard: shard, primary: p}
 	if s.swapped, s.instant, err = s.Swapped(ctx); err != nil {
 		return s, err
 	}
-	if s.swapped && c.GetDecided() {
+	if s.swapped && a.decided {
 		return s, nil // an earlier attempt, or the shard's agent, has finished here
 	}
-	if err := checkReady(c, j.deps.shardState(ctx, c, p, s.Conn), s.swapped); err != nil {
+	if err := a.filler.checkReady(ctx, s); err != nil || s.instant {
 		return s, err
 	}
-	if !s.instant {
-		// A trigger or a foreign key may have been added during the copy.
-		reasons, _, err := shadow.Obstacles(ctx, s.Conn, c)
-		if err != nil {
-			return s, err
-		}
-		if len(reasons) > 0 {
-			return s, cutoverFailure(c, shadow.ObstacleError(c, reasons))
-		}
-		if err := s.Prepare(ctx); err != nil {
-			return s, err
-		}
+	err = s.Prepare(ctx)
+	if errcode.Has(err, errcode.NotOnline) {
+		return s, cutoverFailure(a.c, err)
 	}
-	return s, s.Drain(ctx, j.Topo.Allow(lagTimeout+movement.FanOutTime(len(c.GetShards())), 4))
+	return s, err
 }
 
 // swap blocks the table on all shards, records the decision and swaps the tables. It always
 // unblocks them again.
-func (j *job) swap(ctx context.Context, w *run.Work, c shadow.Change, servers []*server) (err error) {
-	pending := slices.DeleteFunc(slices.Clone(servers), func(s *server) bool { return s.swapped })
-	eachPending := func(fn func(*server) error) error {
-		return forEach(pending, func(_ int, s *server) error { return onShard(s.shard, fn(s)) })
+func (a *attempt) swap(ctx context.Context) (err error) {
+	first := bus.Buffer
+	if a.c.GetBlocking() {
+		first = bus.BufferWrites
 	}
-	j.announce(ctx, c, bus.SchemaChange{Phase: bus.Buffer})
+	stopBuffering := a.buffer(ctx, first)
 	start := time.Now()
-	decided := c.GetDecided()
 	defer func() {
-		released, unblockErr := j.unblock(ctx, c, servers, decided)
+		released, unblockErr := a.unblock(ctx, stopBuffering)
 		if err = cmp.Or(err, unblockErr); err == nil {
-			w.Note(j.ID, fmt.Sprintf("statements were buffered for %s", released.Sub(start).Round(time.Millisecond)))
+			a.w.Note(a.ID, fmt.Sprintf("statements were buffered for %s", released.Sub(start).Round(time.Millisecond)))
 		}
 	}()
-	if len(servers) > maxUnrenewedShards {
-		defer j.keepBuffering(ctx, c)() // it ends before the release
-	}
-	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
-	err = movement.LockShards(len(pending), func(i int) error {
-		return onShard(pending[i].shard, pending[i].Block(ctx))
-	})
-	if err != nil {
-		return fmt.Errorf("%w; end that transaction, or run `pelorus migration cutover %s --force`", err, j.ID)
-	}
-	drainLimit := j.Topo.Allow(w.Stretch(drainTimeout)+movement.FanOutTime(len(pending)), 2)
-	if err := eachPending(func(s *server) error { return s.Drain(ctx, drainLimit) }); err != nil {
+	if err := a.block(ctx); err != nil {
 		return err
 	}
-	j.announce(ctx, c, bus.SchemaChange{Phase: bus.Swap})
-	if err := w.Point("blocked"); err != nil {
+	if err := a.filler.complete(ctx); err != nil {
 		return err
 	}
-	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
-		record.Decided = new(true)
-		if record.GetPaused() {
-			return errPaused
-		}
-		return nil
-	}); err != nil {
+	stopBuffering()
+	stopBuffering = a.buffer(ctx, bus.Swap)
+
+	swapping, cancel := a.phase(ctx)
+	defer cancel()
+	if err := a.w.Point("blocked"); err != nil {
 		return err
 	}
-	decided = true
-	if err := w.Point("decided"); err != nil {
+	if err := a.decide(swapping); err != nil {
 		return err
 	}
-	return eachPending(func(s *server) error {
-		err := s.Swap(ctx, s.instant)
+	if err := a.w.Point("decided"); err != nil {
+		return err
+	}
+	if err := a.eachPending(func(s *server) error {
+		err := s.Swap(swapping, s.instant)
 		s.swapped = err == nil
 		s.notInstant = errors.Is(err, shadow.ErrNotInstant)
 		return err
+	}); err != nil {
+		return err
+	}
+	// The table may have had a counter for another column. It must pass the new values before the
+	// first insert.
+	if a.c.Numbering != nil {
+		a.deps.ResetCounters(swapping, a.c.ClientDatabase(), a.c.GetDatabase(), a.c.GetSql())
+	}
+	return a.w.Point("swapped")
+}
+
+// block blocks writes on the shards that have yet to swap.
+func (a *attempt) block(ctx context.Context) error {
+	ctx, cancel := a.phase(ctx)
+	defer cancel()
+	_ = retry.Sleep(ctx, transactionGrace) // the statements check ctx
+	pending := a.pending()
+	return movement.LockShards(len(pending), func(i int) error {
+		return onShard(pending[i].shard, pending[i].Block(ctx))
 	})
 }
 
-// keepBuffering repeats the announcement that makes gateways buffer statements. The returned
-// function ends that, and waits for an announcement that is being sent, so that none follows the
-// release.
-func (j *job) keepBuffering(ctx context.Context, c shadow.Change) (stop func()) {
+// decide records the decision, together with the vschemas that belong to the other definition.
+func (a *attempt) decide(ctx context.Context) error {
+	err := a.setDecided(ctx, true, a.edits)
+	a.decided = a.decided || err == nil
+	return err
+}
+
+func (a *attempt) setDecided(ctx context.Context, decided bool, edits []topo.VSchemaEdit) error {
+	vschemas, err := a.Topo.VSchemaChange(ctx, edits)
+	if err != nil {
+		return err
+	}
+	return a.Topo.UpdateSchemaChangeWith(ctx, a.ID, func(record *migrationv1.SchemaChange) error {
+		record.Decided = &decided
+		if decided && record.GetPaused() {
+			return errPaused
+		}
+		return nil
+	}, topo.Combine(topo.Change{If: a.w.Fence()}, vschemas))
+}
+
+// buffer announces a phase in which gateways buffer statements, and keeps repeating it. The
+// returned function ends that. It waits for an announcement that is being sent, so that none
+// follows the release.
+func (a *attempt) buffer(ctx context.Context, phase bus.Phase) (stop func()) {
+	ctx = context.WithoutCancel(ctx)
+	a.announce(ctx, bus.SchemaChange{Phase: phase})
 	renewing, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for retry.Sleep(renewing, renewalInterval) == nil {
-			j.announce(ctx, c, bus.SchemaChange{Phase: bus.Buffer})
+			a.announce(ctx, bus.SchemaChange{Phase: phase})
 		}
 	})
 	return func() {
@@ -296,23 +400,23 @@ func (j *job) keepBuffering(ctx context.Context, c shadow.Change) (stop func()) 
 	}
 }
 
-// unblock removes the write blocks and lets the gateways continue. It returns when they did.
-func (j *job) unblock(
-	ctx context.Context, c shadow.Change, servers []*server, decided bool,
-) (released time.Time, _ error) {
-	timeout := unblockTimeout + movement.FanOutTime(len(servers))
-	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, announceRequests)
+// unblock completes the swaps, removes the write blocks and lets the gateways continue. It returns
+// when they did.
+func (a *attempt) unblock(ctx context.Context, stopBuffering func()) (released time.Time, _ error) {
+	timeout := unblockTimeout + movement.FanOutTime(len(a.servers))
+	ctx, cancel := a.Topo.WithTimeout(context.WithoutCancel(ctx), timeout, announceRequests)
 	defer cancel()
 	// Gateways then read the new definition from one shard, and not from each.
-	allSwapped := !slices.ContainsFunc(servers, func(s *server) bool { return !s.swapped })
+	allSwapped := len(a.pending()) == 0
 	var writable, announced sync.WaitGroup
-	writable.Add(len(servers))
+	writable.Add(len(a.servers))
 	announced.Go(func() {
 		writable.Wait()
-		j.announce(ctx, c, bus.SchemaChange{Phase: bus.Release, Succeeded: decided, AllSwapped: allSwapped})
+		stopBuffering()
+		a.announce(ctx, bus.SchemaChange{Phase: bus.Release, Succeeded: a.decided, AllSwapped: allSwapped})
 		released = time.Now()
 	})
-	err := forEach(servers, func(_ int, s *server) error {
+	err := forEach(a.servers, func(_ int, s *server) error {
 		s.Unblocked = sync.OnceFunc(writable.Done)
 		defer s.Unblocked()
 		return onShard(s.shard, s.Unblock(ctx))
@@ -323,39 +427,55 @@ func (j *job) unblock(
 
 // announce tells the gateways about a phase of the cutover. The write block protects the data from
 // a gateway that does not hear it.
-func (j *job) announce(ctx context.Context, c shadow.Change, change bus.SchemaChange) {
-	timeout := j.Topo.Allow(announceTimeout, announceRequests)
+func (a *attempt) announce(ctx context.Context, change bus.SchemaChange) {
+	timeout := a.Topo.Allow(announceTimeout, announceRequests)
 	// Only the release is worth waiting for on a slow etcd: it blocks nothing, and it makes the
 	// gateways load the new definition.
 	if timeout > maxAnnounceTime && change.Phase != bus.Release {
 		timeout = announceTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout+j.replyTime)
+	ctx, cancel := context.WithTimeout(ctx, timeout+a.replyTime)
 	defer cancel()
-	change.Database = c.GetKeyspace()
+	change.Database = a.c.ClientDatabase()
 	change.Verb, change.Object = "ALTER", "TABLE"
-	change.Names = append([]string{c.GetTable()}, c.GetParents()...)
-	_ = bus.Announce(ctx, j.Topo, change)
+	change.Names = append([]string{a.c.GetTable()}, a.c.GetParents()...)
+	// The children are in the way of the swap, but not of a copy.
+	for _, s := range a.servers {
+		for _, child := range s.Children {
+			if change.Phase != bus.BufferWrites && !slices.Contains(change.Names, child) {
+				change.Names = append(change.Names, child)
+			}
+		}
+	}
+	_ = bus.Announce(ctx, a.Topo, change)
 }
 
 // fallBackToCopy starts a copy on the shards that have refused instant DDL. If no shard has
 // changed, it withdraws the decision and copies on all of them. It returns the error for this
 // attempt.
-func (j *job) fallBackToCopy(ctx context.Context, w *run.Work, servers []*server, cause error) error {
-	unchanged := !slices.ContainsFunc(servers, func(s *server) bool { return !s.notInstant })
-	if err := j.update(ctx, w, func(record *migrationv1.SchemaChange) error {
-		record.Decided = new(!unchanged)
-		return nil
-	}); err != nil {
-		return err
+func (a *attempt) fallBackToCopy(ctx context.Context, cause error) error {
+	unchanged := !slices.ContainsFunc(a.servers, func(s *server) bool { return !s.notInstant })
+	// Only the attempt that has stored vschemas knows the previous ones.
+	renamesColumns := slices.ContainsFunc(a.c.GetColumns(), func(p *migrationv1.ColumnPair) bool {
+		return p.GetOldName() != p.GetNewName()
+	})
+	canWithdraw := !a.c.GetDecided() || !renamesColumns
+	if unchanged && canWithdraw {
+		var undo []topo.VSchemaEdit
+		for _, edit := range a.edits {
+			undo = append(undo, topo.VSchemaEdit{Database: edit.Database, Before: edit.After, After: edit.Before})
+		}
+		if err := a.setDecided(ctx, false, undo); err != nil {
+			return err
+		}
 	}
-	if err := forEach(servers, func(_ int, s *server) error {
+	if err := forEach(a.servers, func(_ int, s *server) error {
 		if !s.notInstant {
 			return nil
 		}
 		layout, _, err := shadow.CreateShadow(ctx, s.Conn, s.Change, "")
 		if err == nil {
-			err = shadow.CheckCopy(ctx, s.Conn, s.Change, layout, false)
+			err = shadow.CheckCopy(ctx, s.Conn, s.Admin, s.Change, layout, false)
 		}
 		if err == nil {
 			err = shadow.Start(ctx, s.Conn, s.Change, false)
@@ -364,7 +484,7 @@ func (j *job) fallBackToCopy(ctx context.Context, w *run.Work, servers []*server
 	}); err != nil {
 		return fmt.Errorf("%s, and a copy is not possible: %w", cause.Error(), err)
 	}
-	return cmp.Or(w.Set(factMethod, workflow.Text("copy")), fmt.Errorf("%w; it is being copied instead", cause))
+	return cmp.Or(a.w.Set(factMethod, workflow.Text("copy")), fmt.Errorf("%w; it is being copied instead", cause))
 }
 
 // forEach calls fn concurrently and returns the first permanent error, or else the first error.

@@ -33,19 +33,24 @@ func checkSpec(spec *migrationv1.Spec) (*ddl.Alter, error) {
 	case revertWindow(spec) < 0:
 		return nil, errcode.New(errcode.WorkflowInvalid, "the revert window is negative")
 	case statement.Schema != "" && statement.Schema != spec.GetKeyspace():
-		return nil, ddl.Refuse(fmt.Sprintf("table %s.%s is not in keyspace %s",
+		return nil, ddl.Refuse(fmt.Sprintf("table %s.%s is not in database %s",
 			statement.Schema, statement.Table, spec.GetKeyspace()))
+	case statement.ForeignParent(spec.GetKeyspace()) != "":
+		return nil, ddl.Refuse(statement.ForeignParent(spec.GetKeyspace()))
 	case strings.HasPrefix(statement.Table, infoschema.ShadowTablePrefix):
 		return nil, ddl.Refuse(statement.Table + " is a helper table")
 	}
 	return statement, nil
 }
 
+// prefersInstant reports whether a request allows instant DDL.
+func prefersInstant(spec *migrationv1.Spec) bool { return spec.GetPreferInstant() || spec.GetPlain() }
+
 // whyNotInstant returns the reason why a statement must copy the table although a server might run
 // it instantly, or "".
 func whyNotInstant(spec *migrationv1.Spec, statement *ddl.Alter) string {
 	switch {
-	case !spec.GetPreferInstant():
+	case !prefersInstant(spec):
 		return "a copy was requested"
 	case len(statement.Dropped) > 0 && revertWindow(spec) > 0:
 		return "a revert needs the values of the dropped columns"
@@ -59,25 +64,31 @@ func whyNotInstant(spec *migrationv1.Spec, statement *ddl.Alter) string {
 // trial is the result of altering an empty copy of the table on one shard.
 type trial struct {
 	shadow.Layout
-	// parents are the other tables that the table's foreign keys refer to, in order.
-	parents []string
 	// algorithm is the ALGORITHM clause that avoids a copy. It is valid if noInstant is empty.
 	algorithm string
 	// noInstant says why the shard cannot use instant DDL, and noCopy why it cannot use a copy.
 	noInstant string
 	noCopy    error
+	// needsBlock is true if noCopy does not apply while writes are blocked, and the statement
+	// allows that.
+	needsBlock bool
+	// small is true if a plain change numbers the rows, and the shard has at most maxSmallRows.
+	small bool
 }
+
+// maxSmallRows is the number of rows that a shard copies in about the time of a cutover.
+const maxSmallRows = 10_000
 
 // record returns the fields that the trial contributes to the change's record.
 func (t trial) record() *migrationv1.SchemaChange {
-	return &migrationv1.SchemaChange{
-		Columns: t.Columns, OldForeignKeys: t.OldForeignKeys, NewForeignKeys: t.NewForeignKeys, Parents: t.parents,
-	}
+	record := new(migrationv1.SchemaChange)
+	t.Record(record)
+	return record
 }
 
 // chooseMethod chooses instant DDL or a copy for all shards, from one trial per shard of c. It
-// returns the fields to add to the record, where InstantAlgorithm is set for instant DDL. Its
-// errors are permanent.
+// returns the fields to add to the record, where InstantAlgorithm is set for instant DDL and
+// Blocking for a copy under a write block. Its errors are permanent.
 func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, error) {
 	shards := c.GetShards()
 	result := trials[0].record()
@@ -85,24 +96,50 @@ func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, e
 		// All agents map columns by the one record.
 		if !proto.Equal(t.record(), result) {
 			return nil, run.Refused("table %s differs between shards %s and %s; see `pelorus schema diff %s`",
-				c.GetTable(), shards[0], shards[i], c.GetKeyspace())
+				c.GetTable(), shards[0], shards[i], c.ClientDatabase())
 		}
 	}
 	instant := !slices.ContainsFunc(trials, func(t trial) bool { return t.noInstant != "" })
+	// A blocking copy numbers the rows without gaps, as one server does.
+	blocking := !slices.ContainsFunc(trials, func(t trial) bool { return !t.small })
 	for i, t := range trials {
-		if t.noCopy == nil {
-			continue
-		}
-		if !instant {
+		switch {
+		case t.noCopy == nil:
+		case instant:
+			// The change can proceed, but a revert would copy the rows back into the old definition.
+			result.Irreversible = new(t.noCopy.Error())
+		case t.needsBlock && c.GetPlain():
+			blocking = true
+		default:
 			return nil, onShard(shards[i], run.Permanent(t.noCopy))
 		}
-		// The change can proceed, but a revert would copy the rows back into the old definition.
-		result.Irreversible = new(t.noCopy.Error())
 	}
 	if instant {
 		result.InstantAlgorithm = &trials[0].algorithm
+	} else if blocking {
+		result.Blocking = new(true)
 	}
 	return result, nil
+}
+
+// numberRanges returns for each shard the value after which it numbers its rows. swapped tells
+// which shards have the new definition already. Those generate nothing.
+func numberRanges(numbering migrationv1.Numbering, counts []shadow.Census, swapped []bool) (after []uint64) {
+	equal := numbering == migrationv1.Numbering_NUMBERING_EQUAL
+	var last uint64
+	for i, count := range counts {
+		// The values of a copy that has swapped are the very ones that the others must repeat.
+		if !equal || !swapped[i] {
+			last = max(last, count.Highest)
+		}
+	}
+	for _, count := range counts {
+		after = append(after, last)
+		if !equal {
+			last += count.Unnumbered
+		}
+	}
+	return after
 }
 
 // checkRequest returns the reason why an operator cannot cut over (forward) or revert now.
@@ -110,6 +147,10 @@ func checkRequest(c shadow.Change, spec *migrationv1.Spec, forward bool) error {
 	switch {
 	case c.GetPaused():
 		return run.Refused("%s is paused; resume it first", c.GetWorkflow())
+	// The counter has handed out values since, which the shards would generate again.
+	case forward && c.GetGeneration() > 1 && c.Numbering != nil:
+		return run.Refused("the rows that were added since the revert have no values for the AUTO_INCREMENT " +
+			"column; complete this migration, and submit the statement again")
 	case forward:
 		return nil
 	case c.Irreversible != nil:

@@ -2,6 +2,7 @@ package onlineddl
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -44,8 +45,9 @@ func TestCheckSpec(t *testing.T) {
 		addColumn:                            "",
 		"ALTER TABLE shop.orders ADD a INT":  "",
 		"CREATE INDEX i ON orders (a)":       "",
-		"ALTER TABLE other.orders ADD a INT": "not in keyspace shop",
-		"DROP TABLE orders":                  "direct strategy",
+		"ALTER TABLE other.orders ADD a INT": "not in database shop",
+		"ALTER TABLE orders ADD FOREIGN KEY (a) REFERENCES other.p (id)": "refers to database other",
+		"DROP TABLE orders": "direct strategy",
 		"ALTER TABLE " + infoschema.ShadowTablePrefix + "1_new ADD a INT":       "helper table",
 		addColumn + " COMMENT '" + strings.Repeat("x", maxStatementBytes) + "'": "longer than",
 	} {
@@ -106,7 +108,7 @@ func TestChooseMethod(t *testing.T) {
 		},
 		{name: "no method suits both", trials: []trial{slow, instantOnly}, err: "shard 80-: the table has no key"},
 		{
-			name: "the shards differ", trials: []trial{instant, {parents: []string{"customer"}}},
+			name: "the shards differ", trials: []trial{instant, {Layout: shadow.Layout{Parents: []string{"c"}}}},
 			err: "differs between shards -80 and 80-",
 		},
 	} {
@@ -116,6 +118,58 @@ func TestChooseMethod(t *testing.T) {
 		}
 		if got.GetInstantAlgorithm() != c.algorithm || got.GetIrreversible() != c.irreversible {
 			t.Errorf("%s: got %v", c.name, got)
+		}
+	}
+}
+
+// TestOnlyPlainChangesBlock checks that a strategy never makes writes wait for a whole copy.
+func TestOnlyPlainChangesBlock(t *testing.T) {
+	copies := trial{noInstant: "it rebuilds"}
+	keyless, impossible, small := copies, copies, copies
+	keyless.noCopy, keyless.needsBlock = errors.New("no key"), true
+	impossible.noCopy = errors.New("not InnoDB")
+	small.small = true
+	for _, c := range []struct {
+		name     string
+		plain    bool
+		trials   []trial
+		blocking bool
+		err      string
+	}{
+		{name: "a key", plain: true, trials: []trial{copies, copies}},
+		{name: "one shard needs it", plain: true, trials: []trial{copies, keyless}, blocking: true},
+		{name: "a strategy", trials: []trial{keyless, keyless}, err: "no key"},
+		{name: "another obstacle", plain: true, trials: []trial{keyless, impossible}, err: "not InnoDB"},
+		{name: "few rows to number", plain: true, trials: []trial{small, small}, blocking: true},
+		{name: "many rows to number", plain: true, trials: []trial{small, copies}},
+	} {
+		got, err := chooseMethod(change(&migrationv1.SchemaChange{Plain: &c.plain}), c.trials)
+		if !matches(err, c.err) || got.GetBlocking() != c.blocking {
+			t.Errorf("%s: got %v, %v", c.name, got, err)
+		}
+	}
+}
+
+func TestNumberRanges(t *testing.T) {
+	const distinct, equal = migrationv1.Numbering_NUMBERING_DISTINCT, migrationv1.Numbering_NUMBERING_EQUAL
+	none, first := []bool{false, false, false}, []bool{true, false, false}
+	for _, c := range []struct {
+		name      string
+		numbering migrationv1.Numbering
+		counts    []shadow.Census
+		swapped   []bool
+		want      []uint64
+	}{
+		{"a new column", distinct, []shadow.Census{{Unnumbered: 3}, {}, {Unnumbered: 2}}, none, []uint64{0, 3, 3}},
+		{"above existing values", distinct, []shadow.Census{{Unnumbered: 1}, {Highest: 50}, {Unnumbered: 1}}, none,
+			[]uint64{50, 51, 51}},
+		{"above a swapped shard", distinct, []shadow.Census{{Highest: 9}, {Unnumbered: 4}, {Unnumbered: 4}}, first,
+			[]uint64{9, 9, 13}},
+		{"like a swapped copy", equal, []shadow.Census{{Highest: 4}, {Unnumbered: 4}, {Unnumbered: 4}}, first,
+			[]uint64{0, 0, 0}},
+	} {
+		if got := numberRanges(c.numbering, c.counts, c.swapped); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
 }
@@ -131,6 +185,9 @@ func TestCheckRequest(t *testing.T) {
 		{&migrationv1.SchemaChange{Paused: new(true)}, nil, "resume it first", "resume it first"},
 		{&migrationv1.SchemaChange{Irreversible: new("no key")}, nil, "", "needs a copy: no key"},
 		{nil, noWindow, "", "no revert window"},
+		{&migrationv1.SchemaChange{
+			Generation: new(uint32(3)), Numbering: migrationv1.Numbering_NUMBERING_DISTINCT.Enum(),
+		}, nil, "submit the statement again", ""},
 	} {
 		cutover, revert := checkRequest(change(c.record), c.spec, true), checkRequest(change(c.record), c.spec, false)
 		if !matches(cutover, c.cutover) || !matches(revert, c.revert) {

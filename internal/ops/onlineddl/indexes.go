@@ -25,12 +25,12 @@ func (j *job) buildIndexes(ctx context.Context, w *run.Work) {
 	if err != nil || len(c.GetShards()) < 2 {
 		return
 	}
-	needed, err := indexes.Deps{Deps: j.Deps}.NeedsBuild(ctx, c.GetKeyspace(), c.GetShards()[0], c.GetTable())
+	needed, err := indexes.Deps{Deps: j.Deps}.NeedsBuild(ctx, c.ClientDatabase(), c.GetShards()[0], c.GetTable())
 	if !needed || err != nil {
 		return
 	}
 	outcome := indexbuild.Await(ctx, j.Topo, slog.New(slog.DiscardHandler),
-		indexbuild.Request{Database: c.GetKeyspace(), Tables: []string{c.GetTable()}, ForWorkflow: j.ID})
+		indexbuild.Request{Database: c.ClientDatabase(), Tables: []string{c.GetTable()}, ForWorkflow: j.ID})
 	if outcome.Pending != "" {
 		w.Note(c.GetTable(), "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
 	}

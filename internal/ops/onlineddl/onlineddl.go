@@ -1,5 +1,5 @@
 // Package onlineddl implements the workflow that alters a table online on all shards of a
-// keyspace. The agents fill and verify the shadow tables (see package shadow). The workflow checks
+// database. The agents fill and verify the shadow tables (see package shadow). The workflow checks
 // the request, waits for them, and swaps the tables of all shards after one decision in the
 // topology. See docs/design/schema-changes.md.
 package onlineddl
@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/anypb"
@@ -16,11 +17,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -52,13 +55,19 @@ type Deps struct {
 	movement.Deps
 	// Trusted lists the server accounts that a cutover neither blocks nor kills.
 	Trusted []string
+	// DBA is the account that creates triggers again, with their definers.
+	DBA credentials.Login
 	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
-	CheckDDL func(ctx context.Context, keyspace, sql string) error
+	CheckDDL func(ctx context.Context, database, sql string) error
+	// EditVSchemas returns the vschemas that change when the tables are swapped, by a cutover or
+	// a revert. They are stored in the same transaction as the decision. It may be nil.
+	EditVSchemas func(ctx context.Context, c *migrationv1.SchemaChange, forward bool) ([]topo.VSchemaEdit, error)
 	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
-	ResetCounters func(ctx context.Context, keyspace, database, sql string)
+	// dbName is the database's name on the servers.
+	ResetCounters func(ctx context.Context, database, dbName, sql string)
 	// DropIndexes drops the global indexes whose entries a cutover or a revert of the statement
 	// invalidates. The caller calls the result after it has tried to swap the tables.
-	DropIndexes func(ctx context.Context, keyspace, sql, sqlMode string, reverts bool) (func(), error)
+	DropIndexes func(ctx context.Context, database, sql, sqlMode string, reverts bool) (func(), error)
 
 	// find, if set, replaces movement.FindPrimary.
 	find movement.PrimaryFinder
@@ -107,6 +116,9 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	command := func(verb string) string { return fmt.Sprintf("`pelorus migration %s %s`", verb, j.ID) }
 	revertHint := "wait for the cutover to finish, and run " + command("revert")
 	switch stage := w.GetStage(); {
+	case name == run.FirstOperation && j.spec.GetPlain():
+		steps := slices.Concat(j.createSteps(), j.cutoverSteps(true), []run.Step{j.removeStep(true)})
+		return run.Operation{Steps: withServerErrors(steps), CancelHint: "wait for the cutover to finish"}, nil
 	case name == run.FirstOperation && j.spec.GetPostpone():
 		return run.Operation{Steps: j.createSteps(), NextStage: Ready}, nil
 	case name == run.FirstOperation:
@@ -144,6 +156,9 @@ func changeID(workflowID string) string {
 
 // revertWindow returns how long the table that no longer serves is kept current.
 func revertWindow(spec *migrationv1.Spec) time.Duration {
+	if spec.GetPlain() {
+		return 0
+	}
 	if spec.GetRevertWindow() == nil {
 		return ddl.DefaultRevertWindow
 	}
@@ -200,13 +215,39 @@ func (j *job) lock(ctx context.Context, c shadow.Change, shard string) (*shadow.
 		// The session is idle while it waits for the other shards and the decision is recorded.
 		ExtraIdleTime: j.Topo.Allow(2*movement.FanOutTime(len(c.GetShards())), 6),
 		PollInterval:  movement.PollInterval(0, len(c.GetShards())),
-		Admin:         func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) },
+		Admin:         j.admin(p),
+		DialAdmin: func(ctx context.Context) (*client.Conn, error) {
+			return movement.Dial(ctx, p.Tablet, j.deps.DBA)
+		},
 	}
 	if err := out.Lock(ctx, agentTimeout); err != nil {
 		_ = conn.Close() // it has changed nothing
 		return nil, nil, err
 	}
 	return out, p, nil
+}
+
+// admin returns a function that runs statements as the administrator of a primary.
+func (j *job) admin(p *movement.Primary) blockers.Query {
+	return func(ctx context.Context, sql string) ([][]string, error) { return j.AdminQuery(ctx, p, sql) }
+}
+
+// factServerError is the message with which a server has refused a plain statement. Gateways send
+// it to the client in place of the workflow's error.
+const factServerError = "server error"
+
+// withServerErrors makes the steps record factServerError.
+func withServerErrors(steps []run.Step) []run.Step {
+	for i, step := range steps {
+		steps[i].Do = func(ctx context.Context, w *run.Work) error {
+			err := step.Do(ctx, w)
+			if text, ok := shadow.ServerMessage(err); ok && run.IsPermanent(err) {
+				_ = w.Set(factServerError, workflow.Text(w.Seal(text))) // the error has the text too
+			}
+			return err
+		}
+	}
+	return steps
 }
 
 // permanent marks the errors that another attempt cannot resolve.

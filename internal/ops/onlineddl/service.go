@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -121,7 +122,7 @@ func (s *Service) create(
 	ctx context.Context, req *controlv1.CreateMigrationRequest,
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
 	spec := req.GetSpec()
-	keyspace := spec.GetKeyspace()
+	database := spec.GetKeyspace()
 	statement, err := checkSpec(spec)
 	if err != nil {
 		return nil, nil, err
@@ -129,16 +130,24 @@ func (s *Service) create(
 	// Agents take the statement from the spec, and pass its clauses to their servers.
 	spec = proto.CloneOf(spec)
 	spec.Sql = new(ddl.RewriteGlobal(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), "")))
-	if _, _, err := s.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
-		return nil, nil, errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
-	} else if err != nil {
+	d, err := s.resolve(ctx, database)
+	if err != nil {
 		return nil, nil, err
 	}
+	if spec.GetPlain() {
+		version, err := s.Topo.ClusterVersion(ctx)
+		if err != nil {
+			return nil, nil, err
+		}
+		if !upgrade.ExtendedMigrations.Active(version) {
+			return nil, nil, ddl.Refuse("it needs a strategy until `pelorus upgrade finalize`")
+		}
+	}
 	request := run.Request{
-		ID: fmt.Sprintf("%s.%.30s-%.6s", keyspace, notInName.ReplaceAllString(statement.Table, "_"),
+		ID: fmt.Sprintf("%s.%.30s-%.6s", d.Keyspace, notInName.ReplaceAllString(statement.Table, "_"),
 			strings.ToLower(rand.Text())),
-		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + keyspace + "." + statement.Table + " online",
-		Claims: []string{topo.SchemaClaim(keyspace, statement.Table)},
+		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
+		Claims: []string{topo.SchemaClaim(database, statement.Table)},
 	}
 	previous, err := s.previous(ctx, request.Claims[0])
 	if err != nil {
@@ -163,16 +172,32 @@ func (s *Service) create(
 		}
 	}
 	if previous != "" {
-		// A concurrent request may have begun this. Begin reports a workflow that stays open.
-		// The call's ID belongs to the new migration: a repeated call must not take this step for
-		// it.
-		_, _ = s.Workflows.Operate(apirequest.With(ctx, apirequest.Call{}), previous, Complete, nil, request.ID, 0)
-		settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
-		defer cancel()
-		_, _ = s.Workflows.Journal().Follow(settle, previous, func(*workflowv1.Workflow) bool { return false })
+		s.complete(ctx, previous, request.ID)
 	}
 	w, err := s.Workflows.Begin(ctx, request)
 	return w, nil, err
+}
+
+// EndRevertWindow completes the migration of a table if it has been cut over, so that another
+// workflow can claim the table. by names that workflow. A migration that is still at work keeps its
+// claim.
+func (s *Service) EndRevertWindow(ctx context.Context, database, table, by string) error {
+	previous, err := s.previous(ctx, topo.SchemaClaim(database, table))
+	if previous != "" {
+		s.complete(ctx, previous, by)
+	}
+	return err
+}
+
+// complete ends a migration's revert window, and waits for a while until it has released its claim.
+func (s *Service) complete(ctx context.Context, id, by string) {
+	// A concurrent request may have begun this. The caller's Begin reports a workflow that stays
+	// open. The call's ID belongs to the new workflow: a repeated call must not take this step for
+	// it.
+	_, _ = s.Workflows.Operate(apirequest.With(ctx, apirequest.Call{}), id, Complete, nil, by, 0)
+	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
+	defer cancel()
+	_, _ = s.Workflows.Journal().Follow(settle, id, func(*workflowv1.Workflow) bool { return false })
 }
 
 // previous returns the migration that holds a claim, if it has been cut over.
@@ -182,6 +207,9 @@ func (s *Service) previous(ctx context.Context, claim string) (string, error) {
 		return "", err
 	}
 	w, err := s.get(ctx, id)
+	if errcode.Has(err, errcode.RecordMissing) { // another kind of workflow has the claim
+		return "", nil
+	}
 	if err != nil {
 		return "", err
 	}
@@ -200,8 +228,22 @@ func (s *Service) get(ctx context.Context, id string) (*workflowv1.Workflow, err
 	return w, err
 }
 
-func (s *Service) list(ctx context.Context, keyspace string) (*controlv1.ListMigrationsResponse, error) {
+// list describes the migrations of a database. The name of a keyspace selects all its databases,
+// and "" those of the cluster.
+func (s *Service) list(ctx context.Context, name string) (*controlv1.ListMigrationsResponse, error) {
+	keyspace := name
+	if name != "" {
+		if d, err := s.Topo.Database(ctx, name); err == nil { // a deleted keyspace still has a history
+			keyspace = d.Keyspace
+		}
+	}
 	all, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: keyspace, Kind: Kind, Finished: true})
+	if keyspace != name {
+		all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
+			spec := new(migrationv1.Spec)
+			return w.GetSpec().UnmarshalTo(spec) != nil || spec.GetKeyspace() != name
+		})
+	}
 	finished := 0
 	all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
 		if workflow.Final(w.GetState()) {
@@ -309,6 +351,14 @@ func (s *Service) CancelMigration(
 	}
 	settle, cancel := s.Topo.WithTimeout(ctx, settleTimeout, 20)
 	defer cancel()
+	// The attempt of a blocking change lasts as long as its copy, unless a pause ends it.
+	_ = s.Topo.UpdateSchemaChange(ctx, id, func(record *migrationv1.SchemaChange) error {
+		if !record.GetBlocking() || record.GetDecided() || record.GetGeneration() != 1 {
+			return errors.New("no copy is blocking the table")
+		}
+		record.Paused = new(true)
+		return nil
+	})
 	_, _ = s.Workflows.Journal().Follow(settle, id, func(w *workflowv1.Workflow) bool { // Cancel reports the state
 		_, _, past := workflow.PastPointOfNoReturn(w)
 		return !past || w.GetState() == workflowv1.State_STATE_IDLE

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -28,6 +29,9 @@ import (
 
 // statusTimeout limits reading the state of one shard.
 const statusTimeout = 3 * time.Second
+
+// minPollInterval and maxPollInterval limit the pauses of awaitReady.
+const minPollInterval, maxPollInterval = 10 * time.Millisecond, time.Second / 2
 
 func (d Deps) status(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
 	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout, 4)
@@ -106,7 +110,7 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 		w.Note(j.ID, "wait until the agents have copied and verified the rows")
 		return nil
 	}
-	for backoff, polls := (retry.Backoff{Min: 50 * time.Millisecond, Max: time.Second / 2}), 1; ; polls++ {
+	for start := time.Now(); ; {
 		c, err := j.change(ctx)
 		if err != nil {
 			return err
@@ -114,6 +118,10 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 		ready := !c.GetPaused()
 		for i, s := range j.deps.shardStates(ctx, c) {
 			if s.failure != nil {
+				// The stream of a plain change reports only the server's message.
+				if c.GetPlain() && errno.Of(s.failure) != 0 {
+					_ = w.Set(factServerError, workflow.Text(s.failure.Error())) // the error has the text too
+				}
 				return onShard(c.GetShards()[i], run.Permanent(s.failure))
 			}
 			ready = ready && s.ready(c)
@@ -122,7 +130,9 @@ func (j *job) awaitReady(ctx context.Context, w *run.Work) error {
 			return nil
 		}
 		w.Progress() // Condition reports a stream that does not advance
-		if err := retry.Sleep(ctx, backoff.Delay(polls)+movement.FanOutTime(len(c.GetShards()))); err != nil {
+		// A client may be waiting, so the pause is a small part of the time so far.
+		pause := min(max(time.Since(start)/8, minPollInterval), maxPollInterval)
+		if err := retry.Sleep(ctx, pause+movement.FanOutTime(len(c.GetShards()))); err != nil {
 			return err
 		}
 	}
@@ -161,7 +171,7 @@ func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 		return "paused"
 	case state == workflowv1.State_STATE_IDLE:
 		return w.GetStage()
-	case op.GetRollback() || op.GetCancels() || op.GetName() == Complete:
+	case op.GetRollback() || op.GetCancels() || step == "drop shadow tables":
 		return "cleaning_up"
 	case op.GetName() == Revert:
 		return "reverting"

@@ -37,6 +37,9 @@ type Phase string
 
 // The phases, in order.
 const (
+	// BufferWrites is like Buffer, but lets reads pass. It takes its place in a cutover that copies
+	// the table, which can last long.
+	BufferWrites Phase = "buffer_writes"
 	// Buffer asks gateways to buffer statements on the tables, except in open transactions.
 	Buffer Phase = "buffer"
 	// Swap says that open transactions may no longer use the table.
