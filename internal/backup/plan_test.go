@@ -140,6 +140,8 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		return [2]map[int]string{{first: text}, {second: text}}
 	}
 	decided := map[int][]proto.Message{10: {changeRecord(id, 1, false)}, 19: {changeRecord(id, 1, true)}}
+	extended := changeRecord(id, 1, true).(*migrationv1.SchemaChange)
+	extended.Extended = new(true)
 	idle := map[string]int64{}
 	cases := map[string]struct {
 		scenario
@@ -167,6 +169,13 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		"disaster before the foreign keys": {scenario{
 			ddl:     [2]map[int]string{{20: swapOf(id, alter)}, {21: swapOf(id, alter), 25: addKeys}},
 			records: map[int][]proto.Message{19: {changeRecord(id, 1, true, "f")}},
+		}, [][2]int{{20, 99}}, false},
+		"disaster before the triggers": {scenario{
+			ddl: [2]map[int]string{
+				{20: swapOf(id, alter), 22: move.RelatedComment + id + " */ ALTER TABLE `k`.`t` DROP FOREIGN KEY f"},
+				{21: swapOf(id, alter), 25: move.ChangeComment + id + " */ ALTER TABLE `k`.`t`"},
+			},
+			records: map[int][]proto.Message{19: {extended}},
 		}, [][2]int{{20, 99}}, false},
 		"two cutovers in succession": {scenario{records: map[int][]proto.Message{
 			10: {changeRecord(id, 1, false), changeRecord("b", 1, false)},

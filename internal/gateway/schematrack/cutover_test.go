@@ -70,3 +70,22 @@ func TestCutoverEndsDuringPlanning(t *testing.T) {
 		t.Errorf("the statement does not start again: %v", err)
 	}
 }
+
+// A blocking copy can last for hours, and must not stop the readers.
+func TestBufferWrites(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var c Cutovers
+		waits := func(phase bus.Phase, writes bool) bool {
+			c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: phase}, nil)
+			var o Observer
+			var uses Uses
+			uses.AddTable(Name{"shop", "t"}, writes)
+			c.Observe(&o, false)
+			waited, _ := o.Admit(t.Context(), uses)
+			return waited
+		}
+		if waits(bus.BufferWrites, false) || !waits(bus.BufferWrites, true) || !waits(bus.Swap, false) {
+			t.Error("reads must wait only for the swap, and writes also for the copy")
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package movement
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -12,7 +13,7 @@ import (
 func (j *Job) checkSchemaChanges(ctx context.Context, m *reshardv1.Movement) error {
 	changes, err := j.Topo.SchemaChanges(ctx)
 	for _, c := range changes {
-		if move.WritesTable(m, c.GetKeyspace(), c.GetTable()) {
+		if move.WritesTable(m, cmp.Or(c.GetDatabaseName(), c.GetKeyspace()), c.GetTable()) {
 			return run.Refused("migration %s is altering table %s; "+
 				"end it with `pelorus migration complete %[1]s` after its cutover, or cancel it", c.GetWorkflow(),
 				c.GetTable())

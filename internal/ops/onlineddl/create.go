@@ -202,7 +202,7 @@ func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
 func (j *job) checkMovements(ctx context.Context, c shadow.Change) error {
 	all, err := j.Topo.Movements(ctx)
 	for _, m := range all {
-		if move.WritesTable(m, c.GetKeyspace(), c.GetTable()) {
+		if move.WritesTable(m, c.ClientDatabase(), c.GetTable()) {
 			return run.Refused("workflow %s is moving the rows of table %s; wait for it to finish, or cancel it",
 				m.GetWorkflow(), c.GetTable())
 		}

@@ -57,6 +57,7 @@ func TestMethods(t *testing.T) {
 	for sql, want := range map[string]string{
 		"ALTER TABLE t ADD a int":                               "",
 		"ALTER TABLE t lock none, ADD a int, ALGORITHM=INPLACE": "lock none, ALGORITHM=INPLACE, ",
+		"ALTER TABLE t LOCK = NONE PARTITION BY KEY ()":         "LOCK = NONE ",
 		"CREATE INDEX i ON t (a) ALGORITHM = COPY LOCK = NONE":  "ALGORITHM = COPY, LOCK = NONE, ",
 	} {
 		a, err := ParseAlter(sql, parse.Mode{})

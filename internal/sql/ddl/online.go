@@ -204,11 +204,14 @@ func (a *Alter) obstacle() string {
 	return ""
 }
 
-// Methods returns the ALGORITHM and LOCK clauses, each followed by a comma and a space.
+// Methods returns the ALGORITHM and LOCK clauses, as a prefix for the result of Clauses.
 func (a *Alter) Methods() string {
 	var b strings.Builder
 	for _, m := range a.methods {
 		b.WriteString(a.src.Text(m) + ", ")
+	}
+	if b.Len() > 0 && endsStatement(a.clauses[0]) {
+		return strings.TrimSuffix(b.String(), ", ") + " "
 	}
 	return b.String()
 }
