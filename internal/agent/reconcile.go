@@ -545,7 +545,7 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 		return err
 	}
 	a.armRewind(ctx, d.Term)
-	storedCode, err := txresolver.MayRunStoredCode(ctx, a.db, a.database())
+	storedCode, err := txresolver.MayRunStoredCode(ctx, a.db)
 	if storedCode {
 		defer func() {
 			if err != nil { // the next attempt must not take the server for an open primary

@@ -7,6 +7,7 @@ const (
 	ServerVersion   Code = 1801 // version
 	BadDatabaseName Code = 1802 // database, reason
 	NotOnShard      Code = 1803 // database, shard, home shard
+	NotBeside       Code = 1825 // object, other object, remedy
 )
 
 func serverErrors() []Info {
@@ -24,5 +25,11 @@ func serverErrors() []Info {
 			Text: "database '%s' is not on shard %s, but only on %s", Args: []string{"database", "shard", "home shard"},
 			Cause: "A database without sharded or reference tables exists only on its home shard.",
 			Hint:  "Use the database without naming a shard."},
+		{Code: NotBeside, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
+			Text: "%s cannot use %s, which is not always on the same shard: %s",
+			Args: []string{"object", "other object", "remedy"},
+			Cause: "One server runs a view, stored code or a schema change by itself, and needs all its tables. " +
+				"Only databases with the same home stay together through a reshard.",
+			Hint: "Give the databases the same home with `pelorus database move DATABASE --beside OTHER`."},
 	}
 }

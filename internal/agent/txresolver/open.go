@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
@@ -14,10 +13,10 @@ import (
 // storedCodeTimeout limits the search for stored code.
 const storedCodeTimeout = 100 * time.Millisecond
 
-// MayRunStoredCode reports whether the server has redo records, and the database may have triggers
+// MayRunStoredCode reports whether the server has redo records, and a database may have triggers
 // or routines. Their definers are subject to read_only, so it must be off during BeforeOpen. Trying
 // the replay first would not do, because a condition handler can swallow the error.
-func MayRunStoredCode(ctx context.Context, db *dba.DB, database string) (bool, error) {
+func MayRunStoredCode(ctx context.Context, db *dba.DB) (bool, error) {
 	res, err := db.Query(ctx, redo.SelectHeaders(1))
 	if err != nil {
 		return false, fmt.Errorf("look for redo records: %w", err)
@@ -27,10 +26,10 @@ func MayRunStoredCode(ctx context.Context, db *dba.DB, database string) (bool, e
 	}
 	bounded, cancel := context.WithTimeout(ctx, storedCodeTimeout)
 	defer cancel()
-	res, err = db.Query(bounded, fmt.Sprintf(
-		"SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = %s "+
-			"UNION ALL SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = %[1]s LIMIT 1",
-		value.String(database)))
+	// A record can be for any database.
+	const isApplication = " NOT IN ('mysql', 'sys', '_pelorus')"
+	res, err = db.Query(bounded, "SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA"+isApplication+
+		" UNION ALL SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA"+isApplication+" LIMIT 1")
 	// MariaDB lists triggers by visiting every table, while all writes wait. Assuming that there
 	// are some is always safe, and costs only a few statements.
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil {

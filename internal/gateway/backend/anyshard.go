@@ -36,6 +36,10 @@ func (b *Backend) Find(
 // DescribeTarget returns a shard that has the plan's tables, for Describe.
 func (b *Backend) DescribeTarget(snap *discovery.Snapshot, p *plan.Plan) (Target, error) {
 	database, choice := "", plan.HealthyShard
+	// A compact database that the plan joins is only on the shard that runs it.
+	if p.Fast != nil && p.Fast.Kind == plan.Pinned && len(p.Databases) > 1 {
+		return b.Find(snap, p.Fast, nil, nil, nil)
+	}
 	if p.Fast != nil {
 		database = p.Fast.Database
 		choice = max(choice, p.Fast.Choice) // preparing takes no locks

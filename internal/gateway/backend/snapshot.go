@@ -150,8 +150,8 @@ func (b *Backend) pausesAllKeyspaces() bool {
 // mayUse reports whether the user's statements can reach a keyspace, if only through a lookup
 // vindex.
 func (b *Backend) mayUse(keyspace string) bool {
-	id := b.identity(keyspace)
-	return id == nil || !id.NoDatabase
+	bound := b.binding(keyspace)
+	return bound == nil || len(bound.grants) > 0
 }
 
 // addToSnapshot takes a snapshot of the keyspaces, and of those that must share its moment.

@@ -85,6 +85,9 @@ func (r *Statement) target(ref exec.ShardRef) (Target, error) {
 	if ref == exec.AnyShard(ref.Database) {
 		return r.b.anyShard(r.snap, ref.Database, plan.HealthyShard)
 	}
+	if db := r.snap.Databases[ref.Database]; db != nil && ref == exec.HomeOrAnyShard(ref.Database) {
+		return r.describer(db)
+	}
 	sh, err := r.shard(ref)
 	return Target{Shard: sh}, err
 }
@@ -441,11 +444,6 @@ func (r *Statement) Note(code uint16, text string) {
 
 // Mode returns the session's lexical mode.
 func (r *Statement) Mode() parse.Mode { return r.b.Mode }
-
-// MaySee reports whether the session's user may see the database's tables.
-func (r *Statement) MaySee(database string) bool {
-	return r.b.Route.Visible == nil || r.b.Route.Visible(database)
-}
 
 // Limits returns the session's limits.
 func (r *Statement) Limits() exec.Limits {

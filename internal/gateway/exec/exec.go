@@ -35,6 +35,9 @@ type ShardRef struct{ Database, Shard string }
 // ColumnTypes and the validation of a write accept it.
 func AnyShard(database string) ShardRef { return ShardRef{Database: database} }
 
+// HomeOrAnyShard is like AnyShard, but refers to the database's home while that is healthy.
+func HomeOrAnyShard(database string) ShardRef { return ShardRef{Database: database, Shard: "home"} }
+
 // AnyOf is AnyShard for a database with the given serving shards. It names the only one.
 func AnyOf(database string, shards []vschema.ShardInfo) ShardRef {
 	if len(shards) == 1 {

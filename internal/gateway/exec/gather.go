@@ -240,7 +240,11 @@ func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gathe
 		if origin.OrgTable != "" && gather.Incomplete(&planned.Type, g.session.MariaDB()) {
 			sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0",
 				value.Ident(origin.OrgName), value.Ident(origin.OrgTable))
-			described, err := g.session.ColumnTypes(ctx, shard, sql)
+			describer := shard
+			if origin.Database != shard.Database { // the route joins the tables of several databases
+				describer = AnyShard(origin.Database)
+			}
+			described, err := g.session.ColumnTypes(ctx, describer, sql)
 			if err != nil {
 				return nil, err
 			}

@@ -110,7 +110,6 @@ func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, 
 	return len(rows) > 0, err
 }
 
-func (f *serverSession) MaySee(string) bool  { return true }
 func (f *serverSession) Prepared() bool      { return false }
 func (f *serverSession) SetFoundRows(uint64) {}
 func (f *serverSession) CanSend() bool       { return false }
@@ -135,3 +134,12 @@ func (f *serverSession) HasAllCommits(context.Context, exec.ShardRef) bool { ret
 
 func (f *serverSession) TablesLocked() bool { return false }
 func (f *serverSession) Regenerations() int { return 0 }
+
+func (f *serverSession) Describers(databases []string) (list []exec.Describer) {
+	for _, name := range databases {
+		if shards, err := f.Shards(name); err == nil && len(shards) > 0 {
+			list = append(list, exec.Describer{Shard: exec.AnyOf(name, shards), Databases: []string{name}})
+		}
+	}
+	return list
+}

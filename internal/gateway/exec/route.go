@@ -31,7 +31,7 @@ type Target struct {
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
 	if route.Dest.Kind == plan.DestEachDatabase {
-		return e.databaseTargets(route, bindings)
+		return e.databaseTargets(route, bindings), nil
 	}
 	shards, err := e.session.Shards(route.Database)
 	if err != nil {
@@ -64,34 +64,20 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 	return targets, nil
 }
 
-// databaseTargets returns the targets of a query on information_schema: one shard of each database,
-// which answers for that database. On success it returns at least one.
-func (e *Executor) databaseTargets(route *plan.Route, bindings plan.Bindings) ([]Target, error) {
-	var targets []Target
-	var failure error
-	for _, database := range route.Dest.Databases {
-		// A database that does not serve yet must not hide the others.
-		shards, err := e.session.Shards(database)
-		if err != nil || len(shards) == 0 {
-			failure = errcode.New(errcode.KeyspaceIncomplete, database, "any key")
-			continue
-		}
+// databaseTargets returns the targets of a query on information_schema, of which there is at least
+// one. Each database is reported by one of them, whichever other shards may have it.
+func (e *Executor) databaseTargets(route *plan.Route, bindings plan.Bindings) []Target {
+	describers := e.session.Describers(route.Dest.Databases)
+	// MariaDB compares names without regard to case, so a shard would also report App for app.
+	bindings.ExactNames = e.session.MariaDB() && len(describers) > 1
+	targets := make([]Target, len(describers))
+	for i, describer := range describers {
 		// Every server has the system schemas, so only the first reports them.
-		bindings.SystemSchemas = len(targets) == 0
-		bindings.Database = database
-		if !e.session.MaySee(database) {
-			if !bindings.SystemSchemas {
-				continue
-			}
-			bindings.Database = "" // its server is needed for the system schemas alone
-		}
-		shard := AnyOf(database, shards)
-		targets = append(targets, Target{Shard: shard, SQL: route.Text.Fill(nil, bindings), bindings: bindings})
+		bindings.SystemSchemas = i == 0
+		bindings.Databases = describer.Databases
+		targets[i] = Target{Shard: describer.Shard, SQL: route.Text.Fill(nil, bindings), bindings: bindings}
 	}
-	if len(targets) == 0 {
-		return nil, failure
-	}
-	return targets, nil
+	return targets
 }
 
 // chooseShards returns the sorted indexes of a route's shards, or none if any shard will do. For an

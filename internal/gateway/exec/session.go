@@ -32,11 +32,18 @@ type Session interface {
 	// MarkWarnings returns a function that discards the warnings that the statement gets from now
 	// on.
 	MarkWarnings() (dropLater func())
-	// MaySee reports whether the session's user may see the tables of a database.
-	MaySee(database string) bool
+	// Describers divides the databases that serve and that the user may see among shards that have
+	// them. It returns each shard once, and at least one.
+	Describers(databases []string) []Describer
 	Mode() parse.Mode
 	Limits() Limits
 	MariaDB() bool
+}
+
+// Describer is a shard that answers for some databases in information_schema.
+type Describer struct {
+	Shard     ShardRef
+	Databases []string
 }
 
 // Querier is the part of a Session that sends statements to shards.

@@ -20,12 +20,12 @@ func NoDatabase() Database { return Database{Name: "information_schema"} }
 // databaseFor returns the default database that a request asks for.
 func (p *Pool) databaseFor(r *Request) Database {
 	switch {
+	case r.Database != Database{}:
+		return r.Database
 	case r.Identity != nil && r.Identity.NoDatabase:
 		return NoDatabase()
-	case r.Database == Database{}:
-		return Database{Name: p.cfg.Dial.Database}
 	}
-	return r.Database
+	return Database{Name: p.cfg.Dial.Database}
 }
 
 // Database returns the connection's default database.

@@ -18,7 +18,7 @@ type Identity struct {
 	// Account and Version select the server account; see privilege.Account. If Account is empty,
 	// the gateway's own account is used.
 	Account, Version string
-	// NoDatabase is set if the account has no privileges in any database of the keyspace.
+	// NoDatabase is set if the account has no privileges in the keyspace's first database.
 	NoDatabase bool
 	// ReadOnly puts the connection into READ ONLY transaction mode.
 	ReadOnly bool
@@ -101,7 +101,7 @@ func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
 		return ErrNeedsLogin
 	}
-	if *id != *c.identity && !id.NoDatabase {
+	if *id != *c.identity {
 		// The login succeeds only once the server has the account's new version.
 		probe, err := c.pool.loginAs(ctx, id, 0, NoDatabase())
 		if err != nil {

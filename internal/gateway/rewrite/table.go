@@ -25,6 +25,11 @@ func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
 	if rows == nil {
 		return "", false
 	}
+	return rows.Table(cmp.Or(ref.Alias.Name, ref.Table.Name.Name)), true
+}
+
+// Table returns a derived table that has the rows.
+func (rows *Rows) Table(alias string) string {
 	doc, _ := json.Marshal(append([][]any{}, rows.Values...)) // these types always encode
 	columns := make([]string, len(rows.Columns))
 	for i, c := range rows.Columns {
@@ -35,5 +40,5 @@ func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
 		columns[i] = fmt.Sprintf("%s %s PATH '$[%d]'", value.Ident(name), sqlType, i)
 	}
 	return fmt.Sprintf("(SELECT * FROM JSON_TABLE(_utf8mb4 x'%x', '$[*]' COLUMNS (%s)) AS j) AS %s",
-		doc, strings.Join(columns, ", "), value.Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))), true
+		doc, strings.Join(columns, ", "), value.Ident(alias))
 }

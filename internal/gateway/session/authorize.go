@@ -23,17 +23,6 @@ func (s *Session) sees(database string) bool {
 	return s.back.Route.Visible == nil || s.back.Route.Visible(database)
 }
 
-func (s *Session) hiddenDatabases(snap *discovery.Snapshot) (hidden []string) {
-	if s.back.Route.Visible != nil {
-		for _, db := range snap.VSchema.Databases() {
-			if !s.sees(db.Name) {
-				hidden = append(hidden, db.Name)
-			}
-		}
-	}
-	return hidden
-}
-
 // authorize is the authorize stage. It checks a plan, which may come from another user's session,
 // against the grants. It does not allocate unless it fails.
 func (s *Session) authorize(p *plan.Plan) error {

@@ -211,7 +211,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Variables:   s.vars.User(),
 		Conversion:  s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
-		Hidden:      s.hiddenDatabases(snap),
+		Visible:     s.back.Route.Visible,
 
 		ClusterVersion: snap.ClusterVersion,
 	}

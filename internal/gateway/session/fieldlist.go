@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
@@ -22,6 +23,10 @@ func (s *Session) comFieldList(payload []byte) error {
 	// The database may have been revoked since USE. The server checks the grants on the table.
 	if db := s.back.Route.Scope.Database; !s.mayUse(db) {
 		return s.fail(errcode.New(errcode.DatabaseDenied, s.user.login.User, db))
+	}
+	// Without its database, the command would describe the table of another one.
+	if db := s.back.Route.Scope.Database; s.back.Route.Snapshot().Databases[db] == nil && !route.SystemSchema(db) {
+		return s.fail(errcode.New(errcode.NoSuchDatabase, db))
 	}
 	if table, _, _ := bytes.Cut(payload[1:], []byte{0}); catalog.IsIndexTable(string(table)) {
 		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -9,13 +8,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
@@ -187,66 +183,6 @@ func (s *Session) alterVSchema(sql []byte) error {
 	discovery.WaitForChange(s.ctx, changed)
 	s.AddWarnings(s.awaitIndexes())
 	return s.sendOK()
-}
-
-// lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the database.
-func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
-	if st.Unlock && !s.back.Tx.Locked() {
-		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
-	}
-	// Both statements commit implicitly, which a server would do for its own shard only.
-	if err := s.back.Commit(); err != nil {
-		return s.fail(err)
-	}
-	if st.Unlock {
-		return s.sendOutcome(s.back.UnlockTables())
-	}
-	// Every shard gets the whole statement, so all tables must be in one database.
-	db := snap.Databases[s.back.Route.Scope.Database]
-	if len(st.Tables) > 0 && st.Tables[0].Schema.Name != "" {
-		db = snap.Databases[st.Tables[0].Schema.Name]
-	}
-	if db == nil {
-		return s.fail(errcode.New(errcode.NoDatabase))
-	}
-	for _, t := range st.Tables {
-		if t.Schema.Name != "" && t.Schema.Name != db.Name {
-			return s.fail(errcode.New(errcode.CrossKeyspace, db.Name+", "+t.Schema.Name))
-		}
-	}
-	withLookups := withLookupLocks(snap.VSchema.Database(db.Name), st, sql)
-	return s.sendOutcome(s.back.LockTables(db.Shards, withLookups))
-}
-
-// withLookupLocks adds the lookup tables of the locked tables to LOCK TABLES, because a connection
-// can use only the tables that it has locked. k may be nil.
-func withLookupLocks(db *vschema.Database, st *parse.LockTablesStmt, sql []byte) string {
-	if db == nil || len(st.Tables) == 0 {
-		return string(sql)
-	}
-	// A write to a table also writes to its lookup tables.
-	mode := " READ, "
-	if st.Write {
-		mode = " WRITE, "
-	}
-	added, locked := "", map[string]bool{}
-	for _, name := range st.Tables {
-		locked[name.Name.Name] = true
-	}
-	for _, name := range st.Tables {
-		for _, cv := range cmp.Or(db.Table(name.Name.Name), &vschema.Table{}).ColumnVindexes {
-			if lookup, ok := cv.Vindex.(vindex.Lookup); !ok || lookup.Table().Autocommit {
-				continue // another connection writes it
-			}
-			// A lookup table in another database has its own connections, which need no lock.
-			if t := cv.Lookup; t != nil && t.Database == db && !locked[t.Name] {
-				added += value.Ident(t.Name) + mode
-				locked[t.Name] = true
-			}
-		}
-	}
-	at := st.Tables[0].Start
-	return string(sql[:at]) + added + string(sql[at:])
 }
 
 // kill runs KILL [QUERY] id.

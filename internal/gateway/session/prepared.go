@@ -109,7 +109,9 @@ func (s *Session) prepareOnce(t *text) error {
 		}
 		if described, database := planner.Describe(sql, tree, s.env(snap)); described != nil {
 			sql = described
-			p = &plan.Plan{Fast: &plan.Fast{Database: database}}
+			if p.Fast == nil || p.Fast.Database != database { // otherwise only its shard may have all tables
+				p = &plan.Plan{Fast: &plan.Fast{Database: database}}
+			}
 		}
 	}
 	to, err := s.back.DescribeTarget(snap, p) // all shards have the same schema

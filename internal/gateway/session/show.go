@@ -1,10 +1,12 @@
 package session
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -25,7 +27,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	case "WARNINGS", "ERRORS":
 		return s.showConditions(st, sql)
 	}
-	return s.sendTextResult(localShow(st, &showContext{
+	result := localShow(st, &showContext{
 		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: s.visibleClients,
@@ -36,7 +38,23 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 			}
 			return stats
 		},
-	}))
+	})
+	listsDatabases := showKind(st) == "DATABASES" || showKind(st) == "SCHEMAS"
+	if listsDatabases && st.Where != nil {
+		return s.filterDatabases(result, st.Where.Range().Text(sql))
+	}
+	return s.sendTextResult(result)
+}
+
+// filterDatabases replaces SHOW DATABASES WHERE with a query, by which any server evaluates the
+// condition on the names in all.
+func (s *Session) filterDatabases(all *textResult, condition []byte) error {
+	rows := rewrite.Rows{Columns: []string{"Database VARCHAR(64)"}}
+	for _, row := range all.Rows {
+		rows.Values = append(rows.Values, []any{row[0].Text})
+	}
+	s.stmt.replaceSource(fmt.Appendf(nil, "SELECT * FROM %s WHERE %s", rows.Table("SCHEMATA"), condition))
+	return errRestart
 }
 
 // showVariables returns one server's variables, overriding those that the gateway defines.

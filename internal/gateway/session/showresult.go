@@ -141,8 +141,8 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 }
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
-	names := append(f.databases(), "information_schema", "performance_schema",
-		"mysql", "sys")
+	// No user has a privilege on mysql or sys, and mysqldump would try to dump them.
+	names := append(f.databases(), "information_schema", "performance_schema")
 	slices.Sort(names)
 	title := "Database"
 	if st.HasLike {

@@ -66,7 +66,7 @@ func formatTextResult(t *textResult) string {
 
 func TestLocalShow(t *testing.T) {
 	for sql, want := range map[string]string{
-		"SHOW DATABASES":          "Database\ninformation_schema\nmysql\nperformance_schema\nshop\nsys",
+		"SHOW DATABASES":          "Database\ninformation_schema\nperformance_schema\nshop",
 		"show schemas like 's%'":  "Database (s%)\nshop\nsys",
 		"SHOW WARNINGS":           "Level|Code|Message\nNote|1051|n\nError|1062|e",
 		"SHOW ERRORS":             "Level|Code|Message\nError|1062|e",

@@ -388,7 +388,9 @@ func (x *code) divides(tree *logical.Tree) bool {
 	switch tree.Root.Node.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
 		// Each shard would apply a LIMIT on its own.
-		return x.everyShard && tree.Root.Limit == nil && tree.Scatter() != nil
+		isDivisible := x.everyShard && tree.Root.Limit == nil
+		// The placement of another database's table can change without a check of this code.
+		return isDivisible && !tree.SpansDatabases() && tree.Scatter() != nil
 	}
 	return false
 }

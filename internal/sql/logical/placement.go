@@ -1,6 +1,7 @@
 package logical
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -13,8 +14,10 @@ import (
 // Target describes the shards that a statement or route runs on. With only Database set, it means
 // all shards.
 type Target struct {
-	Database *vschema.Database // nil if no table of a database is used
-	Any      bool              // every shard has all the rows
+	// Database is the default database of the query, or nil if no table of a database is used. The
+	// shards have all the other databases of its tables too.
+	Database *vschema.Database
+	Any      bool // every shard has all the rows
 	Pinned   []byte
 	Key      *shardkey.Key
 	Lookup   *vschema.Table   // the table behind Key, if that is a lookup vindex
@@ -59,24 +62,6 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 	return keys
 }
 
-// databaseOf returns the database of the sources. ok is false if no server has all of them.
-func databaseOf(sources []*semantics.Source) (database *vschema.Database, ok bool) {
-	for _, s := range sources {
-		if s.Table == nil {
-			continue
-		}
-		if database != nil && database != s.Table.Database {
-			return nil, false
-		}
-		// The copy of a view on the servers does not follow routing rules.
-		if s.Block.View != nil && s.Table.Name != s.Ref.Table.Name.Name {
-			return nil, false
-		}
-		database = s.Table.Database
-	}
-	return database, true
-}
-
 // distributed reports whether a shard may lack some rows of the table.
 func distributed(s *semantics.Source) bool {
 	return s.Kind == semantics.Sharded || s.Kind == semantics.Pinned
@@ -97,19 +82,40 @@ func (t *Tree) constants(k key) (values []semantics.Expr) {
 
 // SingleShard returns the one shard that has all relevant rows of the sources, or nil.
 func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
-	database, ok := databaseOf(sources)
+	databases, ok := databasesOf(sources)
 	if !ok {
 		return nil
 	}
+	target := t.shardOfRows(sources, databases)
+	if len(databases) < 2 {
+		return target
+	}
+	// The shard must have every database. The first one comes last, so that it is the result's.
+	for _, db := range slices.Backward(databases) {
+		target = target.Through(db)
+	}
+	return target
+}
+
+// shardOfRows is SingleShard, but ignores that a compact database is only on its home.
+func (t *Tree) shardOfRows(sources []*semantics.Source, databases []*vschema.Database) *Target {
 	// Reference tables are on every shard, so only the others constrain the choice.
 	placed := slices.DeleteFunc(slices.Clone(sources), func(s *semantics.Source) bool { return !distributed(s) })
 	if len(placed) == 0 {
-		return &Target{Database: database, Any: true}
+		return &Target{Database: cmp.Or(databases...), Any: true}
 	}
 	first, rest := placed[0], placed[1:]
-	// Different keyspace IDs may share a shard today, but not after a reshard.
+	database := first.Table.Database
 	if id := first.Table.Pinned; len(id) > 0 {
-		if all(rest, func(s *semantics.Source) bool { return slices.Equal(s.Table.Pinned, id) }) {
+		isWithFirst := func(s *semantics.Source) bool {
+			// Tables of one database that belong together have the same ID, whereas the homes of
+			// two databases hardly ever do.
+			if len(databases) == 1 || s.Kind != semantics.Pinned {
+				return slices.Equal(s.Table.Pinned, id)
+			}
+			return ShareShard(database, id, s.Table.Database, s.Table.Pinned)
+		}
+		if all(rest, isWithFirst) {
 			return &Target{Database: database, Pinned: id}
 		}
 	}
@@ -120,7 +126,7 @@ func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
 			continue
 		}
 		agrees := func(other key) bool {
-			return shardkey.Colocated(k.Key, other.Key) && slices.EqualFunc(values, t.constants(other), t.ctx.SameValue)
+			return shardkey.SameShard(k.Key, other.Key) && slices.EqualFunc(values, t.constants(other), t.ctx.SameValue)
 		}
 		if all(rest, func(s *semantics.Source) bool { return slices.ContainsFunc(t.keysOf(s), agrees) }) {
 			return &Target{Database: database, Key: k.Key, Values: values}
@@ -140,12 +146,22 @@ type locality struct {
 
 // colocate tries to prove that all sources are local to the drivers. It returns nil if it cannot.
 func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
-	if _, ok := databaseOf(slices.Concat(drivers, sources)); !ok {
+	together := slices.Concat(drivers, sources)
+	databases, ok := databasesOf(together)
+	if !ok {
 		return nil
 	}
 	l := &locality{Tree: t, local: map[*semantics.Source]bool{}}
 	for _, s := range drivers {
 		l.add(s)
+	}
+	// The drivers decide where the query goes, so one of them must lead to the common shard.
+	if len(databases) > 1 && slices.ContainsFunc(drivers, isOnOneShard) && t.SingleShard(together) != nil {
+		for _, s := range sources {
+			l.local[s] = s.Kind != semantics.System
+		}
+	} else if len(databases) > 1 && len(sources) > 0 && slices.ContainsFunc(databases, isCompact) {
+		return nil
 	}
 	// Each local table brings keys to which others may be tied, so repeat until none is added.
 	for progress := true; progress; {
@@ -222,7 +238,7 @@ func (l *locality) tied(k key) bool {
 		return len(valuesX) == 1 && len(valuesY) == 1 && l.ctx.SameValue(valuesX[0], valuesY[0])
 	}
 	return slices.ContainsFunc(l.keys, func(local key) bool {
-		return shardkey.Colocated(k.Key, local.Key) && slices.EqualFunc(k.columns, local.columns, equal)
+		return shardkey.SameShard(k.Key, local.Key) && slices.EqualFunc(k.columns, local.columns, equal)
 	})
 }
 
@@ -293,6 +309,9 @@ func (t *Tree) Scatter() *Scatter {
 		if len(d.drivers) == 1 { // the arms of a UNION ALL may each need other shards
 			out.Target = t.target(t.home[d.drivers[0]].Inputs)
 		}
+		// The databases are all spread here, so any of them leads to the same shards.
+		databases, _ := databasesOf(t.Sources)
+		out.Database = databases[0]
 		return out
 	}
 	return nil
@@ -366,7 +385,8 @@ func (t *Tree) target(inputs []*semantics.Source) Target {
 		return *one
 	}
 	// The tables are co-located, so a condition on any of them selects the shards for all.
-	database, _ := databaseOf(inputs)
+	databases, _ := databasesOf(inputs)
+	database := cmp.Or(databases...)
 	best := Target{Database: database, Inputs: inputs}
 	for _, s := range inputs {
 		for _, k := range t.keysOf(s) {
@@ -428,8 +448,8 @@ func (t *Tree) VindexOn(c *semantics.Column) (*shardkey.Key, *vschema.Table) {
 	return nil, nil
 }
 
-// SpansDatabases reports whether no server has the definitions of all tables.
+// SpansDatabases reports whether a server may lack the definition of one of the tables.
 func (t *Tree) SpansDatabases() bool {
-	_, ok := databaseOf(t.Sources)
-	return !ok
+	databases, ok := databasesOf(t.Sources)
+	return !ok || len(databases) > 1
 }

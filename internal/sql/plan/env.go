@@ -47,7 +47,8 @@ type Env struct {
 	// cached.
 	Variables map[string]string
 
-	Hidden []string // databases that information_schema must omit for this user
+	// Visible reports whether information_schema may show a database to the user. Nil allows all.
+	Visible func(database string) bool
 	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
 	// statement may use; see upgrade.Feature.Require.
 	ClusterVersion fact.Fact[upgrade.Version]

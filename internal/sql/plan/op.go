@@ -25,7 +25,7 @@ const (
 	DestIn                               // the shards of the values of a list
 	DestPinned                           // the shard of a fixed keyspace id
 	DestOneShard                         // a shard by name
-	DestEachDatabase                     // one shard per database, for information_schema queries
+	DestEachDatabase                     // the shards that describe some databases in information_schema
 	DestIndex                            // the shards that a global index names, or all
 )
 

@@ -1,6 +1,8 @@
 package plan
 
 import (
+	"cmp"
+	"encoding/hex"
 	"slices"
 	"strings"
 
@@ -39,7 +41,8 @@ type Bindings struct {
 	Src           []byte
 	Slots         []parse.Slot
 	List          []int    // indexes of the list's members to write; nil writes all
-	Database      string   // the database that the shard reports; "" if hidden from the client
+	Databases     []string // the databases that the shard reports
+	ExactNames    bool     // their names are compared with regard to case and accents
 	SystemSchemas bool     // the shard also reports the system schemas
 	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
 	Tables        []string // quoted names of the temporary tables of a Gather
@@ -71,8 +74,12 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
+			dst = append(dst, NameList(f.Databases)...)
+			// One explicit collation decides the comparisons with the whole list.
+			if f.ExactNames {
+				dst = append(dst, ", _utf8mb3'' COLLATE utf8mb3_bin"...)
+			}
 			// All servers have the system schemas, so only one of them reports those.
-			dst = append(dst, QuoteText(f.Database)...)
 			if f.SystemSchemas {
 				dst = append(dst, ", "+SystemSchemas...)
 			}
@@ -181,6 +188,19 @@ const SystemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys
 
 // QuoteText writes a name as a string literal that means the same in every sql_mode.
 func QuoteText(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+
+// NameList writes the members of an IN list of database names, which are in UTF-8. They mean the
+// same in every sql_mode and character set. Without names, the list matches no database.
+func NameList(names []string) string {
+	literals := make([]string, len(names))
+	for i, name := range names {
+		literals[i] = QuoteText(name)
+		if strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r > '~' }) {
+			literals[i] = "_utf8mb4 x'" + hex.EncodeToString([]byte(name)) + "'"
+		}
+	}
+	return cmp.Or(strings.Join(literals, ", "), "''")
+}
 
 // Substitute replaces each question mark in template with e.
 func Substitute(template string, e *Text) *Text {

@@ -27,7 +27,7 @@ type builder struct {
 	guards           []plan.Guard
 	seen             map[string]bool   // the tables used, as "database.table"
 	needsParamValues bool              // parameter values affect more than routing
-	private          bool              // the plan depends on Env.Hidden
+	private          bool              // the plan depends on Env.Visible
 	exactLimit       bool              // see props.Statement
 	keptCalls        []*parse.FuncCall // likewise
 

@@ -32,6 +32,14 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	if !readsOtherDatabase && (!database.Sharded || a.limitsToZero()) {
 		return nil, nil
 	}
+	// The home of a compact database may have all the rows, under the names in the statement.
+	isRedirected := func(s *semantics.Source) bool {
+		return s.Table != nil && (s.Schema != s.Table.Database.Name || s.Ref.Table.Name.Name != s.Table.Name)
+	}
+	mayRunWhole := !database.Sharded && !slices.ContainsFunc(a.Sources, isRedirected)
+	if mayRunWhole && a.SingleShard(a.Sources).Through(database) != nil {
+		return nil, nil
+	}
 	if _, err := b.table(x.Tables[0]); err != nil { // the INSERT needs the table's vindexes
 		return nil, err
 	}

@@ -25,9 +25,12 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	}
 	if x.Query != nil && x.Object == "VIEW" {
 		// Each shard stores the view, and so must have all its tables.
-		if err := b.checkView(x.Query, database.Name); err != nil {
+		if err := b.checkView(x, database); err != nil {
 			return nil, err
 		}
+	}
+	if err := b.checkCodeBeside(x, database); err != nil {
+		return nil, err
 	}
 	// A temporary table belongs to one connection, and so cannot span shards.
 	if x.Temporary && database.Sharded {
@@ -43,10 +46,11 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	dependents := b.truncateDependents(x, database)
 	if !database.Sharded && dependents == nil {
 		fast := &plan.Fast{Database: database.Name, Kind: plan.Unsharded}
+		fast.Rewrite = b.ddlEdits(x, database).rewrite(b.statementSpan())
 		return &plan.Plan{Class: plan.DDL, Fast: fast, Reason: "unsharded keyspace"}, nil
 	}
 
-	text := (&editor{b: b}).compile(b.statementSpan())
+	text := b.ddlEdits(x, database).compile(b.statementSpan())
 	switch x.Verb {
 	case "CHECKSUM":
 		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE",
@@ -74,7 +78,8 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	}, nil
 }
 
-// ddlDatabase returns the database of a schema change. All tables must be in the same database.
+// ddlDatabase returns the default database for a schema change. One server must have all its
+// tables.
 func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 	names := map[string]bool{}
 	for _, t := range x.Tables {
@@ -110,13 +115,23 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		names[b.env.Database] = true
 	}
 	list := slices.Sorted(maps.Keys(names))
-	// One statement cannot run on the servers of two databases.
-	if len(list) > 1 {
-		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
-	}
-	database := b.database(list[0])
+	database := b.database(b.defaultAmong(list))
 	if database == nil {
-		return nil, errcode.New(errcode.NoSuchDatabase, list[0])
+		return nil, errcode.New(errcode.NoSuchDatabase, b.defaultAmong(list))
+	}
+	for _, name := range list {
+		other := b.database(name)
+		switch {
+		case other == database:
+		case other == nil:
+			return nil, errcode.New(errcode.NoSuchDatabase, name)
+		// The tables of a spread database have definitions and placements that must change with them.
+		case other.Keyspace != database.Keyspace || other.Sharded || database.Sharded:
+			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
+		case !isWherever(other, database):
+			return nil, errcode.New(errcode.NotBeside, x.Verb+" "+x.Object+" in "+database.Name, "database "+name,
+				"run pelorus database move "+name+" --beside "+database.Name)
+		}
 	}
 	return database, nil
 }
@@ -185,13 +200,16 @@ func (b *builder) databaseDDL(x *parse.DDLStmt, name string) (*plan.Plan, error)
 }
 
 // checkView refuses to create a view that its database's servers could not store.
-func (b *builder) checkView(q parse.Query, database string) error {
-	bound, _ := semantics.Bind(b.src, q, b.names()) // the servers report missing tables
+func (b *builder) checkView(x *parse.DDLStmt, database *vschema.Database) error {
+	bound, _ := semantics.Bind(b.src, x.Query, b.names()) // the servers report missing tables
 	for _, s := range bound.Sources {
 		// The tables of an existing view are that view's concern.
 		named := s.Table != nil && s.Block != nil && s.Block.View == nil
-		if named && s.Table.Database.Name != database {
-			return errcode.New(errcode.CrossKeyspace, database+", "+s.Table.Database.Name)
+		if !named {
+			continue
+		}
+		if err := checkBeside("view "+x.Tables[0].Name.Name, database, s.Table); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -25,6 +25,10 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, data
 		return nil, ""
 	}
 	if a.SpansDatabases() {
+		// The shards that run the statement have all its tables.
+		if shards := a.route(); shards != nil {
+			return a.qualify().compile(a.b.statementSpan()).Append(nil, src, nil), shards.database
+		}
 		// The target of an UPDATE or DELETE must stay a real table.
 		if text, database = describeModify(src, stmt, env); text != nil {
 			return text, database

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // edit replaces a span of the statement; an empty span inserts.
@@ -22,6 +23,10 @@ type edit struct {
 
 // editor collects edits of one statement and compiles them to a Text.
 type editor struct {
+	// defaultDatabase is set for a text that may run in another database than that of its
+	// unqualified tables; see qualifyTable.
+	defaultDatabase *vschema.Database
+
 	b     *builder
 	edits []edit
 }

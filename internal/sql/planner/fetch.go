@@ -75,7 +75,8 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	}
 
 	expr := func(u *semantics.Unit, n parse.Node) *plan.Text { return g.shardText(r, u, n) }
-	w := joinWriter{source: g.shardTable, column: columnName, expr: expr, pushed: true}
+	source := func(s *semantics.Source) *plan.Text { return g.shardTable(r, s) }
+	w := joinWriter{source: source, column: columnName, expr: expr, pushed: true}
 	where := w.conditions(&r.Join)
 	// The final query still evaluates the conditions from which these follow.
 	for _, filter := range r.Implied {
@@ -142,14 +143,18 @@ func (g *gatherer) grouping(r *logical.Route) *plan.Text {
 }
 
 // shardTable returns a table for the FROM clause of a route, with its alias and index hints.
-func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
+func (g *gatherer) shardTable(r *logical.Route, s *semantics.Source) *plan.Text {
 	// TABLE t cannot have an alias, but the route's columns need one after a routing rule.
 	if _, ok := s.Node.(*parse.TableStmt); ok && s.Table != nil {
-		return plan.FixedText(value.Ident(s.Table.Name) + " AS " + value.Ident(s.Name))
+		name := value.Ident(s.Table.Name)
+		if s.Table.Database != r.Target.Database {
+			name = value.Ident(s.Table.Database.Name) + "." + name
+		}
+		return plan.FixedText(name + " AS " + value.Ident(s.Name))
 	}
-	ed := &editor{b: g.owner(s.Block.Unit)}
+	ed := &editor{b: g.owner(s.Block.Unit), defaultDatabase: r.Target.Database}
 	if s.Kind == semantics.System {
-		// Each server must report only its own database; see routeSystem.
+		// Each server must report only the databases that it serves; see routeSystem.
 		ed.filterDatabases(s, plan.SchemasText())
 	} else {
 		ed.qualifyTable(s)
@@ -160,7 +165,7 @@ func (g *gatherer) shardTable(s *semantics.Source) *plan.Text {
 // shardText returns an expression for r's query. It qualifies the columns of r, whose names may
 // have depended on USING, on an alias or on the scope of an ON clause.
 func (g *gatherer) shardText(r *logical.Route, u *semantics.Unit, root parse.Node) *plan.Text {
-	ed := &editor{b: g.owner(u)}
+	ed := &editor{b: g.owner(u), defaultDatabase: r.Target.Database}
 	parse.Walk(root, func(n parse.Node) bool {
 		if s := u.Tables[n]; s != nil { // of a subquery
 			ed.qualifyTable(s)

@@ -92,6 +92,7 @@ func (g *gatherer) chooseServer() error {
 			preferred = database.Name
 		}
 	}
+	hasTables := len(required) > 0
 	g.Walk(g.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
 		if !ok || !props.IsStored(f, env.Mode) {
@@ -105,11 +106,15 @@ func (g *gatherer) chooseServer() error {
 		return true
 	})
 	names := slices.Sorted(maps.Keys(required))
-	// No server has the functions or temporary tables of two databases.
+	server := cmp.Or(names...)
 	if len(names) > 1 {
-		return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
+		// The final query names the temporary tables and clones without their databases.
+		if hasTables || !g.b.isServerOfAll(names) {
+			return errcode.New(errcode.CrossKeyspace, strings.Join(names, ", "))
+		}
+		server = g.b.defaultAmong(names)
 	}
-	g.op.Database = cmp.Or(cmp.Or(names...), preferred)
+	g.op.Database = cmp.Or(server, preferred)
 	if g.op.Database == "" {
 		g.op.Database = g.anyDatabase()
 	}

@@ -117,8 +117,15 @@ func (ins *insertPlanner) pushSelect() *plan.Plan {
 	// The copied column must be the source's own sharding key, under an equivalent vindex.
 	source := from.Source.Table
 	if source.Primary().Index(from.Name) != 0 ||
-		!shardkey.Colocated(b.env.Key(table, table.Primary()), b.env.Key(source, source.Primary())) {
+		!shardkey.SameShard(b.env.Key(table, table.Primary()), b.env.Key(source, source.Primary())) {
 		return nil
+	}
+	// The query has chosen the default database without regard to the table that receives its rows.
+	if table.Database.Name == b.env.Database {
+		shards.database = b.env.Database
+		if shards.singleShard() {
+			shards.fast.Database = b.env.Database
+		}
 	}
 	if shards.singleShard() {
 		return b.push(plan.Write, shards, ins.ed.rewrite(b.statementSpan()))

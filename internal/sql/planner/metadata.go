@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // The conditions of a query on information_schema decide which databases it asks, and so which may
@@ -73,7 +74,7 @@ func (a *analysis) neededDatabases() metadataDatabases {
 	}
 	n := &narrower{
 		analysis: a, candidates: metadataDatabases{}, parents: map[string][]string{},
-		constants: map[semantics.Expr]constantName{},
+		constants: map[semantics.Expr]constantName{}, contents: map[columnOf]map[string]bool{},
 	}
 	for _, s := range tables {
 		n.candidates[s] = serving
@@ -104,6 +105,14 @@ type narrower struct {
 	candidates metadataDatabases
 	parents    map[string][]string // see namesIn
 	constants  map[semantics.Expr]constantName
+	contents   map[columnOf]map[string]bool // see mayContain
+	byHome     map[[2]string][]string       // the databases with a keyspace and a home
+}
+
+// columnOf stands for the columns of a table that have a role.
+type columnOf struct {
+	table *semantics.Source
+	role  schemaRole
 }
 
 // narrow makes one pass over the tables, and reports whether it has removed a database. Another
@@ -119,6 +128,7 @@ func (n *narrower) narrow(tables []*semantics.Source) (changed bool) {
 		})
 		changed = changed || len(remaining) < len(n.candidates[s])
 		n.candidates[s] = remaining
+		clear(n.contents)
 	}
 	return changed
 }
@@ -129,8 +139,8 @@ func (n *narrower) namesIn(database string, role schemaRole) []string {
 		return []string{database}
 	}
 	if n.parents[database] == nil {
-		// A parent in another database needs an external server, or foreign_key_checks = 0.
-		names := []string{database}
+		// The catalog may lack the database. Servers keep the keys between those with one home.
+		names := slices.Clone(n.beside(database))
 		for _, table := range n.b.env.Catalog.Database(database).Tables() {
 			for _, key := range table.ForeignKeys {
 				if key.ParentDatabase != "" && !slices.Contains(names, key.ParentDatabase) {
@@ -149,11 +159,29 @@ func (n *narrower) mayContain(s *semantics.Source, column, name string) bool {
 	if role == noSchema || semantics.IsSystemSchema(name) { // every query sees the system schemas
 		return true
 	}
-	return slices.ContainsFunc(n.candidates[s], func(database string) bool {
-		return slices.ContainsFunc(n.namesIn(database, role), func(other string) bool {
-			return strings.EqualFold(other, name)
-		})
-	})
+	// A join asks this for each database, of which there may be thousands.
+	key := columnOf{s, role}
+	if n.contents[key] == nil {
+		n.contents[key] = map[string]bool{}
+		for _, database := range n.candidates[s] {
+			for _, other := range n.namesIn(database, role) {
+				n.contents[key][strings.ToLower(other)] = true
+			}
+		}
+	}
+	return n.contents[key][strings.ToLower(name)]
+}
+
+// beside returns the databases that have the same home as one, including itself.
+func (n *narrower) beside(database string) []string {
+	homeOf := func(db *vschema.Database) [2]string { return [2]string{db.Keyspace, string(db.Home)} }
+	if n.byHome == nil {
+		n.byHome = map[[2]string][]string{}
+		for _, db := range n.b.env.VSchema.Databases() {
+			n.byHome[homeOf(db)] = append(n.byHome[homeOf(db)], db.Name)
+		}
+	}
+	return n.byHome[homeOf(n.b.database(database))]
 }
 
 // constantName is an expression that is compared with a database name.

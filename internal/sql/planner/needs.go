@@ -490,7 +490,7 @@ func gathers(o plan.Op) bool {
 // hidden reports whether the user must not learn of a database. A plan that depends on that is not
 // shared.
 func (b *builder) hidden(database string) bool {
-	hidden := slices.Contains(b.env.Hidden, database)
+	hidden := b.env.Visible != nil && !b.env.Visible(database)
 	b.root().private = b.root().private || hidden
 	return hidden
 }

@@ -54,6 +54,9 @@ func onlyShardOf(s *semantics.Source) *plan.Fast {
 
 // show sends SHOW to one shard of the database that the statement refers to.
 func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
+	if kind := showKind(x); kind == "PROCEDURE STATUS" || kind == "FUNCTION STATUS" {
+		return b.showRoutines(x)
+	}
 	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table)
 }
 

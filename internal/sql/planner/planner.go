@@ -29,6 +29,9 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	if edited && p.Fast != nil && p.Fast.Rewrite == nil {
 		p.Fast.Rewrite = (&editor{b: b}).compile(b.statementSpan())
 	}
+	if err := b.leaveDroppedDatabase(p, stmt); err != nil {
+		return nil, err
+	}
 	if err := b.placeStoredCode(p, stmt); err != nil {
 		return nil, err
 	}
@@ -48,7 +51,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	}
 	if p.Fast == nil {
 		p.Env = b.env
-		p.Env.Variables = nil // plans are shared between sessions
+		p.Env.Variables, p.Env.Visible = nil, nil // plans are shared between sessions
 	} else {
 		p.Fast.Choice = b.choiceOf(p)
 	}

@@ -108,7 +108,10 @@ func (e *editor) qualifyTable(s *semantics.Source) bool {
 		return false
 	}
 	// The names differ if a routing rule applies, or if the session has no default database.
-	if s.Schema == s.Table.Database.Name && s.Ref.Table.Name.Name == s.Table.Name {
+	hasItsName := s.Schema == s.Table.Database.Name && s.Ref.Table.Name.Name == s.Table.Name
+	isElsewhere := e.defaultDatabase != nil && e.defaultDatabase != s.Table.Database
+	lacksQualifier := isElsewhere && s.Ref.Table.Schema.Name == ""
+	if hasItsName && !lacksQualifier {
 		return false
 	}
 	e.replace(s.Ref.Table.Span, value.Ident(s.Table.Database.Name)+"."+value.Ident(s.Table.Name))

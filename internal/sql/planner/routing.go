@@ -34,13 +34,20 @@ func (a *analysis) route() *routing {
 	// One shard can run any clause. Several shards can run the statement only if no join or
 	// subquery crosses them, and the caller must still combine their results.
 	if target := a.SingleShard(a.Sources); target != nil {
+		if target = a.withFunctions(target); target == nil {
+			return nil
+		}
 		return a.routeSingle(target)
 	}
 	scatter := a.Scatter()
 	if scatter == nil {
 		return nil
 	}
-	shards := a.routeTo(&scatter.Target)
+	target := a.withFunctions(&scatter.Target)
+	if target == nil {
+		return nil
+	}
+	shards := a.routeTo(target)
 	shards.stages = scatter.Stages
 	switch {
 	case shards.dest.Lookup != nil && shards.byUniqueValue():

@@ -123,7 +123,7 @@ func sessionOf(t *testing.T, text string, mysql, mariadb plan.Env) (env plan.Env
 		case "berlin":
 			env.Conversion.TimeZone = "europe/berlin"
 		case "sees-only-shop":
-			env.Hidden = []string{"main", "archive"}
+			env.Visible = func(database string) bool { return database != "main" && database != "archive" }
 		case "@c=7":
 			env.Variables = map[string]string{"c": "7"}
 		default:

@@ -59,9 +59,10 @@ func (a *analysis) metadataTables() []*semantics.Source {
 }
 
 // routeSystem adjusts a query's routing for information_schema. It also returns the edits for the
-// shards. Each server knows only its own database and has a sidecar database that clients must not
-// see. One server per database therefore returns the rows for that database. A nil routing, as
-// argument or result, means that the query must be gathered.
+// shards. A server knows only some databases. It also has some that clients must not see: the
+// sidecar, and those that are being copied, created or dropped. Each database's rows therefore come
+// from one of its serving shards. A nil routing, as argument or result, means that the query must
+// be gathered.
 func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	tables := a.metadataTables()
 	if len(tables) == 0 || shards == nil {
@@ -92,8 +93,12 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 			}
 			shards = &routing{fast: a.b.anyShard(names[0])}
 		}
-		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.QuoteText(cmp.Or(names...)))
+		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.NameList(names))
 		shards.reason = "one server returns its own metadata"
+	case a.isMetadataOfOneShard(names):
+		shards = &routing{fast: a.b.anyShard(a.b.defaultAmong(names)), reason: "one server has all the databases"}
+		databases = plan.FixedText(plan.SystemSchemas + ", " + plan.NameList(names))
+		a.b.root().private = true // another user may see fewer
 	case len(a.Sources) == 1 && tables[0].Block == top:
 		// The databases divide the rows as shards do, but no key keeps a group on one server.
 		shards = routeEachDatabase(names)
@@ -118,6 +123,67 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 		return strings.EqualFold(t.Schema.Name, "information_schema")
 	})
 	return shards, ed
+}
+
+// isMetadataOfOneShard reports whether the query reads only system tables, and all the databases
+// have the same single shard.
+func (a *analysis) isMetadataOfOneShard(databases []string) bool {
+	hasUserTables := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
+	if hasUserTables || props.UsesOf(a.Root.Node, a.b.env.Mode)&props.CallsStored != 0 {
+		return false
+	}
+	first := a.b.database(databases[0])
+	return all(databases, func(name string) bool {
+		db := a.b.database(name)
+		return db.Keyspace == first.Keyspace && len(db.Shards) == 1 && db.Shards[0].Name == first.Shards[0].Name
+	})
+}
+
+// showRoutines plans SHOW PROCEDURE STATUS or SHOW FUNCTION STATUS, which list the routines of all
+// databases.
+func (b *builder) showRoutines(x *parse.ShowStmt) (*plan.Plan, error) {
+	// Tools ask for one database, which needs only its own shard.
+	if name := b.routineDatabase(x.Where); b.database(name) != nil && !b.hidden(name) {
+		return b.onDatabase(name, plan.Show, "the condition names the database")
+	}
+	text := plan.Wrap("SHOW "+x.What+" WHERE Db IN (", plan.SchemasText(), ")")
+	switch {
+	case x.Where != nil:
+		text.Add(plan.Wrap(" AND (", (&editor{b: b}).compile(x.Where.Range()), ")"))
+	case x.HasLike:
+		text.AddFixed(" AND Name LIKE " + plan.NameList([]string{x.Like}))
+	}
+	shards := routeEachDatabase(b.databaseNames())
+	return &plan.Plan{
+		Class: plan.Show, Root: &plan.Route{Database: shards.database, Dest: shards.dest, Text: text}, NoCache: true,
+		Reason: shards.reason,
+	}, nil
+}
+
+// routineDatabase returns the name that a condition, which may be nil, requires of the column Db.
+// It returns "" if there is none.
+func (b *builder) routineDatabase(condition parse.Expr) string {
+	x, ok := semantics.Unparen(condition).(*parse.Binary)
+	if !ok {
+		return ""
+	}
+	if x.Op == "AND" {
+		return cmp.Or(b.routineDatabase(x.Left), b.routineDatabase(x.Right))
+	}
+	column, isColumn := x.Left.(*parse.ColumnRef)
+	if x.Op != "=" || !isColumn || !strings.EqualFold(column.Name.Name, "Db") {
+		return ""
+	}
+	ref, ok := b.valueOf(x.Right)
+	if !ok || ref.Param >= 0 {
+		return ""
+	}
+	v, err := ref.Resolve(b.src, b.slots, nil)
+	if err != nil || v.Kind != vindex.Text {
+		return ""
+	}
+	b.private = true // another name needs another plan
+	return string(v.Raw)
 }
 
 // routeEachDatabase returns the routing to one shard of each of the databases.

@@ -35,6 +35,7 @@ type Session struct {
 type Key struct {
 	vindex   vindex.Vindex
 	database string
+	keyspace string
 	columns  []column
 	exact    bool
 }
@@ -42,7 +43,7 @@ type Key struct {
 // New returns the key for one of t's column vindexes. A column that the catalog lacks is not
 // converted.
 func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Session) *Key {
-	k := &Key{vindex: cv.Vindex, database: t.Database.Name, exact: true}
+	k := &Key{vindex: cv.Vindex, database: t.Database.Name, keyspace: t.Database.Keyspace, exact: true}
 	database := c.Database(t.Database.Name)
 	table := database.Table(t.Name)
 	for i, name := range cv.Columns {
@@ -141,9 +142,13 @@ func (k *Key) Accepts(i int, t *catalog.Type) bool {
 	return c.Type == nil || t != nil && c.comparesLike(t, false)
 }
 
-// Colocated reports whether rows whose key columns compare as equal are on the same shard.
-func Colocated(a, b *Key) bool {
-	sameMapping := a.database == b.database && vindex.Equivalent(a.vindex, b.vindex) && a.vindex.Unique()
+// Colocated reports whether rows whose key columns compare as equal are on the same shard of one
+// database.
+func Colocated(a, b *Key) bool { return a.database == b.database && SameShard(a, b) }
+
+// SameShard is like Colocated, but the tables may be in different databases of a keyspace.
+func SameShard(a, b *Key) bool {
+	sameMapping := a.keyspace == b.keyspace && vindex.Equivalent(a.vindex, b.vindex) && a.vindex.Unique()
 	if !sameMapping || !a.exact || !b.exact {
 		return false
 	}

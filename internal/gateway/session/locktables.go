@@ -1,0 +1,136 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// lockTables runs LOCK TABLES and UNLOCK TABLES. Each shard locks the tables that it has.
+func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
+	if st.Unlock && !s.back.Tx.Locked() {
+		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
+	}
+	// Both statements commit implicitly, which a server would do for its own shard only.
+	if err := s.back.Commit(); err != nil {
+		return s.fail(err)
+	}
+	// A new LOCK TABLES releases the old locks, also on the shards that it does not need.
+	if s.back.Tx.Locked() {
+		if err := s.back.UnlockTables(); err != nil || st.Unlock {
+			return s.sendOutcome(err)
+		}
+	}
+	locks, err := tableLocksOf(snap, s.back.Route.Scope.Database, st, sql, s.back.Mode)
+	if err != nil {
+		return s.fail(err)
+	}
+	for _, shard := range locksByShard(append(lookupLocks(snap, locks, st.Write), locks...)) {
+		text := "LOCK TABLES " + strings.Join(shard.items, ", ")
+		if err := s.back.LockTables([]*discovery.Shard{shard.shard}, text); err != nil {
+			return s.fail(err)
+		}
+	}
+	return s.sendOK()
+}
+
+// tableLock is one item of LOCK TABLES.
+type tableLock struct {
+	database *discovery.Database
+	table    string
+	text     string // with the database, any alias and the type of the lock
+}
+
+// tableLocksOf returns the items of a statement in a session with the given database.
+func tableLocksOf(
+	snap *discovery.Snapshot, database string, st *parse.LockTablesStmt, sql []byte, mode parse.Mode,
+) (locks []tableLock, _ error) {
+	tokens := parse.Lexemes(sql, mode)
+	for _, t := range st.Tables {
+		name := cmp.Or(t.Schema.Name, database)
+		db := snap.Databases[name]
+		switch {
+		case name == "" || route.SystemSchema(name):
+			return nil, errcode.New(errcode.NoDatabase)
+		case db == nil:
+			return nil, errcode.New(errcode.NoSuchDatabase, name)
+		}
+		// The words are taken one by one, because an item can begin or end inside a versioned
+		// comment, as in mysqldump's READ /*!32311 LOCAL */.
+		words := []string{value.Ident(db.Name) + "." + string(t.Name.Text(sql))}
+		for len(tokens) > 0 && tokens[0].Start < t.End {
+			tokens = tokens[1:]
+		}
+		for ; len(tokens) > 0 && tokens[0].Word != "," && tokens[0].Word != ";"; tokens = tokens[1:] {
+			words = append(words, string(tokens[0].Text(sql)))
+		}
+		locks = append(locks, tableLock{db, t.Name.Name, strings.Join(words, " ")})
+	}
+	return locks, nil
+}
+
+// lookupLocks returns the locks for the lookup tables of the locked tables, because a connection
+// can use only the tables that it has locked. A write to a table also writes to its lookup tables.
+func lookupLocks(snap *discovery.Snapshot, locks []tableLock, write bool) (added []tableLock) {
+	mode := " READ"
+	if write {
+		mode = " WRITE"
+	}
+	locked := map[[2]string]bool{}
+	for _, l := range locks {
+		locked[[2]string{l.database.Name, l.table}] = true
+	}
+	for _, l := range locks {
+		db := snap.VSchema.Database(l.database.Name)
+		for _, cv := range cmp.Or(db.Table(l.table), &vschema.Table{}).ColumnVindexes {
+			if lookup, ok := cv.Vindex.(vindex.Lookup); !ok || lookup.Table().Autocommit {
+				continue // another connection writes it
+			}
+			// A lookup table in another keyspace has its own connections, which need no lock.
+			t := cv.Lookup
+			if t == nil || t.Database.Keyspace != db.Keyspace || locked[[2]string{t.Database.Name, t.Name}] {
+				continue
+			}
+			locked[[2]string{t.Database.Name, t.Name}] = true
+			text := value.Ident(t.Database.Name) + "." + value.Ident(t.Name) + mode
+			added = append(added, tableLock{snap.Databases[t.Database.Name], t.Name, text})
+		}
+	}
+	return added
+}
+
+// shardLocks has the items of LOCK TABLES for one shard.
+type shardLocks struct {
+	shard *discovery.Shard
+	items []string
+}
+
+// locksByShard divides locks among shards. All sessions get them in the same order, so that two of
+// them cannot deadlock.
+func locksByShard(locks []tableLock) (list []*shardLocks) {
+	byName := map[[2]string]*shardLocks{}
+	for _, l := range locks {
+		for _, sh := range l.database.Shards {
+			name := [2]string{sh.Keyspace.Name, sh.Name}
+			if byName[name] == nil {
+				byName[name] = &shardLocks{shard: sh}
+				list = append(list, byName[name])
+			}
+			byName[name].items = append(byName[name].items, l.text)
+		}
+	}
+	slices.SortFunc(list, func(a, b *shardLocks) int {
+		return cmp.Or(strings.Compare(a.shard.Keyspace.Name, b.shard.Keyspace.Name),
+			bytes.Compare(a.shard.Range.Start, b.shard.Range.Start))
+	})
+	return list
+}
