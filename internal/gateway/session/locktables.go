@@ -30,17 +30,31 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 			return s.sendOutcome(err)
 		}
 	}
-	locks, err := tableLocksOf(snap, s.back.Route.Scope.Database, st, sql, s.back.Mode)
+	tokens, wait := cutLockWait(parse.Lexemes(sql[:st.End], s.back.Mode), sql)
+	locks, err := tableLocksOf(snap, s.back.Route.Scope.Database, st, sql, tokens)
 	if err != nil {
 		return s.fail(err)
 	}
 	for _, shard := range locksByShard(append(lookupLocks(snap, locks, st.Write), locks...)) {
-		text := "LOCK TABLES " + strings.Join(shard.items, ", ")
+		text := "LOCK TABLES " + strings.Join(shard.items, ", ") + wait
 		if err := s.back.LockTables([]*discovery.Shard{shard.shard}, text); err != nil {
 			return s.fail(err)
 		}
 	}
 	return s.sendOK()
+}
+
+// cutLockWait removes MariaDB's WAIT n or NOWAIT from the tokens of LOCK TABLES, and returns its
+// text, which every shard needs.
+func cutLockWait(tokens parse.Cursor, sql []byte) (rest parse.Cursor, clause string) {
+	last := len(tokens) - 1
+	switch {
+	case tokens[last].Word == "NOWAIT":
+		return tokens[:last], " NOWAIT"
+	case tokens[last].Kind == parse.LexNumber:
+		return tokens[:last-1], " WAIT " + string(tokens[last].Text(sql))
+	}
+	return tokens, ""
 }
 
 // tableLock is one item of LOCK TABLES.
@@ -52,9 +66,8 @@ type tableLock struct {
 
 // tableLocksOf returns the items of a statement in a session with the given database.
 func tableLocksOf(
-	snap *discovery.Snapshot, database string, st *parse.LockTablesStmt, sql []byte, mode parse.Mode,
+	snap *discovery.Snapshot, database string, st *parse.LockTablesStmt, sql []byte, tokens parse.Cursor,
 ) (locks []tableLock, _ error) {
-	tokens := parse.Lexemes(sql, mode)
 	for _, t := range st.Tables {
 		name := cmp.Or(t.Schema.Name, database)
 		db := snap.Databases[name]
@@ -70,7 +83,7 @@ func tableLocksOf(
 		for len(tokens) > 0 && tokens[0].Start < t.End {
 			tokens = tokens[1:]
 		}
-		for ; len(tokens) > 0 && tokens[0].Word != "," && tokens[0].Word != ";"; tokens = tokens[1:] {
+		for ; len(tokens) > 0 && tokens[0].Word != ","; tokens = tokens[1:] {
 			words = append(words, string(tokens[0].Text(sql)))
 		}
 		locks = append(locks, tableLock{db, t.Name.Name, strings.Join(words, " ")})

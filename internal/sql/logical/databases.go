@@ -65,8 +65,8 @@ func ShareShard(a *vschema.Database, x []byte, b *vschema.Database, y []byte) bo
 	return i >= 0 && j >= 0 && a.Shards[i].Name == b.Shards[j].Name
 }
 
-// Through returns a target with db as its default database, for those of t's shards that can run the
-// query. It returns nil if the query needs a shard that lacks db, or if t is nil.
+// Through returns a target with db as its default database, for those of t's shards that can run
+// the query. It returns nil if the query needs a shard that lacks db, or if t is nil.
 func (t *Target) Through(db *vschema.Database) *Target {
 	switch {
 	case t == nil || t.Database == db:

@@ -125,7 +125,8 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		case other == database:
 		case other == nil:
 			return nil, errcode.New(errcode.NoSuchDatabase, name)
-		// The tables of a spread database have definitions and placements that must change with them.
+		// The tables of a spread database have definitions and placements that must change with
+		// them.
 		case other.Keyspace != database.Keyspace || other.Sharded || database.Sharded:
 			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 		case !isWherever(other, database):
