@@ -182,7 +182,8 @@ func (f *Flavor) DefaultCollation(charset string) string {
 // key, and whether a key can leave out the parent's columns.
 func (f *Flavor) HasImplicitForeignKeys() bool { return f.IsMariaDB() || f.mysqlAtLeast(9, 0, 0) }
 
-// NeedsUniqueParentKey reports whether a new foreign key must by default refer to a whole unique key.
+// NeedsUniqueParentKey reports whether a new foreign key must by default refer to a whole unique
+// key.
 func (f *Flavor) NeedsUniqueParentKey() bool { return f.mysqlAtLeast(8, 4, 0) }
 
 // AdvertisedVersion returns the version string that a gateway reports for such backend servers. It

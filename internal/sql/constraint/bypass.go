@@ -184,7 +184,8 @@ func (x *code) mayWrite(statement string) {
 		if t == nil || def == nil {
 			continue
 		}
-		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}), x.skipsRemoteKey(Write{Table: t, Event: Delete})))
+		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}),
+			x.skipsRemoteKey(Write{Table: t, Event: Delete})))
 		var columns []string
 		for _, c := range def.Columns {
 			columns = append(columns, c.Name)

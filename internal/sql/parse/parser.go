@@ -50,8 +50,8 @@ type parser struct {
 
 	opaque   []Span // see DDLStmt.Opaque
 	attempts int    // depth of the calls of attempt
-	// commentEnd is the end of a PlacementComment, which belongs to its statement even if it follows
-	// the last token.
+	// commentEnd is the end of a PlacementComment, which belongs to its statement even if it
+	// follows the last token.
 	commentEnd int
 
 	// headerOnly makes the tokenizer stop without an error at invalid text. See ParseHeader.

@@ -117,7 +117,8 @@ func (p *planner) partitioned() error {
 	if p.flavor.IsMariaDB() {
 		return wire.Errorf(errno.PartitionedForeignKey, "Partitioned tables do not support FOREIGN KEY")
 	}
-	return wire.Errorf(errno.PartitionedForeignKey, "Foreign keys are not yet supported in conjunction with partitioning")
+	return wire.Errorf(errno.PartitionedForeignKey,
+		"Foreign keys are not yet supported in conjunction with partitioning")
 }
 
 // parentIndex is like indexOn, but counts the columns of the primary key that InnoDB appends to
@@ -153,7 +154,8 @@ func compatible(a, b *catalog.Type) bool {
 		// A draft guesses this suffix for the default collation of the less common character sets.
 		isRare := a.Charset != "utf8mb4" && a.Charset != "latin1"
 		isGuess := strings.HasSuffix(a.Collation, "_general_ci") || strings.HasSuffix(b.Collation, "_general_ci")
-		return a.Collation == b.Collation || a.Charset == b.Charset && (isRare && isGuess)
+		mayBeEqual := a.Charset == b.Charset && isRare && isGuess
+		return a.Collation == b.Collation || mayBeEqual
 	}
 	return a.Base == b.Base
 }
@@ -317,8 +319,9 @@ func (p *planner) checkType(s keySide, i int, was, c *catalog.Column) error {
 	keepsLength := isInteger || isWidened || c.Length == was.Length // a display width does not count
 	// AUTO_INCREMENT renumbers a parent whose key is 0.
 	isRenumbered := s.isParent && c.AutoIncrement && !was.AutoIncrement
+	refusesRenumbering := !p.NoKeyChecks && !p.flavor.IsMariaDB()
 	keepsType := sameKind && keepsLength && compatible(&was.Type, &c.Type)
-	if keepsType && (p.NoKeyChecks || !isRenumbered || p.flavor.IsMariaDB()) {
+	if keepsType && !(isRenumbered && refusesRenumbering) {
 		return nil
 	}
 

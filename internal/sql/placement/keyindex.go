@@ -3,6 +3,7 @@ package placement
 import (
 	"cmp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -58,12 +59,23 @@ func (p *planner) rewriteKeys() error {
 	}
 	rewritten := p.dropGeneratedIndexes(def, declared)
 
+	// A server numbers the unnamed keys without counting the remote ones.
+	original := p.name(p.Tree.Tables[0])
+	lastNumber := 0
+	if old := p.before.Catalog.Table(original.database, original.table); old != nil && p.Tree.Verb != "CREATE" {
+		for _, local := range old.ForeignKeys {
+			lastNumber = max(lastNumber, generatedNumber(original.table, local.Name))
+		}
+	}
 	var indexed []*key
 	for i, k := range declared {
 		d := k.declared
-		// A server would not count the remote keys when it numbers a local one.
-		needsName := !k.remote && !d.isNamed && p.hasNumberedRemoteKey(k.child)
-		if !k.remote && !needsName {
+		number := generatedNumber(k.child.table, k.Name)
+		if !k.remote && d.isNamed {
+			continue
+		}
+		if !k.remote && number == lastNumber+1 {
+			lastNumber++
 			continue
 		}
 		var elements []string
@@ -75,13 +87,14 @@ func (p *planner) rewriteKeys() error {
 			elements = append(elements, "KEY "+name+"("+catalog.Idents(k.Columns)+")")
 			indexed = append(indexed, k)
 		}
-		if needsName {
+		// With its name, the key would give that name to its index. It therefore has its own, which
+		// a server does not drop when another one could take its place.
+		if !k.remote {
 			written := k.ForeignKey
 			written.ParentDatabase = d.Parent.Schema.Name
 			written.ParentTable = d.Parent.Name.Name
 			// A server renames such a key with its table, so it gets the name from before that.
-			number := strings.TrimPrefix(k.Name, k.child.table+generatedInfix)
-			written.Name = p.name(p.Tree.Tables[0]).table + generatedInfix + number
+			written.Name = original.table + generatedInfix + strconv.Itoa(number)
 			elements = append(elements, written.SQL(p.flavor))
 		}
 		p.text.replaceKey(d, elements)
@@ -118,20 +131,6 @@ func sharesIndex(keys []*key, i int) bool {
 	for j, other := range keys {
 		isPreferred := len(other.Columns) > len(keys[i].Columns) || j > i
 		if isPreferred && startsWith(other.Columns, keys[i].Columns) {
-			return true
-		}
-	}
-	return false
-}
-
-func (p *planner) hasNumberedRemoteKey(n tableName) bool {
-	isRemote := func(k *key) bool { return k.child == n && k.remote && generatedNumber(n.table, k.Name) > 0 }
-	if slices.ContainsFunc(p.keys, isRemote) {
-		return true
-	}
-	old := p.name(p.Tree.Tables[0])
-	for _, k := range p.before.VSchema.Database(old.database).Document().Tables[old.table].ForeignKeys {
-		if generatedNumber(old.table, k.Name) > 0 {
 			return true
 		}
 	}

@@ -271,7 +271,8 @@ func (p *planner) declarations(old *catalog.Table) (list []declaredKey) {
 	add := func(e parse.TableElement, separator string, end int) {
 		switch e := e.(type) {
 		case *parse.ForeignKeyDef:
-			list = append(list, declaredKey{&declaration{ForeignKeyDef: e, separator: separator}, parse.NamesOf(e.Columns)})
+			list = append(list, declaredKey{&declaration{ForeignKeyDef: e, separator: separator},
+				parse.NamesOf(e.Columns)})
 		case *parse.ColumnDef:
 			if e.References != nil && p.flavor.HasImplicitForeignKeys() {
 				d := &declaration{ForeignKeyDef: e.References, separator: separator, after: end}

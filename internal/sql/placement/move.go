@@ -3,6 +3,7 @@ package placement
 import (
 	"bytes"
 	"encoding/hex"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -76,8 +77,8 @@ func PlanHome(s constraint.Schema, database string, home []byte) (*Change, error
 	return p.change, nil
 }
 
-// SpreadDocument returns the vschema to store for a compact database once all shards of its keyspace
-// have its definitions. All its tables stay unsharded.
+// SpreadDocument returns the vschema to store for a compact database once all shards of its
+// keyspace have its definitions. All its tables stay unsharded.
 func SpreadDocument(c *vschema.Cluster, database string) (string, error) {
 	if c.Database(database) == nil {
 		return "", errcode.New(errcode.NoSuchDatabase, database)
@@ -160,6 +161,9 @@ func (p *planner) findObstacles() {
 		}
 	}
 	if p.change.Move.Target.needsAllShards() {
+		if c := sequenceUser(def); c != nil {
+			p.addObstacle(object, fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
+		}
 		p.addReaders(func(_, database, table string) bool { return p.named(database, table) == n })
 	}
 	p.addFaults()

@@ -228,6 +228,9 @@ func TestForeignKeys(t *testing.T) {
 	runScripts(t, catalogtest.MariaDB, []script{{"MariaDB", "", keyErrorTables + `CREATE TABLE x (id INT)
 		ALTER TABLE x ADD FOREIGN KEY ix (id) REFERENCES p => ADD KEY ix (id) && ix(id)>shop.p(id)
 		ALTER TABLE x ADD FOREIGN KEY IF NOT EXISTS ix (id) REFERENCES p (id) => sql: ALTER TABLE x; && !stores
+		CREATE TABLE s (id INT DEFAULT NEXT VALUE FOR q) SHARD BY (id) => error PLR1806 && sequence
+		CREATE TABLE auto.s (id INT DEFAULT nextval(q) PRIMARY KEY) => !stores
+		ALTER TABLE auto.s SHARD BY REFERENCE => error PLR1807 && sequence
 		CREATE OR REPLACE TABLE p (id INT) => error 1451
 		DROP TABLE p, x, c => error 1451
 		DROP TABLE x, c, p => ![`}})

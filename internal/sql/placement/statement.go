@@ -99,6 +99,9 @@ func (p *planner) create() error {
 	if err := p.placeNew(n, source); err != nil {
 		return err
 	}
+	if err := p.checkSequences(n, nil); err != nil {
+		return err
+	}
 	p.reopenKeys(n)
 	if isLike {
 		return p.expandLike(n, source)
@@ -384,6 +387,9 @@ func (p *planner) alter() error {
 
 	def, origin := p.draft(p.SQL, x, old)
 	p.setDef(n, def)
+	if err := p.checkSequences(n, old); err != nil {
+		return err
+	}
 	p.dropKeys(n)
 	if err := p.checkAlter(n, old); err != nil {
 		return err

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -13,7 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -363,7 +366,7 @@ func Comment(clause string) string {
 // autoColumns returns the sharding key that SHARDING = AUTO gives a table, or nil.
 func autoColumns(def *catalog.Table) (columns []string) {
 	// Writes to several shards are atomic only in InnoDB.
-	if def.PrimaryKey() == nil || !isInnoDB(def) {
+	if def.PrimaryKey() == nil || !isInnoDB(def) || sequenceUser(def) != nil {
 		return nil
 	}
 	for _, part := range def.PrimaryKey().Parts {
@@ -376,6 +379,37 @@ func autoColumns(def *catalog.Table) (columns []string) {
 		}
 	}
 	return columns[:min(len(columns), maxKeyColumns)]
+}
+
+// sequenceUser returns a column whose default draws from a MariaDB sequence, or nil. Each shard
+// would draw from its own copy of the sequence.
+func sequenceUser(def *catalog.Table) *catalog.Column {
+	for i, c := range def.Columns {
+		if !c.DefaultIsExpr {
+			continue
+		}
+		stmt, _ := parse.Parse([]byte("DO "+c.Default), parse.Mode{MariaDB: true})
+		if do, ok := stmt.(*parse.DoStmt); ok && ddl.FindImpure(do.Exprs, props.Sequence) != nil {
+			return &def.Columns[i]
+		}
+	}
+	return nil
+}
+
+const (
+	sequenceReason = "each shard would fill column %s from its own copy of the sequence"
+	sequenceFix    = "use AUTO_INCREMENT, or leave the table unsharded"
+)
+
+// checkSequences refuses a statement that gives a sharded or reference table such a default.
+func (p *planner) checkSequences(n tableName, old *catalog.Table) error {
+	c := sequenceUser(p.def(n))
+	wasAccepted := old != nil && sequenceUser(old) != nil
+	if c == nil || wasAccepted || p.document(n.database).Placement(n.table) == vschema.Unsharded {
+		return nil
+	}
+	return errcode.New(errcode.PlacementRefused, "use a sequence in table "+n.String(),
+		fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
 }
 
 func isInnoDB(def *catalog.Table) bool { return strings.EqualFold(def.Engine, "InnoDB") }

@@ -166,6 +166,10 @@ func (b *builder) addVindexes(db *Database, doc *Document) {
 			b.problem(db, path, err)
 			continue
 		}
+		if db.RequireEntries && isUnknownToPreviousRelease(vd) {
+			b.problem(db, path, errors.New("the previous release lacks this type: run pelorus upgrade finalize first"))
+			continue
+		}
 		if vd.Owner != "" {
 			if err := checkOwner(doc, name, vd.Owner); err != nil {
 				b.problem(db, path+".owner", err)
@@ -174,6 +178,11 @@ func (b *builder) addVindexes(db *Database, doc *Document) {
 		}
 		db.vindexes[name] = v
 	}
+}
+
+func isUnknownToPreviousRelease(v VindexDoc) bool {
+	types := v.Type + "," + v.Params["column_vindex"] + "," + v.Params["fallback_type"]
+	return v.Type == "multicol_xxhash" || strings.Contains(types, "general_ci_xxhash")
 }
 
 // checkOwner checks that the owner's writes will maintain the lookup table. An unused vindex has no

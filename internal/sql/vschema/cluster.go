@@ -85,8 +85,8 @@ type Table struct {
 	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by database
 	Columns        []Column       // the columns listed in the vschema
 	Authoritative  bool           // Columns is complete and in table order
-	// ForeignKeys has the table's remote foreign keys, and Children those that refer to it, from any
-	// database. The catalog has the other keys.
+	// ForeignKeys has the table's remote foreign keys, and Children those that refer to it, from
+	// any database. The catalog has the other keys.
 	ForeignKeys, Children []*ForeignKey
 
 	local  []Feature

@@ -50,8 +50,8 @@ func (in Input) Equal(other Input) bool {
 // Input returns the definition from which a Cluster has compiled db.
 func (db *Database) Input() Input { return db.source.Input }
 
-// Document returns the vschema from which a Cluster has compiled db. It is empty if there is none or
-// it is invalid, and must not be modified.
+// Document returns the vschema from which a Cluster has compiled db. It is empty if there is none
+// or it is invalid, and must not be modified.
 func (db *Database) Document() *Document {
 	if db.source == nil || db.source.doc == nil {
 		return &Document{}

@@ -22,8 +22,8 @@ type ForeignKeyDoc struct {
 	// The actions are as information_schema shows them. Empty means RESTRICT.
 	OnDelete string `json:"on_delete,omitempty"`
 	OnUpdate string `json:"on_update,omitempty"`
-	// GeneratedIndex names the child's index if it was created only for this key. Like a server, DDL
-	// drops it when another index can take its place.
+	// GeneratedIndex names the child's index if it was created only for this key. Like a server,
+	// DDL drops it when another index can take its place.
 	GeneratedIndex string `json:"generated_index,omitempty"`
 }
 
@@ -32,7 +32,8 @@ type ForeignKeyDoc struct {
 func (d ForeignKeyDoc) Definition() catalog.ForeignKey {
 	return catalog.ForeignKey{
 		Name: d.Name, Columns: d.Columns, ParentDatabase: d.ParentDatabase, ParentTable: d.ParentTable,
-		ParentColumns: d.ParentColumns, OnDelete: cmp.Or(d.OnDelete, "RESTRICT"), OnUpdate: cmp.Or(d.OnUpdate, "RESTRICT"),
+		ParentColumns: d.ParentColumns, OnDelete: cmp.Or(d.OnDelete, "RESTRICT"),
+		OnUpdate: cmp.Or(d.OnUpdate, "RESTRICT"),
 	}
 }
 
