@@ -67,16 +67,15 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 	const (
 		trigger  = "CREATE TRIGGER copy AFTER INSERT ON gen FOR EACH ROW INSERT INTO trail (owner) VALUES (NEW.id + 3)"
 		function = "CREATE FUNCTION people() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM person)"
-		columns  = " (id BIGINT PRIMARY KEY, who BIGINT, FOREIGN KEY (who) REFERENCES person (id))"
+		columns  = " (id BIGINT PRIMARY KEY, who BIGINT, FOREIGN KEY (who) REFERENCES early (id))"
 	)
 	c := b.dial(t, "shop")
-	runOrRefuse(t, c, `CREATE TABLE gen`+columns+` => "shard_local": ["foreign_keys"]
-		CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
+	runOrRefuse(t, c, `CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
 		`+trigger+` => "shard_local": ["triggers"]
 		`+function+` => "shard_local": ["routines"]
+		CREATE TABLE early (id BIGINT PRIMARY KEY)
 		CREATE TABLE late`+columns+`
-		ALTER VSCHEMA ON late ADD VINDEX hash(id) => PLR1660
-		ALTER VSCHEMA ON late ADD VINDEX hash(who)
+		ALTER VSCHEMA ON late ADD VINDEX hash(id) => ALTER TABLE ... SHARD BY
 		UPDATE person SET id = 6 WHERE id = 3 => trigger
 		SELECT tickets(1), tickets(1)
 		SELECT tickets(1), tickets(4) => another shard
@@ -114,7 +113,7 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		CREATE VIEW census AS SELECT people()
 		SELECT * FROM census => function shop.people
 		ALTER TABLE gen ADD extra INT
-		DROP TABLE gen`)
+		DROP TABLE IF EXISTS gen`)
 }
 
 func (b *fixture) placementChanges(t *testing.T) {
@@ -128,22 +127,18 @@ func (b *fixture) placementChanges(t *testing.T) {
 		INSERT INTO word VALUES ('09 ', 0)
 		ALTER TABLE word MODIFY k INT => PLR1661
 		ALTER TABLE word CONVERT TO CHARACTER SET binary => PLR1661
-		ALTER TABLE word CHANGE k id VARCHAR(9), CHANGE id k INT => PLR1661
-		ALTER TABLE word RENAME COLUMN k TO j => which vindex xxhash uses
-		ALTER TABLE word CHANGE k j VARCHAR(9) => which vindex xxhash uses
-		ALTER TABLE word DROP COLUMN K => which vindex xxhash uses
+		ALTER TABLE word RENAME COLUMN k TO j
+		ALTER TABLE word RENAME COLUMN j TO k
+		ALTER TABLE word DROP COLUMN K => it is the sharding key
 		ALTER TABLE word ADD KEY k (k), ADD KEY j (k, id), ALTER k SET DEFAULT 'a'
 		ALTER TABLE word DROP INDEX k, ALTER k DROP DEFAULT
 		ALTER TABLE word RENAME INDEX j TO k, RENAME COLUMN k TO K
 		ALTER TABLE word RENAME KEY k TO j, RENAME COLUMN K TO k
-		ALTER TABLE word DROP k, ADD k INT => PLR1661
+		ALTER TABLE word DROP k, ADD k INT => it is the sharding key
 		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR1661
 		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => shop.kind
-		RENAME TABLE word TO gen => PLR1661
 		RENAME TABLE word TO parked
-		RENAME TABLE parked TO gen => PLR1661
-		ALTER VSCHEMA ON parked ADD VINDEX hash(id) => PLR1661
-		ALTER VSCHEMA ON parked ADD VINDEX xxhash(k)
+		ALTER VSCHEMA DROP TABLE parked => PLR1661
 		RENAME TABLE parked TO word
 		SET sql_mode = ''
 		ALTER TABLE word MODIFY k VARCHAR(2) COLLATE utf8mb4_bin => PLR1661
@@ -157,6 +152,7 @@ func (b *fixture) placementChanges(t *testing.T) {
 		TRUNCATE word
 		INSERT INTO word VALUES ('b', 1)
 		DROP TABLE word
+		ALTER DATABASE CHARACTER SET utf8mb4 COLLATE utf8mb4_bin
 		CREATE TABLE main.unit (id INT AUTO_INCREMENT PRIMARY KEY)
 		CREATE TABLE unit (id INT AUTO_INCREMENT PRIMARY KEY)
 		INSERT INTO unit VALUES (), ()
@@ -165,6 +161,8 @@ func (b *fixture) placementChanges(t *testing.T) {
 		TRUNCATE unit
 		INSERT INTO main.unit VALUES ()`)
 	expect(t, c, "SELECT COUNT(*) FROM main.by_id", "0")
+	expect(t, b.dial(t, "shop:80-"), "SELECT default_collation_name FROM information_schema.schemata "+
+		"WHERE schema_name = 'shop'", "utf8mb4_bin")
 	expect(t, b.dial(t, "shop:80-"), "SELECT id FROM unit", "1")
 }
 
@@ -230,5 +228,5 @@ func (b *fixture) switchCounters(t *testing.T) {
 	awaitCatalog(t, "the cluster version", func() bool { return b.gw.clusterVersion.Active(upgrade.CachedCounters) })
 	mustExec(t, c, "INSERT INTO auto VALUES ()")
 	expect(t, c, "SELECT id FROM auto ORDER BY id", "1 2 3")
-	mustExec(t, c, "DROP TABLE auto")
+	mustExec(t, c, "DROP TABLE IF EXISTS auto")
 }

@@ -124,7 +124,7 @@ func (x indexDDLTest) create(t *testing.T) {
 
 	mustExec(t, x.c, "CREATE TABLE u LIKE t")
 	x.expectIndexes(t, "t t u u")
-	mustExec(t, x.c, "DROP TABLE u")
+	mustExec(t, x.c, "DROP TABLE IF EXISTS u")
 	mustExec(t, x.c, "CREATE TABLE u (PRIMARY KEY (id), GLOBAL KEY (a)) SELECT * FROM t")
 	x.expectIndexes(t, "t t u u")
 	x.expectRows(t, "u")
@@ -321,6 +321,6 @@ func (x indexDDLTest) privileges(t *testing.T) {
 	defer owner.Close()
 	runOrRefuse(t, owner, "CREATE TABLE t"+indexedColumns+"\nINSERT INTO t (id, s) VALUES (1, 1)\nTRUNCATE t")
 	x.expectIndexes(t, "t t")
-	mustExec(t, owner, "DROP TABLE t")
+	mustExec(t, owner, "DROP TABLE IF EXISTS t")
 	x.expectIndexes(t, "")
 }

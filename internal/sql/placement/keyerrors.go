@@ -91,7 +91,8 @@ func (p *planner) checkDefinition(k *key) error {
 			return p.malformed(errno.IncompatibleKeyColumns, incompatibleText, name, k.ParentColumns[i], k.Name)
 		}
 	}
-	const missing = "Failed to add the foreign key constraint. Missing %s for constraint '%s' in the referenced table '%s'"
+	const missing = "Failed to add the foreign key constraint. " +
+		"Missing %s for constraint '%s' in the referenced table '%s'"
 	needsUnique := p.flavor.NeedsUniqueParentKey() && !p.NonStandardKeys
 	isUniqueKey := func(x catalog.Index) bool {
 		return x.Unique && len(x.Parts) == len(k.Columns) && sameNames(wholeColumns(parent, x), k.ParentColumns)

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -116,6 +117,8 @@ func (p *planner) rename(names []tableName) error {
 		doc := p.edit(from.database)
 		if entry, ok := doc.Tables[from.table]; ok {
 			entries[from] = entry
+		}
+		if !p.isPrepared(from, moves[from]) {
 			delete(doc.Tables, from.table)
 		}
 	}
@@ -136,6 +139,20 @@ func (p *planner) rename(names []tableName) error {
 	}
 	p.renameKeys(moves)
 	return nil
+}
+
+// isPrepared reports whether a vschema file has the same entry for the old name of a table and for
+// its unused new name, as Vitess requires. The file then decides when the old one goes.
+func (p *planner) isPrepared(from, to tableName) bool {
+	tables := p.before.VSchema.Database(from.database).Document().Tables
+	old := tables[from.table]
+	old.ForeignKeys = nil
+	next, isDeclared := tables[to.table]
+	isUnused := to.database == from.database && p.before.Catalog.Table(to.database, to.table) == nil
+	return isDeclared &&
+		isUnused &&
+		!old.FromDDL &&
+		reflect.DeepEqual(old, next)
 }
 
 // admitRename checks that no row has to move for a rename, and spreads the databases that need it.

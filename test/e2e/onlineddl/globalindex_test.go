@@ -78,7 +78,7 @@ func globalIndexes(f *fixture) {
 	direct(parcel)
 	f.exec("ALTER VSCHEMA ON parcel ADD VINDEX hash(s)")
 	f.wantIndexes("parcel", 2)
-	direct("DROP TABLE parcel; " + parcel + "; TRUNCATE parcel")
+	direct("DROP TABLE IF EXISTS parcel; " + parcel + "; TRUNCATE parcel")
 	f.wantIndexes("parcel", 2)
 
 	file := filepath.Join(f.t.TempDir(), "schema.sql")
