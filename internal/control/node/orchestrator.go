@@ -143,8 +143,9 @@ func workflowKinds(
 			Deps: movementDeps, Trusted: trusted, VSchema: compiled,
 		}),
 		onlineddl.Kinds(onlineddl.Deps{
-			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckDDL,
-			ResetCounters: schemas.ResetCounters, DropIndexes: schemas.DropIndexesForCutover,
+			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckMigration,
+			EditVSchemas: schemas.MigrationVSchemas, ResetCounters: schemas.ResetCounters,
+			DropIndexes: schemas.DropIndexesForCutover,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		indexes.Kinds(indexDeps),

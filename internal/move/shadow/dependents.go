@@ -22,8 +22,8 @@ type dependents struct {
 	Table    string `json:"table"`
 	Previous string `json:"previous"`
 	Next     string `json:"next"`
-	// Keys and Children are the table's own foreign keys and those that refer to it, as they must be
-	// after the swap.
+	// Keys and Children are the table's own foreign keys and those that refer to it, as they must
+	// be after the swap.
 	Keys     []foreignKey `json:"keys,omitempty"`
 	Children []childKey   `json:"children,omitempty"`
 	Triggers []trigger    `json:"triggers,omitempty"`

@@ -37,8 +37,8 @@ type plan struct {
 	// enforced holds the foreign keys of the source. gained holds those of the target's definition
 	// against which the rows must be checked.
 	enforced, gained []foreignKey
-	// renumbered is the pair whose target becomes AUTO_INCREMENT, if there is one. A server replaces
-	// its NULL with a new value, and also its 0 unless keepsZero is true.
+	// renumbered is the pair whose target becomes AUTO_INCREMENT, if there is one. A server
+	// replaces its NULL with a new value, and also its 0 unless keepsZero is true.
 	renumbered pair
 	keepsZero  bool
 	// blocking is true if the source does not change during the copy.

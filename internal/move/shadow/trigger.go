@@ -136,7 +136,8 @@ func triggerObstacles(
 		case isSystemUser(t.definer) && !isSystemUser(systemUsers[0][1]):
 			reasons = append(reasons, "the definer of trigger "+t.Name+" has SYSTEM_USER; "+
 				"run `pelorus schema apply --reassign-definers`")
-		// Changing the database's default meanwhile would affect concurrent CREATE TABLE statements.
+		// Changing the database's default meanwhile would affect concurrent CREATE TABLE
+		// statements.
 		case t.databaseCollation != rows[0][0].String() && t.usesDatabaseCollation():
 			reasons = append(reasons, "the variables of trigger "+t.Name+" have the collation "+t.databaseCollation+
 				", which is no longer the database's; create the trigger again")

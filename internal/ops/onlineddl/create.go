@@ -192,7 +192,7 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 
 // checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their refusal.
 func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
-	err := j.deps.CheckDDL(ctx, c.ClientDatabase(), c.GetSql())
+	err := j.deps.CheckDDL(ctx, c.SchemaChange)
 	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
 		return run.Permanent(err)
 	}

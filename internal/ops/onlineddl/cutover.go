@@ -191,8 +191,8 @@ type filler interface {
 	// checkReady returns an error unless a shard's shadow table can be completed once writes are
 	// blocked.
 	checkReady(ctx context.Context, s *server) error
-	// complete gives the shadow tables all rows. Every shard that has not swapped is blocked. ctx is
-	// that of the step, and has no timeout.
+	// complete gives the shadow tables all rows. Every shard that has not swapped is blocked. ctx
+	// is that of the step, and has no timeout.
 	complete(ctx context.Context) error
 }
 

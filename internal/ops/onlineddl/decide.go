@@ -106,7 +106,8 @@ func chooseMethod(c shadow.Change, trials []trial) (*migrationv1.SchemaChange, e
 		switch {
 		case t.noCopy == nil:
 		case instant:
-			// The change can proceed, but a revert would copy the rows back into the old definition.
+			// The change can proceed, but a revert would copy the rows back into the old
+			// definition.
 			result.Irreversible = new(t.noCopy.Error())
 		case t.needsBlock && c.GetPlain():
 			blocking = true

@@ -102,8 +102,8 @@ func (f blockingFiller) watch(ctx context.Context, fn func(ctx context.Context, 
 		case i := <-finished:
 			delete(busy, i)
 			failure = cmp.Or(failure, errs[i])
-		// A failure takes effect only here. On a small table the other shards have finished by then,
-		// and keep the sessions with which they unblock.
+		// A failure takes effect only here. On a small table the other shards have finished by
+		// then, and keep the sessions with which they unblock.
 		case <-tick.C:
 			if failure == nil {
 				failure = f.checkServers(ctx, busy)

@@ -58,7 +58,7 @@ type Deps struct {
 	// DBA is the account that creates triggers again, with their definers.
 	DBA credentials.Login
 	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
-	CheckDDL func(ctx context.Context, database, sql string) error
+	CheckDDL func(ctx context.Context, c *migrationv1.SchemaChange) error
 	// EditVSchemas returns the vschemas that change when the tables are swapped, by a cutover or
 	// a revert. They are stored in the same transaction as the decision. It may be nil.
 	EditVSchemas func(ctx context.Context, c *migrationv1.SchemaChange, forward bool) ([]topo.VSchemaEdit, error)

@@ -103,16 +103,6 @@ func (c Client) CheckPlacement(
 	return warnings, schema.CheckVSchema(after, c.shardQuery(ctx, after))
 }
 
-// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
-func (c Client) CheckDDL(ctx context.Context, keyspace, sql string) error {
-	vschemas, err := c.Topo.CompileVSchemas(ctx)
-	if err != nil {
-		return err
-	}
-	_, err = c.checkDDL(ctx, vschemas, keyspace, []string{sql})
-	return err
-}
-
 // checkDDL refuses statements that would break a constraint, hide rows or declare a useless global
 // index. It returns the keyspace's schema if it had to read it.
 func (c Client) checkDDL(

@@ -359,8 +359,9 @@ func (r *rowCheck) columns(def *catalog.Table) {
 		c := &def.Columns[i]
 		old := r.old.Column(r.origin.Column(c.Name))
 		cv := vindexOn(r.table, c.Name)
-		// Each shard would number its rows from 1.
-		needsCounter := cv != nil || !r.table.ShardLocal(vschema.AutoIncrement)
+		// Each shard would number its rows from 1. Even a unique value would bypass a vindex.
+		acceptsValues := r.before.NumbersRows || r.table.ShardLocal(vschema.AutoIncrement)
+		needsCounter := cv != nil || !acceptsValues
 		numbered := c.AutoIncrement && r.table.Primary() != nil && needsCounter
 		if old == nil {
 			// A secondary vindex ignores NULL, but any other value needs an entry or a certain

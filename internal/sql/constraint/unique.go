@@ -84,9 +84,12 @@ func (r *rowCheck) keyParts(def *catalog.Table, index catalog.Index) (parts []ke
 func (r *rowCheck) newValue(c *catalog.Column) string {
 	old := r.old.Column(r.origin.Column(c.Name))
 	v := "(" + c.Generated + ")"
+	renumbered := old != nil && c.AutoIncrement && !old.AutoIncrement
 	switch {
 	case c.Generated != "" && (old == nil || old.Generated != c.Generated):
 		old = &catalog.Column{}
+	case renumbered && r.before.NumbersRows:
+		v = "NULLIF(" + value.Ident(old.Name) + ", 0)" // each 0 gets a value of its own
 	case old != nil:
 		v = value.Ident(old.Name)
 	default:

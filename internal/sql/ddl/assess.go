@@ -73,7 +73,8 @@ func (a *Alter) removesColumn(name string) bool {
 	return slices.Contains(a.Dropped, strings.ToLower(name)) || renamed && !strings.EqualFold(to, name)
 }
 
-// keepsRowKey reports whether an index identifies the rows of t by columns that the statement keeps.
+// keepsRowKey reports whether an index identifies the rows of t by columns that the statement
+// keeps.
 func (a *Alter) keepsRowKey(t *catalog.Table, x catalog.Index) bool {
 	for _, part := range x.Parts {
 		c := t.Column(part.Column)

@@ -98,7 +98,7 @@ func misfit(f *fixture) {
 	set(1)
 	f.want("switched", "migration", "cutover", id, "--wait")
 	f.wantType("n", "tinyint")
-	f.wantError("vindex", apply("online", "ALTER TABLE t RENAME COLUMN id TO k", "--wait")...)
+	f.wantError("vindex", apply("online", "ALTER TABLE t MODIFY id decimal(9, 2)", "--wait")...)
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
 	// Only a trial on a real table finds these.
 	f.wantError("error 1426", apply("online", "ALTER TABLE t ADD price DECIMAL(70, 2)", "--wait")...)
@@ -174,7 +174,6 @@ func foreignKeys(f *fixture) {
 		"ALTER TABLE child ADD CONSTRAINT child_t FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE",
 		"INSERT INTO child SELECT 1, id, 1 FROM t WHERE id <= 10")
 	defer f.exec("DROP TABLE child")
-	f.wantError("foreign key child_t of table child", apply("online", widen)...)
 	id := f.want("ready", apply("online", "ALTER TABLE child MODIFY v bigint", "--postpone", "--wait")...).ID
 	f.exec("DELETE FROM t WHERE id <= 4")
 	f.want("switched", "migration", "cutover", id, "--wait", "--no-verify")

@@ -1,0 +1,161 @@
+package schema
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// CheckMigration refuses an online schema change that would break a constraint across shards or
+// hide rows, or that needs other changes of the vschemas than new column names.
+func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange) error {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return err
+	}
+	p, err := c.planMigration(ctx, vschemas, m, m.GetSql())
+	if err != nil {
+		return err
+	}
+	database := cmp.Or(m.GetDatabaseName(), m.GetKeyspace())
+	if p == nil {
+		_, err = c.checkDDL(ctx, vschemas, database, []string{m.GetSql()})
+		return err
+	}
+	if reason := p.obstacle(database); reason != "" {
+		return ddl.Refuse(reason)
+	}
+	statements := []string{m.GetSql()}
+	if err := c.checkIndexSyntax(ctx, vschemas.Database(database), statements); err != nil {
+		return err
+	}
+	if err := globalindex.CheckDeclarations(p.before, database, statements); err != nil {
+		return err
+	}
+	return p.Check(c.shardQuery(ctx, vschemas))
+}
+
+// MigrationVSchemas returns the vschemas in which the cutover of an online schema change renames
+// columns. forward is false for its revert. The table must not have been swapped yet.
+func (c Client) MigrationVSchemas(
+	ctx context.Context, m *migrationv1.SchemaChange, forward bool,
+) (edits []topo.VSchemaEdit, _ error) {
+	var renames []string
+	for _, pair := range m.GetColumns() {
+		from, to := pair.GetOldName(), pair.GetNewName()
+		if !forward {
+			from, to = to, from
+		}
+		if !strings.EqualFold(from, to) {
+			renames = append(renames, "RENAME COLUMN "+value.Ident(from)+" TO "+value.Ident(to))
+		}
+	}
+	if len(renames) == 0 {
+		return nil, nil
+	}
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, err := c.planMigration(ctx, vschemas, m,
+		"ALTER TABLE "+value.Ident(m.GetTable())+" "+strings.Join(renames, ", "))
+	if err != nil || p == nil {
+		return nil, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Documents)) {
+		edits = append(edits, topo.VSchemaEdit{
+			Database: name, Before: vschemas.Database(name).Input().JSON, After: p.Documents[name],
+		})
+	}
+	return edits, nil
+}
+
+// migrationPlan is the effect of a statement on vschemas and on foreign keys across shards.
+type migrationPlan struct {
+	*placement.Change
+	before constraint.Schema
+	sql    []byte
+	alter  *ddl.Alter
+}
+
+// planMigration plans a statement with the settings of a migration. It returns nil if the statement
+// cannot affect a vschema.
+func (c Client) planMigration(
+	ctx context.Context, vschemas *vschema.Cluster, m *migrationv1.SchemaChange, sql string,
+) (*migrationPlan, error) {
+	// The servers' version is unknown until their catalog has been read.
+	alter, err := ddl.ParseAlter(sql, ddl.ModeOf(m.GetSqlMode(), ""))
+	if err != nil {
+		return nil, err
+	}
+	statement := placement.Statement{
+		SQL: []byte(sql), Tree: alter.Stmt, Database: cmp.Or(m.GetDatabaseName(), m.GetKeyspace()),
+		NoKeyChecks: m.GetSkipForeignKeyChecks(),
+	}
+	var catalogs []*catalog.Database
+	for _, name := range placement.Databases(vschemas, statement) {
+		current, err := c.ReadCatalog(ctx, name, checkedShardNames(vschemas.Database(name))...)
+		if err != nil {
+			return nil, err
+		}
+		catalogs = append(catalogs, current)
+	}
+	if len(catalogs) == 0 {
+		return nil, nil
+	}
+	before := constraint.Schema{
+		VSchema: vschemas, Catalog: catalog.New(0, catalogs...), NumbersRows: m.Numbering != nil,
+		Mode: constraint.ModeOf(catalogs[0]).WithSQLMode(m.GetSqlMode()),
+	}
+	if alter, err = ddl.ParseAlter(sql, before.Mode); err != nil {
+		return nil, err
+	}
+	statement.Tree = alter.Stmt
+	change, err := placement.Plan(before, statement)
+	if _, coded := errcode.Of(err); err != nil && !coded {
+		// It is the error that one server would give. Only a direct statement reports it as such.
+		return nil, ddl.Refuse(err.Error())
+	}
+	return &migrationPlan{Change: change, before: before, sql: statement.SQL, alter: alter}, err
+}
+
+// obstacle returns why a cutover cannot carry out the plan, or "".
+func (p *migrationPlan) obstacle(database string) string {
+	changesKeys := len(p.Conversions)+len(p.Validate) > 0
+	if changesKeys || !bytes.Equal(p.SQL, p.sql) {
+		return "it changes a placement, or a foreign key that gateways enforce; " +
+			"do that in a statement of its own, without a strategy"
+	}
+	if len(p.Documents) == 0 {
+		return ""
+	}
+	if len(p.alter.Renamed) == 0 {
+		return "it changes more of the vschema than the names of columns; run it without a strategy"
+	}
+	// A gateway that has missed the new vschema fails on a name that no longer exists. It would
+	// misplace rows if that name had passed to another column.
+	before := p.before.Catalog.Table(database, p.alter.Table)
+	after := p.After.Catalog.Table(database, p.alter.Table)
+	for _, from := range slices.Sorted(maps.Keys(p.alter.Renamed)) {
+		to := p.alter.Renamed[from]
+		reusesName := after.Column(from) != nil || before.Column(to) != nil
+		if reusesName && !strings.EqualFold(from, to) {
+			return "it renames a column of the vschema, and gives one column's name to another; use two statements"
+		}
+	}
+	return ""
+}
