@@ -1,6 +1,7 @@
 package shadow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -141,9 +142,7 @@ func (c *Cutover) copyAll(ctx context.Context, p *plan) (err error) {
 	}
 	defer func() {
 		// The session goes on to run other statements, which expect its usual settings.
-		if resetErr := c.Conn.ExecAll(ctx, move.SessionSQL()...); err == nil {
-			err = resetErr
-		}
+		err = cmp.Or(err, c.Conn.ExecAll(ctx, move.SessionSQL()...))
 	}()
 	_, err = c.Conn.Exec(ctx, p.insertSQL("TRUE", false)+p.numberingOrder(c.GetNumbering()))
 	if isRejection(err) {

@@ -76,7 +76,8 @@ type trial struct {
 	small bool
 }
 
-// maxSmallRows is the number of rows that a shard copies in about the time of a cutover.
+// maxSmallRows limits the rows of a shard whose writes are blocked only to avoid gaps in new
+// AUTO_INCREMENT values.
 const maxSmallRows = 10_000
 
 // record returns the fields that the trial contributes to the change's record.
