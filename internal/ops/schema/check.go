@@ -133,23 +133,22 @@ func schemaOf(vschemas *vschema.Cluster, db *catalog.Database) constraint.Schema
 }
 
 func (c Client) shardQuery(ctx context.Context, vschemas *vschema.Cluster) constraint.Query {
-	return func(keyspace, sql string) (map[string][]string, error) {
-		record, _, err := c.Topo.Keyspace(ctx, keyspace)
+	return func(database, sql string) (map[string][]string, error) {
+		d, err := c.Topo.Database(ctx, database)
 		if err != nil {
 			return nil, err
 		}
-		primaries, err := c.Primaries(ctx, keyspace, servingShardNames(vschemas.Database(keyspace)))
+		primaries, err := c.Primaries(ctx, database, servingShardNames(vschemas.Database(database)))
 		if err != nil {
 			return nil, err
 		}
-		database := cmp.Or(record.GetDbName(), keyspace)
 		var mu sync.Mutex
 		out := map[string][]string{}
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(MaxParallelShards)
 		for _, p := range primaries {
 			g.Go(func() error {
-				values, err := c.ReadColumn(ctx, p, database, sql, true)
+				values, err := c.ReadColumn(ctx, p, d.DBName, sql, true)
 				mu.Lock()
 				defer mu.Unlock()
 				out[p.Shard] = values

@@ -1,7 +1,6 @@
 package schema
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,14 +17,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
-// ReadCatalog reads the schema of a keyspace from the primaries of the given shards, or of all
+// ReadCatalog reads the schema of a database from the primaries of the given shards, or of all its
 // shards that are not being filled by a reshard. It has no row estimates.
-func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string) (*catalog.Database, error) {
-	record, _, err := c.Topo.Keyspace(ctx, keyspace)
+func (c Client) ReadCatalog(ctx context.Context, database string, only ...string) (*catalog.Database, error) {
+	d, err := c.Topo.Database(ctx, database)
 	if err != nil {
 		return nil, err
 	}
-	primaries, err := c.Primaries(ctx, keyspace, only)
+	primaries, err := c.Primaries(ctx, database, only)
 	if err != nil {
 		return nil, err
 	}
@@ -34,10 +33,10 @@ func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string
 	g.SetLimit(MaxParallelShards)
 	for i, p := range primaries {
 		g.Go(func() (err error) {
-			r := infoschema.Reader{DBName: cmp.Or(record.GetDbName(), keyspace), Paged: true}
+			r := infoschema.Reader{DBName: d.DBName, Paged: true}
 			r.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, p, sql, row) }
 			if shards[i], err = r.Shard(p.Shard); err != nil {
-				return fmt.Errorf("schema of %s/%s: %w", keyspace, p.Shard, err)
+				return fmt.Errorf("schema of %s/%s: %w", database, p.Shard, err)
 			}
 			events, err := r.Events()
 			shards[i].Routines = append(shards[i].Routines, events...)
@@ -47,7 +46,7 @@ func (c Client) ReadCatalog(ctx context.Context, keyspace string, only ...string
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	return catalog.Merge(keyspace, shards...), nil
+	return catalog.Merge(database, shards...), nil
 }
 
 // QueryPages runs a query through an agent, which returns a limited number of rows per request.

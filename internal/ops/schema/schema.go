@@ -53,9 +53,14 @@ type Primary struct {
 	Tablet *topov1.Tablet
 }
 
-// Primaries returns the primaries of the shards in only, or else of all serving shards. It fails if
-// one of these shards does not exist or has no primary, or if there is none.
-func (c Client) Primaries(ctx context.Context, keyspace string, only []string) ([]Primary, error) {
+// Primaries returns the primaries of the shards in only, or else of all serving shards of a
+// database. It fails if one of these shards does not exist or has no primary, or if there is none.
+func (c Client) Primaries(ctx context.Context, database string, only []string) ([]Primary, error) {
+	d, err := c.Topo.Database(ctx, database)
+	if err != nil {
+		return nil, err
+	}
+	keyspace := d.Keyspace
 	views, err := c.Topo.ReadShards(ctx, keyspace)
 	if err != nil {
 		return nil, err
@@ -68,7 +73,7 @@ func (c Client) Primaries(ctx context.Context, keyspace string, only []string) (
 		}
 		// A shard that does not serve is empty, or a stream applies DDL to it in order with the row
 		// changes. It is therefore selected only by name.
-		selected := rec.GetServing()
+		selected := rec.GetServing() && d.BelongsOn(name)
 		if len(only) > 0 {
 			selected = slices.Contains(only, rec.GetName())
 		}
