@@ -10,8 +10,9 @@ import (
 
 func TestPack(t *testing.T) {
 	for name, in := range map[string][]Statement{
-		"none": nil,
-		"one":  {{SQL: []byte("UPDATE t SET a = 1")}},
+		"none":      nil,
+		"one":       {{SQL: []byte("UPDATE t SET a = 1")}},
+		"databases": {{SQL: []byte("DELETE FROM t"), Database: "é"}, {SQL: []byte("SAVEPOINT a")}},
 		"binary": {{
 			SQL: []byte("INSERT INTO t VALUES ('\x00\xff''\\')"), InsertID: 1<<64 - 1, UnixMicro: 1_700_000_000_123_456,
 			Affected: 3, Found: true,
@@ -30,11 +31,21 @@ func TestPack(t *testing.T) {
 	}
 }
 
+// Release 0.3 must be able to read the record of a transaction that uses one database.
+func TestOneDatabaseKeepsTheEncoding(t *testing.T) {
+	sql := []byte("DELETE FROM t")
+	got := pack([]Statement{{SQL: sql, Database: "shop"}}, "shop")
+	if want := append([]byte{2, 0, 0, 2, byte(len(sql))}, sql...); !bytes.Equal(got, want) {
+		t.Errorf("packed %q, want %q", got, want)
+	}
+}
+
 func TestUnpackRejectsInvalidInput(t *testing.T) {
 	whole := Pack([]Statement{{SQL: []byte("UPDATE t SET a = 1"), InsertID: 300}})
 	for name, in := range map[string][]byte{
 		"empty":            {},
-		"other version":    {packVersion + 1},
+		"other version":    {databasesVersion + 1},
+		"truncated name":   {databasesVersion, 0, 0, 0, 0, 2, 'x'},
 		"truncated text":   whole[:len(whole)-1],
 		"truncated number": whole[:2],
 		"endless number":   append([]byte{packVersion}, bytes.Repeat([]byte{0xff}, 20)...),

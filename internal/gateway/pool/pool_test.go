@@ -171,6 +171,8 @@ func (f *fakeServer) serve(nc net.Conn) {
 		switch p[0] {
 		case wire.ComResetConnection:
 			f.resets++
+		case wire.ComInitDB:
+			f.queries = append(f.queries, "USE "+string(p[1:]))
 		case wire.ComQuery:
 			q := string(p[1:])
 			f.queries = append(f.queries, q)

@@ -1,0 +1,42 @@
+package txresolver
+
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// Each statement runs in its own database, whatever character set the client has used.
+func TestReplayChangesDatabases(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+		ctx := t.Context()
+		c, err := client.Dial(ctx, client.Config{Addr: srv.Addr, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if err := c.ExecAll(ctx, "CREATE DATABASE a", "CREATE TABLE a.t (v VARCHAR(9))", "CREATE DATABASE `é`",
+			"CREATE TABLE `é`.t (v VARCHAR(9))", "SET NAMES latin1"); err != nil {
+			t.Fatal(err)
+		}
+		var statements []redo.Statement
+		for _, database := range []string{"a", "é", "a"} {
+			statements = append(statements,
+				redo.Statement{SQL: []byte("INSERT INTO t VALUES ('\xe9')"), Database: database, Affected: 1})
+		}
+		if changed, err := replay(ctx, c, statements); changed != "" || err != nil {
+			t.Fatal(changed, err)
+		}
+		if err := c.ExecAll(ctx, "SET NAMES utf8mb4"); err != nil {
+			t.Fatal(err)
+		}
+		rows, err := query(ctx, c, "SELECT (SELECT GROUP_CONCAT(v) FROM a.t), (SELECT GROUP_CONCAT(v) FROM `é`.t)")
+		if err != nil || rows[0][0] != "é,é" || rows[0][1] != "é" {
+			t.Errorf("the tables have %q: %v", rows, err)
+		}
+	})
+}

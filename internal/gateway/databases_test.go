@@ -1,0 +1,181 @@
+package gateway
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+func TestSessionsInManyDatabases(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		reference := borrowServer(t, flavor)
+		single := connect(t, reference.Addr, "")
+		// tb and tc have the same home, whereas ta and ta-2 merely share a shard.
+		for name, home := range map[string]byte{"ta": 0x10, "ta-2": 0x20, "tb": 0x90, "tc": 0x90} {
+			b.addDatabase(t, name, "shop", home, `{"sharded": false}`)
+			mustExec(t, single, "CREATE DATABASE `"+name+"`")
+		}
+		b.addDatabase(t, "wide", "shop", 0xa0, `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
+			"tables": {"s": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`)
+		mustExec(t, single, "CREATE DATABASE wide")
+		// The subtests that follow use the script's tables.
+		b.runScripts(t, "testdata/differential/databases/*.sql", reference.Addr, "ta")
+		t.Run("transactions", b.transactionsOverDatabases)
+		t.Run("refusals", b.objectsOverDatabases)
+		t.Run("tenant", b.tenantSession)
+		t.Run("unserved copy", b.unservedCopy)
+		t.Run("dropped", b.droppedDatabase)
+		t.Run("moved", b.movedDatabase)
+	})
+}
+
+func (b *fixture) transactionsOverDatabases(t *testing.T) {
+	c := connect(t, b.addr, "ta")
+	// This mode refuses to write through two connections.
+	expectAll(t, c, "SET transaction_mode = 'single'", "BEGIN", "INSERT INTO t VALUES (30, '')",
+		"INSERT INTO `ta-2`.t VALUES (30, '')", "0 INSERT INTO tb.t VALUES (30, '')", "COMMIT",
+		"SELECT COUNT(*) FROM t JOIN `ta-2`.t AS o USING (id) WHERE id = 30 => 1")
+	c = connect(t, b.addr, "ta")
+
+	participant := connect(t, b.servers[1].Addr, "")
+	mustExec(t, participant, "CREATE TABLE _pelorus.kept (db VARBINARY(256), statement LONGBLOB)")
+	mustExec(t, participant, "CREATE TRIGGER _pelorus.keep AFTER INSERT ON _pelorus.redo FOR EACH ROW "+
+		"INSERT INTO kept VALUES (NEW.db, NEW.statement)")
+	expectAll(t, c, "BEGIN", "INSERT INTO t VALUES (31, '')", "USE tb", "INSERT INTO t VALUES (31, '')",
+		"USE tc", "INSERT INTO t VALUES (31, '')", "USE tb", "INSERT INTO t VALUES (32, '')", "COMMIT")
+	mustExec(t, participant, "DROP TRIGGER _pelorus.keep")
+	_, records, err := participant.QueryAll(t.Context(), "SELECT db, statement FROM _pelorus.kept")
+	if err != nil || len(records) != 1 {
+		t.Fatalf("%d redo records: %v", len(records), err)
+	}
+	statements, err := redo.Unpack(records[0][1])
+	databases := []string{records[0][0].String()}
+	for _, st := range statements {
+		databases = append(databases, st.Database)
+	}
+	if want := []string{"tb", "", "tc", ""}; err != nil || !slices.Equal(databases, want) {
+		t.Errorf("the record and its statements have the databases %q, want %q: %v", databases, want, err)
+	}
+}
+
+func (b *fixture) objectsOverDatabases(t *testing.T) {
+	c := connect(t, b.addr, "ta")
+	expectRejected(t, c, "CREATE VIEW v AS SELECT * FROM `ta-2`.t", 1235, "--beside")
+	expectRejected(t, c, "RENAME TABLE t TO tb.other", 1235, "--beside")
+	// The trigger's server has only the empty copy of wide.u.
+	expectRejected(t, c, "CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW INSERT INTO wide.u (v) VALUES (NEW.v)",
+		1235, "--beside")
+}
+
+func (b *fixture) tenantSession(t *testing.T) {
+	b.newUser(t, "tenant", "SELECT, INSERT ON tb.*")
+	c := b.login(t, "tenant", "tb")
+	expect(t, c, "SHOW DATABASES", "information_schema performance_schema tb")
+	expect(t, c, "SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT LIKE '%schema'", "tb")
+	// The named lock is on a server on which the user has no database.
+	expectAll(t, c, "SELECT v FROM t WHERE id = 1 => tb", "SELECT GET_LOCK('job', 0) => 1",
+		"SELECT RELEASE_LOCK('job') => 1", "1044 USE tc", "0 SELECT * FROM t JOIN tc.t AS o USING (id)")
+	expectAll(t, b.login(t, "tenant", ""), "SELECT 1 => 1", "SELECT v FROM tb.t WHERE id = 1 => tb")
+}
+
+// unservedCopy creates a database on a shard that does not serve it, as a move does.
+func (b *fixture) unservedCopy(t *testing.T) {
+	other := connect(t, b.servers[0].Addr, "")
+	expectAll(t, other, "CREATE DATABASE tc", "CREATE TABLE tc.t (id INT PRIMARY KEY)")
+	defer mustExec(t, other, "DROP DATABASE tc")
+	expectAll(t, connect(t, b.addr, "ta"),
+		"SELECT SUM(schema_name = 'tc') FROM information_schema.schemata => 1",
+		"SELECT SUM(table_schema = 'tc') FROM information_schema.tables WHERE table_name = 't' => 1")
+}
+
+func (b *fixture) droppedDatabase(t *testing.T) {
+	b.addDatabase(t, "brief", "shop", 0x10, `{"sharded": false}`)
+	c := connect(t, b.addr, "brief")
+	expectAll(t, c, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+	if err := b.topo.UpdateDatabase(t.Context(), "brief", func(d *topov1.Database) error {
+		d.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitSnapshot(t, func() bool { return b.gw.targets.Current().Databases["brief"] == nil })
+	// ta has a table t too, which must not take its place.
+	expectAll(t, c, "SELECT 1 => 1", "SELECT DATABASE() => brief", "SET sql_mode = ''", "1049 SHOW TABLES",
+		"0 SELECT * FROM t", "0 SELECT f(1)", "SELECT v FROM tb.t WHERE id = 1 => tb",
+		"SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'brief' => 0")
+
+	mustExec(t, connect(t, b.servers[0].Addr, ""), "DROP DATABASE brief")
+	d, err := b.topo.Database(t.Context(), "brief")
+	if err == nil {
+		err = b.topo.DeleteDatabase(t.Context(), d)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.addDatabase(t, "brief", "shop", 0x90, `{"sharded": false}`)
+	expectAll(t, c, "CREATE TABLE t (id INT PRIMARY KEY)", "SELECT COUNT(*) FROM t => 0")
+}
+
+// movedDatabase changes the home of a database while a write is blocked and transactions are open.
+func (b *fixture) movedDatabase(t *testing.T) {
+	b.addDatabase(t, "mover", "shop", 0x10, `{"sharded": false}`)
+	from, to := connect(t, b.servers[0].Addr, ""), connect(t, b.servers[1].Addr, "")
+	mustExec(t, to, "CREATE DATABASE mover")
+	writer, used, older := connect(t, b.addr, "ta"), connect(t, b.addr, "mover"), connect(t, b.addr, "tb")
+	expectAll(t, writer, "CREATE TABLE mover.m (id INT PRIMARY KEY, v VARCHAR(20))",
+		"INSERT INTO mover.m VALUES (1, 'old')")
+	const join = "SELECT m.v FROM t JOIN mover.m USING (id) WHERE id = 1"
+	expectAll(t, writer, join+" => old")
+	expectAll(t, older, "BEGIN", "SELECT v FROM t WHERE id = 1 => tb")
+	expectAll(t, to, "CREATE TABLE mover.m (id INT PRIMARY KEY, v VARCHAR(20))", "INSERT INTO mover.m VALUES (1, 'new')")
+	mustExec(t, from, "CREATE TRIGGER mover.block BEFORE INSERT ON mover.m FOR EACH ROW "+
+		"SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = 'the table is read-only'")
+	expectAll(t, used, "BEGIN", "SELECT v FROM m => old")
+
+	// The statement goes to the shard of ta, which does not move.
+	before := signalsOn(t, from)
+	written := make(chan error, 1)
+	go func() {
+		_, err := writer.Exec(t.Context(), "INSERT INTO mover.m SELECT 2, v FROM t WHERE id = 1")
+		written <- err
+	}()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	err := retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) { return signalsOn(t, from) != before, nil })
+	if err == nil {
+		err = b.topo.UpdateDatabase(ctx, "mover", func(d *topov1.Database) error {
+			d.Home = []byte{0x90}
+			return nil
+		})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := <-written; err != nil {
+		t.Errorf("the buffered write: %v", err)
+	}
+	expectAll(t, to, "SELECT COUNT(*) FROM mover.m => 2")
+	expectAll(t, writer, join+" => new")
+	// One has lost its locks, and the snapshot of the other lacks the rows.
+	expectRejected(t, used, "SELECT v FROM m", 1213, "has moved")
+	expectRejected(t, older, "SELECT v FROM mover.m", 1213, "has moved")
+	expectAll(t, older, "SELECT COUNT(*) FROM mover.m => 2")
+}
+
+func signalsOn(t *testing.T, server *client.Conn) string {
+	t.Helper()
+	_, rows, err := server.QueryAll(t.Context(), "SHOW GLOBAL STATUS LIKE 'Com_signal'")
+	if err != nil || len(rows) != 1 {
+		t.Fatalf("count the SIGNAL statements: %v", err)
+	}
+	return rows[0][1].String()
+}
