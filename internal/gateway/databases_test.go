@@ -136,7 +136,8 @@ func (b *fixture) movedDatabase(t *testing.T) {
 	const join = "SELECT m.v FROM t JOIN mover.m USING (id) WHERE id = 1"
 	expectAll(t, writer, join+" => old")
 	expectAll(t, older, "BEGIN", "SELECT v FROM t WHERE id = 1 => tb")
-	expectAll(t, to, "CREATE TABLE mover.m (id INT PRIMARY KEY, v VARCHAR(20))", "INSERT INTO mover.m VALUES (1, 'new')")
+	expectAll(t, to, "CREATE TABLE mover.m (id INT PRIMARY KEY, v VARCHAR(20))",
+		"INSERT INTO mover.m VALUES (1, 'new')")
 	mustExec(t, from, "CREATE TRIGGER mover.block BEFORE INSERT ON mover.m FOR EACH ROW "+
 		"SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = 'the table is read-only'")
 	expectAll(t, used, "BEGIN", "SELECT v FROM m => old")

@@ -4,6 +4,7 @@
 package digests
 
 import (
+	"cmp"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -49,14 +50,17 @@ type Statement struct {
 	Shape                *Shape
 	Mode                 parse.Mode
 	User, Database, Host string
-	Connection           uint32
-	Began                time.Duration // from Recorder.Now
-	Type                 plan.Type
-	Returned, Affected   uint64             // rows
-	Shards               []*discovery.Shard // without duplicates
-	Errno                uint16             // 0 for success
-	Cause                Cause
-	TraceID              string
+	// Keyspace replaces Database in metrics, which cannot have a series for each of thousands of
+	// databases. It is empty for a system schema.
+	Keyspace           string
+	Connection         uint32
+	Began              time.Duration // from Recorder.Now
+	Type               plan.Type
+	Returned, Affected uint64             // rows
+	Shards             []*discovery.Shard // without duplicates
+	Errno              uint16             // 0 for success
+	Cause              Cause
+	TraceID            string
 }
 
 // Recorded returns the shape under which the statement is recorded.
@@ -161,7 +165,7 @@ func (r *Recorder) Record(s *Statement) {
 		e = r.insert(st, k, at)
 	}
 	if e.observer == nil || e.observed != s.Type {
-		e.observer, e.observed = r.durations.WithLabelValues(validText(s.Database), s.Type.String()), s.Type
+		e.observer, e.observed = r.durations.WithLabelValues(s.label(), s.Type.String()), s.Type
 	}
 	observer := e.observer
 	e.shape, e.mode = shape, s.Mode
@@ -176,7 +180,7 @@ func (r *Recorder) Record(s *Statement) {
 	st.mu.Unlock()
 	observer.Observe(took.Seconds())
 	if s.Errno != 0 {
-		r.errors.WithLabelValues(validText(s.Database), s.Cause.String()).Inc()
+		r.errors.WithLabelValues(s.label(), s.Cause.String()).Inc()
 	}
 	if r.cfg.SlowTime > 0 && took >= r.cfg.SlowTime {
 		r.slow.add(r.cfg.Log, s, took, time.Unix(0, at))
@@ -231,3 +235,6 @@ func (e *entry) add(s *Statement, took time.Duration, at int64) {
 		e.errors, m.errors, e.errno = e.errors+1, m.errors+1, s.Errno
 	}
 }
+
+// label returns the value of the label keyspace.
+func (s *Statement) label() string { return validText(cmp.Or(s.Keyspace, s.Database)) }

@@ -100,6 +100,9 @@ func (s *Session) end(st *statement, err error) {
 	d.User, d.Host, d.Connection = s.user.login.User, s.user.host, s.id
 	d.Returned, d.Affected = s.resp.returned, s.resp.affected
 	d.Mode = s.back.Mode
+	if ks := s.shared.Targets.Current().KeyspaceOf(d.Database); ks != nil {
+		d.Keyspace = ks.Name
+	}
 	d.Shards = s.back.Visits.Shards()
 	if span := s.back.Visits.Span; span != nil {
 		span.End(d)
