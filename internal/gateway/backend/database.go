@@ -47,10 +47,6 @@ func (b *Backend) mayEnter(db *discovery.Database) bool {
 
 // defaultDatabase returns the default database for a statement on db that runs as id.
 func (b *Backend) defaultDatabase(db *discovery.Database, id *pool.Identity) pool.Database {
-	// The gateway's own account uses only the sidecar database, and needs no privilege on db.
-	if id == nil && b.account.Load() != nil {
-		return pool.Database{}
-	}
 	// Expressions and named locks need no privilege, and a procedure reaches a lookup table.
 	isUser := id != nil && id.User != ""
 	if isUser && !b.mayEnter(db) {

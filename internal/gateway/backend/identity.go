@@ -205,7 +205,12 @@ func (b *Backend) connectOutsideTxn(
 	request.Holder = &b.holder
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
 		request.Identity = id
-		request.Database = b.defaultDatabase(sh.Database, id)
+		// Here the gateway's own account uses only the sidecar database, so its connections need
+		// not change theirs.
+		isGatewaysOwn := id == nil && b.account.Load() != nil
+		if !isGatewaysOwn {
+			request.Database = b.defaultDatabase(sh.Database, id)
+		}
 		c, err = ep.Pool.Acquire(ctx, request)
 		return err
 	})
