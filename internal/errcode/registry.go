@@ -30,6 +30,7 @@ func areas() []area {
 			serverErrors(),
 			placementErrors(),
 			fenceErrors(),
+			unshardedErrors(),
 		)},
 		{1900, "Internal errors", internalErrors()},
 		{2000, "Workflows", workflowErrors()},

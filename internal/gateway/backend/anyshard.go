@@ -43,6 +43,12 @@ func (b *Backend) DescribeTarget(snap *discovery.Snapshot, p *plan.Plan) (Target
 	if p.Fast != nil {
 		database = p.Fast.Database
 		choice = max(choice, p.Fast.Choice) // preparing takes no locks
+		// Stored code can create and alter an unsharded table on its own shard alone.
+		if db := snap.Databases[database]; db != nil && p.Fast.Kind == plan.Pinned {
+			if sh := db.Find(p.Fast.ID); sh != nil && b.isUsable(sh) {
+				return Target{sh, choice}, nil
+			}
+		}
 	} else if len(p.Tables) > 0 {
 		database, _, _ = strings.Cut(p.Tables[0], ".")
 	}
@@ -76,11 +82,37 @@ func (b *Backend) anyShard(snap *discovery.Snapshot, database string, choice pla
 	if choice == plan.NoChoice {
 		return Target{Shard: db.Shards[0]}, nil
 	}
-	if sh := b.heldShard(snap, db); sh != nil {
-		return Target{sh, choice}, nil
+	held := b.heldShard(snap, db)
+	if choice == plan.HomeIfHealthy || held == nil && b.expectsHome(snap, db, choice) {
+		if home := db.HomeShard(); home != nil && b.isUsable(home) {
+			return Target{home, choice}, nil
+		}
+	}
+	if held != nil {
+		return Target{held, choice}, nil
 	}
 	sh, err := b.Route.AnyShard(snap, db, choice, b.Tx.snapshot.lacks)
 	return Target{sh, choice}, err
+}
+
+// expectsHome reports whether a statement that any shard of db can run should go to the home,
+// because the session's other statements probably do.
+func (b *Backend) expectsHome(snap *discovery.Snapshot, db *discovery.Database, choice plan.Choice) bool {
+	// A SELECT NOW() that begins a transaction must not add a shard to it. No other shard is as
+	// likely to be needed.
+	if choice == plan.HealthyKeyspace && b.Tx.clientControlled() {
+		return true
+	}
+	if snap.VSchema == nil {
+		return false
+	}
+	known := snap.VSchema.Database(db.Name)
+	return known != nil && known.AllAtHome()
+}
+
+// isUsable reports whether a statement that has a choice may go to sh.
+func (b *Backend) isUsable(sh *discovery.Shard) bool {
+	return b.Route.Healthy(sh) && !b.Tx.snapshot.lacks(sh)
 }
 
 // heldShard returns the shard of db that the session should use because it holds a connection to

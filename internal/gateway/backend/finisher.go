@@ -47,7 +47,7 @@ type finisher struct {
 
 // Finisher returns a connection for temporary tables. It is a held connection outside the
 // transaction, unless the final query depends on one of the session's own connections.
-func (r *Statement) Finisher(ctx context.Context, database string, session bool) (_ exec.Finisher, err error) {
+func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finisher, err error) {
 	b, f := r.b, &finisher{r: r}
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
@@ -56,7 +56,7 @@ func (r *Statement) Finisher(ctx context.Context, database string, session bool)
 	if f.quota, err = b.cfg.Gather.Admit(waitCtx, len(b.Tx.shardSessions) > 0); err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	if err := f.connect(waitCtx, database, session); err != nil {
+	if err := f.connect(waitCtx, op); err != nil {
 		f.quota.Release()
 		return nil, err
 	}
@@ -72,14 +72,14 @@ func (r *Statement) Finisher(ctx context.Context, database string, session bool)
 
 func (f *finisher) enter(ctx context.Context) error { return f.conn.Select(ctx, f.database) }
 
-func (f *finisher) connect(ctx context.Context, database string, session bool) error {
+func (f *finisher) connect(ctx context.Context, op *plan.Gather) error {
 	r, b := f.r, f.r.b
-	shards, err := r.finisherShards(database)
+	shards, choice, err := r.shardsFor(op)
 	if err != nil {
 		return err
 	}
-	if sh := r.sessionShard(shards); session && sh != nil {
-		if f.owner, err = b.Join(ctx, Target{sh, plan.HealthyShard}, false); err != nil {
+	if sh := r.sessionShard(shards, choice); op.Session && sh != nil {
+		if f.owner, err = b.Join(ctx, Target{sh, choice}, false); err != nil {
 			return err
 		}
 		if err := b.BeginOn(b.ctx, f.owner); err != nil {
@@ -91,12 +91,22 @@ func (f *finisher) connect(ctx context.Context, database string, session bool) e
 	}
 	for _, sh := range shards { // the inputs may not need a shard that is down
 		f.shard = sh
-		f.conn, err = r.scratchConn(ctx, Target{sh, plan.HealthyShard}, b.connectHeld)
+		f.conn, err = r.scratchConn(ctx, Target{sh, choice}, b.connectHeld)
 		if err == nil || ctx.Err() != nil {
 			break
 		}
 	}
 	return err
+}
+
+// shardsFor returns the shards to try for the final query of op, and which others may replace them.
+func (r *Statement) shardsFor(op *plan.Gather) ([]*discovery.Shard, plan.Choice, error) {
+	if op.Pinned == nil {
+		shards, err := r.finisherShards(op.Database)
+		return shards, plan.HealthyShard, err
+	}
+	to, err := r.b.Find(r.snap, &plan.Fast{Database: op.Database, Kind: plan.Pinned, ID: op.Pinned}, nil, nil, nil)
+	return []*discovery.Shard{to.Shard}, plan.NoChoice, err
 }
 
 // finisherShards returns the shards of a database in rotating order, with those last that are
@@ -125,8 +135,11 @@ func (r *Statement) finisherShards(database string) ([]*discovery.Shard, error) 
 
 // sessionShard returns the shard on whose session connection the final query must run, or nil. The
 // query may read the session's temporary tables, or call a function inside its transaction.
-func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
+func (r *Statement) sessionShard(shards []*discovery.Shard, choice plan.Choice) *discovery.Shard {
 	for _, p := range r.b.Tx.shardSessions {
+		if choice == plan.NoChoice && !p.shard.Is(shards[0]) {
+			continue
+		}
 		if sh := shards[0].Database.On(p.shard); sh != nil && p.tempTables {
 			return sh
 		}
@@ -136,6 +149,9 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
 	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
 	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
+		if choice == plan.NoChoice {
+			return shards[0]
+		}
 		to, _ := r.b.anyShard(r.snap, shards[0].Database.Name, plan.HealthyShard) // the database has shards
 		return to.Shard
 	}

@@ -83,7 +83,11 @@ var _ dml.Session = (*Statement)(nil)
 // target resolves a reference, which may be to any shard of its database.
 func (r *Statement) target(ref exec.ShardRef) (Target, error) {
 	if ref == exec.AnyShard(ref.Database) {
-		return r.b.anyShard(r.snap, ref.Database, plan.HealthyShard)
+		choice := plan.HealthyShard
+		if r.plan != nil && r.plan.ReadsMetadata {
+			choice = plan.HomeIfHealthy
+		}
+		return r.b.anyShard(r.snap, ref.Database, choice)
 	}
 	if db := r.snap.Databases[ref.Database]; db != nil && ref == exec.HomeOrAnyShard(ref.Database) {
 		return r.describer(db)

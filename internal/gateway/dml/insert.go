@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // inserter is the execution state of one Insert. See docs/design/insert.md.
@@ -96,8 +97,8 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink exec.Sink) (wire
 // openTable reads the table's definition from the catalog, or for a temporary table from a server.
 func (ins *inserter) openTable(ctx context.Context, r *run) (err error) {
 	table := ins.op.Table
-	// The catalog lacks a session's temporary tables, which only an unsharded database can have.
-	temporary := !table.Database.Sharded && r.env.Catalog.Table(table.Database.Name, table.Name) == nil
+	// The catalog lacks a session's temporary tables, which count as unsharded.
+	temporary := table.Placement() == vschema.Unsharded && r.env.Catalog.Table(table.Database.Name, table.Name) == nil
 	if !temporary {
 		ins.storedTable, err = r.storedTable(table)
 		return err

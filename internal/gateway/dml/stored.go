@@ -84,7 +84,15 @@ func (t *storedTable) positions(names []string) []int {
 func (t *storedTable) quotedColumn(at int) string { return value.Ident(t.def.Columns[at].Name) }
 
 // anyShard returns a shard for questions about the table's definition.
-func (t *storedTable) anyShard() exec.ShardRef { return exec.AnyOf(t.table.Database.Name, t.shards) }
+func (t *storedTable) anyShard() exec.ShardRef {
+	// The other shards may be down, and lack a temporary table.
+	if t.table.Pinned != nil {
+		if shard, err := t.shardOf(t.table.Pinned); err == nil {
+			return shard
+		}
+	}
+	return exec.AnyOf(t.table.Database.Name, t.shards)
+}
 
 // firstShard returns the copy of a reference table that every writer locks first.
 func (t *storedTable) firstShard() exec.ShardRef {

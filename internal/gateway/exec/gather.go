@@ -98,7 +98,7 @@ func (e *Executor) buildTables(
 		g.names = append(g.names, value.Ident(tableName(i)))
 	}
 	// The connection is taken before any input is read, so that rows can stream into it.
-	g.finisher, err = e.session.Finisher(ctx, op.Database, op.Session)
+	g.finisher, err = e.session.Finisher(ctx, op)
 	if err != nil {
 		return nil, err
 	}

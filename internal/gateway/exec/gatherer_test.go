@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // readCatalog reads the table definitions from the server.
@@ -50,7 +51,7 @@ func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query
 	return gather.Describe(ctx, f.conns[f.resolve(sh)], query)
 }
 
-func (f *serverSession) Finisher(ctx context.Context, _ string, _ bool) (exec.Finisher, error) {
+func (f *serverSession) Finisher(ctx context.Context, _ *plan.Gather) (exec.Finisher, error) {
 	quota, err := gather.NewManager(gather.Limits{Rows: 1 << 20, Bytes: 1 << 30}, prometheus.NewRegistry()).Admit(ctx,
 		true)
 	return &finisher{f.scratch, gather.NewWorkspace(f.scratch, "SET NAMES utf8mb4", false), quota}, err

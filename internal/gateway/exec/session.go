@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -69,9 +70,8 @@ type Querier interface {
 
 // Gatherer is the part of a Session that a plan.Gather needs.
 type Gatherer interface {
-	// Finisher returns a connection to a server of the database for temporary tables. See
-	// plan.Gather.Session for session.
-	Finisher(ctx context.Context, database string, session bool) (Finisher, error)
+	// Finisher returns a connection for the temporary tables of op, to a server that op allows.
+	Finisher(ctx context.Context, op *plan.Gather) (Finisher, error)
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
 	Catalog() *catalog.Catalog

@@ -93,6 +93,11 @@ func (s *Session) mayUse(database string) bool {
 	return s.sees(database) || route.SystemSchema(database)
 }
 
+// ofTemporaryTables has the privileges that the creator of a temporary table has on it. Any other,
+// such as REFERENCES, can only be needed on the permanent table of that name.
+const ofTemporaryTables = grant.Select | grant.Insert | grant.Update | grant.Delete | grant.Drop | grant.Alter |
+	grant.Index
+
 // checkNeeds returns the error for the first need that the user's grants do not meet.
 func (s *Session) checkNeeds(needs []plan.Need) error {
 	account := s.user.account
@@ -121,7 +126,7 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 			return errcode.New(errcode.NoDatabase)
 		case !visible, n.Table == "":
 			return errcode.New(errcode.DatabaseDenied, s.user.login.User, n.Database)
-		case !granted.Has(grant.CreateTemporaryTables) || !s.mayBeTemporary(n.Object):
+		case !granted.Has(grant.CreateTemporaryTables) || n.AnyOf&ofTemporaryTables == 0 || !s.mayBeTemporary(n.Object):
 			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Table)
 		}
 	}
@@ -133,7 +138,15 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 func (s *Session) mayBeTemporary(o grant.Object) bool {
 	snap := s.shared.Targets.Current()
 	db := snap.VSchema.Database(o.Database)
-	allowsTemporary := s.back.Route.Scope.Shard != "" || db != nil && !db.Sharded
+	targetsOneShard := s.back.Route.Scope.Shard != ""
+	if i := s.temporary.index(o.Database, o.Table); i >= 0 && s.temporary[i].confirmed && !targetsOneShard {
+		return true
+	}
+	allowsTemporary := targetsOneShard || db != nil && !db.Sharded
+	// For a table with an entry, the gateway would use counters and lookup tables with its own rights.
+	if db != nil && db.Sharded && db.Table(o.Table) == nil {
+		allowsTemporary = allowsTemporary || s.back.Tx.HasCreatedTemporary()
+	}
 	// Until the database is loaded, the absence of a table proves nothing.
 	isAbsent := snap.Catalog.Database(o.Database) != nil && snap.Catalog.Table(o.Database, o.Table) == nil
 	return allowsTemporary && isAbsent

@@ -154,6 +154,10 @@ func (s *Session) plan(q *query) (err error) {
 // buildPlan plans a parsed statement, and records in the plan which privileges it needs. The caller
 // must authorize the plan.
 func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
+	var err error
+	if env.Temporary, err = s.temporaryTables(t.tree, env); err != nil {
+		return nil, err
+	}
 	// The named objects are checked first. Otherwise a planning error could reveal the existence or
 	// the columns of a table that the user may not use.
 	needs := planner.NeedsOf(t.tree, env)
@@ -161,6 +165,16 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 		return nil, err
 	}
 	p, err := s.planWithCatalog(t, needs, env)
+	if err != nil && s.back.Tx.HasCreatedTemporary() {
+		defined, showErr := s.defineTemporary(t.tree, needs)
+		if showErr != nil {
+			return nil, showErr
+		}
+		if len(defined) > 0 {
+			env.Temporary = append(env.Temporary, defined...) // the later of two entries counts
+			p, err = s.planWithCatalog(t, needs, env)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}

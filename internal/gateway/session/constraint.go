@@ -39,6 +39,11 @@ func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt 
 	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
+	// Of the DDL that stays on one shard, only that of an event defines anything permanent. Its
+	// tables have no counters.
+	if p.Temporary || p.StaysOnPinnedShard() && x.Object != "EVENT" {
+		return nil
+	}
 	name := s.databaseOfDDL(x, p)
 	db := snap.VSchema.Database(name)
 	// Without a rule of the gateway's own, the server's checks are enough.

@@ -37,6 +37,12 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		return s.resp.OK(wire.OK{Warnings: 1}, s.stmt.more)
 	}
 	ok, r, err := s.runStep([]byte(op.Insert))
+	if err == nil && op.Copy != "" {
+		ok, r, err = s.runStep([]byte(op.Copy))
+	}
+	if err == nil && op.Copy != "" {
+		_, _, err = s.runStep([]byte(op.Drop))
+	}
 	// DDL commits its own work, even with autocommit off.
 	if err == nil && rewrite.EndsTransaction(q.tree) {
 		err = s.back.Commit()
@@ -108,6 +114,7 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 		return wire.OK{}, nil, err
 	}
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
+	s.noteTemporaryChanges(q)
 	r := s.back.Statement(snap)
 	defer s.back.LeaveFence()
 	if err := s.enterFence(q, planned); err != nil {

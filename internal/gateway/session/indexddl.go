@@ -48,7 +48,8 @@ type indexWork struct {
 // follow the statement.
 func (s *Session) beginIndexDDL(q *query) error {
 	x := ddl.Of(q.tree)
-	if x == nil || s.shared.Schemas == nil {
+	// The name of a temporary table can be that of a table with global indexes.
+	if x == nil || s.shared.Schemas == nil || q.plan.StaysOnPinnedShard() {
 		return nil
 	}
 	database := s.databaseOfDDL(x, q.plan)

@@ -61,19 +61,33 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		return s.fail(errcode.New(errcode.NoSuchDatabase, name))
 	}
 	var table *vschema.Table
-	if database := snap.VSchema.Database(name); database != nil {
+	database := snap.VSchema.Database(name)
+	if database != nil {
 		table = database.Table(st.Table.Name.Name)
 	}
 	targetsOneShard := s.back.Route.Scope.Shard != ""
 	env := s.env(snap)
-	// Only the catalog shows a table's global indexes, which it has even on a single shard.
-	if table != nil && table.Database.Sharded {
+	// Only the catalog shows a view, and the global indexes that a table has even on a single shard.
+	isSpread := database != nil && database.Sharded
+	if isSpread {
 		if err := s.loadDatabase(name, !targetsOneShard); err != nil {
 			return s.fail(err)
 		}
 		env.Catalog = s.shared.Targets.Current().Catalog
 	}
+	fast := &plan.Fast{Database: db.Name, Kind: plan.Unsharded}
 	serverCanLoad := len(db.Shards) == 1 && !needsRouting(env, table)
+	if isSpread && !targetsOneShard {
+		var err error
+		if env.Temporary, err = s.temporaryTables(st, env); err != nil {
+			return s.fail(err)
+		}
+		if id := planner.KeyspaceIDOfLoad(sql, st, env); id != nil {
+			fast = &plan.Fast{Database: db.Name, Kind: plan.Pinned, ID: id}
+			serverCanLoad = true
+			table = nil // the entry may be that of a table which a temporary one hides
+		}
+	}
 	if !serverCanLoad && !targetsOneShard {
 		return s.loadSharded(st, sql, name)
 	}
@@ -81,13 +95,17 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		running.addedWarning = errcode.New(errcode.GlobalIndexBypassed, table.String())
 	}
 	running.plan = &plan.Plan{
-		Class: plan.Write, Fast: &plan.Fast{Database: db.Name, Kind: plan.Unsharded},
+		Class: plan.Write, Fast: fast, Databases: []string{db.Name}, Tables: []string{db.Name + "." + st.Table.Name.Name},
 		Properties: props.Properties{
 			Uses:               props.SetsUserVars, // the column list may assign them
 			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file
 		},
 	}
-	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, s.env(snap))
+	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, env)
+	// With a stale vschema, the rows of a table that has been sharded would all go to the home.
+	if err := s.enterFence(&running.query, snap); err != nil {
+		return s.fail(err)
+	}
 	return s.runForwarded(running)
 }
 

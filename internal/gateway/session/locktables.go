@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -35,13 +36,50 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if err != nil {
 		return s.fail(err)
 	}
-	for _, shard := range locksByShard(append(lookupLocks(snap, locks, st.Write), locks...)) {
+	locks = append(lookupLocks(snap, locks, st.Write), locks...)
+	if err := s.placeLocks(snap, st, locks); err != nil {
+		return s.fail(err)
+	}
+	for _, shard := range locksByShard(locks) {
 		text := "LOCK TABLES " + strings.Join(shard.items, ", ") + wait
 		if err := s.back.LockTables([]*discovery.Shard{shard.shard}, text); err != nil {
 			return s.fail(err)
 		}
 	}
 	return s.sendOK()
+}
+
+// placeLocks sets the shards of each lock.
+func (s *Session) placeLocks(snap *discovery.Snapshot, st *parse.LockTablesStmt, locks []tableLock) (err error) {
+	env := s.env(snap)
+	if env.Temporary, err = s.temporaryTables(st, env); err != nil {
+		return err
+	}
+	visible := env.Catalog.WithTemporary(env.Temporary)
+	usesAllShards := false
+	for i := range locks {
+		l := &locks[i]
+		l.shards = l.database.Shards
+		// Without the catalog, the name could be that of a view of sharded tables.
+		if env.ForcedShard == "" && visible.Database(l.database.Name) != nil {
+			id := planner.KeyspaceIDOfTable(l.database.Name, l.table, env)
+			if sh := l.database.Find(id); id != nil && sh != nil {
+				l.shards = []*discovery.Shard{sh}
+			}
+		}
+		usesAllShards = usesAllShards || len(l.shards) > 1
+	}
+	// Locks on unsharded tables alone do not need the other shards, which may be down. But once
+	// those have any lock, they accept DDL only for the tables that they have locked too.
+	if !usesAllShards {
+		return nil
+	}
+	for i, l := range locks {
+		if !visible.Database(l.database.Name).IsTemporary(l.table) {
+			locks[i].shards = l.database.Shards
+		}
+	}
+	return nil
 }
 
 // cutLockWait removes MariaDB's WAIT n or NOWAIT from the tokens of LOCK TABLES, and returns its
@@ -62,6 +100,7 @@ type tableLock struct {
 	database *discovery.Database
 	table    string
 	text     string // with the database, any alias and the type of the lock
+	shards   []*discovery.Shard
 }
 
 // tableLocksOf returns the items of a statement in a session with the given database.
@@ -86,7 +125,7 @@ func tableLocksOf(
 		for ; len(tokens) > 0 && tokens[0].Word != ","; tokens = tokens[1:] {
 			words = append(words, string(tokens[0].Text(sql)))
 		}
-		locks = append(locks, tableLock{db, t.Name.Name, strings.Join(words, " ")})
+		locks = append(locks, tableLock{database: db, table: t.Name.Name, text: strings.Join(words, " ")})
 	}
 	return locks, nil
 }
@@ -115,7 +154,7 @@ func lookupLocks(snap *discovery.Snapshot, locks []tableLock, write bool) (added
 			}
 			locked[[2]string{t.Database.Name, t.Name}] = true
 			text := value.Ident(t.Database.Name) + "." + value.Ident(t.Name) + mode
-			added = append(added, tableLock{snap.Databases[t.Database.Name], t.Name, text})
+			added = append(added, tableLock{database: snap.Databases[t.Database.Name], table: t.Name, text: text})
 		}
 	}
 	return added
@@ -132,7 +171,7 @@ type shardLocks struct {
 func locksByShard(locks []tableLock) (list []*shardLocks) {
 	byName := map[[2]string]*shardLocks{}
 	for _, l := range locks {
-		for _, sh := range l.database.Shards {
+		for _, sh := range l.shards {
 			name := [2]string{sh.Keyspace.Name, sh.Name}
 			if byName[name] == nil {
 				byName[name] = &shardLocks{shard: sh}

@@ -75,7 +75,9 @@ func (s *Session) prepareOnce(t *text) error {
 
 	// A server can execute the prepared statement only if it gets the client's text unchanged. All
 	// others run as text, because their session values or their tree matter at each execution.
-	needsSession := uses.SQL != nil || needsPinnedConn(uses, p) || p.Class == plan.DDL
+	// A plan for a temporary table would outlive it, and miss the table that it has hidden.
+	needsTree := p.Class == plan.DDL || s.temporary.mayHide(snap)
+	needsSession := uses.SQL != nil || needsPinnedConn(uses, p) || needsTree
 	if goesUnchanged(p) && !needsSession {
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
@@ -248,6 +250,9 @@ func (s *Session) preparedPlan(st *statement) *plan.Plan {
 	ps := st.prepared
 	// Under another sql_mode, a connection would prepare the text with another meaning.
 	if ps.Plan == nil || ps.Mode != s.back.Mode {
+		return nil
+	}
+	if s.temporary.mayHide(st.snap) { // a new plan must not be kept either; see prepareOnce
 		return nil
 	}
 	// A prepared statement outlives reshards and schema changes, and its plan must follow them.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -136,8 +137,14 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 			continue
 		}
 		d.addTable(name, table, withLinked, env)
-		// DDL may be about to create the table, and an unsharded database has temporary tables.
-		mustExist := db.Sharded && p.Class != plan.DDL && table != "*"
+		// An unknown name goes to the home. That is wrong for a new view of sharded tables, but right
+		// for a temporary table, and for any name if all tables are there. DDL may be about to create
+		// the table.
+		isTemporary := slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
+			return t.Database == name && t.Name == table
+		})
+		mayBeElsewhere := !db.AllAtHome() && !isTemporary
+		mustExist := mayBeElsewhere && p.Class != plan.DDL && table != "*"
 		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
 	}
 
@@ -351,7 +358,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 	if ddl == nil {
 		return nil
 	}
-	inCatalog := !ddl.Temporary && ddl.Object != "EVENT"
+	inCatalog := !ddl.Temporary && !p.Temporary && ddl.Object != "EVENT"
 	// ANALYZE changes the row estimates.
 	changesDefinition := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, ddl.Verb)
 	if !inCatalog || !changesDefinition {

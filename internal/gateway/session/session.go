@@ -136,10 +136,11 @@ type Session struct {
 	cutovers schematrack.Observer
 
 	// What statements leave behind for later ones.
-	vars     *variables.Variables
-	prepared *prepared.Set
-	cursors  prepared.Cursors
-	last     diagnostics
+	temporary temporaryNames
+	vars      *variables.Variables
+	prepared  *prepared.Set
+	cursors   prepared.Cursors
+	last      diagnostics
 
 	stmt statement
 	buf  buffers
@@ -288,6 +289,7 @@ func (s *Session) reset() {
 		s.back.ReplicaReads.Reset(replicaread.UserPolicy(mode, maxLag))
 	}
 	s.clearPrepared()
+	s.temporary = nil
 	// On a server, this capability turns on the sql_mode of the same name.
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
 	s.back.Mode = parse.Mode{

@@ -198,6 +198,7 @@ func (s *Session) runStages(st *statement) error {
 		return s.restartAsText(st)
 	}
 	s.beginPlan(q.plan)
+	s.noteTemporaryChanges(q)
 	s.back.NoteShardWrite(q.plan)
 	if st.canForward() && !editsWarnings {
 		// The server's response goes to the client as it arrives, so this responds too.
@@ -288,6 +289,9 @@ func (s *Session) reusePlan(st *statement) bool {
 	if p == nil || s.back.NeedsPreEvaluation(p) {
 		return false
 	}
+	if s.temporary.mayHide(st.snap) {
+		return false
+	}
 	// A refusal is not reported from here, because it could name a table that only the plan
 	// reveals. Planning again gives this user another plan, or the error for a named object.
 	if s.authorize(p) != nil {
@@ -342,20 +346,14 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	}
 	scope := s.back.Route.Scope
 	db := st.snap.Databases[scope.Database]
-	hasOneShard := db != nil && (len(db.Shards) == 1 || scope.Shard != "")
 	// The gateway cannot tell which objects the statement uses, so the user must be allowed all.
 	mayDoAnything := s.user.global.Has(grant.DatabaseLevel)
-	if !hasOneShard || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
+	if db == nil || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
 		return syntaxErr
 	}
-	// A sharded database keeps its global indexes even while it has one shard.
-	if database := st.snap.VSchema.Database(db.Name); scope.Shard == "" && database != nil && database.Sharded {
-		if err := s.loadDatabase(db.Name, true); err != nil {
-			return err
-		}
-		if len(s.shared.Targets.Current().Catalog.Database(db.Name).IndexTables()) > 0 {
-			return syntaxErr
-		}
+	fast, err := s.shardOfUnparsed(st, db)
+	if fast == nil {
+		return cmp.Or(err, syntaxErr)
 	}
 	// The client asked for an online schema change, and must not get a blocking one instead.
 	if s.vars.DDLStrategy().Name != "" {
@@ -364,11 +362,41 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 		}
 	}
 	s.beginAudit("UNPARSED STATEMENT", db.Name, "") // it may be DDL
-	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Database: db.Name, Kind: plan.Unsharded}, NoCache: true}
+	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
 	st.plan = p
 	return nil
+}
+
+// shardOfUnparsed returns the one shard that has everything which a statement of unknown syntax may
+// use in db, or nil.
+func (s *Session) shardOfUnparsed(st *statement, db *discovery.Database) (*plan.Fast, error) {
+	onlyShard := &plan.Fast{Database: db.Name, Kind: plan.Unsharded}
+	database := st.snap.VSchema.Database(db.Name)
+	isSpread := database != nil && database.Sharded
+	switch {
+	case s.back.Route.Scope.Shard != "", !isSpread && len(db.Shards) == 1:
+		return onlyShard, nil
+	case !isSpread, s.shared.Schemas == nil:
+		return nil, nil
+	}
+	if err := s.loadDatabase(db.Name, true); err != nil {
+		return nil, err
+	}
+	schema := s.env(s.withLoadedCatalog(st.snap)).Schema()
+	// A spread database keeps its global indexes even while it has one shard.
+	if len(db.Shards) == 1 && len(schema.Catalog.Database(db.Name).IndexTables()) == 0 {
+		return onlyShard, nil
+	}
+	// Every shard must have every definition.
+	if parse.Lexemes(st.sql, s.back.Mode).Is("CREATE", "ALTER", "DROP", "RENAME") {
+		return nil, nil
+	}
+	if id := schema.KeyspaceIDOf(database, string(st.sql), false); id != nil {
+		return &plan.Fast{Database: db.Name, Kind: plan.Pinned, ID: id}, nil
+	}
+	return nil, nil
 }
 
 // runUncacheable does the work that depends on the tree of a newly planned statement, and that a
@@ -386,6 +414,10 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			return true, errRestart
 		}
 	}
+	// Its queries can begin a transaction, which the commit below ends.
+	if err := s.placeEvent(&st.query); err != nil {
+		return true, s.fail(err)
+	}
 	// A server's implicit commit would end the transaction on its own shard only.
 	if rewrite.EndsTransaction(st.tree) {
 		if err := s.back.Commit(); err != nil {
@@ -399,14 +431,10 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 	}
 	// A temporary table exists on one connection, which must stay with the session.
 	if rewrite.IsTemporaryDDL(st.tree) {
-		if p.Fast == nil {
-			return true, s.fail(errcode.New(errcode.Unsupported, "a temporary table",
-				"create it in an unsharded keyspace, or USE keyspace:shard"))
-		}
 		s.back.ReserveConn()
 	}
 	// With ddl_strategy, the statement becomes a request to a control node, and no server gets it.
-	if p.Class == plan.DDL {
+	if p.Class == plan.DDL && !p.Temporary {
 		online, err := s.onlineStatement(st.tree, st.sql)
 		if err != nil {
 			return true, s.fail(err)

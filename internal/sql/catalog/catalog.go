@@ -18,6 +18,7 @@ import (
 type Catalog struct {
 	version   uint64
 	databases map[string]*Database
+	session   map[string]*Database // those with temporary tables; see WithTemporary
 }
 
 // New returns a catalog of the given databases.
@@ -43,6 +44,9 @@ func (c *Catalog) Database(name string) *Database {
 	if c == nil {
 		return nil
 	}
+	if db := c.session[name]; db != nil {
+		return db
+	}
 	return c.databases[name]
 }
 
@@ -54,8 +58,8 @@ func (c *Catalog) Databases() []*Database {
 	return sortedValues(c.databases)
 }
 
-// Table returns a table or view, or nil. Temporary tables and system schemas are not in the
-// catalog.
+// Table returns a table or view, or nil. System schemas are not in the catalog, and temporary
+// tables only after WithTemporary.
 func (c *Catalog) Table(database, name string) *Table { return c.Database(database).Table(name) }
 
 // Properties holds the settings of a database on a server.
@@ -88,6 +92,8 @@ type Database struct {
 	routines map[string]*Routine
 	drifts   []*Drift
 	children map[string][]Child
+	// temporary has a session's temporary tables. The value is nil if the definition is unknown.
+	temporary map[string]*Table
 
 	indexTables   []*IndexTable
 	indexTablesOf map[string][]*IndexTable // by indexed table
@@ -98,7 +104,11 @@ func (db *Database) Table(name string) *Table {
 	if db == nil {
 		return nil
 	}
-	return db.tables[db.fold(name)]
+	name = db.fold(name)
+	if t, isTemporary := db.temporary[name]; isTemporary {
+		return t
+	}
+	return db.tables[name]
 }
 
 func (d *Properties) fold(name string) string {
@@ -163,7 +173,7 @@ type Child struct {
 
 // Children returns the foreign keys that refer to a table on any shard.
 func (db *Database) Children(parent string) []Child {
-	if db == nil {
+	if db == nil || db.IsTemporary(parent) {
 		return nil
 	}
 	return db.children[db.fold(parent)]

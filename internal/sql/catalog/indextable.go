@@ -94,7 +94,7 @@ func (db *Database) IndexTables() []*IndexTable {
 // IndexTablesOf returns those of IndexTables that have an identity of the named table, which need
 // not exist.
 func (db *Database) IndexTablesOf(table string) []*IndexTable {
-	if db == nil {
+	if db == nil || db.IsTemporary(table) {
 		return nil
 	}
 	return db.indexTablesOf[db.fold(table)]

@@ -170,29 +170,16 @@ func (x *code) mayWrite(statement string) {
 	if words.Has("EXECUTE") || words.Has("PREPARE") {
 		x.result.writesAnyTable = true
 	}
-	var names []string
-	for _, word := range words {
-		names = append(names, word.Name)
-	}
-	for i := 0; i < len(names); i++ {
-		def := x.Catalog.Table(x.database.Name, names[i])
-		if def != nil && def.View != nil {
-			isKnown := func(name string) bool { return slices.Contains(names, name) }
-			names = append(names, slices.DeleteFunc(mentioned(def.View.Definition), isKnown)...)
-		}
-		t := x.database.Table(names[i])
+	for _, name := range x.namesIn(words) {
+		t, def := x.database.Table(name), x.Catalog.Table(x.database.Name, name)
 		if t == nil || def == nil {
 			continue
 		}
 		x.fail(t, cmp.Or(x.skipsRemoteKey(Write{Table: t, Event: Insert}),
 			x.skipsRemoteKey(Write{Table: t, Event: Delete})))
-		var columns []string
-		for _, c := range def.Columns {
-			columns = append(columns, c.Name)
+		for _, w := range anyWrites(t, def) {
+			x.record(w)
 		}
-		x.record(Write{Table: t, Event: Insert})
-		x.record(Write{Table: t, Event: Update, Columns: columns})
-		x.record(Write{Table: t, Event: Delete})
 	}
 }
 

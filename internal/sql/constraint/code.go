@@ -2,7 +2,6 @@ package constraint
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -25,6 +25,11 @@ type Routine struct {
 	Writes bool
 	// Unproven is true if only an opt-out made the code acceptable.
 	Unproven bool
+	// OptedOut is true if the vschema names this very routine in its opt-out. One for a table or for
+	// the whole database says nothing about how a particular routine may be called.
+	OptedOut bool
+	// UsesSharded is true if it may use rows of a sharded table.
+	UsesSharded bool
 
 	// writesAnyTable is true if it has dynamic SQL or a hidden body, or calls such code.
 	writesAnyTable bool
@@ -50,8 +55,11 @@ type code struct {
 
 	params     []catalog.Param
 	table      *vschema.Table // of a trigger
-	everyShard bool           // an event, or a procedure that it calls
+	everyShard bool           // an event on sharded tables, or a procedure that it calls
 	recursive  bool
+	// awayFromHome is the fault if the code does not run at the home, or nil; see requireHome.
+	awayFromHome *Fault
+	routineHint  string // the opt-out for this routine alone
 }
 
 type routineUse struct {
@@ -62,10 +70,11 @@ type routineUse struct {
 func (c *checker) routine(db *vschema.Database, r *catalog.Routine, everyShard bool) *Routine {
 	use := routineUse{r, everyShard}
 	if c.routines[use] == nil {
-		c.routines[use] = &Routine{running: true}
+		c.routines[use] = &Routine{running: true, OptedOut: db.ShardLocalRoutine(r.Kind, r.Name)}
 		(&code{
 			checker: c, result: c.routines[use], database: db, params: r.Params, everyShard: everyShard,
-			object: strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
+			object:      strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
+			routineHint: routineOptOut(db, r),
 		}).analyze(r.Body, r.SQLMode)
 	}
 	return c.routines[use]
@@ -129,15 +138,16 @@ func (x *code) fail(t *vschema.Table, f *Fault) {
 	if f == nil {
 		return
 	}
-	hint := optOut(vschema.Routines, "the keyspace")
+	hint := x.routineHint
 	switch {
 	case x.table != nil:
 		hint = optOut(vschema.Triggers, "table "+x.table.Name)
-	case x.database.ShardLocal(vschema.Routines) || t != nil && t.ShardLocal(vschema.Routines):
+	case f.Object != "":
+		// The fault is that of a trigger, key or routine which this code reaches. Only its own
+		// opt-out may change what that object does.
+	case x.optsOut(t):
 		x.result.Unproven = true
 		return
-	case t != nil:
-		hint = optOut(vschema.Routines, "table "+t.Name)
 	}
 	f.Object = cmp.Or(f.Object, x.object)
 	f.OptOut = cmp.Or(f.OptOut, hint)
@@ -147,20 +157,34 @@ func (x *code) fail(t *vschema.Table, f *Fault) {
 	}
 }
 
-// unknown records a construct that cannot be analyzed. An unsharded database may use any.
+// optsOut reports whether the vschema accepts a fault of this routine. t is the table that causes
+// it, or nil.
+func (x *code) optsOut(t *vschema.Table) bool {
+	if x.result.OptedOut || x.database.ShardLocal(vschema.Routines) {
+		return true
+	}
+	return t != nil && t.ShardLocal(vschema.Routines)
+}
+
+// unknown records a construct that cannot be analyzed. A compact database may use any.
 func (x *code) unknown(what string) {
 	if x.database.Sharded {
-		x.fail(nil, &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"})
+		x.fail(nil, needsOtherShards(what))
 	}
 }
 
 func (x *code) analyze(body, sqlMode string) {
+	x.mode = ModeOf(x.Catalog.Database(x.database.Name)).WithSQLMode(sqlMode)
+	x.analyzeBody(body)
+}
+
+// analyzeBody is analyze after x.mode has been set.
+func (x *code) analyzeBody(body string) {
 	db := x.Catalog.Database(x.database.Name)
-	x.mode = ModeOf(db).WithSQLMode(sqlMode)
 	x.program = parseProgram(body, x.mode)
 	x.result.varies = varies(body, x.mode)
 	if body == "" {
-		x.unknown("its body, which the server hides,")
+		x.unknownTables("its body, which the server hides,")
 		x.result.writesAnyTable = true
 	}
 	// All statements are resolved first, because a later CALL can assign an earlier one's variable.
@@ -173,23 +197,19 @@ func (x *code) analyze(body, sqlMode string) {
 	}
 	for i, stmt := range parsed {
 		switch s := stmt.(type) {
-		case *parse.TxnStmt, *parse.ShowStmt:
+		case *parse.TxnStmt, *parse.ShowStmt, *parse.DeallocateStmt:
 		case *parse.CallStmt:
 			x.statement(x.statements[i], &parse.DoStmt{Exprs: s.Args})
 			x.call(s.Name.Schema.Name, db.Procedure(s.Name.Name.Name), s.Args, nil)
 		case parse.Query, *parse.DoStmt, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
 			x.statement(x.statements[i], stmt)
+		case *parse.DDLStmt:
+			x.ddl(x.statements[i], s)
 		default:
-			// An event runs on every shard, as DDL must. A query in it would see only local rows.
-			def, isDDL := stmt.(*parse.DDLStmt)
-			if !isDDL || !x.everyShard || def.Query != nil {
-				x.unknown(fmt.Sprintf("the statement %.40q", x.statements[i]))
-			}
-			if !isDDL || !addsNoRows(def) {
-				x.mayWrite(x.statements[i])
-			}
+			x.opaque(x.statements[i])
 		}
 	}
+	x.settleHome()
 	x.result.running = false
 	// The recursive call was skipped, so its arguments may select another shard.
 	if x.recursive && x.result.Key != nil {
@@ -322,7 +342,7 @@ func (x *code) here(key *shardkey.Key, values []parse.Expr) bool {
 // pinnedHere is like here for a keyspace ID.
 func (x *code) pinnedHere(id []byte) bool {
 	r := x.result
-	// A trigger runs where its row is, and an event everywhere.
+	// A trigger runs where its row is, and an event on sharded tables everywhere.
 	choosesShard := x.table == nil && !x.everyShard
 	if choosesShard && r.Key == nil && r.Pinned == nil {
 		r.Pinned = id
@@ -331,10 +351,10 @@ func (x *code) pinnedHere(id []byte) bool {
 }
 
 func (x *code) elsewhere(what string) *Fault {
-	f := &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"}
+	f := needsOtherShards(what)
 	switch {
 	case x.everyShard:
-		f.Fix = "use only UPDATE and DELETE without LIMIT, which each shard can run"
+		f.Fix = "use only unsharded tables, or only UPDATE and DELETE without LIMIT, which each shard can run"
 	case x.table == nil:
 		f.Fix = "equate each sharding key with the same unmodified parameter"
 	case x.table.Primary() != nil:
@@ -353,19 +373,27 @@ func (x *code) statement(text string, stmt parse.Statement) {
 			x.mayWrite(text)
 		}
 		if x.database.Sharded {
+			x.result.UsesSharded = true
 			x.fail(nil, &Fault{
-				Reason: "it uses a table that the vschema does not place (" + errcode.Force(err).Error() + ")",
-				Fix:    "add that table", Deferred: true,
+				Reason: "it uses a table whose placement is unknown (" + errcode.Force(err).Error() + ")",
+				Fix:    "correct that name or the vschema", Deferred: true,
 			})
 		}
 		return
 	}
 	tree := logical.Build(bound, x)
 	for _, s := range bound.Sources {
-		isSpread := s.Stored() && x.database.Sharded
-		if isSpread && !x.divides(tree) && !x.local(tree, s) {
-			f := x.elsewhere("its use of table " + s.Table.Name)
-			f.Deferred = s.Open || x.lacksKey(s.Table)
+		if !s.Stored() || !x.database.Sharded {
+			continue
+		}
+		x.result.UsesSharded = x.result.UsesSharded || s.Kind == semantics.Sharded
+		f := x.elsewhere("its use of table " + s.Table.Name)
+		f.Deferred = s.Open || x.lacksKey(s.Table)
+		switch {
+		case x.divides(tree):
+		case x.isAbsent(s):
+			x.requireHome(f)
+		case !x.local(tree, s):
 			x.fail(s.Table, f)
 		}
 	}
@@ -374,8 +402,9 @@ func (x *code) statement(text string, stmt parse.Statement) {
 	}
 	bound.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
 		if f, ok := n.(*parse.FuncCall); ok {
-			if f.Name == "NEXT VALUE FOR" || f.Name == "NEXTVAL" && x.mode.MariaDB {
-				x.unknown("a server's sequence")
+			// Every shard has a copy of a sequence, and only that of the home counts.
+			if props.UsesSequence(f, x.mode) {
+				x.requireHome(needsOtherShards("a server's sequence"))
 			}
 			x.call(f.Schema.Name, x.Catalog.Database(x.database.Name).Function(f.Name), f.Args, u)
 		}
@@ -385,10 +414,17 @@ func (x *code) statement(text string, stmt parse.Statement) {
 
 // divides reports whether all shards together run a statement of an event as a single server would.
 func (x *code) divides(tree *logical.Tree) bool {
+	if !x.everyShard {
+		return false
+	}
 	switch tree.Root.Node.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
+		// The other shards' copies of unsharded tables are empty, so only the home changes rows.
+		if usesOnlyHome(tree, x.database) {
+			return true
+		}
 		// Each shard would apply a LIMIT on its own.
-		isDivisible := x.everyShard && tree.Root.Limit == nil
+		isDivisible := tree.Root.Limit == nil
 		// The placement of another database's table can change without a check of this code.
 		return isDivisible && !tree.SpansDatabases() && tree.Scatter() != nil
 	}
@@ -498,14 +534,14 @@ func (x *code) write(w Write) {
 // call checks a call of r, which is nil unless it is a routine of the database. u binds the
 // arguments of a function.
 func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *semantics.Unit) {
-	if r == nil || database != "" && database != x.Catalog.Database(x.database.Name).DBName {
+	if r == nil || !x.isOwnDatabase(database) {
 		return
 	}
 	callee := x.routine(x.database, r, x.everyShard && r.Kind == catalog.Procedure)
 	if callee.running {
 		x.recursive = true
 		if callee != x.result {
-			x.unknown("a recursive call")
+			x.requireHome(needsOtherShards("a recursive call"))
 		}
 		return
 	}
@@ -514,7 +550,16 @@ func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *s
 	own.Writes = own.Writes || callee.Writes
 	own.varies = own.varies || callee.varies
 	own.writesAnyTable = own.writesAnyTable || callee.writesAnyTable
-	own.Unproven = own.Unproven || callee.Unproven
+	own.UsesSharded = own.UsesSharded || callee.UsesSharded
+	// The callee's opt-out must not silently change the caller's result. One for all routines does
+	// cover their use by a trigger, which runs with its row.
+	coversTrigger := x.table != nil && x.database.ShardLocal(vschema.Routines)
+	if callee.Unproven && !coversTrigger {
+		x.fail(nil, &Fault{
+			Reason: "it calls " + r.Name + ", which has opted out and sees only one shard",
+			Fix:    "run that code in the application",
+		})
+	}
 	onThisShard := callee.Pinned == nil || x.pinnedHere(callee.Pinned)
 	if values := callee.Arguments(args); onThisShard && values != nil {
 		// A function that gets the sharding key of the current row needs the shard of that row.

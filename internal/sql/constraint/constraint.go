@@ -55,6 +55,14 @@ func optOut(f vschema.Feature, where string) string {
 	return fmt.Sprintf(`"shard_local": [%q] on %s in the vschema`, f, where)
 }
 
+// routineOptOut returns the narrowest opt-out that accepts a routine or event.
+func routineOptOut(db *vschema.Database, r *catalog.Routine) string {
+	if db.RequireEntries { // release 0.3 has no other
+		return optOut(vschema.Routines, "its tables or the keyspace")
+	}
+	return fmt.Sprintf(`"shard_local_routines": [%q] in the vschema`, r.Kind+" "+r.Name)
+}
+
 // Applies reports whether the objects of a database, which may be nil, need to be checked.
 func Applies(db *vschema.Database) bool {
 	if db == nil {
@@ -125,7 +133,11 @@ func (s Schema) Faults(database string) (out []*Fault) {
 		}
 	}
 	for _, r := range s.Catalog.Database(database).Routines() {
-		add(c.routine(db, r, r.Kind == catalog.Event).Fault)
+		if r.Kind == catalog.Event {
+			add(c.event(db, r))
+		} else {
+			add(c.routine(db, r, false).Fault)
+		}
 	}
 	return out
 }

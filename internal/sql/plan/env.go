@@ -47,11 +47,22 @@ type Env struct {
 	// cached.
 	Variables map[string]string
 
+	// Temporary lists the session's temporary tables. One that hides nothing changes no plan, so the
+	// plan can still be shared.
+	Temporary []catalog.Temporary
+
 	// Visible reports whether information_schema may show a database to the user. Nil allows all.
 	Visible func(database string) bool
 	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
 	// statement may use; see upgrade.Feature.Require.
 	ClusterVersion fact.Fact[upgrade.Version]
+}
+
+// Hides reports whether a temporary table has the name of a table or view, or of an entry in the
+// vschema. It does not allocate.
+func Hides(t catalog.Temporary, vschemas *vschema.Cluster, c *catalog.Catalog) bool {
+	db := vschemas.Database(t.Database)
+	return db != nil && (db.Table(t.Name) != nil || c.Table(t.Database, t.Name) != nil)
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.

@@ -197,7 +197,13 @@ func (g *Group) line() string {
 	return out
 }
 
-func (g *Gather) line() string { return "Gather on " + g.Database + ": " + g.Final.String() }
+func (g *Gather) line() string {
+	server := g.Database
+	if g.Pinned != nil {
+		server += fmt.Sprintf(" with keyspace id %x", g.Pinned)
+	}
+	return "Gather on " + server + ": " + g.Final.String()
+}
 
 func (t *GatherTable) line() string {
 	var names []string

@@ -12,6 +12,7 @@ import (
 // tables through Bindings.Tables, and each text opens a table at most once.
 type Gather struct {
 	Database string         // the server belongs to any shard of this database
+	Pinned   []byte         // if set, only to the one that has this keyspace ID
 	Tables   []*GatherTable // in loading order
 	Final    *Text          // returns no rows if it is DO or has INTO
 	// Session is true if Final needs the session's own connection, because it uses the session's

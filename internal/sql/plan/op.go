@@ -215,6 +215,9 @@ type CreateSelect struct {
 	// rows. The definitions of its columns belong at the offset ColumnsAt of Create.
 	Columns   *Gather
 	ColumnsAt int
+	// Copy is set if the other statements are for a scratch table. It creates the client's table from
+	// that one, and Drop follows in any case.
+	Copy string
 }
 
 // Inputs implements Op.

@@ -39,6 +39,11 @@ type Plan struct {
 	Databases []string
 	// Shortcut may be set if Root is. It is optional, because Root gives the same result.
 	Shortcut *Shortcut
+	// Temporary is true for DDL that changes only temporary tables. Their names may be those of
+	// permanent tables, whose vschema entries, counters and global indexes it does not concern.
+	Temporary bool
+	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
+	ReadsMetadata bool
 
 	props.Properties
 }
@@ -52,6 +57,10 @@ type Guard struct {
 
 // Writes reports whether the statement may modify anything.
 func (p *Plan) Writes() bool { return p.Class != Read && p.Class != Show }
+
+// StaysOnPinnedShard reports whether one shard of a spread database runs the statement, because its
+// tables are unsharded. For DDL, no other shard has anything to change.
+func (p *Plan) StaysOnPinnedShard() bool { return p.Fast != nil && p.Fast.Kind == Pinned }
 
 // MatchesGuards reports whether a statement with the plan's fingerprint satisfies all its guards.
 func (p *Plan) MatchesGuards(src []byte, slots []parse.Slot) bool {
@@ -81,6 +90,7 @@ type Choice uint8
 // Choices, from the narrowest to the widest.
 const (
 	NoChoice        Choice = iota // the database's first shard, on which all sessions agree
+	HomeIfHealthy                 // the database's home shard, and another only while that is down
 	HealthyShard                  // any shard of the database that is up
 	HealthyKeyspace               // or else a shard of another database
 )

@@ -27,7 +27,10 @@ type builder struct {
 	guards           []plan.Guard
 	seen             map[string]bool   // the tables used, as "database.table"
 	needsParamValues bool              // parameter values affect more than routing
-	private          bool              // the plan depends on Env.Visible
+	private          bool              // the plan depends on Env.Visible or Env.Temporary
+	readsMetadata    bool              // see plan.Plan
+	variesByShard    bool              // it calls a function that has opted out of the checks
+	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	exactLimit       bool              // see props.Statement
 	keptCalls        []*parse.FuncCall // likewise
 
@@ -35,6 +38,16 @@ type builder struct {
 	// literal that was copied from that statement to its slot there.
 	client *builder
 	origin map[int32]int
+}
+
+// newBuilder returns a builder for the client's statement.
+func newBuilder(src []byte, slots []parse.Slot, env plan.Env) *builder {
+	b := &builder{src: src, slots: slots, env: env}
+	b.env.Catalog = env.Catalog.WithTemporary(env.Temporary)
+	b.private = slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
+		return t.Def != nil || plan.Hides(t, env.VSchema, env.Catalog)
+	})
+	return b
 }
 
 // root returns the builder of the client's statement, to which slots in plans refer.
@@ -161,6 +174,10 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 		return nil, err
 	}
 	for _, s := range bound.Sources {
+		b.noteTemporary(s)
+		if databaseColumn(s) != "" {
+			b.root().readsMetadata = true
+		}
 		schema := strings.ToLower(s.Schema)
 		switch {
 		case s.Table != nil:

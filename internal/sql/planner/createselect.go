@@ -28,9 +28,17 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	readsOtherDatabase := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
 		return s.Table != nil && s.Table.Database != database
 	})
-	// With LIMIT 0, there are no rows to put on the right shards.
-	if !readsOtherDatabase && (!database.Sharded || a.limitsToZero()) {
-		return nil, nil
+	// Only the session's connection to the home has a temporary table.
+	readsTemporary := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s.Kind == semantics.Pinned && s.Open
+	})
+	lacksTable := readsOtherDatabase || readsTemporary && !x.Temporary
+	if !lacksTable {
+		// With LIMIT 0, there are no rows to put on the right shards.
+		staysOnShard := !database.Sharded || x.Temporary && a.runsAtHome(database)
+		if staysOnShard || a.limitsToZero() {
+			return nil, nil
+		}
 	}
 	// The home of a compact database may have all the rows, under the names in the statement.
 	isRedirected := func(s *semantics.Source) bool {
@@ -45,47 +53,83 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	}
 
 	query := x.Query.Range()
-	name := string(x.Tables[0].Text(b.src))
-	op := &plan.CreateSelect{Drop: "DROP TABLE " + name}
+	target := newTableOf(b.src, x)
+	op := &plan.CreateSelect{}
+	// In CREATE TEMPORARY TABLE t SELECT * FROM t, the empty table would hide the one to read. And
+	// the INSERT cannot list the columns of a star that covers a temporary table.
+	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name]
+	lacksNames := target.definesColumns && a.Root.Open
+	if x.Temporary && (hidesInput || lacksNames) {
+		target = scratchTable(database)
+		op.Copy = string(b.src[:query.Start]) + " SELECT * FROM " + target.name
+	}
+	op.Drop = "DROP TABLE " + target.name
 	if x.Temporary {
-		op.Drop = "DROP TEMPORARY TABLE " + name
+		op.Drop = "DROP TEMPORARY TABLE " + target.name
 	}
 	// Defined columns come first in the table, and are matched with those of the query by name.
-	definesColumns := len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0
 	var columns []string
-	if definesColumns {
+	if target.definesColumns {
 		for _, o := range a.Root.Outputs {
 			columns = append(columns, value.Ident(o.Name))
 		}
 	}
-	verb := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates]
-	op.Insert = verb + " INTO " + name + " (" + strings.Join(columns, ", ") + ") " + string(query.Text(b.src))
+	op.Insert = target.verb + " INTO " + target.name + " (" + strings.Join(columns, ", ") + ") " +
+		string(query.Text(b.src))
 	p := &plan.Plan{
-		Class: plan.DDL, Root: op, NoCache: true, Reason: "the rows come from other shards",
+		Class: plan.DDL, Root: op, NoCache: true, Temporary: x.Temporary, Reason: "the rows come from other shards",
 	}
 
 	reader.subSpan = query
 	emptyQuery := a.withoutRows()
-	if !readsOtherDatabase { // each shard derives the columns from its own tables
-		op.Create = string(emptyQuery.Append(slices.Clone(b.src[:query.Start]), b.src, b.slots))
+	if !lacksTable { // each shard derives the columns from its own tables
+		op.Create = string(emptyQuery.Append([]byte(target.beforeQuery), b.src, b.slots))
 		return p, nil
 	}
 	// The shards lack a table of the query. Another server derives the definitions of the columns,
 	// and the session inserts them after the opening parenthesis.
-	if definesColumns {
+	if target.definesColumns {
 		return nil, errcode.New(errcode.Unsupported,
-			"CREATE TABLE ... SELECT from another keyspace with column definitions",
+			"CREATE TABLE ... SELECT from another keyspace or a temporary table with column definitions",
 			"create the table, then INSERT ... SELECT")
 	}
-	nameEnd := x.Tables[0].End
-	rest := ") " + string(b.src[nameEnd:x.Table.QueryIntro.Start])
-	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns
-		rest = ", " + string(b.src[x.Table.ElementsSpan.Start+len("("):x.Table.QueryIntro.Start])
-	}
-	op.Create = string(b.src[:nameEnd]) + "(" + rest
-	op.ColumnsAt = nameEnd + len("(")
+	op.Create = target.head + "(" + target.afterColumns
+	op.ColumnsAt = len(target.head) + len("(")
 	op.Columns, err = b.gatherLocked(emptyQuery, database.Name)
 	return p, err
+}
+
+// newTable has the parts of the statement that creates the table of a plan.CreateSelect.
+type newTable struct {
+	name           string // as SQL
+	head           string // up to and including the name
+	beforeQuery    string
+	afterColumns   string // from the end of a list of columns up to the query, without AS
+	verb           string // that inserts the rows
+	definesColumns bool
+}
+
+func newTableOf(src []byte, x *parse.DDLStmt) newTable {
+	nameEnd := x.Tables[0].End
+	t := newTable{
+		name: string(x.Tables[0].Text(src)), head: string(src[:nameEnd]),
+		beforeQuery:    string(src[:x.Query.Range().Start]),
+		afterColumns:   ") " + string(src[nameEnd:x.Table.QueryIntro.Start]),
+		verb:           map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates],
+		definesColumns: len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0,
+	}
+	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns
+		t.afterColumns = ", " + string(src[x.Table.ElementsSpan.Start+len("("):x.Table.QueryIntro.Start])
+	}
+	return t
+}
+
+// scratchTable returns a temporary table for the unchanged rows of a query. No client can use its
+// name.
+func scratchTable(db *vschema.Database) newTable {
+	name := value.Ident(db.Name) + "._pelorus_select"
+	head := "CREATE TEMPORARY TABLE " + name + " "
+	return newTable{name: name, head: head, beforeQuery: head + "AS ", afterColumns: ")", verb: "INSERT"}
 }
 
 // limitsToZero reports whether the query has LIMIT 0.

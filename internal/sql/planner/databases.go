@@ -176,7 +176,8 @@ func checkBeside(object string, database *vschema.Database, t *vschema.Table) er
 // constraint checks the code of spread databases.
 func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) error {
 	hasCode := x.Stored != nil && x.Object != "VIEW"
-	if !hasCode || database.Sharded || database.ShardLocal(vschema.Routines) {
+	optsOut := database.ShardLocal(vschema.Routines) || database.ShardLocalRoutine(x.Object, x.Name.Name.Name)
+	if !hasCode || database.Sharded || optsOut {
 		return nil
 	}
 	// The tree does not cover a body, so the tokens decide.

@@ -14,7 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ddl plans a schema change, which runs on every shard of its tables' database.
+// ddl plans a schema change or table maintenance. A change to a permanent definition runs on every
+// shard of its database.
 func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
@@ -32,15 +33,27 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if err := b.checkCodeBeside(x, database); err != nil {
 		return nil, err
 	}
-	// A temporary table belongs to one connection, and so cannot span shards.
-	if x.Temporary && database.Sharded {
-		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
-			"choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
+	onlyTemporary := b.changesOnlyTemporary(x, database)
+	if onlyTemporary && database.Sharded {
+		if err := checkTemporary(x, database); err != nil {
+			return nil, err
+		}
 	}
 	if x.Query != nil && x.Object == "TABLE" {
 		if p, err := b.createSelect(x, database); p != nil || err != nil {
 			return p, err
 		}
+	}
+	if onlyTemporary {
+		return b.temporaryPlan(x, database), nil
+	}
+	// The other shards lack the table, or would copy the permanent one that it hides.
+	if database.Sharded && b.isTemporary(cmp.Or(x.Like.Schema.Name, database.Name), x.Like.Name.Name) {
+		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... LIKE a temporary table",
+			"use CREATE TABLE ... SELECT, or the text of SHOW CREATE TABLE")
+	}
+	if p := b.maintenanceAtHome(x, database); p != nil {
+		return p, nil
 	}
 	// Even an unsharded table may have copies or lookup tables in other databases.
 	dependents := b.truncateDependents(x, database)

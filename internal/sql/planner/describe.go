@@ -20,7 +20,7 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, data
 	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
 	}
-	a, err := (&builder{src: src, env: env}).analyze(stmt)
+	a, err := newBuilder(src, nil, env).analyze(stmt)
 	if err != nil {
 		return nil, ""
 	}

@@ -38,7 +38,7 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 			continue
 		}
 		// Even for one shard, the gateway might take the key from the wrong position of the row.
-		misroutes := t.Drift.Shape && use.positional
+		misroutes := t.Drift.Shape && use.positional && !p.StaysOnPinnedShard()
 		if !misroutes && (oneShard || !use.dependsOn(t.Drift, stmt, p.Class)) {
 			continue
 		}

@@ -70,19 +70,27 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
 }
 
-// chooseServer selects the database that runs the final query. It must have the stored functions,
-// and the tables that the catalog lacks, which are the session's temporary tables.
+// chooseServer selects the database that runs the final query, and the shard if that matters. It
+// must have the stored functions, and the tables that the catalog lacks, which are the session's
+// temporary tables.
 func (g *gatherer) chooseServer() error {
 	env := g.b.env
 	required := map[string]bool{}
 	preferred := "" // the session's database if the statement uses it, and else the first one used
+	if calls := g.pinOfCalls(g.Root.Node); calls != nil {
+		required[calls.database.Name] = true
+		g.op.Pinned = calls.id
+	}
 	for _, s := range g.Sources {
 		if !s.Stored() {
 			continue
 		}
 		database := s.Table.Database
-		if s.Open && database.Sharded { // a sharded database has no temporary tables
-			return errcode.New(errcode.MissingTable, database.Name, s.Table.Name)
+		if s.Open && database.Sharded {
+			if database.Table(s.Table.Name) == s.Table { // a temporary table has no entry
+				return errcode.New(errcode.MissingTable, database.Name, s.Table.Name)
+			}
+			g.op.Pinned = s.Table.Pinned
 		}
 		// A clone copies the definition of its table, which only that database has.
 		if s.Open || slices.Contains(g.Whole, s) {

@@ -50,7 +50,8 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 
 	// A table on one shard needs the gateway only to generate keys or to read other shards.
 	onOneShard := target.Stored() && !isSharded(target) && !hasCopies(target)
-	if onOneShard && b.env.AutoColumn(target.Table) == "" {
+	throughPlainView := target.IsView() && a.viewsNeedNoGateway()
+	if onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView {
 		if shard := a.route(); shard.singleShard() {
 			return b.push(plan.Write, shard, a.qualify().rewrite(b.statementSpan())), nil
 		}
@@ -71,11 +72,23 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 		return nil, err
 	}
 	ins.findNeeded()
-	if p := ins.pushDown(); p != nil {
+	stagingShard, err := ins.pinOfRows()
+	if err != nil {
+		return nil, err
+	}
+	if p := ins.pushDown(); p != nil && stagingShard == nil {
 		return p, nil
 	}
 	if err := ins.planSource(); err != nil {
 		return nil, err
+	}
+	// In VALUES (NEXTVAL(ids), 'a'), the row's own shard would use its copy of the sequence.
+	if stagingShard != nil {
+		ins.op.Staged = true
+		if ins.op.Source.Final == nil { // a gather has chosen its server already
+			ins.op.Source.Database = stagingShard.database.Name
+			ins.op.Source.Pinned = stagingShard.id
+		}
 	}
 	// Without slots, or with batches, the plan contains this statement's own values or offsets.
 	reusable := len(b.slots) > 0 && x.Bulk == nil
@@ -114,10 +127,11 @@ func (ins *insertPlanner) findTable() (err error) {
 	op.Keys = env.UniqueKeys(op.Table)
 	op.Indexes = env.GlobalIndexes(op.Table)
 
-	// In an unsharded database, a table that the catalog lacks may be a temporary one.
+	// A table that the catalog lacks may be a temporary one, unless a spread database declares it.
 	database := op.Table.Database
 	ins.def = env.Catalog.Table(database.Name, op.Table.Name)
-	if ins.def == nil && database.Sharded && env.Catalog.Database(database.Name) != nil {
+	mustExist := database.Sharded && database.Table(op.Table.Name) == op.Table
+	if ins.def == nil && mustExist && env.Catalog.Database(database.Name) != nil {
 		return errcode.New(errcode.MissingTable, database.Name, op.Table.Name)
 	}
 	return nil

@@ -383,7 +383,7 @@ func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte
 		return nil, ""
 	}
 	// The plan's Check is the statement with stand-ins for the tables that are only read.
-	p, err := (&builder{src: src, env: env}).statement(stmt)
+	p, err := newBuilder(src, nil, env).statement(stmt)
 	if err != nil { // execution reports it
 		return nil, ""
 	}

@@ -57,11 +57,13 @@ func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 	if kind := showKind(x); kind == "PROCEDURE STATUS" || kind == "FUNCTION STATUS" {
 		return b.showRoutines(x)
 	}
-	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table)
+	b.readsMetadata = showsObjects(x)
+	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table, showsTable(x))
 }
 
-// showDefinition plans a statement that describes a database or table. Both may be empty.
-func (b *builder) showDefinition(database string, table parse.TableName) (*plan.Plan, error) {
+// showDefinition plans a statement that describes a database or one of its objects. Both may be
+// empty. isTable is true if the object is a table, a view or a sequence.
+func (b *builder) showDefinition(database string, table parse.TableName, isTable bool) (*plan.Plan, error) {
 	// Without a default database, the vschema may still know a table of this name.
 	if database == "" && b.env.Database == "" && table.Name.Name != "" {
 		t, err := b.table(table)
@@ -70,7 +72,17 @@ func (b *builder) showDefinition(database string, table parse.TableName) (*plan.
 		}
 		database = t.Database.Name
 	}
-	return b.onDatabase(database, plan.Show, "every shard returns the same result")
+	p, err := b.onDatabase(database, plan.Show, "every shard returns the same result")
+	if err != nil || !isTable || table.Name.Name == "" {
+		return p, err
+	}
+	// The copies of an unsharded table lack its AUTO_INCREMENT value, which a dump must have.
+	db := b.database(p.Fast.Database)
+	if id := b.keyspaceIDOf(db, parse.TableName{Name: table.Name}); id != nil {
+		p.Fast = pinnedShard(db, id)
+		p.Reason = pinnedReason(db, id)
+	}
+	return p, nil
 }
 
 // onDatabase sends the statement to one shard of a database. An empty name means the session's.
@@ -90,7 +102,8 @@ func (b *builder) onDatabase(database string, class plan.Class, reason string) (
 // explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
 func (b *builder) explain(x *parse.ExplainStmt) (*plan.Plan, error) {
 	if x.Stmt == nil { // DESCRIBE t
-		return b.showDefinition(x.Table.Schema.Name, x.Table)
+		b.readsMetadata = true
+		return b.showDefinition(x.Table.Schema.Name, x.Table, true)
 	}
 	if x.Format == "PELORUS" {
 		return b.explainPlan(x)
@@ -118,6 +131,7 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*plan.Plan, error) {
 		return nil, err
 	}
 	b.seen = sub.seen // a plan reveals its tables, so they need the same privileges
+	b.meansTemporary = sub.meansTemporary
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
 	inner.Env = b.env                          // Type needs the vschema
@@ -163,10 +177,14 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
-	// The statements inside the block would see only the rows of the shard that runs it.
 	if db := b.database(b.env.Database); db != nil && db.Sharded && props.IsCompound(x) {
-		return nil, errcode.New(errcode.Unsupported, "a compound statement",
-			"choose one shard with USE `KEYSPACE:SHARD`")
+		// The statements inside the block see only the rows of the shard that runs it.
+		id := b.env.Schema().KeyspaceIDOf(db, string(x.Text(b.src)), true)
+		if id == nil {
+			return nil, errcode.New(errcode.Unsupported, "a compound statement that may use sharded tables",
+				"choose one shard with USE `KEYSPACE:SHARD`")
+		}
+		return &plan.Plan{Class: plan.Other, Fast: pinnedShard(db, id), Reason: pinnedReason(db, id)}, nil
 	}
 	if len(x.Tables) == 0 {
 		return b.anyShardPlan(plan.Other, "no table is named"), nil
@@ -200,7 +218,7 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 	}
 	reason := "unsharded keyspace"
 	if fast.Kind == plan.Pinned {
-		reason = "pinned table"
+		reason = pinnedReason(deciding.Table.Database, fast.ID)
 	}
 	return &plan.Plan{Class: plan.Other, Fast: fast, Reason: reason}, nil
 }
@@ -221,14 +239,20 @@ func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 // call sends CALL to the procedure's database. In a sharded one, placeStoredCode selects the shard.
 func (b *builder) call(x *parse.CallStmt) (*plan.Plan, error) {
 	database := cmp.Or(x.Name.Schema.Name, b.env.Database)
-	if db := b.database(database); db == nil || !db.Sharded {
+	db := b.database(database)
+	if db == nil || !db.Sharded {
 		return b.onDatabase(database, plan.Other, "a procedure of an unsharded keyspace")
 	}
 	// Without its body, nothing shows which shard may run it.
-	if b.env.Catalog.Database(database).Procedure(x.Name.Name.Name) == nil {
+	isKnown := b.env.Catalog.Database(database).Procedure(x.Name.Name.Name) != nil
+	if !isKnown && !db.AllAtHome() {
 		return nil, errcode.New(errcode.NoSuchProcedure, database, x.Name.Name.Name)
 	}
-	return b.onDatabase(database, plan.Other, "the procedure uses no sharded table")
+	p, err := b.onDatabase(database, plan.Other, "the procedure uses no sharded table")
+	if err == nil && !isKnown {
+		p.Fast = pinnedShard(db, db.Home)
+	}
+	return p, err
 }
 
 // do plans DO like a query whose result is discarded.

@@ -16,7 +16,7 @@ import (
 // Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors
 // carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
-	b := &builder{src: src, slots: slots, env: env}
+	b := newBuilder(src, slots, env)
 	stmt, edited, err := b.followRoutineRules(stmt)
 	if err != nil {
 		return nil, err
@@ -36,6 +36,10 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 		return nil, err
 	}
 	p.Tables = b.tableNames()
+	p.ReadsMetadata = b.readsMetadata
+	if err := b.checkHidden(p); err != nil {
+		return nil, err
+	}
 	if err := checkDrift(p, stmt, b.env); err != nil {
 		return nil, err
 	}
@@ -51,7 +55,13 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	}
 	if p.Fast == nil {
 		p.Env = b.env
-		p.Env.Variables, p.Env.Visible = nil, nil // plans are shared between sessions
+		// Plans are shared between sessions.
+		p.Env.Variables = nil
+		p.Env.Visible = nil
+		p.Env.Temporary = nil
+		if !b.private {
+			p.Env.Catalog = env.Catalog
+		}
 	} else {
 		p.Fast.Choice = b.choiceOf(p)
 	}
@@ -66,8 +76,8 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 // EffectsOf returns the connection state that a statement may use, or nil. It is for plans that do
 // not come from Build. stmt is nil if the parser does not support the statement.
 func EffectsOf(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) *props.Effects {
-	b := &builder{src: src, env: env}
-	return env.Props().EffectsOf(b.describe(p, stmt), p.Uses)
+	b := newBuilder(src, nil, env)
+	return b.env.Props().EffectsOf(b.describe(p, stmt), p.Uses)
 }
 
 // describe returns the facts about a planned statement from which its properties follow.

@@ -44,7 +44,8 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	}
 	shards, ed := a.routeSystem(a.route())
 	var shortcut *plan.Shortcut
-	if a.copyRankedSources() { // even a search that one shard could run needs all rows for its ranking
+	needsRanking := a.copyRankedSources() // even a search that one shard could run needs all rows
+	if needsRanking || a.mustGatherForCalls(shards) {
 		shards = nil
 	} else if !shards.singleShard() {
 		shortcut = a.shortcut(plan.Read, locks)

@@ -24,7 +24,8 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	if b.env.ForcedShard != "" || b.env.VSchema == nil {
 		return nil
 	}
-	if p.Class == plan.DDL || p.Class == plan.Show { // they run no code
+	_, isNextValue := p.Root.(*plan.NextValue)
+	if p.Class == plan.DDL || p.Class == plan.Show || isNextValue { // they run no code
 		return nil
 	}
 	// The binder does not know CALL and LOAD DATA, so each is examined as an equivalent statement.
@@ -41,7 +42,7 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 		call = x
 		stmt = &parse.DoStmt{Span: x.Span, Exprs: x.Args}
 	case *parse.LoadDataStmt:
-		stmt = &parse.InsertStmt{Span: x.Span, Table: x.Table, Replace: x.Duplicate == "REPLACE", Set: x.Set}
+		stmt = insertOf(x)
 	case nil, *parse.OtherStmt:
 		return nil
 	}
@@ -56,17 +57,29 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	// First come the triggers and foreign keys, then the procedure, and then each function.
 	placer := &codePlacer{analysis: a, plan: p, err: b.env.Schema().CheckWrites(a.Statement).Err()}
 	if call != nil {
+		database := cmp.Or(call.Name.Schema.Name, b.env.Database)
 		// The procedure's shard also evaluates the arguments.
-		if target := a.SingleShard(a.Sources); target == nil || !target.Any {
+		target := a.SingleShard(a.Sources)
+		readsPinned := target != nil && target.Pinned != nil
+		if readsPinned {
+			readsPinned = placer.runsOn(&pin{target.Database, target.Pinned}, false)
+		}
+		if !readsPinned && (target == nil || !target.Any) {
 			return errcode.New(errcode.Unsupported, "a subquery on a sharded table in CALL",
 				"assign it to a variable first")
 		}
-		database := cmp.Or(call.Name.Schema.Name, b.env.Database)
 		procedure := b.env.Catalog.Database(database).Procedure(call.Name.Name.Name)
 		placer.place(b.database(database), procedure, a.Unit, call.Args)
 	}
 	a.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
-		if f, ok := n.(*parse.FuncCall); ok && props.IsStored(f, b.env.Mode) {
+		f, isCall := n.(*parse.FuncCall)
+		if !isCall {
+			return placer.err == nil
+		}
+		if required := a.pinOfSequence(u, f); required != nil {
+			placer.placeSequence(required)
+		}
+		if props.IsStored(f, b.env.Mode) {
 			database := cmp.Or(f.Schema.Name, b.env.Database)
 			if u.View != nil { // a view calls the functions of its own database
 				database = u.View.Table.Database.Name
@@ -80,7 +93,8 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	return placer.err
 }
 
-// reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action.
+// reachesStoredCode reports whether the statement may run a routine, trigger or foreign key action,
+// or use a server's sequence.
 func (b *builder) reachesStoredCode(p *plan.Plan, stmt parse.Statement) bool {
 	for name := range b.seen {
 		database, table, _ := strings.Cut(name, ".")
@@ -91,7 +105,7 @@ func (b *builder) reachesStoredCode(p *plan.Plan, stmt parse.Statement) bool {
 			return true
 		}
 	}
-	return props.UsesOf(stmt, b.env.Mode)&props.CallsStored != 0
+	return props.UsesOf(stmt, b.env.Mode)&(props.CallsStored|props.UsesServerSequence) != 0
 }
 
 // codePlacer checks the calls of routines in one statement.
@@ -121,7 +135,8 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 			return
 		}
 		// The user has accepted per-shard behavior, but nothing says which shard is meant.
-		namesShard := routine.Key != nil || routine.Pinned != nil
+		pinSuffices := routine.Pinned != nil && (routine.OptedOut || !routine.UsesSharded)
+		namesShard := routine.Key != nil || pinSuffices
 		if routine.Unproven && db.Sharded && !namesShard {
 			s.err = errcode.New(errcode.Unsupported, "CALL of a shard-local procedure without a sharding key",
 				"choose one shard with USE `KEYSPACE:SHARD`")
@@ -129,19 +144,31 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 		}
 	}
 
+	isFunction := def.Kind == catalog.Function
+	keyValues := routine.Arguments(args) // nil unless parameters select its rows
+	if isFunction && (routine.Unproven || routine.OptedOut) {
+		s.b.variesByShard = true
+	}
+	// An opt-out for all routines lets a function see the shard of the row for which it is called.
+	// Without such a row, an arbitrary shard would answer for all.
+	needsRow := routine.Unproven && routine.UsesSharded && !routine.OptedOut
+	if isFunction && needsRow && keyValues == nil {
+		hasRow := slices.ContainsFunc(s.Sources, isSharded) && s.runsWithRows(routine.Writes)
+		if !hasRow {
+			s.err = errcode.New(errcode.Unsupported, "a call of "+name+", which sees only one shard,",
+				"call it for the rows of a sharded table, choose one shard with USE `KEYSPACE:SHARD`, "+
+					"or list it in shard_local_routines")
+			return
+		}
+	}
+
 	fast := s.plan.Fast
 	onOneShard := fast != nil && fast.Database == db.Name
-	keyValues := routine.Arguments(args)           // nil unless parameters select its rows
 	if routine.Pinned == nil && keyValues == nil { // any shard can run it
 		return
 	}
-	if routine.Pinned != nil && onOneShard {
-		if fast.Kind == plan.AnyShard || slices.Equal(fast.ID, routine.Pinned) {
-			fast.Kind = plan.Pinned
-			fast.ID = routine.Pinned
-			s.plan.Reason = "the routine uses a pinned table"
-			return
-		}
+	if routine.Pinned != nil && s.runsOn(&pin{db, routine.Pinned}, routine.Writes) {
+		return
 	}
 	if keyValues != nil {
 		// In SELECT order_count(id) FROM customer, each row brings the call to the right shard.
@@ -153,11 +180,51 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 			return
 		}
 	}
-	if def.Kind == catalog.Function && db.ShardLocal(vschema.Routines) { // the user has opted out
+	if isFunction && routine.OptedOut {
 		return
 	}
 	s.err = errcode.New(errcode.Unsupported, "a call of "+name+" that may run on another shard than its rows",
 		"pass a constant in a separate statement, or the sharding column in a query that is not gathered")
+}
+
+// placeSequence is like place for a call that uses a server's sequence.
+func (s *codePlacer) placeSequence(required *pin) {
+	if s.err == nil && !s.runsOn(required, false) {
+		s.err = errcode.New(errcode.Unsupported, "a sequence in this statement on sharded tables",
+			"assign the value to a variable first")
+	}
+}
+
+// runsOn reports whether the plan evaluates its calls on the required shard, and sends it there if
+// it can run anywhere. writes is true if the call changes rows.
+func (s *codePlacer) runsOn(required *pin, writes bool) bool {
+	p := s.plan
+	if profile, ok := p.Root.(*plan.Profile); ok { // EXPLAIN ANALYZE runs this one
+		p = profile.Plan
+	}
+	if fast := p.Fast; fast != nil {
+		if !required.allows(fast) {
+			return false
+		}
+		if fast.Kind == plan.AnyShard {
+			fast.Kind = plan.Pinned
+			fast.ID = required.id
+			p.Reason = "the routine uses a pinned table"
+			if slices.Equal(required.id, required.database.Home) {
+				p.Reason = "a routine or sequence needs the home shard"
+			}
+		}
+		return true
+	}
+	// Calls stay in the final query of a gather, and in the staging of an INSERT's rows.
+	g, _ := p.Root.(*plan.Gather)
+	if insert, ok := p.Root.(*plan.Insert); ok && insert.Staged {
+		g = insert.Source
+	}
+	if g == nil || writes {
+		return false
+	}
+	return g.Database == required.database.Name && slices.Equal(g.Pinned, required.id)
 }
 
 // runsWithRows reports whether each expression is evaluated on the shard that stores its row. It

@@ -8,7 +8,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // routing describes the target shards of a whole statement.
@@ -117,7 +116,7 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 	case target.Pinned != nil:
 		fast.Kind = plan.Pinned
 		fast.ID = target.Pinned
-		shards.reason = "pinned table"
+		shards.reason = pinnedReason(target.Database, target.Pinned)
 	default:
 		routeByValue(fast, shards.dest.Vindex, shards.dest.Values)
 		shards.reason = "the sharding key has one value"
@@ -128,12 +127,9 @@ func (a *analysis) routeSingle(target *logical.Target) *routing {
 // choiceOf returns Fast.Choice for a plan that has its properties.
 func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
 	callsFunction := p.Uses&props.CallsStored != 0
-	// A function whose owner has opted out of the checks returns another result on each shard.
-	db := b.database(p.Fast.Database)
-	variesByShard := callsFunction && db != nil && db.ShardLocal(vschema.Routines)
 	usesDatabase := len(p.Tables) > 0 || p.Uses&props.UsesTables != 0 || callsFunction
 	switch {
-	case p.SameServer || variesByShard:
+	case p.SameServer || b.variesByShard:
 		return plan.NoChoice
 	case p.Fast.Kind == plan.ByValue: // without a matching row, it locks and writes nothing
 		return plan.HealthyShard
@@ -141,6 +137,9 @@ func (b *builder) choiceOf(p *plan.Plan) plan.Choice {
 	// copy before the others, so a reader that locks it too cannot deadlock with them.
 	case p.Locks, p.Class == plan.Write, p.Class == plan.DDL:
 		return plan.NoChoice
+	// Only the home has the sizes and AUTO_INCREMENT values of unsharded tables, and their events.
+	case p.ReadsMetadata && p.Fast.Kind == plan.AnyShard:
+		return plan.HomeIfHealthy
 	case p.ReplicaSafe && !usesDatabase: // such as the SELECT @@version of a driver that connects
 		return plan.HealthyKeyspace
 	case p.Fast.Kind == plan.AnyShard:

@@ -32,6 +32,7 @@ const (
 	CallsStored                         // stored or loadable functions, which may change session state
 	UsesTables                          // any table, including system and derived tables
 	ReturnsExpression                   // INSERT ... RETURNING of more than plain columns
+	UsesServerSequence                  // NEXTVAL(s) and the other functions of a MariaDB sequence
 )
 
 // UsesOf returns the session features that a statement uses.
@@ -49,6 +50,9 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 			u |= usesOfCall(x)
 			if IsStored(x, mode) {
 				u |= CallsStored
+			}
+			if UsesSequence(x, mode) {
+				u |= UsesServerSequence
 			}
 		case *parse.TableRef, *parse.Derived:
 			u |= UsesTables

@@ -243,7 +243,11 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		}
 		return s
 	}
-	t, err := b.env.FindTable(database, name)
+	find := b.env.FindTable
+	if sc.unit.View != nil {
+		find = b.env.findPermanent
+	}
+	t, err := find(database, name)
 	if err != nil {
 		b.fail(err)
 		return s
@@ -258,39 +262,6 @@ func (b *binder) named(ref *parse.TableRef, sc *scope) *Source {
 		b.stored(s)
 	}
 	return s
-}
-
-// FindTable resolves a table through the routing rules and the vschema. database may be empty. A
-// view needs no vschema entry.
-func (e Env) FindTable(database, name string) (*vschema.Table, error) {
-	if e.VSchema == nil || database == "" && IsSystemSchema(name) {
-		return nil, errcode.New(errcode.NoDatabase)
-	}
-	tabletType := cmp.Or(e.TabletType, vschema.Primary)
-	if e.VSchema.HasTableRules() { // a view that has moved with its tables has a rule of its own
-		if db := e.VSchema.RoutedObject(tabletType, database, vschema.ViewPrefix+name); db != nil {
-			return &vschema.Table{Database: db, Name: name}, nil
-		}
-	}
-	isView := func(database, name string) bool {
-		def := e.Catalog.Table(database, name)
-		return def != nil && def.View != nil
-	}
-	t, err := e.VSchema.FindTableOn(tabletType, database, "", name)
-	if err == nil {
-		// The vschema takes an undeclared name for a table at the home, but the rows of a view are
-		// wherever those of its tables are.
-		db := t.Database
-		if t.Pinned != nil && db.Table(t.Name) == nil && isView(db.Name, t.Name) {
-			return &vschema.Table{Database: db, Name: t.Name}, nil
-		}
-		return t, t.Err()
-	}
-	// Under RequireEntries, a spread database knows only the tables in its vschema.
-	if db := e.VSchema.Database(database); db != nil && db.Sharded && isView(database, name) {
-		return &vschema.Table{Database: db, Name: name}, nil
-	}
-	return nil, err
 }
 
 // stored sets the kind and the columns of a table.
@@ -324,8 +295,8 @@ func (b *binder) stored(s *Source) {
 	}
 }
 
-// view expands a view. It returns false for a view that its unsharded database can evaluate alone,
-// which is then treated as a table.
+// view expands a view. It returns false for a view that one server evaluates alone, and whose
+// tables do not matter to the plan. That is then treated as an unsharded table.
 func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	home := s.Table.Database
 	// A server prints definitions for the default sql_mode, and not for the session's.
@@ -333,11 +304,16 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
 	node, isQuery := stmt.(parse.Query)
 	if err != nil || !isQuery || len(s.Def.Columns) == 0 {
-		// Without the query, nothing shows how the view's rows are spread over the shards.
-		if home.Sharded {
-			b.fail(errcode.New(errcode.InvalidView, home.Name, s.Table.Name))
+		if !home.Sharded {
+			return false
 		}
-		return home.Sharded
+		if b.env.viewStaysAtHome(s.Table, s.Def.View) {
+			s.Table = &vschema.Table{Database: home, Name: s.Table.Name, Pinned: home.Home}
+			return false
+		}
+		// Without the query, nothing shows how the view's rows are spread over the shards.
+		b.fail(errcode.New(errcode.InvalidView, home.Name, s.Table.Name))
+		return true
 	}
 
 	// The scope has no parent, because a view sees nothing of the statement that uses it.

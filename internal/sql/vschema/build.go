@@ -137,6 +137,7 @@ func (b *builder) addTables(db *Database, doc *Document) {
 				errors.New(
 					"is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
 		}
+		db.leavesHome = db.leavesHome || !t.AtHome()
 	}
 }
 

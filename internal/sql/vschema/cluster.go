@@ -64,6 +64,8 @@ type Database struct {
 	source            *source
 	// hasProblems is set if the database or any of its entries is invalid.
 	hasProblems bool
+	// leavesHome is set if a table is sharded, is a reference table, or is pinned elsewhere.
+	leavesHome bool
 }
 
 // ShardInfo is a shard's name and range.

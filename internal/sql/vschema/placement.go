@@ -1,6 +1,7 @@
 package vschema
 
 import (
+	"bytes"
 	"encoding/hex"
 	"strings"
 
@@ -58,6 +59,18 @@ func (t *Table) Placement() Placement {
 	}
 	// An invalid entry may have lost its vindexes, but its rows are still on all shards.
 	return Sharded
+}
+
+// AtHome reports whether all rows of t are on the home shard of its database, and only there.
+func (t *Table) AtHome() bool { return bytes.Equal(t.KeyspaceID(), t.Database.Home) }
+
+// AllAtHome reports whether Table.AtHome is true for every table that db has or may get without a
+// change to its vschema. The home shard can then run any statement that stays within db.
+func (db *Database) AllAtHome() bool {
+	if !db.Sharded {
+		return true
+	}
+	return db.broken == nil && !db.RequireEntries && !db.leavesHome
 }
 
 // KeyspaceID returns the keyspace ID of all rows of an unsharded table, and nil for other tables.

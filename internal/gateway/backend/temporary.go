@@ -1,0 +1,50 @@
+package backend
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// HasCreatedTemporary reports whether the session holds a connection on which it may have created a
+// temporary table. No query may be running.
+func (t *Txn) HasCreatedTemporary() bool {
+	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.tempTables })
+}
+
+// ShowTemporary returns the CREATE statement of a temporary table that the session has on sh, or
+// nil if it has none of that name in sh.Database. Servers offer no list of such tables.
+func (b *Backend) ShowTemporary(sh *discovery.Shard, table string) ([]byte, error) {
+	p := b.Tx.find(sh)
+	if p == nil || !p.tempTables {
+		return nil, nil
+	}
+	// For a permanent table, the query can wait for a metadata lock.
+	b.track(p.Conn, true)
+	_, rows, err := QueryAll(b.ctx, p.Conn,
+		"SHOW CREATE TABLE "+value.Ident(sh.Database.DBName)+"."+value.Ident(table), 1)
+	b.track(p.Conn, false)
+	b.noteFailure(p, nil) // with autocommit off, a transaction may have begun
+	switch {
+	case err != nil && isConnBroken(err):
+		b.Drop(p)
+		// The cause is kept as text, because it is not a response to the client's statement.
+		return nil, errcode.Wrap(errcode.SessionLost, errors.New(err.Error()))
+	case errno.Is(err, errno.Interrupted):
+		return nil, b.orInterrupted(err)
+	// A temporary table needs no privilege and no lock, so any other error shows that there is none.
+	case err != nil, len(rows) == 0 || len(rows[0]) < 2:
+		return nil, nil //nolint:nilerr // see above
+	}
+	// With a character_set_results such as utf16, zero bytes separate the letters.
+	statement := bytes.ReplaceAll(rows[0][1], []byte{0}, nil)
+	if !bytes.HasPrefix(statement, []byte("CREATE TEMPORARY ")) {
+		return nil, nil
+	}
+	return statement, nil
+}

@@ -1,0 +1,175 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// A name that neither the vschema nor the catalog has leads to the home shard, where the session's
+// temporary tables are. So most of them need no attention. The session must know those that hide a
+// permanent table, and those that DDL names. It remembers which names may be temporary tables, and
+// asks its connection whenever the answer matters. See docs/design/unsharded-tables.md.
+
+// maxTemporaryNames is the number of names beyond which those that hide nothing are forgotten.
+const maxTemporaryNames = 100
+
+// temporaryName is a name that the session may have given to a temporary table.
+type temporaryName struct {
+	catalog.Temporary
+	// confirmed is true if the server has shown the table, and nothing can have dropped it since.
+	confirmed bool
+}
+
+// temporaryNames belongs to one session.
+type temporaryNames []temporaryName
+
+// index returns the position of a name, or -1.
+func (list temporaryNames) index(database, table string) int {
+	return slices.IndexFunc(list, func(t temporaryName) bool { return t.Database == database && t.Name == table })
+}
+
+// suspect records that a name may be that of a temporary table.
+func (list *temporaryNames) suspect(database, table string) {
+	if i := list.index(database, table); i >= 0 {
+		(*list)[i].confirmed = false
+		return
+	}
+	// The names outlive the text of their statement.
+	t := catalog.Temporary{Database: strings.Clone(database), Name: strings.Clone(table)}
+	*list = append(*list, temporaryName{Temporary: t})
+}
+
+// mayHide reports whether a temporary table may hide a table of the snapshot. The plans of other
+// sessions, and earlier ones of its own, are then wrong for the session. It does not allocate.
+func (list temporaryNames) mayHide(snap *discovery.Snapshot) bool {
+	for _, t := range list {
+		if plan.Hides(t.Temporary, snap.VSchema, snap.Catalog) {
+			return true
+		}
+	}
+	return false
+}
+
+// noteTemporaryChanges must precede each planned statement, since DDL and procedures can create,
+// rename and drop temporary tables even if they fail.
+func (s *Session) noteTemporaryChanges(q *query) {
+	p := q.plan
+	if p.Class != plan.DDL && p.Class != plan.Other {
+		return
+	}
+	for i := range s.temporary {
+		s.temporary[i].confirmed = false
+	}
+	if !p.Temporary || p.Fast == nil {
+		return
+	}
+	if len(s.temporary) >= maxTemporaryNames {
+		s.temporary = slices.DeleteFunc(s.temporary, func(t temporaryName) bool {
+			return !plan.Hides(t.Temporary, q.snap.VSchema, q.snap.Catalog)
+		})
+	}
+	for _, t := range ddl.Of(q.tree).Tables { // DDL is never cached, so it has its tree
+		s.temporary.suspect(cmp.Or(t.Schema.Name, s.back.Route.Scope.Database, p.Fast.Database), t.Name.Name)
+	}
+}
+
+// temporaryTables returns plan.Env.Temporary for a statement. It may query the session's
+// connections.
+func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []catalog.Temporary, _ error) {
+	if !s.back.Tx.HasCreatedTemporary() {
+		s.temporary = nil
+		return nil, nil
+	}
+	if env.ForcedShard != "" { // that server resolves all names
+		return nil, nil
+	}
+	// DROP TABLE t must not reach the other shards if t is temporary, even if a procedure has created
+	// it. With the word TEMPORARY, it cannot mean anything else.
+	var named temporaryNames
+	if x := ddl.Of(stmt); x != nil && !x.Temporary && x.Object != "DATABASE" {
+		for _, t := range append(slices.Clip(x.Tables), x.Like) {
+			if database := cmp.Or(t.Schema.Name, env.Database); t.Name.Name != "" {
+				named.suspect(database, t.Name.Name)
+				s.temporary.suspect(database, t.Name.Name)
+			}
+		}
+	}
+
+	var kept temporaryNames
+	for _, t := range s.temporary {
+		matters := named.index(t.Database, t.Name) >= 0 || plan.Hides(t.Temporary, env.VSchema, env.Catalog)
+		if matters && !t.confirmed {
+			definition, err := s.showTemporary(t.Database, t.Name)
+			if err != nil {
+				return nil, err
+			}
+			if definition == nil {
+				continue
+			}
+			t.confirmed = true
+		}
+		kept = append(kept, t)
+		tables = append(tables, t.Temporary)
+	}
+	s.temporary = kept
+	return tables, nil
+}
+
+// showTemporary returns the CREATE statement of a temporary table, or nil if there is none.
+func (s *Session) showTemporary(database, table string) ([]byte, error) {
+	db := s.back.Route.Snapshot().Databases[database]
+	if db == nil || db.HomeShard() == nil {
+		return nil, nil
+	}
+	return s.back.ShowTemporary(db.HomeShard(), table)
+}
+
+// defineTemporary returns the temporary tables among those that an UPDATE or DELETE names, with
+// their definitions. The gateway needs their keys if it must select the rows first, as for a join
+// with a sharded table. It returns nil for any other statement.
+func (s *Session) defineTemporary(stmt parse.Statement, needs []plan.Need) (tables []catalog.Temporary, _ error) {
+	switch stmt.(type) {
+	case *parse.UpdateStmt, *parse.DeleteStmt:
+	default:
+		return nil, nil
+	}
+	var seen temporaryNames // a table can have several needs
+	for _, n := range needs {
+		db := s.shared.Targets.Current().Catalog.Database(n.Database)
+		if db == nil || n.Table == "" || seen.index(n.Database, n.Table) >= 0 {
+			continue
+		}
+		seen.suspect(n.Database, n.Table)
+		sql, err := s.showTemporary(n.Database, n.Table)
+		if err != nil {
+			return nil, err
+		}
+		if sql == nil {
+			continue
+		}
+		created, err := s.parseDerived(sql)
+		x := ddl.Of(created.tree)
+		if err != nil || x == nil || len(x.Opaque) > 0 { // the client gets the planner's refusal
+			continue
+		}
+		x.Temporary = false // a draft ignores temporary tables
+		if def := s.draftOf(db, sql, x).Tables[x.Tables[0].Name.Name]; def != nil {
+			tables = append(tables, catalog.Temporary{Database: n.Database, Name: n.Table, Def: def})
+		}
+	}
+	return tables, nil
+}
+
+// draftOf returns what a statement would create in an empty database with the settings of db.
+func (s *Session) draftOf(db *catalog.Database, sql []byte, x *parse.DDLStmt) *ddl.Draft {
+	draft := ddl.NewDraft(catalog.Merge(db.Name, &catalog.Shard{Properties: db.Properties}), s.back.Mode)
+	draft.Apply(sql, x)
+	return draft
+}

@@ -1,0 +1,249 @@
+package constraint
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// The home shard has all rows of the unsharded tables, and the session's temporary tables. Code
+// that uses nothing else therefore needs no proof about its rows, and may contain any statement.
+// See docs/design/unsharded-tables.md.
+
+// EventAtHome reports whether a scheduled event belongs on the home shard alone, because it uses no
+// sharded table. Any other event belongs on every shard. The catalog must have the database, but
+// need not have the event.
+func (s Schema) EventAtHome(db *vschema.Database, event *catalog.Routine) bool {
+	return s.checker().eventAtHome(db, event)
+}
+
+func (c *checker) eventAtHome(db *vschema.Database, event *catalog.Routine) bool {
+	if !db.Sharded {
+		return true
+	}
+	// A reshard by release 0.3 expects every event on every shard.
+	if db.RequireEntries {
+		return false
+	}
+	r := c.routine(db, event, false)
+	if r.Fault != nil || r.UsesSharded {
+		return false
+	}
+	needsHome := bytes.Equal(r.Pinned, db.Home)
+	// An event that has opted out may rely on running everywhere, as to write a reference table.
+	if r.Unproven {
+		return r.OptedOut && needsHome
+	}
+	return needsHome || r.Pinned == nil
+}
+
+// event returns the fault of a scheduled event.
+func (c *checker) event(db *vschema.Database, event *catalog.Routine) *Fault {
+	if c.eventAtHome(db, event) {
+		return nil
+	}
+	// It was created at the home, and one of its tables has been sharded since.
+	if event.Drift != nil {
+		return &Fault{
+			Object: "event " + db.Name + "." + event.Name,
+			Reason: "it uses sharded tables, but not every shard has it (" + event.Drift.Detail + ")",
+			Fix:    "drop it, and create it again once the tables are sharded",
+		}
+	}
+	return c.routine(db, event, true).Fault
+}
+
+// KeyspaceIDOf returns the keyspace ID whose shard can run a client's statement that has no syntax
+// tree, or nil if it may need other shards. db must be spread. compound is true for a block of
+// statements, and false for syntax that the parser rejects.
+func (s Schema) KeyspaceIDOf(db *vschema.Database, sql string, compound bool) []byte {
+	// Without the catalog, any name may be a view or a routine.
+	if db.RequireEntries || s.Catalog.Database(db.Name) == nil {
+		return nil
+	}
+	x := &code{checker: s.checker(), result: &Routine{}, database: db, mode: s.Mode, object: "the statement"}
+	if compound {
+		x.analyzeBody(sql)
+	} else {
+		x.opaque(sql)
+		x.settleHome()
+	}
+	switch r := x.result; {
+	case r.Fault != nil, r.Unproven, r.UsesSharded:
+		return nil
+	case r.Pinned != nil:
+		return r.Pinned
+	}
+	return db.Home
+}
+
+func needsOtherShards(what string) *Fault {
+	return &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"}
+}
+
+func describeStatement(text string) string { return fmt.Sprintf("the statement %.40q", text) }
+
+// requireHome records a construct that works only at the home. f is the fault if the code cannot
+// run there.
+func (x *code) requireHome(f *Fault) {
+	if x.awayFromHome == nil || x.awayFromHome.Deferred && !f.Deferred {
+		x.awayFromHome = f
+	}
+}
+
+// settleHome sends the code to the home, if requireHome has asked for that. It runs last, so that a
+// procedure which has opted out keeps the shard that its parameters select.
+func (x *code) settleHome() {
+	if x.awayFromHome == nil || !x.database.Sharded {
+		return
+	}
+	// Gateways of release 0.3 would refuse to call the code.
+	mayMove := !x.result.UsesSharded && !x.database.RequireEntries
+	if !mayMove || !x.pinnedHere(x.database.Home) {
+		x.fail(nil, x.awayFromHome)
+	}
+}
+
+// isAbsent reports whether s is a temporary table, or one that has yet to be created.
+func (x *code) isAbsent(s *semantics.Source) bool {
+	return s.Def == nil && s.Table.Database == x.database && x.database.Table(s.Table.Name) == nil
+}
+
+// unknownTables records a construct that may use any table.
+func (x *code) unknownTables(what string) {
+	x.requireHome(needsOtherShards(what))
+	if x.database.AllAtHome() && !x.database.HasForeignKeys {
+		return
+	}
+	x.unknown(what)
+	// Whoever names a routine in the opt-out vouches that it needs only the home.
+	if !x.result.OptedOut {
+		x.result.UsesSharded = true
+	}
+}
+
+// notAtHome records a construct that is not analyzed, and uses a table outside the home.
+func (x *code) notAtHome(what string) {
+	x.unknown(what)
+	x.result.UsesSharded = true
+}
+
+// ddl checks a schema change or table maintenance.
+func (x *code) ddl(text string, stmt *parse.DDLStmt) {
+	if !addsNoRows(stmt) {
+		x.mayWrite(text)
+	}
+	// An event that runs on every shard changes every definition. A query in it would see only
+	// local rows.
+	if !x.database.Sharded || x.everyShard && stmt.Query == nil {
+		return
+	}
+	what := describeStatement(text)
+	x.requireHome(needsOtherShards(what))
+	removesRows := !stmt.Temporary && (stmt.Verb == "TRUNCATE" || stmt.Verb == "DROP")
+	for _, name := range stmt.Tables {
+		t := x.database.Resolve(name.Name.Name)
+		isOwn := x.isOwnDatabase(name.Schema.Name) && stmt.Object != "DATABASE"
+		switch {
+		// That includes a temporary table that would hide a sharded one. Gateways would not know.
+		case !isOwn || t == nil || !t.AtHome():
+			x.notAtHome(what)
+		case removesRows:
+			x.write(Write{Table: t, Event: Delete})
+		}
+	}
+	if stmt.Query != nil {
+		x.statement(text, stmt.Query)
+	}
+}
+
+// isOwnDatabase reports whether a qualifier, which may be empty, names the code's database. Stored
+// code has the name on the servers, and a client's compound statement the one for clients.
+func (x *code) isOwnDatabase(qualifier string) bool {
+	return qualifier == "" || qualifier == x.database.Name || qualifier == x.Catalog.Database(x.database.Name).DBName
+}
+
+// opaque checks a statement that has no useful syntax tree. Any name in it may be a table, a view
+// or a routine.
+func (x *code) opaque(text string) {
+	x.mayWrite(text)
+	if !x.database.Sharded {
+		return
+	}
+	what := describeStatement(text)
+	x.requireHome(needsOtherShards(what))
+	words := parse.Lexemes([]byte(text), x.mode)
+	if words.Has("EXECUTE", "PREPARE") {
+		x.unknownTables(what)
+	}
+	for i, word := range words {
+		qualifies := word.Name != "" && words.At(i+1).Word == "."
+		if qualifies && x.VSchema.Database(word.Name) != nil && !x.isOwnDatabase(word.Name) {
+			x.notAtHome(what)
+		}
+	}
+
+	writes := words.Has("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "TRUNCATE", "ALTER", "DROP", "RENAME")
+	db := x.Catalog.Database(x.database.Name)
+	for _, name := range x.namesIn(words) {
+		x.call("", db.Function(name), nil, nil)
+		x.call("", db.Procedure(name), nil, nil)
+		def := db.Table(name)
+		if def == nil || def.View != nil { // namesIn has added the tables of a view
+			continue
+		}
+		switch t := x.database.Resolve(def.Name); {
+		case t != nil && t.Reference && !writes:
+		case t == nil || !t.AtHome():
+			x.notAtHome(what)
+		case writes:
+			for _, w := range anyWrites(t, def) {
+				x.write(w)
+			}
+		}
+	}
+}
+
+// namesIn returns the names among the words, and those in the views that they name.
+func (x *code) namesIn(words parse.Cursor) (names []string) {
+	seen := map[string]bool{"": true}
+	add := func(name string) {
+		if !seen[name] {
+			seen[name] = true
+			names = append(names, name)
+		}
+	}
+	for _, word := range words {
+		add(word.Name)
+	}
+	for i := 0; i < len(names); i++ {
+		if def := x.Catalog.Table(x.database.Name, names[i]); def != nil && def.View != nil {
+			for _, name := range mentioned(def.View.Definition) {
+				add(name)
+			}
+		}
+	}
+	return names
+}
+
+// anyWrites returns the changes that an unknown statement can make to a table.
+func anyWrites(t *vschema.Table, def *catalog.Table) []Write {
+	var columns []string
+	for _, c := range def.Columns {
+		columns = append(columns, c.Name)
+	}
+	return []Write{{Table: t, Event: Insert}, {Table: t, Event: Update, Columns: columns}, {Table: t, Event: Delete}}
+}
+
+// usesOnlyHome reports whether all tables of a statement are unsharded tables of db.
+func usesOnlyHome(tree *logical.Tree, db *vschema.Database) bool {
+	return !slices.ContainsFunc(tree.Sources, func(s *semantics.Source) bool {
+		return s.Stored() && (s.Table.Database != db || !s.Table.AtHome())
+	})
+}

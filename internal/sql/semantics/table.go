@@ -1,0 +1,92 @@
+package semantics
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// FindTable resolves a name to one of the session's temporary tables, or else through the routing
+// rules and the vschema. database may be empty. A view needs no vschema entry.
+func (e Env) FindTable(database, name string) (*vschema.Table, error) {
+	if e.VSchema == nil || !e.Catalog.Database(database).IsTemporary(name) {
+		return e.findPermanent(database, name)
+	}
+	db := e.VSchema.Database(database)
+	if db == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	// It is on the session's connection to the home, and has nothing of the entry that it may hide.
+	t := &vschema.Table{Database: db, Name: name}
+	if db.Sharded {
+		t.Pinned = db.Home
+	}
+	return t, nil
+}
+
+// findPermanent is like FindTable, but ignores temporary tables, as the query of a view does.
+func (e Env) findPermanent(database, name string) (*vschema.Table, error) {
+	if e.VSchema == nil || database == "" && IsSystemSchema(name) {
+		return nil, errcode.New(errcode.NoDatabase)
+	}
+	tabletType := cmp.Or(e.TabletType, vschema.Primary)
+	if e.VSchema.HasTableRules() { // a view that has moved with its tables has a rule of its own
+		if db := e.VSchema.RoutedObject(tabletType, database, vschema.ViewPrefix+name); db != nil {
+			return &vschema.Table{Database: db, Name: name}, nil
+		}
+	}
+	isView := func(database, name string) bool {
+		def := e.Catalog.Table(database, name)
+		return def != nil && def.View != nil
+	}
+	t, err := e.VSchema.FindTableOn(tabletType, database, "", name)
+	if err != nil {
+		// Under RequireEntries, a spread database knows only the tables in its vschema.
+		if db := e.VSchema.Database(database); db != nil && db.Sharded && isView(database, name) {
+			return &vschema.Table{Database: db, Name: name}, nil
+		}
+		return nil, err
+	}
+	db := t.Database
+	if t.Pinned == nil || db.Table(t.Name) != nil {
+		return t, t.Err()
+	}
+	// The vschema takes an undeclared name for a table at the home, but the rows of a view are
+	// wherever those of its tables are.
+	if isView(db.Name, t.Name) {
+		return &vschema.Table{Database: db, Name: t.Name}, nil
+	}
+	// With lower_case_table_names, the home would answer for ORDERS with its part of orders.
+	if known := e.Catalog.Database(db.Name); known != nil && known.FoldNames {
+		for _, declared := range db.Tables() {
+			if strings.EqualFold(declared.Name, t.Name) {
+				return declared, declared.Err()
+			}
+		}
+	}
+	return t, nil
+}
+
+// viewStaysAtHome reports whether the home shard has all rows of a view whose query cannot be
+// bound. Any name in the query counts as a table or function.
+func (e Env) viewStaysAtHome(view *vschema.Table, def *catalog.View) bool {
+	db := view.Database
+	if db.RequireEntries || db.Table(view.Name) != nil {
+		return false
+	}
+	known := e.Catalog.Database(db.Name)
+	words := parse.Lexemes([]byte(def.Definition), parse.Mode{MariaDB: e.Mode.MariaDB, Version: e.Mode.Version})
+	return !slices.ContainsFunc(words, func(word parse.Lexeme) bool {
+		if other := e.VSchema.Database(word.Name); other != nil && other != db || db.Table(word.Name) != nil {
+			return true
+		}
+		nested := known.Table(word.Name)
+		hidesTables := nested != nil && nested.View != nil || known.Function(word.Name) != nil
+		return hidesTables && !db.AllAtHome()
+	})
+}
