@@ -86,6 +86,9 @@ func (g *gatherer) chooseServer() error {
 			continue
 		}
 		database := s.Table.Database
+		if s.Block.View != nil && g.b.isTemporary(database.Name, s.Table.Name) {
+			return errcode.New(errcode.HiddenByTemporary, s.Table.String())
+		}
 		if s.Open && database.Sharded {
 			if database.Table(s.Table.Name) == s.Table { // a temporary table has no entry
 				return errcode.New(errcode.MissingTable, database.Name, s.Table.Name)

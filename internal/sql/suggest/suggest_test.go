@@ -116,8 +116,8 @@ func TestPlacements(t *testing.T) {
 		{name: "dynamic SQL", want: "t=id", warning: "opts out", in: `
 			100 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
-		{name: "a foreign key outweighs a procedure", want: "c=pinned g=pinned p=pinned", warning: "opts out",
-			obstacle: "foreign key", in: `
+		{name: "a foreign key outweighs a procedure", want: "c=pinned g=pinned p=pinned",
+			warning: "no table is sharded", obstacle: "foreign key", in: `
 			900 p (id bigint primary key)
 			900 c (id bigint primary key, p bigint not null)
 			900 g (id bigint primary key, c bigint not null)
