@@ -75,7 +75,9 @@ func (t Trait) Is(mask Trait) bool { return t&mask != 0 }
 
 // UsesSequence reports whether a call reads or changes a sequence of MariaDB. On MySQL, NEXTVAL is
 // a common name for a stored function.
-func UsesSequence(f *parse.FuncCall, mode parse.Mode) bool { return mode.MariaDB && Call(f).Is(Sequence) }
+func UsesSequence(f *parse.FuncCall, mode parse.Mode) bool {
+	return mode.MariaDB && Call(f).Is(Sequence)
+}
 
 // namesSequence reports whether a name, in any case, may use a sequence. In MariaDB's Oracle mode,
 // s.nextval and s.currval look like columns.
