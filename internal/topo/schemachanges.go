@@ -14,7 +14,7 @@ import (
 const SchemaChangesRange = "schemachanges/"
 
 // SchemaClaim returns the exclusive claim that a workflow holds while it alters a table.
-func SchemaClaim(database, table string) string { return "definition of " + database + "." + table }
+func SchemaClaim(database, table string) string { return schemaClaimPrefix + database + "." + table }
 
 // SchemaChange returns a workflow's schema change record and its revision, or ErrNotFound.
 func (t *Topo) SchemaChange(ctx context.Context, workflow string) (*migrationv1.SchemaChange, int64, error) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
@@ -154,13 +155,21 @@ func (e TakeOver) apply(m *machine) error {
 			other.LastInterruption = nil
 		}
 		s := m.op.Steps[i]
-		why := cmp.Or(e.Interruption, "control node "+previous+" stopped, restarted or lost contact with etcd")
+		why := cmp.Or(e.Interruption, ownerName(previous)+" stopped, restarted or lost contact with etcd")
 		s.Interruptions = proto.Uint32(s.GetInterruptions() + 1)
 		s.LastInterruption = proto.String(clipError(why, maxInterruption))
 		m.begin(i) // the previous owner is gone and its progress is unknown
 	}
 	m.advance()
 	return nil
+}
+
+// ownerName returns the name of an owner with its role. That of a gateway already starts with it.
+func ownerName(name string) string {
+	if strings.HasPrefix(name, "gateway ") {
+		return name
+	}
+	return "control node " + name
 }
 
 // postponeDeadline moves the operation's deadline, if it has one.

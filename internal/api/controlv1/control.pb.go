@@ -2117,8 +2117,11 @@ type ApplySchemaRequest struct {
 	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	// reassign_definers replaces sql. See TabletService.ReassignDefiners.
 	ReassignDefiners *bool `protobuf:"varint,60,opt,name=reassign_definers,json=reassignDefiners" json:"reassign_definers,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// direct runs each statement on all shards at once, so that it can fail on only some of them.
+	// Otherwise, unless shards is set, a DDL statement changes all shards or none.
+	Direct        *bool `protobuf:"varint,5,opt,name=direct" json:"direct,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplySchemaRequest) Reset() {
@@ -2182,6 +2185,13 @@ func (x *ApplySchemaRequest) GetDryRun() bool {
 func (x *ApplySchemaRequest) GetReassignDefiners() bool {
 	if x != nil && x.ReassignDefiners != nil {
 		return *x.ReassignDefiners
+	}
+	return false
+}
+
+func (x *ApplySchemaRequest) GetDirect() bool {
+	if x != nil && x.Direct != nil {
+		return *x.Direct
 	}
 	return false
 }
@@ -7191,13 +7201,14 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
-	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xa0\x01\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xb8\x01\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\"\xae\x01\n" +
+	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\x12\x16\n" +
+	"\x06direct\x18\x05 \x01(\bR\x06direct\"\xae\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +

@@ -100,8 +100,10 @@ type Spec struct {
 	Plain *bool `protobuf:"varint,9,opt,name=plain" json:"plain,omitempty"`
 	// skip_foreign_key_checks is true if the submitter has set foreign_key_checks to 0.
 	SkipForeignKeyChecks *bool `protobuf:"varint,10,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// spread replaces sql. It asks to define a compact database on all shards of its keyspace.
+	Spread        *bool `protobuf:"varint,20,opt,name=spread" json:"spread,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Spec) Reset() {
@@ -200,6 +202,13 @@ func (x *Spec) GetPlain() bool {
 func (x *Spec) GetSkipForeignKeyChecks() bool {
 	if x != nil && x.SkipForeignKeyChecks != nil {
 		return *x.SkipForeignKeyChecks
+	}
+	return false
+}
+
+func (x *Spec) GetSpread() bool {
+	if x != nil && x.Spread != nil {
+		return *x.Spread
 	}
 	return false
 }
@@ -591,7 +600,7 @@ var File_pelorus_migration_v1_migration_proto protoreflect.FileDescriptor
 
 const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xdd\x02\n" +
+	"$pelorus/migration/v1/migration.proto\x12\x14pelorus.migration.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf5\x02\n" +
 	"\x04Spec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12%\n" +
@@ -604,7 +613,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\ttime_zone\x18\b \x01(\tR\btimeZone\x12\x14\n" +
 	"\x05plain\x18\t \x01(\bR\x05plain\x125\n" +
 	"\x17skip_foreign_key_checks\x18\n" +
-	" \x01(\bR\x14skipForeignKeyChecks\"C\n" +
+	" \x01(\bR\x14skipForeignKeyChecks\x12\x16\n" +
+	"\x06spread\x18\x14 \x01(\bR\x06spread\"C\n" +
 	"\vCutoverArgs\x12\x1e\n" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +

@@ -16,6 +16,10 @@ import (
 // releases them if the control node dies.
 const bufferTimeout = 5 * time.Second
 
+// holdTimeout replaces bufferTimeout once DDL may be running. It allows a control node to take over
+// from a gateway that has died.
+const holdTimeout = 15 * time.Second
+
 // Cutovers tracks the cutovers of online schema changes. It buffers new statements during one, so
 // that none sees some shards before and others after it. It rejects a transaction that is older
 // than a cutover and then uses the table, because its snapshot can lack rows of the new table.
@@ -40,6 +44,8 @@ type cutover struct {
 	released chan struct{}
 	expiry   *time.Timer
 	swapping bool
+	// held is true while open transactions are affected too; see bus.Hold.
+	held bool
 	// onlyWrites is true while statements that do not change the tables may pass.
 	onlyWrites bool
 	// swappedAt is the epoch that began with the table's last swap.
@@ -90,29 +96,43 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 	if x.expiry != nil {
 		x.expiry.Stop()
 	}
-	if change.Phase == bus.Release {
-		// The statements must find the new state when they start again.
-		if x.released != nil {
-			defer close(x.released)
-		}
+	ends := change.Phase == bus.Release || change.Phase == bus.Resume
+	// The statements must find the new state when they start again. Reads go on after HoldWrites.
+	wakes := ends || change.Phase == bus.HoldWrites && !x.onlyWrites
+	if wakes && x.released != nil {
+		defer close(x.released)
+		x.released = nil
+	}
+	x.held = change.Phase == bus.Hold || change.Phase == bus.HoldWrites
+	if ends {
 		// Once the swap has begun, the agents may complete it without the control node. A gateway
 		// that missed its announcement learns of it from Succeeded.
 		if x.swapping || change.Succeeded {
 			next.epoch++
 			x.swappedAt = next.epoch
 		}
-		x.released, x.expiry, x.swapping = nil, nil, false
+		x.expiry = nil
+		x.swapping = false
 	} else {
 		if x.released == nil {
 			x.released = make(chan struct{})
 		}
 		x.swapping = x.swapping || change.Phase == bus.Swap
-		x.onlyWrites = change.Phase == bus.BufferWrites && !x.swapping
+		letsReadsPass := change.Phase == bus.BufferWrites || change.Phase == bus.HoldWrites
+		x.onlyWrites = letsReadsPass && !x.swapping
+		timeout := bufferTimeout
+		if x.held {
+			timeout = holdTimeout
+		}
 		release := change
 		release.Phase = bus.Release
-		x.expiry = time.AfterFunc(bufferTimeout, func() { c.Apply(release, db) })
+		x.expiry = time.AfterFunc(timeout, func() { c.Apply(release, db) })
 	}
 	next.tables[key] = x
+	// Every DDL statement would otherwise leave an entry, and only a swap matters afterward.
+	if x.released == nil && x.swappedAt == 0 {
+		delete(next.tables, key)
+	}
 	for _, x := range next.tables {
 		next.buffering = next.buffering || x.released != nil
 	}
@@ -148,12 +168,12 @@ func (o *Observer) MayApply() bool {
 // must roll the transaction back.
 func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error) {
 	for table, x := range o.state.tables {
-		// A transaction is never buffered, because the cutover may be waiting for its locks.
-		if o.inTxn {
-			olderThanSwap := x.swapping || x.swappedAt > o.epoch
-			if olderThanSwap && x.users.reachedBy(uses, table.Database) {
-				return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" was altered after it began")
-			}
+		olderThanSwap := o.inTxn && (x.swapping || x.swappedAt > o.epoch)
+		if olderThanSwap && x.users.reachedBy(uses, table.Database) {
+			return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" was altered after it began")
+		}
+		// A transaction is not buffered while the cutover may be waiting for its locks.
+		if o.inTxn && !x.held {
 			continue
 		}
 		relevant := uses
@@ -163,6 +183,11 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 		if x.released == nil || !x.buffered.reachedBy(relevant, table.Database) {
 			continue
 		}
+		// The transaction may have read the table, and the DDL would then wait for it in turn. A
+		// server reports that as a deadlock too.
+		if o.inTxn && x.onlyWrites {
+			return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" is being altered")
+		}
 		select {
 		case <-x.released:
 			return true, nil
@@ -171,6 +196,13 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 		}
 	}
 	return false, nil
+}
+
+// AnnouncePhase applies a phase of a statement of this gateway, and has the others do the same.
+func (t *Tracker) AnnouncePhase(ctx context.Context, c bus.SchemaChange) error {
+	c.Origin = t.id
+	t.Receive(ctx, c)
+	return bus.Announce(ctx, t.store, c)
 }
 
 // Receive handles an announcement. Statements are released only once the catalog has the new

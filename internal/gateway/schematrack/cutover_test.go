@@ -57,6 +57,47 @@ func TestCutovers(t *testing.T) {
 	})
 }
 
+func TestHold(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var c Cutovers
+		announce := func(phase bus.Phase) {
+			c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: phase}, nil)
+		}
+		var old Observer
+		want := func(wait time.Duration, fails, inTxn, writes bool) {
+			t.Helper()
+			var uses Uses
+			uses.AddTable(Name{"shop", "t"}, writes)
+			start := time.Now()
+			var err error
+			for waited := true; waited; {
+				c.Observe(&old, inTxn)
+				if !old.MayApply() {
+					break
+				}
+				waited, err = old.Admit(t.Context(), uses)
+			}
+			if time.Since(start) != wait || errcode.Has(err, errcode.TxnRolledBack) != fails {
+				t.Errorf("waited %v, %v", time.Since(start), err)
+			}
+		}
+		announce(bus.Buffer)
+		want(0, false, true, true)
+		announce(bus.Hold)
+		time.AfterFunc(time.Second, func() { announce(bus.HoldWrites) })
+		want(time.Second, false, true, false) // a read waits only until the second phase
+		want(0, true, true, true)
+		time.AfterFunc(time.Second, func() { announce(bus.Resume) })
+		want(time.Second, false, false, true)
+
+		announce(bus.Hold)
+		want(holdTimeout, false, true, true) // the gateway has died
+		if n := len(c.state.Load().tables); n != 0 {
+			t.Errorf("%d entries are left", n)
+		}
+	})
+}
+
 // A statement that began during a cutover has the old catalog, even if the cutover ends while it is
 // planned.
 func TestCutoverEndsDuringPlanning(t *testing.T) {

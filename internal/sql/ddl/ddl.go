@@ -6,6 +6,7 @@
 //   - ScopeOf, RotationOf and StreamObstacle say what a stream does with a statement in the binlog.
 //   - CheckReplicable refuses statements that would make replicas differ.
 //   - WithGlobalMarkers turns the declaration of a global index into syntax that servers know.
+//   - Trial tries an ALTER TABLE on a temporary copy, and Objects lists what a statement names.
 //   - Definition takes the output of SHOW CREATE TABLE apart.
 //
 // Servers validate the statements. Each decision states what it does with syntax that the parser

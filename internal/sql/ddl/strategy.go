@@ -10,7 +10,9 @@ import (
 
 // Names of the strategies.
 const (
-	// Direct runs the statement on each shard as it is.
+	// Atomic is the default. It changes all shards or none, and returns when that is done.
+	Atomic = "atomic"
+	// Direct runs the statement on each shard as it is, so it can fail on only some of them.
 	Direct = "direct"
 	// Auto uses instant DDL if every shard can, and otherwise a shadow table.
 	Auto = "auto"
@@ -21,10 +23,11 @@ const (
 // DefaultRevertWindow is how long a cutover can be undone unless the submitter chooses otherwise.
 const DefaultRevertWindow = 30 * time.Minute
 
-// Strategy is a value of ddl_strategy. The zero value is Direct.
+// Strategy is a value of ddl_strategy. The zero value is Atomic.
 type Strategy struct {
-	// Name is Auto, Online or "".
+	// Name is Auto or Online if statements become migrations, and otherwise "".
 	Name                       string
+	Direct                     bool
 	Postpone, Wait, NoThrottle bool
 	// RevertWindow is nil for the default.
 	RevertWindow *time.Duration
@@ -33,11 +36,14 @@ type Strategy struct {
 // ParseStrategy parses a strategy name followed by flags, such as "online --postpone". It also
 // accepts the Vitess spellings vitess, --postpone-completion and --prefer-instant-ddl.
 func ParseStrategy(text string) (s Strategy, _ error) {
-	invalid := errcode.New(errcode.BadVariableValue, "ddl_strategy", fmt.Sprintf("%.100s (direct, or auto or online "+
-		"followed by any of --postpone, --wait, --no-throttle and --revert-window=DURATION)", text))
+	invalid := errcode.New(errcode.BadVariableValue, "ddl_strategy", fmt.Sprintf("%.100s (atomic, direct, or auto "+
+		"or online followed by any of --postpone, --wait, --no-throttle and --revert-window=DURATION)", text))
 	words := strings.Fields(strings.ToLower(text))
-	if len(words) == 0 || len(words) == 1 && words[0] == Direct {
+	switch strings.Join(words, " ") {
+	case "", Atomic:
 		return s, nil
+	case Direct:
+		return Strategy{Direct: true}, nil
 	}
 	if s.Name = map[string]string{Auto: Auto, Online: Online, "vitess": Online}[words[0]]; s.Name == "" {
 		return Strategy{}, invalid
@@ -66,8 +72,11 @@ func ParseStrategy(text string) (s Strategy, _ error) {
 
 // String returns the strategy in the form that ParseStrategy accepts.
 func (s Strategy) String() string {
-	if s.Name == "" {
+	if s.Direct {
 		return Direct
+	}
+	if s.Name == "" {
+		return Atomic
 	}
 	out := s.Name
 	for _, f := range []struct {

@@ -26,6 +26,12 @@ func (db *Database) ChangedSince(before *Database) (tables []string, all bool) {
 			}
 		}
 	}
+	// A statement that was planned before a table became unavailable must not reach it either.
+	for name, workflow := range db.Document().Changing {
+		if before.Document().Changing[name] != workflow {
+			changed[name] = true
+		}
+	}
 	return slices.Sorted(maps.Keys(changed)), false
 }
 

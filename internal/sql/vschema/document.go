@@ -26,6 +26,9 @@ type Document struct {
 	// ShardLocalRoutines opts single routines and events out, each written as "PROCEDURE name",
 	// "FUNCTION name" or "EVENT name".
 	ShardLocalRoutines []string `json:"shard_local_routines,omitempty"`
+	// Changing maps the tables that a DDL statement is creating or renaming to its workflow. Their
+	// entries may not fit the servers yet, so gateways run no statement on them.
+	Changing map[string]string `json:"changing,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -144,6 +147,14 @@ func (d *Document) decode(n node) error {
 					delete(v.Params, param)
 				}
 				put(&d.Vindexes, name, v)
+				return err
+			})
+		},
+		"changing": func(n node) error {
+			return n.entries(func(table string, n node) error {
+				var workflow string
+				err := n.text(&workflow)
+				put(&d.Changing, table, workflow)
 				return err
 			})
 		},

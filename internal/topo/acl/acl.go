@@ -10,8 +10,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -45,6 +47,8 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 		return op.Lease != 0 && w.HoldsLease(op.Key)
 	case op.Lease != 0: // the end of the lease would delete a durable record
 		return false
+	case w.Role == certs.Gateway && topo.IsJournalKey(op.Key):
+		return w.mayWriteJournal(op, txn)
 	case w.Role == certs.Gateway:
 		return !w.Restricted && w.gatewayAllows(op, txn)
 	}
@@ -66,6 +70,44 @@ func (w Writer) gatewayAllows(op topo.Op, txn []topo.Op) bool {
 		return slices.ContainsFunc(txn, func(record topo.Op) bool { return w.isDatabaseIndex(op, record) })
 	}
 	return false
+}
+
+// mayWriteJournal lets a gateway record its DDL statements. A control node that takes one over uses
+// only accounts whose privileges a gateway has anyway.
+func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
+	if topo.Classify(op.Key) == topo.ClassIndex { // a claim, whose value is the ID of its holder
+		holder := op.Value
+		if op.Delete {
+			holder = w.Get(op.Key)
+		} else if len(w.Get(op.Key)) > 0 {
+			return false
+		}
+		// Claims come and go with their record. Any other kind could block a recovery.
+		changesRecord := slices.ContainsFunc(txn, func(o topo.Op) bool {
+			return o.Key == topo.OpenWorkflowKey(string(holder)) && o.Delete == op.Delete
+		})
+		return changesRecord && topo.IsSchemaClaimKey(op.Key)
+	}
+
+	stored := decode[workflowv1.Workflow](w.Get(op.Key))
+	if stored != nil && stored.GetKind() != topo.DDLKind {
+		return false
+	}
+	if op.Delete {
+		return true
+	}
+	next := decode[workflowv1.Workflow](op.Value)
+	isOwnKey := op.Key == topo.OpenWorkflowKey(next.GetId()) || op.Key == topo.FinishedWorkflowKey(next)
+	if next.GetKind() != topo.DDLKind || !topo.IsDDLWorkflow(next.GetId()) || !isOwnKey {
+		return false
+	}
+	// Finishing a workflow deletes the claims that its record lists.
+	if slices.ContainsFunc(next.GetClaims(), func(claim string) bool { return !topo.IsSchemaClaim(claim) }) {
+		return false
+	}
+	// A control node would write the vschemas on the gateway's behalf.
+	spec := new(ddlv1.Spec)
+	return next.GetSpec().UnmarshalTo(spec) == nil && (!w.Restricted || len(spec.GetVschemas()) == 0)
 }
 
 // mayWriteDatabase lets a gateway create, alter and drop a database. Only a control node moves one.
@@ -119,7 +161,8 @@ func (w Writer) HoldsLease(key string) bool {
 		return w.Role == certs.Tablet && w.owns(t) && t.GetKeyspace() == keyspace
 	}
 	if w.Role == certs.Gateway {
-		return strings.HasPrefix(key, topo.BusPrefix)
+		id, isWorkflowLock := strings.CutPrefix(key, topo.LocksRange+"workflows/")
+		return strings.HasPrefix(key, topo.BusPrefix) || isWorkflowLock && topo.IsDDLWorkflow(id)
 	}
 	return strings.HasPrefix(key, topo.LeasesRange) && w.owns(w.tablet(decode[topov1.Lease](w.Get(key)).GetAlias()))
 }

@@ -48,6 +48,16 @@ const (
 	Release Phase = "release"
 )
 
+// The phases of journaled DDL, which also begins with Buffer. Names has all its tables.
+const (
+	// Hold buffers the statements of open transactions too. None of those has used the tables.
+	Hold Phase = "hold"
+	// HoldWrites buffers only writes, and rolls back an open transaction that sends one.
+	HoldWrites Phase = "hold_writes"
+	// Resume ends the buffering. Unlike Release, it lets older transactions use the tables.
+	Resume Phase = "resume"
+)
+
 // ErrUnconfirmed means that a change was announced, but a gateway did not confirm it in time.
 var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")
 

@@ -112,6 +112,9 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 	owned, release := locks.keep(ctx)
 	defer release()
 	defer d.unlockStep()
+	if op.Close != nil {
+		defer op.Close()
+	}
 	watch, stopWatch := context.WithCancel(owned)
 	changes := r.cfg.Topo.WatchWorkflow(watch, at.Record.GetId())
 	d.changes = changes

@@ -26,6 +26,9 @@ const (
 	KeepFinished      = 1000
 	KeepFinishedFor   = 30 * 24 * time.Hour
 	KeepFinishedBytes = 32 << 20
+	// KeepFinishedDDL is the separate limit for DDL statements, of which one installer runs
+	// hundreds.
+	KeepFinishedDDL = 100
 	// DeclineMergeWindow is the period in which a repeated decline updates the previous record
 	// instead of creating a new one.
 	DeclineMergeWindow = time.Hour
@@ -378,21 +381,44 @@ func (j *Journal) Prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var statements, others []topo.WorkflowEntry
+	for _, e := range ended {
+		if e.Record.GetKind() == topo.DDLKind {
+			statements = append(statements, e)
+		} else {
+			others = append(others, e)
+		}
+	}
+	expired := slices.Concat(beyondLimits(statements, KeepFinishedDDL), beyondLimits(others, KeepFinished))
+	if len(expired) == 0 {
+		return nil
+	}
+	j.log.Info("pruning old workflows", "pruned", len(expired), "kept", len(ended)-len(expired))
+	return j.topo.DeleteFinishedWorkflows(ctx, expired)
+}
+
+// PruneDDL is Prune for the DDL statements of one keyspace. It reads no other record.
+func (j *Journal) PruneDDL(ctx context.Context, keyspace string) error {
+	ended, err := j.topo.FinishedDDL(ctx, keyspace, "")
+	if err != nil {
+		return err
+	}
+	return j.topo.DeleteFinishedWorkflows(ctx, beyondLimits(ended, KeepFinishedDDL))
+}
+
+// beyondLimits sorts finished workflows, and returns those that are not to be kept.
+func beyondLimits(ended []topo.WorkflowEntry, maxCount int) []topo.WorkflowEntry {
 	slices.SortStableFunc(ended, func(a, b topo.WorkflowEntry) int {
 		return b.Record.GetUpdatedAt().AsTime().Compare(a.Record.GetUpdatedAt().AsTime())
 	})
 	keep, bytes := 0, 0
 	for _, e := range ended {
 		bytes += e.Bytes
-		if keep == KeepFinished || bytes > KeepFinishedBytes ||
+		if keep == maxCount || bytes > KeepFinishedBytes ||
 			time.Since(e.Record.GetUpdatedAt().AsTime()) > KeepFinishedFor {
 			break
 		}
 		keep++
 	}
-	if keep == len(ended) {
-		return nil
-	}
-	j.log.Info("pruning old workflows", "pruned", len(ended)-keep, "kept", keep)
-	return j.topo.DeleteFinishedWorkflows(ctx, ended[keep:])
+	return ended[keep:]
 }

@@ -61,6 +61,9 @@ type Operation struct {
 	// Timeout is the time after which the operation rolls back, unless the request overrides it.
 	// Zero means no timeout.
 	Timeout time.Duration
+	// Close, if set, releases what the steps keep for each other, such as connections. It is called
+	// when this node stops running the operation, for whatever reason, while no step runs.
+	Close func()
 }
 
 // Step is a step with its implementation. The context passed to its functions is canceled when the

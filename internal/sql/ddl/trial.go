@@ -1,0 +1,273 @@
+package ddl
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// TrialTable is the temporary table of a Trial. No client can use its name.
+const TrialTable = "_pelorus_trial"
+
+// Trial finds out whether an ALTER TABLE would succeed on one shard, without changing the table.
+// It alters a temporary copy, which neither replicates nor outlives its connection.
+//
+// A temporary table can have neither foreign keys, full-text indexes nor partitions, so the trial
+// leaves those out. Of these, only a new foreign key and a new partitioning can reject a row.
+type Trial struct {
+	// Obstacle says why a row could be rejected although the trial passes. It is usually empty.
+	Obstacle string
+	// IsPartial is true if a clause is left out. The trial then does not show whether the
+	// statement fits the table's definition.
+	IsPartial bool
+
+	x       *parse.DDLStmt
+	src     parse.Source
+	clauses []trialClause
+	keys    []trialKey
+}
+
+type trialClause struct {
+	text string
+	// names is the existing index or constraint that the clause is about, or "".
+	names string
+}
+
+// trialKey is a new foreign key.
+type trialKey struct {
+	columns []parse.Ident
+	def     *parse.ForeignKeyDef
+}
+
+// TrialOf returns the trial of an ALTER TABLE, CREATE INDEX or DROP INDEX. checksKeys is the
+// session's foreign_key_checks.
+func TrialOf(src parse.Source, x *parse.DDLStmt, checksKeys bool) *Trial {
+	t := &Trial{x: x, src: src}
+	for _, clause := range x.Clauses {
+		t.addClause(clause)
+	}
+	if !checksKeys {
+		t.keys = nil
+	}
+	for _, key := range t.keys {
+		if len(key.columns) != len(key.def.ParentColumns) {
+			t.Obstacle = "a new foreign key does not name the columns of its parent"
+		}
+	}
+	return t
+}
+
+func (t *Trial) addClause(clause parse.AlterClause) {
+	keep := func(names string) { t.clauses = append(t.clauses, trialClause{t.src.Text(clause), names}) }
+	keepNamed := func(part parse.Part, name parse.Ident) {
+		switch part {
+		case parse.PartColumn:
+			keep("")
+		case parse.PartForeignKey:
+			t.IsPartial = true
+		default:
+			keep(name.Name)
+		}
+	}
+	switch c := clause.(type) {
+	case *parse.AddClause:
+		t.addElements(c)
+	case *parse.ChangeClause:
+		t.clauses = append(t.clauses, trialClause{text: t.withoutReferences(c, c.Column)})
+	case *parse.DropClause:
+		if t.x.Object == "INDEX" { // the clause's span is not that of a clause of ALTER TABLE
+			verb := "DROP INDEX "
+			if c.IfExists || t.x.IfExists || t.x.OrReplace {
+				verb += "IF EXISTS "
+			}
+			t.clauses = append(t.clauses, trialClause{verb + value.Ident(c.Name.Name), c.Name.Name})
+			return
+		}
+		keepNamed(c.Part, c.Name)
+	case *parse.RenameClause:
+		keepNamed(c.Part, c.Old)
+	case *parse.SetClause:
+		keepNamed(c.Part, c.Name)
+	case *parse.ConvertClause, *parse.Opaque:
+		keep("")
+	case *parse.OptionsClause:
+		for _, o := range c.Options {
+			if o.Name == "CHARSET" || o.Name == "COLLATE" { // the defaults of the redefined columns
+				t.clauses = append(t.clauses, trialClause{text: t.src.Text(o)})
+			}
+		}
+	case *parse.MethodClause, *parse.RenameTableClause:
+	case *parse.Partitioning:
+		t.IsPartial = true
+		if !coversAllValues(t.src, c) {
+			t.Obstacle = "a row may belong to none of the new partitions"
+		}
+	case *parse.PartitionClause:
+		t.IsPartial = true
+		takesRows := c.Verb == "EXCHANGE" || c.Verb == "CONVERT" && len(c.Names) == 0
+		if takesRows && !t.src.Tokens.Has("WITHOUT") {
+			t.Obstacle = "the other table may have rows of other partitions; add WITHOUT VALIDATION if it has none"
+		}
+	default:
+		t.IsPartial = true
+	}
+}
+
+// coversAllValues reports whether every row belongs to one of the partitions.
+func coversAllValues(src parse.Source, p *parse.Partitioning) bool {
+	if p.By.Kind != "RANGE" && p.By.Kind != "LIST" {
+		return true
+	}
+	return slices.ContainsFunc(p.Partitions, func(d parse.PartitionDef) bool {
+		bound := src.Tokens.Within(d.ValuesSpan)
+		return d.Default || bound.Starts("VALUES", "LESS", "THAN", "MAXVALUE") ||
+			bound.Starts("VALUES", "LESS", "THAN", "(", "MAXVALUE")
+	})
+}
+
+func (t *Trial) addElements(c *parse.AddClause) {
+	for _, element := range c.Elements {
+		// Alone in its clause, an element keeps its position and its IF NOT EXISTS.
+		var node parse.Node = c
+		prefix := ""
+		if len(c.Elements) > 1 {
+			node = element
+			prefix = "ADD "
+		}
+		text := prefix + t.src.Text(node)
+		switch e := element.(type) {
+		case *parse.ForeignKeyDef:
+			t.keys = append(t.keys, trialKey{e.Columns, e})
+			t.IsPartial = true
+			continue
+		case *parse.IndexDef:
+			if !fitsTemporaryTable(e) {
+				t.IsPartial = true
+				continue
+			}
+			if t.x.Object == "INDEX" {
+				text = (&Alter{Stmt: t.x, src: t.src}).addIndexClause(e)
+			}
+		case *parse.ColumnDef:
+			text = prefix + t.withoutReferences(node, e)
+		}
+		t.clauses = append(t.clauses, trialClause{text: text})
+	}
+}
+
+// withoutReferences returns the text of a node, without the foreign key of a column in it.
+func (t *Trial) withoutReferences(n parse.Node, column *parse.ColumnDef) string {
+	key := column.References
+	if key == nil {
+		return t.src.Text(n)
+	}
+	t.keys = append(t.keys, trialKey{[]parse.Ident{column.Name}, key})
+	t.IsPartial = true
+	before := parse.Span{Start: n.Range().Start, End: key.Start}
+	after := parse.Span{Start: key.End, End: n.Range().End}
+	return t.src.Text(before) + " " + t.src.Text(after)
+}
+
+func fitsTemporaryTable(e parse.TableElement) bool {
+	switch e := e.(type) {
+	case *parse.ForeignKeyDef:
+		return false
+	case *parse.IndexDef:
+		return e.Kind != "FULLTEXT" && e.Kind != "VECTOR"
+	}
+	return true
+}
+
+// AltersCopy reports whether the trial has a clause to run. If not, it needs no copy.
+func (t *Trial) AltersCopy() bool { return len(t.clauses) > 0 }
+
+// ReadsRows reports whether the trial, or its Obstacle, is about rows at all.
+func (t *Trial) ReadsRows() bool {
+	// ALTER IGNORE discards or adjusts what does not fit.
+	return t.Obstacle != "" || !t.x.Ignore && (t.AltersCopy() || len(t.keys) > 0)
+}
+
+// CreateSQL returns the statement that creates the empty copy of a table. Like the definition, it
+// is in UTF-8 and for a default sql_mode.
+func (t *Trial) CreateSQL(d *Definition) string {
+	var elements []string
+	for _, e := range d.Elements {
+		if fitsTemporaryTable(e) {
+			elements = append(elements, d.Through(e))
+		}
+	}
+	sql := "CREATE TEMPORARY TABLE " + TrialTable + " (" + strings.Join(elements, ", ") + ")"
+	for _, name := range []string{"ENGINE", "CHARSET", "COLLATE"} {
+		if option := d.Options.Value(name); option != "" {
+			sql += " " + name + " = " + option
+		}
+	}
+	return sql
+}
+
+// FillSQL returns the statement that copies the rows. The table must be in the default database.
+func (t *Trial) FillSQL(d *Definition) string {
+	var columns []string
+	for _, c := range parse.ElementsOf[*parse.ColumnDef](d.Elements) {
+		if c.Generated == nil {
+			columns = append(columns, value.Ident(c.Name.Name))
+		}
+	}
+	list := strings.Join(columns, ", ")
+	return "INSERT INTO " + TrialTable + " (" + list + ") SELECT " + list + " FROM " + value.Ident(d.Name.Name.Name)
+}
+
+// AlterSQL returns the statement for the copy, or "". It needs the settings of the client's
+// session.
+func (t *Trial) AlterSQL(d *Definition) string {
+	var omitted []string
+	for _, e := range d.Elements {
+		switch e := e.(type) {
+		case *parse.ForeignKeyDef:
+			omitted = append(omitted, strings.ToLower(e.Name.Name))
+		case *parse.IndexDef:
+			if !fitsTemporaryTable(e) {
+				omitted = append(omitted, strings.ToLower(e.Name.Name))
+			}
+		}
+	}
+	var clauses []string
+	for _, c := range t.clauses {
+		if c.names == "" || !slices.Contains(omitted, strings.ToLower(c.names)) {
+			clauses = append(clauses, c.text)
+		}
+	}
+	if len(clauses) == 0 {
+		return ""
+	}
+	verb := "ALTER TABLE "
+	if t.x.Ignore {
+		verb = "ALTER IGNORE TABLE "
+	}
+	// The start of the statement has the variables of SET STATEMENT, if any.
+	settings := t.src.Text(parse.Span{End: t.x.Start})
+	return strings.TrimSpace(settings + " " + verb + TrialTable + " " + strings.Join(clauses, ", "))
+}
+
+// OrphanSQL returns, for each new foreign key, a query for a row without a parent. They follow
+// AlterSQL, and need the same settings.
+func (t *Trial) OrphanSQL() (queries []string) {
+	child := t.src.Text(t.x.Tables[0])
+	if t.AltersCopy() {
+		child = TrialTable
+	}
+	for _, key := range t.keys {
+		var filled, matches []string
+		for i, column := range key.columns {
+			own := "c." + value.Ident(column.Name)
+			filled = append(filled, own+" IS NOT NULL")
+			matches = append(matches, "p."+value.Ident(key.def.ParentColumns[i].Name)+" = "+own)
+		}
+		queries = append(queries, "SELECT 1 FROM "+child+" c WHERE "+strings.Join(filled, " AND ")+
+			" AND NOT EXISTS (SELECT 1 FROM "+t.src.Text(key.def.Parent)+" p WHERE "+strings.Join(matches, " AND ")+
+			") LIMIT 1")
+	}
+	return queries
+}
