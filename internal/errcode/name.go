@@ -36,7 +36,7 @@ func nameErrors() []Info {
 		{Code: NoSuchTable, Errno: errno.NoSuchTable, RPC: NotFound,
 			Text: "table '%s.%s' is not in the vschema", Args: []string{"keyspace", "table"},
 			Cause: "Until cluster version 0.4, each table of a sharded database needs a vschema entry.",
-			Hint:  "Add the table with \"pelorus vschema apply\", or ALTER VSCHEMA."},
+			Hint:  "Run \"pelorus upgrade finalize\", after which a table without an entry is unsharded."},
 		{Code: AmbiguousTable, Errno: errno.AmbiguousName, RPC: InvalidArgument,
 			Text: "table '%s' is in several keyspaces: %s", Args: []string{"table", "keyspaces"},
 			Cause: "The session has no default keyspace, and the unqualified table name is ambiguous.",

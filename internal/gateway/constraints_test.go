@@ -72,7 +72,7 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 	c := b.dial(t, "shop")
 	runOrRefuse(t, c, `CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
 		`+trigger+` => "shard_local": ["triggers"]
-		`+function+` => "shard_local": ["routines"]
+		`+function+` => "shard_local_routines": ["FUNCTION people"]
 		CREATE TABLE early (id BIGINT PRIMARY KEY)
 		CREATE TABLE late`+columns+`
 		ALTER VSCHEMA ON late ADD VINDEX hash(id) => ALTER TABLE ... SHARD BY

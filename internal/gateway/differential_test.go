@@ -31,7 +31,8 @@ import (
 //	@bag SQL     ignore the row order
 //
 // The scripts in testdata/differential use the unsharded keyspace main. Those in
-// testdata/differential/sharded use shop, which has two shards.
+// testdata/differential/sharded use shop, which has two shards. TestUnshardedTables runs those in
+// testdata/differential/home.
 func TestDifferential(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)

@@ -191,7 +191,7 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 		{"sharded",
 			`{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
 				"params": {"table": "plain.by_mail", "from": "mail", "to": "kid", "autocommit": "true"}}},
-			"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+			"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "u": {"pinned": "00"},
 				"person": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "by_mail"}]}}}`, []string{"-80", "80-"}},
 	} {
 		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: &db.name}))
@@ -399,6 +399,7 @@ func steadyWorkloads(t testing.TB, addr string) []struct {
 		{"sharded text with EOF", old, points, 1},
 		{"sharded text in a transaction", inTxn, points, 1},
 		{"sharded prepared", sharded, executes, 1},
+		{"unsharded table of a spread database", sharded, [][]byte{query("SELECT c FROM u WHERE id=7")}, 1},
 		{"unsharded write", plain, [][]byte{query("UPDATE t SET c=1 WHERE id=7")}, 0},
 	}
 }

@@ -200,7 +200,7 @@ func (f fixture) lookupTables() {
 	// A temporary table must not receive the rows of a lookup table.
 	hider := f.user("hider", "INSERT ON cust", "CREATE TEMPORARY TABLES ON idx.*")
 	f.run(hider, "USE idx", "CREATE TEMPORARY TABLE by_phone (phone VARCHAR(20), keyspace_id VARBINARY(16))")
-	f.exec(hider, "INSERT INTO commerce.cust (id, phone) VALUES (30, '30')", "a temporary table hides")
+	f.exec(hider, "INSERT INTO commerce.cust (id, phone) VALUES (30, '30')", "a temporary table")
 	f.wantRows(root, "SELECT id FROM cust WHERE id = 30", "[]")
 	f.run(hider, "DROP TEMPORARY TABLE by_phone", "INSERT INTO commerce.cust (id, phone) VALUES (30, '30')")
 	f.wantRows(root, "SELECT id FROM cust WHERE phone = '30'", "[[30]]")
