@@ -43,6 +43,8 @@ type accountState struct {
 	password             *accounts.LastPassword
 	desired              atomic.Pointer[accounts.Desired]
 	problem, fingerprint atomic.Pointer[string]
+	// granted is the last result of accounts.Manager.GrantedOperations.
+	granted atomic.Pointer[[]uint64]
 }
 
 // rootDB logs in as root, who has the DBA password on a managed MySQL server. It is nil for other
@@ -93,15 +95,18 @@ type accountInputs struct {
 	pid         uint32
 }
 
-// accountsLoop reconciles the accounts after each change of the users, vschemas or routing rules
-// and every accountsInterval until they have settled. It runs until ctx is done.
-func (a *Agent) accountsLoop(ctx context.Context) {
+// accountsLoop reconciles the accounts after each change of the users, databases, vschemas or
+// routing rules and every accountsInterval until they have settled. It runs until ctx is done.
+func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.Database) {
 	globals, vschemas := a.topo.WatchGlobal(ctx), a.topo.WatchVSchemas(ctx)
 	versions := a.topo.WatchRange(ctx, topo.ClusterVersionKey)
 	guardLookups := a.clusterVersion.Active(upgrade.GuardedLookups)
 	var global *topo.GlobalView
 	var documents map[string]vschema.Input
+	var databases map[string]*topo.Database
 	var linker privilege.Linker
+	var links *privilege.Links // nil after a change of their sources
+	var previous accountInputs
 	var d *accounts.Desired
 	m := a.newAccountManager(a.lockOperation)
 	settler := retry.Settler[accountInputs]{Rest: accountsRest}
@@ -110,7 +115,11 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		case <-ctx.Done():
 		case global = <-globals:
 			d = nil
+			links = nil
 		case documents = <-vschemas:
+			d = nil
+			links = nil
+		case databases = <-views:
 			d = nil
 		case r := <-versions:
 			// Gateways keep their last version if the record is deleted or damaged.
@@ -126,12 +135,20 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		if err != nil {
 			continue
 		}
-		_, keyspace := a.shardView() // it may name the database
-		if database := a.database(); d == nil || d.Users == nil || d.Databases[a.cfg.Keyspace] != database {
-			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}
-			if global != nil && documents != nil && keyspace != nil {
+		view, keyspace := a.shardView() // the keyspace may name the database
+		database := a.database()
+		nonServing := view != nil && isNonServing(view.Shard)
+		isCurrent := d != nil && d.Users != nil && d.Databases[a.cfg.Keyspace] == database
+		if !isCurrent || d.NonServing != nonServing {
+			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}, NonServing: nonServing}
+			hasKeyspace := keyspace != nil && len(databases) > 0
+			if global != nil && documents != nil && hasKeyspace {
+				if links == nil {
+					links = new(linker.Links(documents, global.RoutingRules))
+				}
 				d.Users = global.Users
-				d.Links = linker.Links(documents, global.RoutingRules)
+				d.Links = *links
+				d.Others = furtherDatabases(databases, a.cfg.Shard)
 				d.GuardLookups = guardLookups
 				a.accounts.desired.Store(d)
 			}
@@ -140,12 +157,18 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		blocked := last.GetReplication().GetLastSqlErrno() != 0
 		settler.Settle = m.AuditCycle()
 		inputs := accountInputs{d, rp, a.creds.Current(), a.reader.Changes(), last.GetServer().GetPid()}
+		isOtherServer := inputs.repl != previous.repl || inputs.pid != previous.pid
+		if isOtherServer && len(d.Others) > 0 {
+			m.Reexamine()
+		}
+		previous = inputs
 		if !settler.Due(inputs, time.Now()) && !blocked {
 			wait = retry.UntilTick(accountsInterval)
 			continue
 		}
 		pass, cancel := context.WithTimeout(ctx, accountsTimeout)
 		more, err := m.Sync(pass, rp.Flavor(), d)
+		a.accounts.granted.Store(new(m.GrantedOperations()))
 		if err == nil && d.Users != nil && blocked {
 			err = m.Unblock(pass)
 		}
@@ -161,6 +184,16 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		}
 		failures = a.recordAccountsResult(err, failures)
 	}
+}
+
+// furtherDatabases returns the databases other than the first that a shard's servers keep.
+func furtherDatabases(databases map[string]*topo.Database, shard string) (list []*topo.Database) {
+	for _, d := range databases {
+		if !d.IsFirst() && d.IsKeptOn(shard) {
+			list = append(list, d)
+		}
+	}
+	return list
 }
 
 // recordAccountsResult returns the new number of failures in a row. Other status fields report a
@@ -198,9 +231,14 @@ func (a *Agent) executor(req *tabletv1.ExecuteSqlRequest) (*dba.DB, string) {
 			sql = d.Replace(sql, "CURRENT_USER")
 		}
 	}
-	cfg := a.db.As(flavor.OwnerAccount, "")
-	cfg.Passwords = a.creds.DBA.Derive(cfg.User, "").Accepted
-	return dba.Open(cfg), string(sql)
+	return a.dbAs(a.creds.DBA.Derive(flavor.OwnerAccount, "")), string(sql)
+}
+
+// dbAs logs in to another account. Use only dedicated sessions, because the pool is never closed.
+func (a *Agent) dbAs(login credentials.Login) *dba.DB {
+	cfg := a.db.As(login.User, "")
+	cfg.Passwords = login.Accepted
+	return dba.Open(cfg)
 }
 
 // ReassignDefiners gives the keyspace's owner the stored objects of foreign definers.
@@ -212,7 +250,7 @@ func (s *service) ReassignDefiners(
 	if err != nil || d == nil {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the agent is starting; retry"))
 	}
-	objects, err := accounts.ForeignDefiners(ctx, a.db, d, a.cfg.Keyspace, a.creds.Stream.User)
+	objects, err := accounts.ForeignDefiners(ctx, a.db, d, a.cfg.Keyspace, req.Msg.GetDatabase(), a.creds.Stream.User)
 	if err != nil {
 		return nil, executeError(err)
 	}
@@ -226,7 +264,7 @@ func (s *service) ReassignDefiners(
 			return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
 				"definers can be reassigned only on a writable primary"))
 		}
-		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), a.database(), o, a.log)
+		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), o, a.log)
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return nil, executeError(err)
 		}

@@ -52,7 +52,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		a.statusLoop, a.publishFitnessLoop, a.watchdog.Run, a.watchSchema,
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
-		a.accountsLoop, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
+		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
 		a.binlogs.Run, a.userLocksLoop, a.countersLoop,
 	}
 	if a.archiver != nil {

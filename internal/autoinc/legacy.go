@@ -49,9 +49,10 @@ type legacyRecord struct {
 func legacyKeyspaceID() []byte { return make([]byte, 8) }
 
 func (t *Table) legacy() legacyRecord {
-	name := fmt.Sprintf("'counter %x'", digest(t.DBName, t.Name))
-	return legacyRecord{t.Servers.Records(legacyKeyspaceID()), name}
+	return legacyRecord{t.Servers.Records(legacyKeyspaceID()), t.legacyNameSQL()}
 }
+
+func (t *Table) legacyNameSQL() string { return fmt.Sprintf("'counter %x'", digest(t.DBName, t.Name)) }
 
 // reserveLegacy is like Table.reserve. It returns errSealed if that must be used instead.
 func (c *counter) reserveLegacy(ctx context.Context, t *Table, q Request) (uint64, error) {

@@ -248,3 +248,13 @@ func (t *Table) Create(ctx context.Context) error {
 	}
 	return t.legacy().forget(ctx, generated)
 }
+
+// DeleteSQL returns the statement that deletes those counters of the tables that a server has, for
+// tables that are being dropped together with their database. It needs only the tables' names.
+func DeleteSQL(tables []*Table) string {
+	var names []string
+	for _, t := range tables {
+		names = append(names, t.nameSQL(), t.legacyNameSQL())
+	}
+	return "DELETE FROM " + View + " WHERE name IN (" + strings.Join(names, ", ") + ")"
+}

@@ -155,20 +155,21 @@ func (a *app) keyspaceShow() *cobra.Command {
 
 func (a *app) keyspaceSet() *cobra.Command {
 	var durability string
+	var makeDefault bool
 	cmd := &cobra.Command{
-		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy",
-		Example: "  pelorus keyspace set commerce --durability cross_cell",
+		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy, or make it the default for new databases",
+		Example: "  pelorus keyspace set commerce --durability cross_cell\n  pelorus keyspace set tenants --default",
 		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := parseDurability(durability)
 			if err != nil {
 				return err
 			}
-			if d == nil {
-				return usagef("nothing to change: specify --durability")
+			if d == nil && !makeDefault {
+				return usagef("nothing to change: specify --durability or --default")
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.UpdateKeyspace,
-				&controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
+				&controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault})
 			if err != nil {
 				return err
 			}
@@ -177,6 +178,8 @@ func (a *app) keyspaceSet() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
+	cmd.Flags().BoolVar(&makeDefault, "default", false,
+		"use this keyspace for CREATE DATABASE in a session without a database (default: the oldest keyspace)")
 	return cmd
 }
 

@@ -278,7 +278,7 @@ func (a *app) userCommand() *cobra.Command {
 		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: groupCluster, RunE: helpOnly,
 	}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userShow(), a.userRename(), a.userDelete(),
-		a.userGrant("grant", "Grant privileges on *.*, KEYSPACE.* or KEYSPACE.TABLE"),
+		a.userGrant("grant", "Grant privileges on *.*, DATABASE.* or DATABASE.TABLE"),
 		a.userGrant("revoke", "Revoke privileges"), a.userConnections(), a.userKill())
 	return cmd
 }

@@ -7,18 +7,18 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // keyspaceService implements KeyspaceService. The schema methods are in schema.go and vschema.go.
@@ -65,6 +65,12 @@ func (s keyspaceService) CreateKeyspace(
 	existed := errors.Is(err, topo.ErrExists)
 	if err != nil && !existed {
 		return nil, err
+	}
+	if existed {
+		// If this read fails, so do the following ones.
+		if d, err := s.Topo.Database(ctx, m.GetName()); err == nil && !d.IsFirst() {
+			return nil, errcode.New(errcode.RecordExists, "in keyspace "+d.Keyspace+", a database", d.Name)
+		}
 	}
 	if existed && !m.GetIfNotExists() {
 		if err := s.checkUnfinished(ctx, m); err != nil {
@@ -191,13 +197,30 @@ func (s keyspaceService) UpdateKeyspace(
 	if _, err := s.keyspace(ctx, m.GetName()); err != nil {
 		return nil, err
 	}
-	if m.Durability == nil || topov1.Durability_name[int32(m.GetDurability())] == "" {
+	setsDurability := m.Durability != nil && topov1.Durability_name[int32(m.GetDurability())] != ""
+	if !setsDurability && !m.GetMakeDefault() {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
-			errors.New("nothing to change: specify a durability policy"))
+			errors.New("nothing to change: specify a durability policy, or make the keyspace the default"))
+	}
+	var previous *topov1.Keyspace // the default keyspace
+	var err error
+	if m.GetMakeDefault() {
+		// A 0.3 gateway creates no databases, and a 0.3 control node would ignore the request.
+		if err := s.ClusterVersion.Require(upgrade.Databases); err != nil {
+			return nil, err
+		}
+		if previous, err = databases.DefaultKeyspace(ctx, s.Topo); err != nil {
+			return nil, err
+		}
 	}
 	var out *topov1.Keyspace
-	err := s.Topo.UpdateKeyspace(ctx, m.GetName(), func(rec *topov1.Keyspace) error {
-		rec.Durability = m.Durability
+	err = s.Topo.UpdateKeyspace(ctx, m.GetName(), func(rec *topov1.Keyspace) error {
+		if setsDurability {
+			rec.Durability = m.Durability
+		}
+		if previous != nil && previous.GetName() != rec.GetName() {
+			rec.DefaultPriority = new(previous.GetDefaultPriority() + 1)
+		}
 		out = rec
 		return nil
 	})

@@ -34,18 +34,18 @@ func accountName(user string, host *string) grant.Name {
 }
 
 // update changes users, waits until the gateways enforce the change, and returns warnings. It also
-// warns of those of the keyspaces that do not exist.
+// warns of those of the databases that do not exist.
 func (s userService) update(
-	ctx context.Context, names, keyspaces []string, change func(*users.Edit) error,
+	ctx context.Context, names, databases []string, change func(*users.Edit) error,
 ) (*users.Edit, []string, error) {
 	edit, err := users.Update(ctx, s.Topo, names, change)
 	if err != nil || s.topologyPhase() != lineage.Active {
 		return edit, nil, err
 	}
 	warnings := messages(bus.Notify(ctx, s.Topo, &busv1.ReloadUsers{Names: names}))
-	for _, name := range keyspaces {
-		if _, _, err := s.Topo.Keyspace(ctx, name); errors.Is(err, topo.ErrNotFound) {
-			warnings = append(warnings, "keyspace "+name+" does not exist; the privileges apply once it is created")
+	for _, name := range databases {
+		if _, err := s.Topo.Database(ctx, name); errors.Is(err, topo.ErrNotFound) {
+			warnings = append(warnings, "database "+name+" does not exist; the privileges apply once it is created")
 		}
 	}
 	return edit, warnings, nil
@@ -251,16 +251,17 @@ func (s userService) ChangeGrants(
 	name := accountName(req.Msg.GetName(), req.Msg.Host)
 	st := &grant.Statement{Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}}
 	var granted []string
-	switch keyspace, table, _ := strings.Cut(m.GetObject(), "."); {
+	switch database, table, _ := strings.Cut(m.GetObject(), "."); {
 	case m.GetObject() == "*.*":
-	case keyspace == "" || table == "":
-		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, KEYSPACE.* or KEYSPACE.TABLE")
+	case database == "" || table == "":
+		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, DATABASE.* or DATABASE.TABLE")
+	case table == "*":
+		st.Object = grant.OnDatabase(database)
 	default:
-		st.Object.Database = keyspace
-		granted = []string{keyspace}
-		if table != "*" {
-			st.Object.Table = table
-		}
+		st.Object = grant.Object{Database: database, Table: table}
+	}
+	if st.Object.Database != "" && !st.Object.Pattern {
+		granted = []string{st.Object.Database}
 	}
 	if m.GetRevoke() {
 		st.Verb = grant.VerbRevoke

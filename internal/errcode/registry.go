@@ -30,6 +30,7 @@ func areas() []area {
 			serverErrors(),
 			placementErrors(),
 			ddlErrors(),
+			databaseErrors(),
 			fenceErrors(),
 			unshardedErrors(),
 		)},

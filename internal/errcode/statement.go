@@ -15,7 +15,7 @@ const (
 	UnsafeUpdate       Code = 1013
 	AggregateScatter   Code = 1017 // function
 	MultiStatementsOff Code = 1018
-	DatabaseManaged    Code = 1019 // verb, name, command
+	DatabaseOnShard    Code = 1019 // verb, name
 	AccountManaged     Code = 1020 // statement
 	PartialDDL         Code = 1021 // shards, failed shards, next step
 	UnsafeDefault      Code = 1022
@@ -75,13 +75,11 @@ func statementErrors() []Info {
 			Text:  "the query contains several statements, but the client did not enable multi-statement support",
 			Cause: "The client connected without CLIENT_MULTI_STATEMENTS.",
 			Hint:  "Send one statement at a time, or turn multiple statements on in the driver."},
-		{Code: DatabaseManaged, Errno: errno.DatabaseAccessDenied, RPC: PermissionDenied,
-			Text: "%s DATABASE %s: databases are keyspaces and cannot be managed through SQL; use \"%s\"",
-			Args: []string{"verb", "name", "command"},
-			Cause: "Gateway clients can create and drop tables but not keyspaces, because a keyspace needs its " +
-				"own servers.",
-			Hint: "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, " +
-				"and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
+		{Code: DatabaseOnShard, Errno: errno.DatabaseAccessDenied, RPC: PermissionDenied,
+			Text:  "%s DATABASE %s applies to the whole cluster, but the session has selected a shard",
+			Args:  []string{"verb", "name"},
+			Cause: "A database cannot be created or dropped on one shard only.",
+			Hint:  "Select a database without a shard, and repeat the statement."},
 		{Code: AccountManaged, Errno: errno.NotSupportedYet, RPC: InvalidArgument,
 			Text: "%s is not supported for gateway accounts", Args: []string{"feature"},
 			Cause: "Gateway accounts are separate from server accounts. They have no roles, column or routine " +

@@ -44,7 +44,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 		Topo: g.topo, Log: g.log,
 		Handlers: []bus.Handler{
 			bus.Handle(g.handleReloadUsers), bus.Handle(g.handleReloadRules), bus.Handle(g.handleList),
-			bus.Handle(g.handleKill), bus.HandleSchemaChanges(g.schemas.Receive),
+			bus.Handle(g.handleKill), bus.Handle(g.handleReloadKeyspace), bus.HandleSchemaChanges(g.schemas.Receive),
 			bus.Handle(g.shared.Backend.Fence.Confirm),
 		},
 		Describe: func() bus.Gateway { return g.describe(listen) },
@@ -65,6 +65,10 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 
 func (g *gateway) handleReloadUsers(ctx context.Context, req *busv1.ReloadUsers) (*busv1.Done, error) {
 	return new(busv1.Done), g.accounts.Await(ctx, g.topo, req.GetNames()...)
+}
+
+func (g *gateway) handleReloadKeyspace(ctx context.Context, req *busv1.ReloadKeyspace) (*busv1.Done, error) {
+	return new(busv1.Done), g.targets.AwaitRevision(ctx, req.GetKeyspace(), req.GetRevision())
 }
 
 func (g *gateway) handleReloadRules(ctx context.Context, _ *busv1.ReloadQueryRules) (*busv1.Done, error) {

@@ -24,58 +24,117 @@ const DescribeTable = "_pelorus_describe"
 // Account is an account on the servers of one keyspace.
 type Account struct {
 	Name string
-	// Grants has entries for that keyspace only.
+	// Grants has entries for the keyspace's first database only. In returns those of any other.
 	Grants grant.Set
 	// SeesRoutines lets the account read routines of other definers.
 	SeesRoutines bool
-	// Guarded lists the lookup tables on which the user's statements need more than Grants. The
+	// Guarded lists the lookup tables on which the user's statements need more than its grants. The
 	// gateway reaches them through redo.StatementProcedure.
 	Guarded Tables
+
+	// extended has the user's grants in the whole cluster, and what the links add.
+	extended grant.Set
+	writes   bool            // the user may write rows somewhere
+	describe grant.Privilege // on DescribeTable
+	// further identifies the privileges in the other databases, whichever of them exist. It is
+	// empty if they follow from Grants.
+	further string
 }
 
-// Tables is a set of table names that can be compared with ==. Each name is enclosed in zero bytes.
+// Tables is a set of tables of one keyspace that can be compared with ==. Each is enclosed in zero
+// bytes. Those of the first database have no qualifier.
 type Tables string
 
+func tableEntry(keyspace, database, table string) string {
+	if database != keyspace {
+		table = database + "." + table
+	}
+	return "\x00" + table + "\x00"
+}
+
 // Has reports whether the set contains a table.
-func (t Tables) Has(table string) bool {
-	return t != "" && strings.Contains(string(t), "\x00"+table+"\x00")
+func (t Tables) Has(keyspace, database, table string) bool {
+	return t != "" && strings.Contains(string(t), tableEntry(keyspace, database, table))
 }
 
 // ForUser returns a user's account in a keyspace. It has the user's grants, and those that the
 // gateway needs to run the user's statements. guard says whether upgrade.GuardedLookups is active.
 // The account then cannot read any table that the user may not read.
-func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links, guard bool) Account {
-	within := links.extend(grants).Within(keyspace)
-	var guarded Tables
-	describe := grant.Select
+//
+// The result does not depend on which databases exist, so creating one changes no password.
+// grantsID, from the user's record, stands for the grants outside the first databases instead.
+func ForUser(user grant.Name, grants grant.Set, grantsID uint64, keyspace string, links Links, guard bool) Account {
+	a := Account{
+		Name: AccountName(user, keyspace), SeesRoutines: grants.Global().Has(grant.Select),
+		writes: union(grants)&(DML&^grant.Select) != 0, describe: grant.Select,
+	}
+	needed := links.extend(grants)
+	a.extended = needed
 	if guard {
-		needed := within
-		within = links.withoutLookups().extend(grants).Within(keyspace)
-		for _, o := range needed.Objects() {
-			if !within.On(keyspace, o.Table).Has(needed[o]) {
-				guarded += Tables("\x00" + o.Table + "\x00")
+		a.extended = links.withoutLookups().extend(grants)
+		// With SELECT, a user who may rename tables could give any of them this name and read it.
+		a.describe = grant.References
+	}
+	a.Grants = a.In(keyspace)
+	if grantsID != 0 {
+		a.further = fmt.Sprintf(";id=%x,%t", grantsID, a.writes)
+	}
+
+	// A vschema or a routing rule changes these additions without changing the user's record.
+	linked := []string{keyspace}
+	for _, o := range needed.Objects() {
+		isFurther := needed[o] != grants[o] && o.Database != keyspace
+		if isFurther && links.keyspaceOf(o.Database) == keyspace {
+			a.further += fmt.Sprintf(";%x.%x=%s", o.Database, o.Table, a.extended[o])
+			linked = append(linked, o.Database)
+		}
+	}
+	slices.Sort(linked)
+	for _, database := range slices.Compact(linked) {
+		wanted, given := needed.Within(database), a.extended.Within(database)
+		for _, o := range wanted.Objects() {
+			if !given.On(database, o.Table).Has(wanted[o]) {
+				a.Guarded += Tables(tableEntry(keyspace, database, o.Table))
 			}
 		}
-		// With SELECT, a user who may rename tables could give any of them this name and read it.
-		describe = grant.References
 	}
+	return a
+}
+
+// Sees reports whether the account has a privilege in a database of its keyspace.
+func (a Account) Sees(database string) bool { return a.extended.Sees(database) }
+
+// MayUseFurther reports whether the account's grants name or match anything but first databases.
+func (a Account) MayUseFurther(isKeyspace func(name string) bool) bool {
+	for o, p := range a.extended {
+		if p&grant.DatabaseLevel != 0 && !isKeyspace(o.Database) {
+			return true
+		}
+	}
+	return false
+}
+
+// In returns the account's grants in a database of its keyspace. They contain no pattern: on a
+// server, it would also match system schemas and databases that Pelorus does not manage.
+func (a Account) In(database string) grant.Set {
+	if !a.Sees(database) {
+		return nil
+	}
+	within := a.extended.Within(database)
 	here := union(within)
-	whole := grant.Object{Database: keyspace}
+	whole := grant.Object{Database: database}
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			within = within.With(grant.Object{Database: keyspace, Table: DescribeTable}, describe)
+			within = within.With(grant.Object{Database: database, Table: DescribeTable}, a.describe)
 		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than
 	// SELECT.
-	if here.Has(grant.Select) && union(grants)&(DML&^grant.Select) != 0 {
+	if here.Has(grant.Select) && a.writes {
 		within = within.With(whole, grant.LockTables)
 	}
-	return Account{
-		Name: AccountName(user, keyspace), Grants: within, SeesRoutines: grants.Global().Has(grant.Select),
-		Guarded: guarded,
-	}
+	return within
 }
 
 func union(grants grant.Set) (all grant.Privilege) {
@@ -110,5 +169,6 @@ func (a Account) Version() string {
 	}
 	// A gateway must also wait until the procedure's definer has its grants on a new lookup table.
 	fmt.Fprint(h, a.Guarded)
+	fmt.Fprint(h, a.further)
 	return fmt.Sprintf("%x", h.Sum(nil))
 }

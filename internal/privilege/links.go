@@ -20,6 +20,8 @@ type link struct {
 	when, gives grant.Privilege
 	// lookup is set if `to` is a lookup table whose rows only the gateway needs to reach.
 	lookup bool
+	// keyspace is that of `to`, or "" if its database does not exist.
+	keyspace string
 }
 
 // NewLinks finds the links in the vschemas, given by database, and the routing rules. Invalid parts
@@ -48,23 +50,39 @@ func (l *Linker) Links(vschemas map[string]vschema.Input, rules string) Links {
 		}
 		for _, t := range db.Tables() {
 			if t.Source != nil {
-				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0, false})
+				links = append(links, link{from: object(t.Source), to: object(t), when: DML | grant.Drop})
 			}
 			for _, v := range t.ColumnVindexes {
 				if v.Lookup == nil {
 					continue
 				}
+				from, to := object(t), object(v.Lookup)
 				writes := grant.Update // MySQL requires it for FOR UPDATE
 				if v.Owned {
 					writes = DML
-					links = append(links, link{object(t), object(v.Lookup), grant.Drop, 0, false}) // for TRUNCATE
+					links = append(links, link{from: from, to: to, when: grant.Drop}) // for TRUNCATE
 				}
-				links = append(links, link{object(t), object(v.Lookup), DML, grant.Select, true},
-					link{object(t), object(v.Lookup), DML &^ grant.Select, writes, true})
+				links = append(links, link{from: from, to: to, when: DML, gives: grant.Select, lookup: true},
+					link{from: from, to: to, when: DML &^ grant.Select, gives: writes, lookup: true})
 			}
 		}
 	}
+	for i := range links {
+		if db := l.cluster.Database(links[i].to.Database); db != nil {
+			links[i].keyspace = db.Keyspace
+		}
+	}
 	return links
+}
+
+// keyspaceOf returns the keyspace of a database to which a link leads, or "".
+func (links Links) keyspaceOf(database string) string {
+	for _, l := range links {
+		if l.to.Database == database {
+			return l.keyspace
+		}
+	}
+	return ""
 }
 
 // LookupDatabases returns the databases of each table and lookup table that are in different ones.
@@ -97,16 +115,16 @@ func ruleLinks(text string) (links Links) {
 	}
 	for _, r := range rules.Rules {
 		if r.FromDatabase != "" && r.ToDatabase != "" {
-			links = append(links, link{object(r.FromDatabase), object(r.ToDatabase), DML, 0, false})
+			links = append(links, link{from: object(r.FromDatabase), to: object(r.ToDatabase), when: DML})
 		}
 		for _, target := range r.ToTables {
 			from, to := object(r.FromTable), object(target)
 			if from.Table == "" || to.Table == "" {
 				continue
 			}
-			links = append(links, link{from, to, DML, 0, false})
+			links = append(links, link{from: from, to: to, when: DML})
 			if from.Table == to.Table { // a cutover reverses the rule, and must not wait for new grants
-				links = append(links, link{to, from, DML, 0, false})
+				links = append(links, link{from: to, to: from, when: DML})
 			}
 		}
 	}
@@ -121,6 +139,10 @@ func (links Links) extend(grants grant.Set) grant.Set {
 		follow := func(l link) {
 			has := out.On(l.from.Database, l.from.Table) & l.when
 			if p := cmp.Or(l.gives, has); has != 0 && l.to.Database != "" && !out.On(l.to.Database, l.to.Table).Has(p) {
+				// An entry for the database hides the pattern that has applied so far.
+				if l.to.Table == "" {
+					p |= out.On(l.to.Database, "") &^ out.Global()
+				}
 				out[l.to] |= p
 				grown = true
 			}
@@ -132,7 +154,7 @@ func (links Links) extend(grants grant.Set) grant.Set {
 			}
 			for _, o := range out.Objects() {
 				if o.Database == l.from.Database {
-					follow(link{o, grant.Object{Database: l.to.Database, Table: o.Table}, l.when, 0, false})
+					follow(link{from: o, to: grant.Object{Database: l.to.Database, Table: o.Table}, when: l.when})
 				}
 			}
 		}
@@ -145,13 +167,14 @@ func (links Links) withoutLookups() Links {
 	return slices.DeleteFunc(slices.Clone(links), func(l link) bool { return l.lookup })
 }
 
-// LookupGrants returns the grants in a database that the definer of redo.StatementProcedure needs.
-func (links Links) LookupGrants(database string) grant.Set {
+// LookupGrants returns the grants in all keyspaces that the definer of redo.StatementProcedure
+// needs.
+func (links Links) LookupGrants() grant.Set {
 	tables := grant.Set{}
 	for _, l := range links {
 		if l.lookup {
 			tables[l.to] = DML
 		}
 	}
-	return links.extend(tables).Within(database) // a routing rule may redirect a lookup table
+	return links.extend(tables) // a routing rule may redirect a lookup table
 }

@@ -34,6 +34,15 @@ type Database struct {
 	sharded bool
 }
 
+// FirstRecord returns what stands for the record of a keyspace's first database until one is
+// stored.
+func FirstRecord(keyspace string) *topov1.Database {
+	return &topov1.Database{
+		Name: &keyspace, Keyspace: &keyspace, Home: vschema.DefaultHome(),
+		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum(),
+	}
+}
+
 // IsFirst reports whether d is the first database of its keyspace.
 func (d *Database) IsFirst() bool { return d.Name == d.Keyspace }
 
@@ -44,6 +53,27 @@ func (d *Database) Home() []byte { return d.Record.GetHome() }
 // dropped, unless it is a first database.
 func (d *Database) IsVisible() bool {
 	return d.IsFirst() || d.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_SERVING
+}
+
+// IsDropped reports whether d is a first database that clients have dropped and not created again.
+// Everything but clients still uses it.
+func (d *Database) IsDropped() bool {
+	return d.IsFirst() && IsGone(d.Record.GetState())
+}
+
+// IsGone reports whether a database in a state has been dropped, or is being dropped.
+func IsGone(state topov1.DatabaseState) bool {
+	return state == topov1.DatabaseState_DATABASE_STATE_DROPPING || state == topov1.DatabaseState_DATABASE_STATE_DROPPED
+}
+
+// IsKeptOn reports whether the servers of a shard, serving or not, need grants on the database.
+func (d *Database) IsKeptOn(shard string) bool {
+	// Until the check has passed, the name may be that of a database which Pelorus does not manage.
+	isCreating := d.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_CREATING
+	if isCreating && d.Record.GetOperation().GetPhase() != topov1.DatabasePhase_DATABASE_PHASE_APPLYING {
+		return false
+	}
+	return d.BelongsOn(shard) || slices.Contains(d.Record.GetExtraShards(), shard)
 }
 
 // BelongsOn reports whether a shard of the keyspace must have the database in order to serve. A
@@ -145,6 +175,10 @@ func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A client chooses the name. With slashes, it would select another kind of record.
+	if ValidateKeyspaceName(keyspace) != nil {
+		return nil, fmt.Errorf("read database %s: %w", name, ErrNotFound)
+	}
 	kvs, _, err := t.List(ctx, databasePrefix(keyspace, name))
 	if err != nil {
 		return nil, fmt.Errorf("read database %s: %w", name, err)
@@ -177,6 +211,31 @@ func (t *Topo) Database(ctx context.Context, name string) (*Database, error) {
 func (t *Topo) Databases(ctx context.Context, keyspace string) ([]*Database, error) {
 	databases, _, err := t.readKeyspace(ctx, keyspace)
 	return databases, err
+}
+
+// DatabaseOnServers returns the database that has a name on the servers of a keyspace, or "".
+func (t *Topo) DatabaseOnServers(ctx context.Context, keyspace, dbName string) (string, error) {
+	rec, _, err := t.Keyspace(ctx, keyspace)
+	if err != nil {
+		return "", err
+	}
+	if dbName == cmp.Or(rec.GetDbName(), keyspace) {
+		return keyspace, nil
+	}
+	kv, err := t.Get(ctx, serverNameKey(keyspace, dbName))
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return "", fmt.Errorf("find database %s on the servers of %s: %w", dbName, keyspace, err)
+	}
+	return string(kv.Value), nil
+}
+
+// HasFurtherDatabases reports whether any keyspace has more than its first database.
+func (t *Topo) HasFurtherDatabases(ctx context.Context) (bool, error) {
+	names, _, err := t.List(ctx, databaseNameKey(""))
+	if err != nil {
+		return false, fmt.Errorf("list the databases: %w", err)
+	}
+	return len(names) > 0, nil
 }
 
 // keyspaceOf returns the keyspace of a database. It takes an unknown name for that of a keyspace,
@@ -254,10 +313,7 @@ func decodeDatabases(keyspace string, kvs map[string]KV) (map[string]*Database, 
 // decode returns the databases by name. They always include the first.
 func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
 	keyspace := x.keyspace
-	first := &Database{Name: keyspace, Keyspace: keyspace, DBName: keyspace, Record: &topov1.Database{
-		Name: &keyspace, Keyspace: &keyspace, Home: vschema.DefaultHome(),
-		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum(),
-	}}
+	first := &Database{Name: keyspace, Keyspace: keyspace, DBName: keyspace, Record: FirstRecord(keyspace)}
 	if kv, ok := kvs[keyspaceKey(keyspace)]; ok {
 		first.DBName = cmp.Or(x.keyspaces.get(kv).GetDbName(), keyspace)
 	}

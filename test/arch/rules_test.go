@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
-		"indexbuild", "indexddl", "gatewayfence",
+		"databases", "indexbuild", "indexddl", "gatewayfence",
 	},
 	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},

@@ -15,11 +15,13 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -30,6 +32,12 @@ const (
 	// auditInterval is how often unchanged accounts are compared with the server: the system
 	// accounts, and auditSize accounts of users.
 	auditInterval, auditSize = 5 * time.Second, 50
+	// maxStatements limits the grants and revocations of one write. An administrator on a new
+	// server needs one for each of thousands of databases.
+	maxStatements = 250
+	// quietPeriod is how long after a clean pass a change of only the databases skips the rest of
+	// Sync, which reads all accounts.
+	quietPeriod = time.Second
 	// retryDelay is the time before an account whose repair failed is examined again.
 	retryDelay = 2 * time.Second
 	// keepRetired is how long the account of a dropped user stays for lagging replicas.
@@ -61,6 +69,11 @@ type Manager struct {
 	desired *Desired
 	creds   credentials.Credentials
 	users   map[string]*account
+	derived map[*topov1.User][]*account // the same accounts by record
+
+	// granted holds the databases of Desired.Others that need no more grants from syncDatabases.
+	granted map[databaseKey]*topo.Database
+	cleanAt time.Time // the end of the last pass if it left nothing to do, and otherwise zero
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time
@@ -90,22 +103,81 @@ func (m *Manager) AuditCycle() time.Duration {
 	return time.Duration(len(m.records)/auditSize+1)*(auditInterval+time.Second) + time.Second
 }
 
+// Reexamine makes the next passes compare every account with the server. Data from a backup or a
+// donor can have the right passwords, and lack the grants on newer databases.
+func (m *Manager) Reexamine() {
+	m.cleanAt = time.Time{}
+	for _, r := range m.records {
+		r.audit = true
+	}
+}
+
 // Sync makes one pass and reports whether more accounts are waiting. An account that cannot be
 // repaired does not hold up the others. It does not write to a server that is up to date.
 func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more bool, err error) {
 	m.fl = fl
-	if creds := m.cfg.Credentials.Current(); creds != m.creds || d != m.desired {
-		if m.desired != nil && !maps.Equal(d.Databases, m.desired.Databases) {
-			clear(m.records)
-		}
-		needsProcedures := d.GuardLookups && (m.desired == nil || !m.desired.GuardLookups)
-		if creds != m.creds || len(m.records) == 0 || needsProcedures {
-			m.auditedAt = time.Time{}
-		}
-		// This account's grants follow the vschemas, but its password does not show a change.
-		delete(m.records, flavor.Account{User: flavor.LookupAccount, Host: "%"})
-		m.creds, m.desired, m.users = creds, d, userAccounts(fl, creds.App, d)
+	creds := m.cfg.Credentials.Current()
+	sameAccounts := creds == m.creds && d.sameAccounts(m.desired)
+	onlyDatabasesChanged := sameAccounts && d != m.desired
+	if !sameAccounts {
+		m.deriveAccounts(creds, d)
 	}
+	m.desired = d
+	// A client waits for the grants on a new database, so they come first.
+	moreDatabases, databasesErr := m.syncDatabases(ctx)
+	if onlyDatabasesChanged && time.Since(m.cleanAt) < quietPeriod {
+		return moreDatabases, databasesErr
+	}
+	more, err = m.syncAccounts(ctx)
+	m.cleanAt = time.Time{}
+	if !more && err == nil {
+		m.cleanAt = time.Now()
+	}
+	return more || moreDatabases, cmp.Or(err, databasesErr)
+}
+
+// deriveAccounts sets creds and the users' accounts. m.desired must still be the previous value.
+func (m *Manager) deriveAccounts(creds credentials.Credentials, d *Desired) {
+	previous := m.desired
+	if previous != nil && !maps.Equal(d.Databases, previous.Databases) {
+		clear(m.records)
+	}
+	needsProcedures := d.GuardLookups && (previous == nil || !previous.GuardLookups)
+	if creds != m.creds || len(m.records) == 0 || needsProcedures {
+		m.auditedAt = time.Time{}
+	}
+	// This account's grants follow the vschemas, but its password does not show a change.
+	delete(m.records, flavor.Account{User: flavor.LookupAccount, Host: "%"})
+
+	// Most changes concern one of possibly thousands of users.
+	var reusable map[*topov1.User][]*account
+	if creds == m.creds && previous != nil && d.derivesLike(previous) {
+		reusable = m.derived
+	}
+	m.creds = creds
+	m.users = make(map[string]*account, len(d.Users))
+	m.derived = make(map[*topov1.User][]*account, len(d.Users))
+	for _, rec := range d.Users {
+		list, isReused := reusable[rec]
+		if !isReused {
+			list = userAccounts(m.fl, creds.App, d, rec)
+		}
+		m.derived[rec] = list
+		for _, a := range list {
+			m.users[a.User] = a
+			// A global grant that raced with the creation of the cluster's first further database
+			// may have changed the privileges there without changing the password.
+			r := m.records[a.Account]
+			if r != nil && reusable != nil && !isReused {
+				r.audit = true
+			}
+		}
+	}
+}
+
+// syncAccounts is the part of Sync that compares whole accounts with the server.
+func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
+	fl, d := m.fl, m.desired
 	found, err := m.readAccounts(ctx, "%")
 	if err != nil {
 		return false, err
@@ -135,15 +207,15 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 			a.grants.execute(autoinc.Procedure)
 		}
 	}
-	_, err = m.reconcile(ctx, system, found)
+	more, err = m.reconcile(ctx, system, found)
 	if err == nil && m.cfg.Applied != nil {
 		err = m.cfg.Applied(m.creds.DBA.Password)
 	}
 	if d.Users == nil {
-		return false, err
+		return more, err
 	}
-	more, usersErr := m.reconcile(ctx, m.withRetired(found), found)
-	return more, cmp.Or(err, usersErr)
+	moreUsers, usersErr := m.reconcile(ctx, m.withRetired(found), found)
+	return more || moreUsers, cmp.Or(err, usersErr)
 }
 
 // withRetired returns the users' accounts and those that dropped users left on the server.
@@ -173,7 +245,9 @@ func (m *Manager) scheduleAudit() {
 	m.auditedAt = time.Now()
 	oldestFirst := func(a, b flavor.Account) int { return m.records[a].at.Compare(m.records[b].at) }
 	for i, a := range slices.SortedFunc(maps.Keys(m.records), oldestFirst) {
-		m.records[a].audit = i < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix)
+		if i < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix) {
+			m.records[a].audit = true
+		}
 	}
 }
 
@@ -216,7 +290,7 @@ func (m *Manager) reconcile(
 	}
 	due := slices.Concat(urgent, others)
 	if len(due) > 0 {
-		if err := m.repair(ctx, due[:min(len(due), batchSize)], found); err != nil {
+		if more, err = m.repair(ctx, due[:min(len(due), batchSize)], found); err != nil {
 			return false, err
 		}
 	}
@@ -225,7 +299,7 @@ func (m *Manager) reconcile(
 			err = fmt.Errorf("update account %s: %w", a.User, r.err)
 		}
 	}
-	return len(due) > batchSize, err
+	return more || len(due) > batchSize, err
 }
 
 func (m *Manager) remember(a *account, found authentication, err error) {

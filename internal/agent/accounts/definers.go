@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -20,36 +21,54 @@ import (
 type Object struct {
 	Kind, Name, Definer string
 	table               string // of a trigger
+	dbName              string
+	qualifier           string // "DATABASE." unless it is in the keyspace's first database
 }
 
-func (o Object) String() string { return o.Kind + " " + o.Name + " (" + o.Definer + ")" }
+func (o Object) String() string { return o.Kind + " " + o.qualifier + o.Name + " (" + o.Definer + ")" }
 
-// ForeignDefiners lists the objects of a keyspace that run as an account other than its owner or
-// one of its users. It omits the triggers that workflows create with the stream account.
-func ForeignDefiners(ctx context.Context, db *dba.DB, d *Desired, keyspace, stream string) (out []Object, _ error) {
+// ForeignDefiners lists the objects that run as an account other than their keyspace's owner or one
+// of its users. It omits the triggers that workflows create with the stream account. An empty
+// database stands for all of the keyspace's on the server.
+func ForeignDefiners(
+	ctx context.Context, db *dba.DB, d *Desired, keyspace, database, stream string,
+) (out []Object, _ error) {
 	known := map[string]bool{flavor.OwnerAccount + "@%": true}
 	for _, rec := range d.Users {
 		for _, user := range users.Accounts(rec) {
 			known[privilege.AccountName(user.Name, keyspace)+"@%"] = true
 		}
 	}
+	qualifiers := map[string]string{d.Databases[keyspace]: ""} // by name on the server
+	for _, other := range d.Others {
+		qualifiers[other.DBName] = other.Name + "."
+	}
+	// With one name in the condition, MariaDB reads only that directory.
+	condition := " IS NOT NULL"
+	if database != "" || len(d.Others) == 0 {
+		dbName := d.dbName(cmp.Or(database, keyspace))
+		condition = " = " + value.String(dbName)
+		maps.DeleteFunc(qualifiers, func(name, _ string) bool { return name != dbName })
+	}
 	for _, query := range []string{
-		"ROUTINE_TYPE, ROUTINE_NAME, DEFINER FROM information_schema.ROUTINES " +
+		"ROUTINE_TYPE, ROUTINE_NAME, DEFINER, ROUTINE_SCHEMA, '' FROM information_schema.ROUTINES " +
 			"WHERE SECURITY_TYPE = 'DEFINER' AND ROUTINE_SCHEMA",
-		"'VIEW', TABLE_NAME, DEFINER FROM information_schema.VIEWS WHERE SECURITY_TYPE = 'DEFINER' AND TABLE_SCHEMA",
-		"'EVENT', EVENT_NAME, DEFINER FROM information_schema.EVENTS WHERE EVENT_SCHEMA",
-		"'TRIGGER', TRIGGER_NAME, DEFINER, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS WHERE DEFINER <> " +
-			value.String(stream+"@%") + " AND NOT " + flavor.HasPrefixSQL("TRIGGER_NAME", flavor.Sidecar) +
-			" AND EVENT_OBJECT_SCHEMA",
+		"'VIEW', TABLE_NAME, DEFINER, TABLE_SCHEMA, '' FROM information_schema.VIEWS " +
+			"WHERE SECURITY_TYPE = 'DEFINER' AND TABLE_SCHEMA",
+		"'EVENT', EVENT_NAME, DEFINER, EVENT_SCHEMA, '' FROM information_schema.EVENTS WHERE EVENT_SCHEMA",
+		"'TRIGGER', TRIGGER_NAME, DEFINER, EVENT_OBJECT_SCHEMA, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS " +
+			"WHERE DEFINER <> " + value.String(stream+"@%") + " AND NOT " +
+			flavor.HasPrefixSQL("TRIGGER_NAME", flavor.Sidecar) + " AND EVENT_OBJECT_SCHEMA",
 	} {
-		r, err := db.Query(ctx, "SELECT "+query+" = "+value.String(d.Databases[keyspace]))
+		err := db.EachRow(ctx, "SELECT "+query+condition, func(f []string) {
+			qualifier, isManaged := qualifiers[f[3]]
+			if isManaged && !known[f[2]] {
+				out = append(out,
+					Object{Kind: f[0], Name: f[1], Definer: f[2], dbName: f[3], table: f[4], qualifier: qualifier})
+			}
+		})
 		if err != nil {
 			return nil, fmt.Errorf("list definers: %w", err)
-		}
-		for i := range r.Rows {
-			if !known[r.Text(i, 2)] {
-				out = append(out, Object{r.Text(i, 0), r.Text(i, 1), r.Text(i, 2), r.Text(i, 3)})
-			}
 		}
 	}
 	return out, nil
@@ -62,11 +81,11 @@ const ownerSQL = "'" + flavor.OwnerAccount + "'@'%'"
 
 // Reassign makes the keyspace's owner the definer of an object, through the binlog. It logs a
 // definition before it drops the object, and restores the object if it cannot replace it.
-func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, database string, o Object, log *slog.Logger) error {
+func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, o Object, log *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reassignTimeout)
 	defer cancel()
 	return db.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, "USE "+value.Ident(database), "SET lock_wait_timeout = 10, sql_mode = ''"); err != nil {
+		if err := c.Exec(ctx, "USE "+value.Ident(o.dbName), "SET lock_wait_timeout = 10, sql_mode = ''"); err != nil {
 			return err
 		}
 		names, err := []string{o.Name}, error(nil)

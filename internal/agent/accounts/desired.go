@@ -22,6 +22,9 @@ type Desired struct {
 	Databases map[string]string
 	// Others lists the databases on the server that are not the first of their keyspace.
 	Others []*topo.Database
+	// NonServing is set if the shard does not serve. A stream into it may then still have to apply
+	// the last changes of a database that has been dropped.
+	NonServing bool
 	// Users is nil while it is unknown. The users' accounts are then left alone. No account
 	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
@@ -30,13 +33,29 @@ type Desired struct {
 	GuardLookups bool
 }
 
-// dbNames returns the names of all databases on the server.
-func (d *Desired) dbNames() []string {
-	names := slices.Collect(maps.Values(d.Databases))
-	for _, other := range d.Others {
-		names = append(names, other.DBName)
+// sameAccounts reports whether d and other, which may be nil, differ at most in Others and
+// NonServing.
+func (d *Desired) sameAccounts(other *Desired) bool {
+	if other == nil || (d.Users == nil) != (other.Users == nil) {
+		return false
 	}
-	return names
+	return d.derivesLike(other) && maps.Equal(d.Users, other.Users)
+}
+
+// derivesLike reports whether a user's record gives the same accounts under d and other.
+func (d *Desired) derivesLike(other *Desired) bool {
+	sameLinks := d.GuardLookups == other.GuardLookups && slices.Equal(d.Links, other.Links)
+	return sameLinks && maps.Equal(d.Databases, other.Databases)
+}
+
+// dbName returns the name on the server of a database, or "" if the server does not have it.
+func (d *Desired) dbName(database string) string {
+	for _, other := range d.Others {
+		if other.Name == database {
+			return other.DBName
+		}
+	}
+	return d.Databases[database]
 }
 
 // account is the desired state of one account.
@@ -44,6 +63,8 @@ type account struct {
 	flavor.Account
 	passwords []string
 	grants    grants
+	// in returns the grants in a database of Desired.Others, which grants lacks. It may be nil.
+	in func(*topo.Database) grant.Set
 	// internal accounts are named in the credentials file. They keep additional grants.
 	internal bool
 	// keepGrants suspends revocation.
@@ -54,6 +75,34 @@ type account struct {
 	retired bool
 	// initial holds grants that are given once, when the account is created.
 	initial []string
+}
+
+// grantsIn returns what the account needs in some databases of Desired.Others.
+func (a *account) grantsIn(databases ...*topo.Database) grants {
+	g := grants{}
+	if a.in == nil {
+		return g
+	}
+	for _, d := range databases {
+		for o, p := range a.in(d) {
+			g.on(d.DBName, o.Table, p)
+		}
+	}
+	return g
+}
+
+// everywhere returns a value for account.in that gives the same privileges on every database.
+func everywhere(p grant.Privilege) func(*topo.Database) grant.Set {
+	whole := grant.Set{{Database: "any"}: p} // only the table of an object counts
+	return func(*topo.Database) grant.Set { return whole }
+}
+
+// databasePrivileges returns what the role of an internal account has on a whole database.
+func databasePrivileges(fl *flavor.Flavor, a flavor.Account) (p grant.Privilege) {
+	for _, name := range parseGrants(fl.Grants(a, "any"))["`any`.*"] {
+		p |= grant.Named(name)
+	}
+	return p
 }
 
 func (a *account) sql() string { return value.String(a.User) + "@" + value.String(a.Host) }
@@ -71,8 +120,11 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	internal := func(login credentials.Login, role flavor.Role) *account {
 		a := newAccount(fl, login)
 		a.Role, a.internal = role, true
-		for _, db := range d.dbNames() {
+		for _, db := range d.Databases {
 			a.initial = append(a.initial, fl.Grants(a.Account, db)...)
+		}
+		if p := databasePrivileges(fl, a.Account); p != 0 {
+			a.in = everywhere(p)
 		}
 		return a
 	}
@@ -91,10 +143,15 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	recovery := newAccount(fl, c.DBA.Derive(flavor.RecoveryAccount, ""))
 	sequence := newAccount(fl, c.App.Derive(flavor.SequenceAccount, ""))
 	app.gateway, sequence.gateway = true, true
-	for _, db := range d.dbNames() {
-		owner.grants.on(db, "", grant.DatabaseLevel)
-		recovery.grants.on(db, "", privilege.DML|grant.Execute|grant.CreateTemporaryTables)
-		sequence.grants.on(db, "", privilege.DML) // it also writes the entries of global indexes
+	for a, p := range map[*account]grant.Privilege{
+		owner:    grant.DatabaseLevel,
+		recovery: privilege.DML | grant.Execute | grant.CreateTemporaryTables,
+		sequence: privilege.DML, // it also writes the entries of global indexes
+	} {
+		a.in = everywhere(p)
+		for _, db := range d.Databases {
+			a.grants.on(db, "", p)
+		}
 	}
 	owner.grants.execute(redo.CommitProcedure)
 	recovery.grants.execute(redo.RecoveryProcedure)
@@ -116,8 +173,8 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	}
 
 	lookup := newAccount(fl, c.DBA.Derive(flavor.LookupAccount, ""))
-	for keyspace, db := range d.Databases {
-		for o, p := range d.Links.LookupGrants(keyspace) {
+	for o, p := range d.Links.LookupGrants() {
+		if db := d.dbName(o.Database); db != "" {
 			lookup.grants.on(db, o.Table, p)
 		}
 	}
@@ -127,38 +184,32 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	return append(list, lookup)
 }
 
-// userAccounts returns the accounts of all users by name.
-func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired) map[string]*account {
-	out := map[string]*account{}
-	for _, rec := range d.Users {
-		for _, user := range users.Accounts(rec) {
-			for keyspace, db := range d.Databases {
-				want := privilege.ForUser(user.Name, user.Grants, keyspace, d.Links, d.GuardLookups)
-				a := newAccount(fl, app.Derive(want.Name, want.Version()))
-				a.passwords, a.gateway = a.passwords[:1], true
-				for o, p := range want.Grants {
-					a.grants.on(db, o.Table, p)
-				}
-				for _, other := range d.Others {
-					if other.Keyspace != keyspace {
-						continue
-					}
-					for o, p := range privilege.ForUser(user.Name, user.Grants, other.Name, d.Links,
-						d.GuardLookups).Grants {
-						a.grants.on(other.DBName, o.Table, p)
-					}
-				}
-				a.grants.execute(redo.CommitProcedure)
-				a.grants.execute(gatewayfence.ReadProcedure)
-				if want.Guarded != "" {
-					a.grants.execute(redo.StatementProcedure)
-				}
-				if want.SeesRoutines {
-					a.grants.add(fl.RoutineReader())
-				}
-				out[a.User] = a
+// userAccounts returns the accounts that follow from a user's record.
+func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *topov1.User) (list []*account) {
+	for _, user := range users.Accounts(rec) {
+		for keyspace, db := range d.Databases {
+			want := privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links, d.GuardLookups)
+			a := newAccount(fl, app.Derive(want.Name, want.Version()))
+			a.passwords, a.gateway = a.passwords[:1], true
+			for o, p := range want.Grants {
+				a.grants.on(db, o.Table, p)
 			}
+			a.in = func(other *topo.Database) grant.Set {
+				if other.Keyspace != keyspace {
+					return nil
+				}
+				return want.In(other.Name)
+			}
+			a.grants.execute(redo.CommitProcedure)
+			a.grants.execute(gatewayfence.ReadProcedure)
+			if want.Guarded != "" {
+				a.grants.execute(redo.StatementProcedure)
+			}
+			if want.SeesRoutines {
+				a.grants.add(fl.RoutineReader())
+			}
+			list = append(list, a)
 		}
 	}
-	return out
+	return list
 }

@@ -51,14 +51,13 @@ func TestForgedUser(t *testing.T) {
 		allowed.execute(redo.CommitProcedure)
 		allowed.execute(gatewayfence.ReadProcedure)
 		allowed.add(fl.RoutineReader())
-		got := userAccounts(fl, creds.App, &Desired{
-			Databases: map[string]string{"shop": "shop"},
-			Users:     map[string]*topov1.User{"x": {Name: &creds.DBA.User, Accounts: []*topov1.Account{forged}}},
-		})
+		got := userAccounts(fl, creds.App, &Desired{Databases: map[string]string{"shop": "shop"}},
+			&topov1.User{Name: &creds.DBA.User, Accounts: []*topov1.Account{forged}})
 		if len(got) != 1 {
 			t.Fatalf("%d accounts", len(got))
 		}
-		for name, a := range got {
+		for _, a := range got {
+			name := a.User
 			extra := a.grants.beyond(allowed)
 			if len(extra) > 0 || !strings.HasPrefix(name, flavor.UserAccountPrefix) ||
 				strings.Contains(strings.Join(a.grantChanges(nil), ""), "GRANT OPTION") {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,12 +44,15 @@ type change struct {
 	create, setPassword, disconnect, drop bool
 	statements                            []string
 	err                                   error
+	// incomplete is set if statements has only the first of those that the account needs.
+	incomplete bool
 }
 
-// repair examines accounts of one host, changes those that differ, and verifies their logins.
-func (m *Manager) repair(ctx context.Context, list []*account, found map[string]authentication) error {
+// repair examines accounts of one host, changes those that differ, and verifies their logins. more
+// is true if some of them need another call.
+func (m *Manager) repair(ctx context.Context, list []*account, found map[string]authentication) (more bool, err error) {
 	var changes []*change
-	err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error {
+	err = m.session(ctx, m.cfg.DB, func(c *dba.Conn) error {
 		for _, a := range list {
 			switch ch, err := m.examine(ctx, c, a, found[a.User]); {
 			case err != nil && errno.Of(err) == 0:
@@ -65,8 +69,9 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 		return nil
 	})
 	if err != nil || len(changes) == 0 {
-		return err
+		return false, err
 	}
+	more = limitStatements(changes)
 	err = m.write(ctx, func(ctx context.Context, c *dba.Conn, locked bool) error {
 		for _, ch := range changes {
 			ch.err = m.apply(ctx, c, ch, locked)
@@ -78,27 +83,52 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 		return nil
 	})
 	if err != nil {
-		return err
+		return false, err
 	}
 	if found, err = m.readAccounts(ctx, list[0].Host); err != nil {
-		return err
+		return false, err
 	}
 	for _, ch := range changes {
+		if ch.incomplete && ch.err == nil {
+			continue // without a new record, it stays due
+		}
 		if ch.err == nil && !ch.drop {
 			m.cfg.Log.Info("account_updated", "account", ch.User, "created", ch.create, "disconnected", ch.disconnect)
 			ch.err = m.checkLogin(ctx, ch.account, found[ch.User])
 		}
 		m.remember(ch.account, found[ch.User], ch.err)
 	}
-	return nil
+	return more, nil
+}
+
+// limitStatements cuts the changes down to maxStatements, and reports whether it had to. The short
+// ones come first, so that a tenant's account does not wait for an administrator's.
+func limitStatements(changes []*change) (isCut bool) {
+	slices.SortStableFunc(changes, func(a, b *change) int { return len(a.statements) - len(b.statements) })
+	left := maxStatements
+	for _, ch := range changes {
+		if len(ch.statements) > left {
+			ch.statements = ch.statements[:left]
+			ch.incomplete = true
+			isCut = true
+		}
+		left -= len(ch.statements)
+	}
+	return isCut
 }
 
 func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found authentication) (*change, error) {
+	// The grants in the other databases are not kept, because there can be one for each pair of a
+	// user and a database.
+	complete := *a
+	complete.grants = a.grantsIn(m.desired.Others...)
+	maps.Copy(complete.grants, a.grants)
+	a = &complete
 	if found == (authentication{}) {
 		return &change{account: a, create: true, setPassword: true,
 			statements: slices.Concat(a.initial, a.grantChanges(nil))}, nil
 	}
-	res, err := c.Query(ctx, "SHOW GRANTS FOR "+a.sql(), dba.MaxRows)
+	res, err := c.Query(ctx, "SHOW GRANTS FOR "+a.sql(), dba.MaxTables)
 	if err != nil {
 		return nil, err
 	}
@@ -154,12 +184,13 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	}
 	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
 	block := m.blockLogin(ch.User)
+	changesGrants := len(ch.statements) > 0 || ch.incomplete
 	switch {
 	case ch.create && locked && ch.gateway:
 		block = []string{block[0] + " ACCOUNT LOCK"}
 	case ch.create:
 		block = block[:1]
-	case ch.setPassword && len(ch.statements) > 0 && !ch.internal:
+	case ch.setPassword && changesGrants && !ch.internal:
 		block = block[1:]
 	default:
 		block = nil
@@ -167,20 +198,14 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	if err := c.Exec(ctx, block...); err != nil {
 		return err
 	}
-	for _, s := range ch.statements {
-		err := c.Exec(ctx, s)
-		if parts := grantPattern.FindStringSubmatch(s); errno.Is(err, errno.NoSuchTable) && parts != nil {
-			// A grant on a table that does not exist yet must include CREATE.
-			err = c.Exec(ctx, strings.Replace(s, "GRANT ", "GRANT CREATE, ", 1))
-			if err == nil && !slices.Contains(ch.grants[parts[2]], "CREATE") {
-				err = c.Exec(ctx, "REVOKE CREATE ON "+parts[2]+" FROM "+ch.sql())
-			}
-		}
-		if err != nil {
-			return err
-		}
+	if err := ch.run(ctx, c, ch.statements); err != nil {
+		return err
 	}
-	if !ch.setPassword {
+	// The next pass may no longer see the reason to end the connections.
+	if ch.incomplete && ch.disconnect {
+		return m.disconnect(ctx, c, ch.User)
+	}
+	if ch.incomplete || !ch.setPassword {
 		return nil
 	}
 	options := flavor.PasswordOptions{Protect: !ch.internal}
@@ -197,6 +222,24 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 		return err
 	}
 	return m.disconnect(ctx, c, ch.User)
+}
+
+// run executes statements that grant or revoke the account's privileges.
+func (a *account) run(ctx context.Context, c *dba.Conn, statements []string) error {
+	for _, s := range statements {
+		err := c.Exec(ctx, s)
+		if parts := grantPattern.FindStringSubmatch(s); errno.Is(err, errno.NoSuchTable) && parts != nil {
+			// A grant on a table that does not exist yet must include CREATE.
+			err = c.Exec(ctx, strings.Replace(s, "GRANT ", "GRANT CREATE, ", 1))
+			if err == nil && !slices.Contains(a.grants[parts[2]], "CREATE") {
+				err = c.Exec(ctx, "REVOKE CREATE ON "+parts[2]+" FROM "+a.sql())
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (m *Manager) disconnect(ctx context.Context, c *dba.Conn, user string) error {

@@ -27,7 +27,8 @@ func (m *Manager) Unblock(ctx context.Context) error {
 		name := userAccountPattern.FindString(r.Map(i)["Last_SQL_Error"])
 		if _, exists := found[name]; name != "" && !exists && m.users[name] == nil {
 			m.cfg.Log.Info("creating the account of a dropped user for the applier", "account", name)
-			return m.repair(ctx, []*account{m.retiredAccount(name)}, found)
+			_, err := m.repair(ctx, []*account{m.retiredAccount(name)}, found)
+			return err
 		}
 	}
 	return nil

@@ -218,6 +218,60 @@ func (x *ReloadUsers) GetNames() []string {
 	return nil
 }
 
+// ReloadKeyspace is answered once the gateway uses a keyspace's records as of an etcd revision, at
+// which one of them was written or deleted.
+type ReloadKeyspace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Revision      *int64                 `protobuf:"varint,2,opt,name=revision" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReloadKeyspace) Reset() {
+	*x = ReloadKeyspace{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReloadKeyspace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReloadKeyspace) ProtoMessage() {}
+
+func (x *ReloadKeyspace) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReloadKeyspace.ProtoReflect.Descriptor instead.
+func (*ReloadKeyspace) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ReloadKeyspace) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *ReloadKeyspace) GetRevision() int64 {
+	if x != nil && x.Revision != nil {
+		return *x.Revision
+	}
+	return 0
+}
+
 // ReloadQueryRules is answered once the gateway applies the current query rules.
 type ReloadQueryRules struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -227,7 +281,7 @@ type ReloadQueryRules struct {
 
 func (x *ReloadQueryRules) Reset() {
 	*x = ReloadQueryRules{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[4]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -239,7 +293,7 @@ func (x *ReloadQueryRules) String() string {
 func (*ReloadQueryRules) ProtoMessage() {}
 
 func (x *ReloadQueryRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[4]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -252,7 +306,7 @@ func (x *ReloadQueryRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadQueryRules.ProtoReflect.Descriptor instead.
 func (*ReloadQueryRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{5}
 }
 
 // ConnectionFilter selects client connections. An absent field matches every connection.
@@ -267,7 +321,7 @@ type ConnectionFilter struct {
 
 func (x *ConnectionFilter) Reset() {
 	*x = ConnectionFilter{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -279,7 +333,7 @@ func (x *ConnectionFilter) String() string {
 func (*ConnectionFilter) ProtoMessage() {}
 
 func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -292,7 +346,7 @@ func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionFilter.ProtoReflect.Descriptor instead.
 func (*ConnectionFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConnectionFilter) GetId() uint32 {
@@ -326,7 +380,7 @@ type ListConnections struct {
 
 func (x *ListConnections) Reset() {
 	*x = ListConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +392,7 @@ func (x *ListConnections) String() string {
 func (*ListConnections) ProtoMessage() {}
 
 func (x *ListConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +405,7 @@ func (x *ListConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnections.ProtoReflect.Descriptor instead.
 func (*ListConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListConnections) GetFilter() *ConnectionFilter {
@@ -373,7 +427,7 @@ type KillConnections struct {
 
 func (x *KillConnections) Reset() {
 	*x = KillConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -385,7 +439,7 @@ func (x *KillConnections) String() string {
 func (*KillConnections) ProtoMessage() {}
 
 func (x *KillConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -398,7 +452,7 @@ func (x *KillConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnections.ProtoReflect.Descriptor instead.
 func (*KillConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KillConnections) GetFilter() *ConnectionFilter {
@@ -426,7 +480,7 @@ type Connections struct {
 
 func (x *Connections) Reset() {
 	*x = Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +492,7 @@ func (x *Connections) String() string {
 func (*Connections) ProtoMessage() {}
 
 func (x *Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +505,7 @@ func (x *Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connections.ProtoReflect.Descriptor instead.
 func (*Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Connections) GetConnections() []*topov1.ClientConnection {
@@ -482,7 +536,7 @@ type BuildIndexes struct {
 
 func (x *BuildIndexes) Reset() {
 	*x = BuildIndexes{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +548,7 @@ func (x *BuildIndexes) String() string {
 func (*BuildIndexes) ProtoMessage() {}
 
 func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +561,7 @@ func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildIndexes.ProtoReflect.Descriptor instead.
 func (*BuildIndexes) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BuildIndexes) GetKeyspace() string {
@@ -544,7 +598,7 @@ type IndexBuild struct {
 
 func (x *IndexBuild) Reset() {
 	*x = IndexBuild{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -556,7 +610,7 @@ func (x *IndexBuild) String() string {
 func (*IndexBuild) ProtoMessage() {}
 
 func (x *IndexBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -569,7 +623,7 @@ func (x *IndexBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexBuild.ProtoReflect.Descriptor instead.
 func (*IndexBuild) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IndexBuild) GetWorkflow() string {
@@ -598,7 +652,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +664,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +677,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Fence) GetDatabases() []*Fence_Database {
@@ -653,7 +707,7 @@ type FenceReply struct {
 
 func (x *FenceReply) Reset() {
 	*x = FenceReply{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +719,7 @@ func (x *FenceReply) String() string {
 func (*FenceReply) ProtoMessage() {}
 
 func (x *FenceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +732,7 @@ func (x *FenceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply.ProtoReflect.Descriptor instead.
 func (*FenceReply) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FenceReply) GetOldStatements() uint32 {
@@ -713,7 +767,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +779,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +792,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SchemaChange) GetKeyspace() string {
@@ -810,7 +864,7 @@ type SchemaVersion struct {
 
 func (x *SchemaVersion) Reset() {
 	*x = SchemaVersion{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +876,7 @@ func (x *SchemaVersion) String() string {
 func (*SchemaVersion) ProtoMessage() {}
 
 func (x *SchemaVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +889,7 @@ func (x *SchemaVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersion.ProtoReflect.Descriptor instead.
 func (*SchemaVersion) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SchemaVersion) GetSummary() *SchemaVersion_Summary {
@@ -875,7 +929,7 @@ type Fence_Database struct {
 
 func (x *Fence_Database) Reset() {
 	*x = Fence_Database{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +941,7 @@ func (x *Fence_Database) String() string {
 func (*Fence_Database) ProtoMessage() {}
 
 func (x *Fence_Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +954,7 @@ func (x *Fence_Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence_Database.ProtoReflect.Descriptor instead.
 func (*Fence_Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12, 0}
 }
 
 func (x *Fence_Database) GetName() string {
@@ -954,7 +1008,7 @@ type FenceReply_Connections struct {
 
 func (x *FenceReply_Connections) Reset() {
 	*x = FenceReply_Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1020,7 @@ func (x *FenceReply_Connections) String() string {
 func (*FenceReply_Connections) ProtoMessage() {}
 
 func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1033,7 @@ func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply_Connections.ProtoReflect.Descriptor instead.
 func (*FenceReply_Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13, 0}
 }
 
 func (x *FenceReply_Connections) GetIds() []uint32 {
@@ -1001,7 +1055,7 @@ type SchemaVersion_Summary struct {
 
 func (x *SchemaVersion_Summary) Reset() {
 	*x = SchemaVersion_Summary{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1067,7 @@ func (x *SchemaVersion_Summary) String() string {
 func (*SchemaVersion_Summary) ProtoMessage() {}
 
 func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1080,7 @@ func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersion_Summary.ProtoReflect.Descriptor instead.
 func (*SchemaVersion_Summary) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 0}
 }
 
 func (x *SchemaVersion_Summary) GetFingerprint() uint64 {
@@ -1069,7 +1123,7 @@ type SchemaVersion_Baseline struct {
 
 func (x *SchemaVersion_Baseline) Reset() {
 	*x = SchemaVersion_Baseline{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1135,7 @@ func (x *SchemaVersion_Baseline) String() string {
 func (*SchemaVersion_Baseline) ProtoMessage() {}
 
 func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1148,7 @@ func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersion_Baseline.ProtoReflect.Descriptor instead.
 func (*SchemaVersion_Baseline) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 1}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 1}
 }
 
 func (x *SchemaVersion_Baseline) GetStarted() int64 {
@@ -1140,7 +1194,10 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\"\x06\n" +
 	"\x04Done\"#\n" +
 	"\vReloadUsers\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\x12\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"H\n" +
+	"\x0eReloadKeyspace\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\x12\n" +
 	"\x10ReloadQueryRules\"P\n" +
 	"\x10ConnectionFilter\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
@@ -1225,47 +1282,48 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
 	(*Done)(nil),                    // 2: pelorus.bus.v1.Done
 	(*ReloadUsers)(nil),             // 3: pelorus.bus.v1.ReloadUsers
-	(*ReloadQueryRules)(nil),        // 4: pelorus.bus.v1.ReloadQueryRules
-	(*ConnectionFilter)(nil),        // 5: pelorus.bus.v1.ConnectionFilter
-	(*ListConnections)(nil),         // 6: pelorus.bus.v1.ListConnections
-	(*KillConnections)(nil),         // 7: pelorus.bus.v1.KillConnections
-	(*Connections)(nil),             // 8: pelorus.bus.v1.Connections
-	(*BuildIndexes)(nil),            // 9: pelorus.bus.v1.BuildIndexes
-	(*IndexBuild)(nil),              // 10: pelorus.bus.v1.IndexBuild
-	(*Fence)(nil),                   // 11: pelorus.bus.v1.Fence
-	(*FenceReply)(nil),              // 12: pelorus.bus.v1.FenceReply
-	(*SchemaChange)(nil),            // 13: pelorus.bus.v1.SchemaChange
-	(*SchemaVersion)(nil),           // 14: pelorus.bus.v1.SchemaVersion
-	(*Fence_Database)(nil),          // 15: pelorus.bus.v1.Fence.Database
-	nil,                             // 16: pelorus.bus.v1.Fence.UptimesEntry
-	(*FenceReply_Connections)(nil),  // 17: pelorus.bus.v1.FenceReply.Connections
-	nil,                             // 18: pelorus.bus.v1.FenceReply.ConnectionsEntry
-	(*SchemaVersion_Summary)(nil),   // 19: pelorus.bus.v1.SchemaVersion.Summary
-	(*SchemaVersion_Baseline)(nil),  // 20: pelorus.bus.v1.SchemaVersion.Baseline
-	(*anypb.Any)(nil),               // 21: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 22: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 23: pelorus.topo.v1.ClientConnection
-	(*durationpb.Duration)(nil),     // 24: google.protobuf.Duration
+	(*ReloadKeyspace)(nil),          // 4: pelorus.bus.v1.ReloadKeyspace
+	(*ReloadQueryRules)(nil),        // 5: pelorus.bus.v1.ReloadQueryRules
+	(*ConnectionFilter)(nil),        // 6: pelorus.bus.v1.ConnectionFilter
+	(*ListConnections)(nil),         // 7: pelorus.bus.v1.ListConnections
+	(*KillConnections)(nil),         // 8: pelorus.bus.v1.KillConnections
+	(*Connections)(nil),             // 9: pelorus.bus.v1.Connections
+	(*BuildIndexes)(nil),            // 10: pelorus.bus.v1.BuildIndexes
+	(*IndexBuild)(nil),              // 11: pelorus.bus.v1.IndexBuild
+	(*Fence)(nil),                   // 12: pelorus.bus.v1.Fence
+	(*FenceReply)(nil),              // 13: pelorus.bus.v1.FenceReply
+	(*SchemaChange)(nil),            // 14: pelorus.bus.v1.SchemaChange
+	(*SchemaVersion)(nil),           // 15: pelorus.bus.v1.SchemaVersion
+	(*Fence_Database)(nil),          // 16: pelorus.bus.v1.Fence.Database
+	nil,                             // 17: pelorus.bus.v1.Fence.UptimesEntry
+	(*FenceReply_Connections)(nil),  // 18: pelorus.bus.v1.FenceReply.Connections
+	nil,                             // 19: pelorus.bus.v1.FenceReply.ConnectionsEntry
+	(*SchemaVersion_Summary)(nil),   // 20: pelorus.bus.v1.SchemaVersion.Summary
+	(*SchemaVersion_Baseline)(nil),  // 21: pelorus.bus.v1.SchemaVersion.Baseline
+	(*anypb.Any)(nil),               // 22: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 23: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 24: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 25: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	21, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	22, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
-	5,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	5,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	23, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	15, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
-	16, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
-	18, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
-	19, // 8: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
-	20, // 9: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
-	24, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
-	17, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
+	22, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	23, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	6,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	6,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	24, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	16, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
+	17, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
+	19, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
+	20, // 8: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
+	21, // 9: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
+	25, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
+	18, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
 	12, // [12:12] is the sub-list for method output_type
 	12, // [12:12] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
@@ -1284,7 +1342,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

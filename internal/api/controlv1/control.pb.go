@@ -1539,9 +1539,11 @@ func (x *GetKeyspaceResponse) GetShards() []*topov1.Shard {
 }
 
 type UpdateKeyspaceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	Durability    *topov1.Durability     `protobuf:"varint,2,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Durability *topov1.Durability     `protobuf:"varint,2,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
+	// make_default makes this the keyspace of a CREATE DATABASE that names none.
+	MakeDefault   *bool `protobuf:"varint,3,opt,name=make_default,json=makeDefault" json:"make_default,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1588,6 +1590,13 @@ func (x *UpdateKeyspaceRequest) GetDurability() topov1.Durability {
 		return *x.Durability
 	}
 	return topov1.Durability(0)
+}
+
+func (x *UpdateKeyspaceRequest) GetMakeDefault() bool {
+	if x != nil && x.MakeDefault != nil {
+		return *x.MakeDefault
+	}
+	return false
 }
 
 type UpdateKeyspaceResponse struct {
@@ -7163,12 +7172,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"|\n" +
 	"\x13GetKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\x12.\n" +
-	"\x06shards\x18\x02 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\"h\n" +
+	"\x06shards\x18\x02 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\"\x8b\x01\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\n" +
 	"durability\x18\x02 \x01(\x0e2\x1b.pelorus.topo.v1.DurabilityR\n" +
-	"durability\"O\n" +
+	"durability\x12!\n" +
+	"\fmake_default\x18\x03 \x01(\bR\vmakeDefault\"O\n" +
 	"\x16UpdateKeyspaceResponse\x125\n" +
 	"\bkeyspace\x18\x01 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\"_\n" +
 	"\x15DeleteKeyspaceRequest\x12\x12\n" +

@@ -4670,7 +4670,9 @@ func (x *WaitPositionResponse) GetPosition() string {
 type ReassignDefinersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// dry_run only lists the objects.
-	DryRun        *bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	DryRun *bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// database is a name that clients use. If it is absent, the request covers all of the server's.
+	Database      *string `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4710,6 +4712,13 @@ func (x *ReassignDefinersRequest) GetDryRun() bool {
 		return *x.DryRun
 	}
 	return false
+}
+
+func (x *ReassignDefinersRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
 }
 
 type ReassignDefinersResponse struct {
@@ -6607,9 +6616,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\rfor_promotion\x18\x03 \x01(\bR\fforPromotion\"L\n" +
 	"\x14WaitPositionResponse\x12\x18\n" +
 	"\areached\x18\x01 \x01(\bR\areached\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\"2\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\"N\n" +
 	"\x17ReassignDefinersRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"4\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"4\n" +
 	"\x18ReassignDefinersResponse\x12\x18\n" +
 	"\aobjects\x18\x01 \x03(\tR\aobjects\"\x94\x01\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +

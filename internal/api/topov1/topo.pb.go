@@ -10,6 +10,7 @@
 package topov1
 
 import (
+	errorv1 "github.com/pelorusdb/pelorus/internal/api/errorv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -211,6 +212,8 @@ const (
 	DatabaseState_DATABASE_STATE_SERVING  DatabaseState = 2
 	// Clients can no longer use the database, and its servers may delete it.
 	DatabaseState_DATABASE_STATE_DROPPING DatabaseState = 3
+	// A keyspace's first database was dropped. It stays on the servers, without objects.
+	DatabaseState_DATABASE_STATE_DROPPED DatabaseState = 4
 )
 
 // Enum value maps for DatabaseState.
@@ -220,12 +223,14 @@ var (
 		1: "DATABASE_STATE_CREATING",
 		2: "DATABASE_STATE_SERVING",
 		3: "DATABASE_STATE_DROPPING",
+		4: "DATABASE_STATE_DROPPED",
 	}
 	DatabaseState_value = map[string]int32{
 		"DATABASE_STATE_UNSPECIFIED": 0,
 		"DATABASE_STATE_CREATING":    1,
 		"DATABASE_STATE_SERVING":     2,
 		"DATABASE_STATE_DROPPING":    3,
+		"DATABASE_STATE_DROPPED":     4,
 	}
 )
 
@@ -309,17 +314,136 @@ func (Sharding) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
+// DatabaseAction is what a DatabaseOperation does.
+type DatabaseAction int32
+
+const (
+	DatabaseAction_DATABASE_ACTION_UNSPECIFIED DatabaseAction = 0
+	DatabaseAction_DATABASE_ACTION_CREATE      DatabaseAction = 1
+	DatabaseAction_DATABASE_ACTION_DROP        DatabaseAction = 2
+	// Register a database that the servers already have.
+	DatabaseAction_DATABASE_ACTION_ADOPT         DatabaseAction = 3
+	DatabaseAction_DATABASE_ACTION_ADD_SHARDS    DatabaseAction = 4
+	DatabaseAction_DATABASE_ACTION_REMOVE_SHARDS DatabaseAction = 5
+)
+
+// Enum value maps for DatabaseAction.
+var (
+	DatabaseAction_name = map[int32]string{
+		0: "DATABASE_ACTION_UNSPECIFIED",
+		1: "DATABASE_ACTION_CREATE",
+		2: "DATABASE_ACTION_DROP",
+		3: "DATABASE_ACTION_ADOPT",
+		4: "DATABASE_ACTION_ADD_SHARDS",
+		5: "DATABASE_ACTION_REMOVE_SHARDS",
+	}
+	DatabaseAction_value = map[string]int32{
+		"DATABASE_ACTION_UNSPECIFIED":   0,
+		"DATABASE_ACTION_CREATE":        1,
+		"DATABASE_ACTION_DROP":          2,
+		"DATABASE_ACTION_ADOPT":         3,
+		"DATABASE_ACTION_ADD_SHARDS":    4,
+		"DATABASE_ACTION_REMOVE_SHARDS": 5,
+	}
+)
+
+func (x DatabaseAction) Enum() *DatabaseAction {
+	p := new(DatabaseAction)
+	*p = x
+	return p
+}
+
+func (x DatabaseAction) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DatabaseAction) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[5].Descriptor()
+}
+
+func (DatabaseAction) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[5]
+}
+
+func (x DatabaseAction) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DatabaseAction.Descriptor instead.
+func (DatabaseAction) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+}
+
+// DatabasePhase is the progress of a DatabaseOperation.
+type DatabasePhase int32
+
+const (
+	DatabasePhase_DATABASE_PHASE_UNSPECIFIED DatabasePhase = 0
+	// The agents look for obstacles, and change nothing.
+	DatabasePhase_DATABASE_PHASE_CHECKING DatabasePhase = 1
+	// All agents have answered, or one has refused. The requester decides next.
+	DatabasePhase_DATABASE_PHASE_CHECKED DatabasePhase = 2
+	// The agents change their servers. The operation no longer needs its requester.
+	DatabasePhase_DATABASE_PHASE_APPLYING DatabasePhase = 3
+)
+
+// Enum value maps for DatabasePhase.
+var (
+	DatabasePhase_name = map[int32]string{
+		0: "DATABASE_PHASE_UNSPECIFIED",
+		1: "DATABASE_PHASE_CHECKING",
+		2: "DATABASE_PHASE_CHECKED",
+		3: "DATABASE_PHASE_APPLYING",
+	}
+	DatabasePhase_value = map[string]int32{
+		"DATABASE_PHASE_UNSPECIFIED": 0,
+		"DATABASE_PHASE_CHECKING":    1,
+		"DATABASE_PHASE_CHECKED":     2,
+		"DATABASE_PHASE_APPLYING":    3,
+	}
+)
+
+func (x DatabasePhase) Enum() *DatabasePhase {
+	p := new(DatabasePhase)
+	*p = x
+	return p
+}
+
+func (x DatabasePhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DatabasePhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[6].Descriptor()
+}
+
+func (DatabasePhase) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[6]
+}
+
+func (x DatabasePhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DatabasePhase.Descriptor instead.
+func (DatabasePhase) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+}
+
 // Keyspace is a set of shards.
 type Keyspace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// db_name is the database name on the servers. It defaults to the keyspace name.
-	DbName         *string                `protobuf:"bytes,2,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
-	Durability     *Durability            `protobuf:"varint,3,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
-	CreatedAt      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
-	BackupSchedule *BackupSchedule        `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	DbName     *string                `protobuf:"bytes,2,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
+	Durability *Durability            `protobuf:"varint,3,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
+	CreatedAt  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	// default_priority selects the keyspace of a CREATE DATABASE that names none: the one with the
+	// highest value, and among equals the oldest.
+	DefaultPriority *uint64         `protobuf:"varint,5,opt,name=default_priority,json=defaultPriority" json:"default_priority,omitempty"`
+	BackupSchedule  *BackupSchedule `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -378,6 +502,13 @@ func (x *Keyspace) GetCreatedAt() *timestamppb.Timestamp {
 		return x.CreatedAt
 	}
 	return nil
+}
+
+func (x *Keyspace) GetDefaultPriority() uint64 {
+	if x != nil && x.DefaultPriority != nil {
+		return *x.DefaultPriority
+	}
+	return 0
 }
 
 func (x *Keyspace) GetBackupSchedule() *BackupSchedule {
@@ -1070,10 +1201,16 @@ type Database struct {
 	Home     []byte         `protobuf:"bytes,5,opt,name=home" json:"home,omitempty"`
 	Sharding *Sharding      `protobuf:"varint,6,opt,name=sharding,enum=pelorus.topo.v1.Sharding" json:"sharding,omitempty"`
 	State    *DatabaseState `protobuf:"varint,7,opt,name=state,enum=pelorus.topo.v1.DatabaseState" json:"state,omitempty"`
-	// character_set and collation are the options of CREATE DATABASE. Absent means the server's default.
-	CharacterSet  *string                `protobuf:"bytes,8,opt,name=character_set,json=characterSet" json:"character_set,omitempty"`
-	Collation     *string                `protobuf:"bytes,9,opt,name=collation" json:"collation,omitempty"`
-	CreatedAt     *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	// character_set and collation are the defaults that the home shard had at the last operation.
+	// ALTER DATABASE does not update them.
+	CharacterSet *string                `protobuf:"bytes,8,opt,name=character_set,json=characterSet" json:"character_set,omitempty"`
+	Collation    *string                `protobuf:"bytes,9,opt,name=collation" json:"collation,omitempty"`
+	CreatedAt    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	// extra_shards keep the database and its grants even if it does not belong there, while a
+	// workflow moves or spreads it.
+	ExtraShards []string `protobuf:"bytes,20,rep,name=extra_shards,json=extraShards" json:"extra_shards,omitempty"`
+	// operation is absent unless one is running.
+	Operation     *DatabaseOperation `protobuf:"bytes,21,opt,name=operation" json:"operation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1178,6 +1315,252 @@ func (x *Database) GetCreatedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Database) GetExtraShards() []string {
+	if x != nil {
+		return x.ExtraShards
+	}
+	return nil
+}
+
+func (x *Database) GetOperation() *DatabaseOperation {
+	if x != nil {
+		return x.Operation
+	}
+	return nil
+}
+
+// DatabaseOption is an option of CREATE DATABASE.
+type DatabaseOption struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is CHARSET, COLLATE, ENCRYPTION or COMMENT.
+	Name          *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Value         *string `protobuf:"bytes,2,opt,name=value" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseOption) Reset() {
+	*x = DatabaseOption{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseOption) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseOption) ProtoMessage() {}
+
+func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
+func (*DatabaseOption) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *DatabaseOption) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *DatabaseOption) GetValue() string {
+	if x != nil && x.Value != nil {
+		return *x.Value
+	}
+	return ""
+}
+
+// DatabaseOperation asks the agents of a database's primaries to create or drop it.
+type DatabaseOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is random.
+	Id     *uint64         `protobuf:"fixed64,1,opt,name=id" json:"id,omitempty"`
+	Action *DatabaseAction `protobuf:"varint,2,opt,name=action,enum=pelorus.topo.v1.DatabaseAction" json:"action,omitempty"`
+	Phase  *DatabasePhase  `protobuf:"varint,3,opt,name=phase,enum=pelorus.topo.v1.DatabasePhase" json:"phase,omitempty"`
+	// shards are those to add or remove.
+	Shards []string `protobuf:"bytes,4,rep,name=shards" json:"shards,omitempty"`
+	// options are those of the database to create. A drop only checks them, for CREATE OR REPLACE.
+	Options              []*DatabaseOption `protobuf:"bytes,5,rep,name=options" json:"options,omitempty"`
+	SkipForeignKeyChecks *bool             `protobuf:"varint,6,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	Report               *DatabaseReport   `protobuf:"bytes,7,opt,name=report" json:"report,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
+}
+
+func (x *DatabaseOperation) Reset() {
+	*x = DatabaseOperation{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseOperation) ProtoMessage() {}
+
+func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
+func (*DatabaseOperation) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *DatabaseOperation) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *DatabaseOperation) GetAction() DatabaseAction {
+	if x != nil && x.Action != nil {
+		return *x.Action
+	}
+	return DatabaseAction_DATABASE_ACTION_UNSPECIFIED
+}
+
+func (x *DatabaseOperation) GetPhase() DatabasePhase {
+	if x != nil && x.Phase != nil {
+		return *x.Phase
+	}
+	return DatabasePhase_DATABASE_PHASE_UNSPECIFIED
+}
+
+func (x *DatabaseOperation) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *DatabaseOperation) GetOptions() []*DatabaseOption {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *DatabaseOperation) GetSkipForeignKeyChecks() bool {
+	if x != nil && x.SkipForeignKeyChecks != nil {
+		return *x.SkipForeignKeyChecks
+	}
+	return false
+}
+
+func (x *DatabaseOperation) GetReport() *DatabaseReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+// DatabaseReport is what agents have reported about a DatabaseOperation.
+type DatabaseReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// done lists the shards that have finished the current phase.
+	Done []string `protobuf:"bytes,1,rep,name=done" json:"done,omitempty"`
+	// error is the first refusal or failure.
+	Error *errorv1.Error `protobuf:"bytes,2,opt,name=error" json:"error,omitempty"`
+	// warnings are those of a server about the options.
+	Warnings []*errorv1.Error `protobuf:"bytes,3,rep,name=warnings" json:"warnings,omitempty"`
+	// tables counts the tables and views of a database to drop.
+	Tables *uint64 `protobuf:"varint,4,opt,name=tables" json:"tables,omitempty"`
+	// heartbeats grows while an agent waits for a long statement.
+	Heartbeats    *uint64 `protobuf:"varint,5,opt,name=heartbeats" json:"heartbeats,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseReport) Reset() {
+	*x = DatabaseReport{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseReport) ProtoMessage() {}
+
+func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
+func (*DatabaseReport) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *DatabaseReport) GetDone() []string {
+	if x != nil {
+		return x.Done
+	}
+	return nil
+}
+
+func (x *DatabaseReport) GetError() *errorv1.Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *DatabaseReport) GetWarnings() []*errorv1.Error {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *DatabaseReport) GetTables() uint64 {
+	if x != nil && x.Tables != nil {
+		return *x.Tables
+	}
+	return 0
+}
+
+func (x *DatabaseReport) GetHeartbeats() uint64 {
+	if x != nil && x.Heartbeats != nil {
+		return *x.Heartbeats
+	}
+	return 0
+}
+
 // VSchema is a database's vschema in the JSON format of Vitess.
 type VSchema struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1192,7 +1575,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1587,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1600,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VSchema) GetJson() string {
@@ -1251,7 +1634,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1263,7 +1646,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1276,7 +1659,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -1298,7 +1681,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1693,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1706,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *User) GetName() string {
@@ -1358,13 +1741,16 @@ type Account struct {
 	ReadSplitting *string `protobuf:"bytes,10,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,11,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// grants_id is random. It changes with the grants that can apply to a database other than the
+	// first of a keyspace, and is absent until they do in cluster version 0.4.
+	GrantsId      *uint64 `protobuf:"fixed64,12,opt,name=grants_id,json=grantsId" json:"grants_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1762,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1775,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Account) GetHost() string {
@@ -1455,6 +1841,13 @@ func (x *Account) GetMaxReplicaLagSeconds() uint32 {
 	return 0
 }
 
+func (x *Account) GetGrantsId() uint64 {
+	if x != nil && x.GrantsId != nil {
+		return *x.GrantsId
+	}
+	return 0
+}
+
 // Password holds only the data needed to verify a password: either salted_hash or some of the
 // unsalted hashes.
 type Password struct {
@@ -1473,7 +1866,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1878,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1891,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -1535,14 +1928,16 @@ type Grant struct {
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Table    *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
 	// privileges are SQL names, such as "SELECT" and "GRANT OPTION".
-	Privileges    []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
+	Privileges []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
+	// pattern says that keyspace is a LIKE pattern for the names of databases.
+	Pattern       *bool `protobuf:"varint,4,opt,name=pattern" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1949,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1962,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -1591,6 +1986,13 @@ func (x *Grant) GetPrivileges() []string {
 	return nil
 }
 
+func (x *Grant) GetPattern() bool {
+	if x != nil && x.Pattern != nil {
+		return *x.Pattern
+	}
+	return false
+}
+
 // ClientConnection describes a connection to a gateway. It has no SQL text, which may be sensitive.
 type ClientConnection struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1608,7 +2010,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +2022,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +2035,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -1701,7 +2103,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +2115,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +2128,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1772,7 +2174,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +2186,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +2199,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1825,7 +2227,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x01\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa4\x02\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -1833,7 +2235,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"durability\x18\x03 \x01(\x0e2\x1b.pelorus.topo.v1.DurabilityR\n" +
 	"durability\x129\n" +
 	"\n" +
-	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12H\n" +
+	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
+	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\"\x86\x01\n" +
 	"\x0eBackupSchedule\x12\x12\n" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
@@ -1892,7 +2295,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arelease\x18\x10 \x01(\tR\arelease\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xe2\x02\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xc7\x03\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
@@ -1905,7 +2308,28 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tcollation\x18\t \x01(\tR\tcollation\x129\n" +
 	"\n" +
 	"created_at\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\"x\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12!\n" +
+	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
+	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\":\n" +
+	"\x0eDatabaseOption\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xd5\x02\n" +
+	"\x11DatabaseOperation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x127\n" +
+	"\x06action\x18\x02 \x01(\x0e2\x1f.pelorus.topo.v1.DatabaseActionR\x06action\x124\n" +
+	"\x05phase\x18\x03 \x01(\x0e2\x1e.pelorus.topo.v1.DatabasePhaseR\x05phase\x12\x16\n" +
+	"\x06shards\x18\x04 \x03(\tR\x06shards\x129\n" +
+	"\aoptions\x18\x05 \x03(\v2\x1f.pelorus.topo.v1.DatabaseOptionR\aoptions\x125\n" +
+	"\x17skip_foreign_key_checks\x18\x06 \x01(\bR\x14skipForeignKeyChecks\x127\n" +
+	"\x06report\x18\a \x01(\v2\x1f.pelorus.topo.v1.DatabaseReportR\x06report\"\xc0\x01\n" +
+	"\x0eDatabaseReport\x12\x12\n" +
+	"\x04done\x18\x01 \x03(\tR\x04done\x12-\n" +
+	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x123\n" +
+	"\bwarnings\x18\x03 \x03(\v2\x17.pelorus.error.v1.ErrorR\bwarnings\x12\x16\n" +
+	"\x06tables\x18\x04 \x01(\x04R\x06tables\x12\x1e\n" +
+	"\n" +
+	"heartbeats\x18\x05 \x01(\x04R\n" +
+	"heartbeats\"x\n" +
 	"\aVSchema\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x129\n" +
 	"\n" +
@@ -1917,7 +2341,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\xcd\x02\n" +
+	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\xea\x02\n" +
 	"\aAccount\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x125\n" +
@@ -1928,7 +2352,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x0fmax_connections\x18\a \x01(\rR\x0emaxConnections\x12%\n" +
 	"\x0eread_splitting\x18\n" +
 	" \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\"\x8a\x01\n" +
+	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\x12\x1b\n" +
+	"\tgrants_id\x18\f \x01(\x06R\bgrantsId\"\x8a\x01\n" +
 	"\bPassword\x12\x1f\n" +
 	"\vsalted_hash\x18\x01 \x01(\fR\n" +
 	"saltedHash\x12\x1f\n" +
@@ -1936,13 +2361,14 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"nativeHash\x12\x1b\n" +
 	"\tsha2_hash\x18\x03 \x01(\fR\bsha2Hash\x12\x1f\n" +
 	"\ved25519_key\x18\x04 \x01(\fR\n" +
-	"ed25519Key\"Y\n" +
+	"ed25519Key\"s\n" +
 	"\x05Grant\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"privileges\x18\x03 \x03(\tR\n" +
-	"privileges\"\xb4\x01\n" +
+	"privileges\x12\x18\n" +
+	"\apattern\x18\x04 \x01(\bR\apattern\"\xb4\x01\n" +
 	"\x10ClientConnection\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x12\n" +
@@ -1982,16 +2408,29 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x10PROMOTION_PREFER\x10\x01\x12\x15\n" +
 	"\x11PROMOTION_NEUTRAL\x10\x02\x12\x18\n" +
 	"\x14PROMOTION_PREFER_NOT\x10\x03\x12\x16\n" +
-	"\x12PROMOTION_MUST_NOT\x10\x04*\x85\x01\n" +
+	"\x12PROMOTION_MUST_NOT\x10\x04*\xa1\x01\n" +
 	"\rDatabaseState\x12\x1e\n" +
 	"\x1aDATABASE_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17DATABASE_STATE_CREATING\x10\x01\x12\x1a\n" +
 	"\x16DATABASE_STATE_SERVING\x10\x02\x12\x1b\n" +
-	"\x17DATABASE_STATE_DROPPING\x10\x03*L\n" +
+	"\x17DATABASE_STATE_DROPPING\x10\x03\x12\x1a\n" +
+	"\x16DATABASE_STATE_DROPPED\x10\x04*L\n" +
 	"\bSharding\x12\x18\n" +
 	"\x14SHARDING_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSHARDING_MANUAL\x10\x01\x12\x11\n" +
-	"\rSHARDING_AUTO\x10\x02B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
+	"\rSHARDING_AUTO\x10\x02*\xc5\x01\n" +
+	"\x0eDatabaseAction\x12\x1f\n" +
+	"\x1bDATABASE_ACTION_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16DATABASE_ACTION_CREATE\x10\x01\x12\x18\n" +
+	"\x14DATABASE_ACTION_DROP\x10\x02\x12\x19\n" +
+	"\x15DATABASE_ACTION_ADOPT\x10\x03\x12\x1e\n" +
+	"\x1aDATABASE_ACTION_ADD_SHARDS\x10\x04\x12!\n" +
+	"\x1dDATABASE_ACTION_REMOVE_SHARDS\x10\x05*\x85\x01\n" +
+	"\rDatabasePhase\x12\x1e\n" +
+	"\x1aDATABASE_PHASE_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17DATABASE_PHASE_CHECKING\x10\x01\x12\x1a\n" +
+	"\x16DATABASE_PHASE_CHECKED\x10\x02\x12\x1b\n" +
+	"\x17DATABASE_PHASE_APPLYING\x10\x03B9Z7github.com/pelorusdb/pelorus/internal/api/topov1;topov1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_topo_v1_topo_proto_rawDescOnce sync.Once
@@ -2005,65 +2444,78 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_topo_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
 	(Promotion)(0),                // 2: pelorus.topo.v1.Promotion
 	(DatabaseState)(0),            // 3: pelorus.topo.v1.DatabaseState
 	(Sharding)(0),                 // 4: pelorus.topo.v1.Sharding
-	(*Keyspace)(nil),              // 5: pelorus.topo.v1.Keyspace
-	(*BackupSchedule)(nil),        // 6: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 7: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 8: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 9: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 10: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 11: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 12: pelorus.topo.v1.Tablet
-	(*TabletLocator)(nil),         // 13: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 14: pelorus.topo.v1.Database
-	(*VSchema)(nil),               // 15: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 16: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 17: pelorus.topo.v1.User
-	(*Account)(nil),               // 18: pelorus.topo.v1.Account
-	(*Password)(nil),              // 19: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 20: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 21: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 22: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 23: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
+	(DatabaseAction)(0),           // 5: pelorus.topo.v1.DatabaseAction
+	(DatabasePhase)(0),            // 6: pelorus.topo.v1.DatabasePhase
+	(*Keyspace)(nil),              // 7: pelorus.topo.v1.Keyspace
+	(*BackupSchedule)(nil),        // 8: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 9: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 10: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 11: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 12: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 13: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 14: pelorus.topo.v1.Tablet
+	(*TabletLocator)(nil),         // 15: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 16: pelorus.topo.v1.Database
+	(*DatabaseOption)(nil),        // 17: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 18: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 19: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 20: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 21: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 22: pelorus.topo.v1.User
+	(*Account)(nil),               // 23: pelorus.topo.v1.Account
+	(*Password)(nil),              // 24: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 25: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 26: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 27: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 28: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 31: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	24, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	6,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	25, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	24, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	24, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	10, // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	9,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	8,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	11, // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	29, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	8,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	30, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	29, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	29, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	12, // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	11, // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	10, // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	13, // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	24, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	29, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	23, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	28, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
 	4,  // 14: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	3,  // 15: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	24, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	24, // 17: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	18, // 18: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	19, // 19: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	20, // 20: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	24, // 21: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 22: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	29, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	18, // 17: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	5,  // 18: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	6,  // 19: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	17, // 20: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	19, // 21: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	31, // 22: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	31, // 23: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	29, // 24: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	23, // 25: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	24, // 26: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	25, // 27: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	29, // 28: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 29: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -2076,8 +2528,8 @@ func file_pelorus_topo_v1_topo_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   19,
+			NumEnums:      7,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

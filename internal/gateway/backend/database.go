@@ -42,7 +42,7 @@ func (b *Backend) mayEnter(db *discovery.Database) bool {
 	bound := b.binding(db.Keyspace.Name)
 	// The server account also has the privileges that the gateway needs for the user's statements,
 	// such as those on the copies of a reference table.
-	return bound == nil || bound.account.Grants.Sees(db.Name) || bound.grants.Sees(db.Name)
+	return bound == nil || bound.server.Sees(db.Name)
 }
 
 // defaultDatabase returns the default database for a statement on db that runs as id.

@@ -30,7 +30,7 @@ type binding struct {
 	links    *privilege.Links
 	guard    bool // upgrade.GuardedLookups is active
 	identity *pool.Identity
-	grants   grant.Set // of the server account
+	server   privilege.Account
 }
 
 // follows reports whether b, which may be nil, was derived from these inputs.
@@ -55,7 +55,8 @@ type bindingKey struct {
 // maxBindings limits the entries that dropped users and keyspaces can leave behind.
 const maxBindings = 100_000
 
-func (t *bindings) get(account *users.Account, keyspace string, links *privilege.Links, guard bool) *binding {
+func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.Snapshot, guard bool) *binding {
+	links := snap.Links
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := bindingKey{account.Name, keyspace}
@@ -63,9 +64,12 @@ func (t *bindings) get(account *users.Account, keyspace string, links *privilege
 	if old.follows(account, links, guard) {
 		return old
 	}
-	server := privilege.ForUser(account.Name, account.Grants, keyspace, *links, guard)
+	server := privilege.ForUser(account.Name, account.Grants, account.GrantsID, keyspace, *links, guard)
+	// Any name but a keyspace's can become a database here, which must not change the identity.
+	isKeyspace := func(name string) bool { return snap.Keyspaces[name] != nil }
+	hasNoDatabase := len(server.Grants) == 0 && !server.MayUseFurther(isKeyspace)
 	id := &pool.Identity{
-		User: account.Name.SQL(), NoDatabase: len(server.Grants) == 0, ReadOnly: account.Grants.ReadOnly(),
+		User: account.Name.SQL(), NoDatabase: hasNoDatabase, ReadOnly: account.Grants.ReadOnly(),
 		Account: server.Name, Version: server.Version(), Guarded: server.Guarded,
 	}
 	// Pools compare identities by pointer. New links that do not affect this user keep its
@@ -76,7 +80,7 @@ func (t *bindings) get(account *users.Account, keyspace string, links *privilege
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, keyspace, links, guard, id, server.Grants}
+	t.latest[key] = &binding{account, keyspace, links, guard, id, server}
 	return t.latest[key]
 }
 
@@ -99,10 +103,10 @@ func (b *Backend) binding(keyspace string) *binding {
 		return nil
 	}
 	// The session's last result saves the lock of the shared table.
-	last, links := b.bound.Load(), b.cfg.Targets.Current().Links
+	last, snap := b.bound.Load(), b.cfg.Targets.Current()
 	guard := b.cfg.ClusterVersion.Active(upgrade.GuardedLookups)
-	if !last.follows(account, links, guard) || last.keyspace != keyspace {
-		last = b.cfg.bindings.get(account, keyspace, links, guard)
+	if !last.follows(account, snap.Links, guard) || last.keyspace != keyspace {
+		last = b.cfg.bindings.get(account, keyspace, snap, guard)
 		b.bound.Store(last)
 	}
 	return last

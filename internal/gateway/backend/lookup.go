@@ -11,13 +11,16 @@ import (
 // through a procedure if the connection's account lacks the privileges for it. The connection
 // decides, not the session, because the grants can change while a query waits for one.
 func (b *Backend) textFor(c *pool.Conn, sh *discovery.Shard, q exec.Query) []byte {
-	if !needsProcedure(c, q) {
+	if !needsProcedure(c, sh, q) {
 		return q.SQL
 	}
 	sql := q.Lookup.Portable(sh.Database.DBName, b.Settings.Charset())
 	return redo.CallStatement(c.Pool().RecordKey(), c.ConnectionID(), sql, q.Write || q.Lock)
 }
 
-func needsProcedure(c *pool.Conn, q exec.Query) bool {
-	return q.Lookup != nil && c.Identity() != nil && c.Identity().Guarded.Has(q.Lookup.Table.Name)
+func needsProcedure(c *pool.Conn, sh *discovery.Shard, q exec.Query) bool {
+	if q.Lookup == nil || c.Identity() == nil {
+		return false
+	}
+	return c.Identity().Guarded.Has(sh.Keyspace.Name, sh.Database.Name, q.Lookup.Table.Name)
 }

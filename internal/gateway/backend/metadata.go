@@ -28,7 +28,7 @@ func (r *Statement) Describers(databases []string) (list []exec.Describer) {
 		// The plan may have been made for another user.
 		db := r.snap.Databases[name]
 		isVisible := r.b.Route.Visible == nil || r.b.Route.Visible(name)
-		if db == nil || !isVisible {
+		if db == nil || db.IsDropped() || !isVisible {
 			continue
 		}
 		to, err := r.describer(db)

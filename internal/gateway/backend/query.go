@@ -251,7 +251,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	if x.q.Write {
 		// A replay has the privileges for the statement itself, so the record never has a call of a
 		// procedure. MariaDB's count for that call includes the procedure's other statements.
-		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.q)
+		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.shard, x.q)
 		// The plan's properties do not cover the triggers of a lookup table.
 		empty := ok.Affected == 0 && !rows.HadRow() && x.q.Lookup == nil
 		b.RecordWrite(p, WriteRecord{

@@ -151,7 +151,18 @@ func (b *Backend) pausesAllKeyspaces() bool {
 // vindex.
 func (b *Backend) mayUse(keyspace string) bool {
 	bound := b.binding(keyspace)
-	return bound == nil || len(bound.grants) > 0
+	if bound == nil || len(bound.server.Grants) > 0 {
+		return true
+	}
+	if bound.identity.NoDatabase {
+		return false
+	}
+	for name, db := range b.cfg.Targets.Current().Databases {
+		if db.Keyspace.Name == keyspace && bound.server.Sees(name) {
+			return true
+		}
+	}
+	return false
 }
 
 // addToSnapshot takes a snapshot of the keyspaces, and of those that must share its moment.

@@ -158,6 +158,19 @@ func (ks *Keyspace) Replaced(sh *Shard) bool {
 // of new connections to its servers.
 func (db *Database) IsFirst() bool { return db == db.Keyspace.First }
 
+// IsDropped is topo.Database.IsDropped. Any other database leaves the snapshot when it is dropped.
+func (db *Database) IsDropped() bool { return topo.IsGone(db.Record.GetState()) }
+
+// Is reports whether other, which may be nil or from another snapshot, is the same database and not
+// a successor with its name.
+func (db *Database) Is(other *Database) bool {
+	if other == nil || db.Record.GetId() != other.Record.GetId() {
+		return false
+	}
+	// A first database keeps its ID.
+	return db.Record.GetCreatedAt().AsTime().Equal(other.Record.GetCreatedAt().AsTime())
+}
+
 // OnServers returns db as the default database of a connection.
 func (db *Database) OnServers() pool.Database {
 	return pool.Database{Name: db.DBName, ID: db.Record.GetId()}
@@ -206,9 +219,8 @@ func (db *Database) IsReadView() bool { return db.Keyspace.tabletType != "" }
 // sameRouting reports whether db and other, from another snapshot, are the same database with the
 // same home and routing rules.
 func (db *Database) sameRouting(other *Database) bool {
-	isSame := db.Record.GetId() == other.Record.GetId()
 	sameRules := db.Keyspace.rulesVersion == other.Keyspace.rulesVersion
-	return isSame && sameRules && bytes.Equal(db.Home(), other.Home())
+	return db.Is(other) && sameRules && bytes.Equal(db.Home(), other.Home())
 }
 
 // MissingShard returns the error for a shard name for which Shard returns nil.

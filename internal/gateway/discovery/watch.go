@@ -102,6 +102,24 @@ func (w *Watcher) Changed() <-chan struct{} {
 	return w.changed
 }
 
+// AwaitRevision returns once the snapshot has a keyspace as of an etcd revision at which one of its
+// records has changed, or with the error of ctx.
+func (w *Watcher) AwaitRevision(ctx context.Context, keyspace string, revision int64) error {
+	for {
+		w.mu.Lock()
+		view, changed := w.views[keyspace], w.changed
+		w.mu.Unlock()
+		if view != nil && view.Revision >= revision {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
 // WaitForChange waits up to two seconds on a channel returned by Changed.
 func WaitForChange(ctx context.Context, changed <-chan struct{}) {
 	t := time.NewTimer(2 * time.Second)

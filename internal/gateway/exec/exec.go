@@ -143,10 +143,6 @@ func (e *Executor) execute(ctx context.Context, root plan.Op, sink Sink) (wire.O
 		return e.profile(ctx, op.Plan, sink)
 	case *plan.Lines:
 		return sendLines(op, sink)
-	case *plan.Note:
-		// The statement has nothing to do on any shard. The client gets only the note.
-		e.session.Note(op.Code, op.Text)
-		return wire.OK{Affected: op.Affected, Warnings: 1}, nil
 	case *plan.NextValue:
 		return e.nextValue(ctx, op, sink)
 	case *plan.Route:

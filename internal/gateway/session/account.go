@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
@@ -129,8 +128,8 @@ func (s *Session) applyAccount() {
 	s.user.global, s.user.readOnly = grants.Global(), grants.ReadOnly()
 	// Nil stands for all databases, which spares most users the check.
 	s.back.Route.Visible = nil
-	if names, all := grants.Databases(); !all {
-		s.back.Route.Visible = func(database string) bool { return slices.Contains(names, database) }
+	if grants.Global()&grant.DatabaseLevel == 0 {
+		s.back.Route.Visible = grants.Sees
 	}
 }
 

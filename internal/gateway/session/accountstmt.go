@@ -54,7 +54,9 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 	}
 	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
 	// A grant may precede its object, so a name that does not exist is only a warning.
-	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Database != "" {
+	o := st.Object
+	namesDatabase := o.Database != "" && !o.Pattern
+	if err == nil && st.Verb == grant.VerbGrant && namesDatabase {
 		if o.Table != "" && s.shared.Schemas != nil {
 			_ = s.loadDatabase(o.Database, false) // the grant has been made, even if the statement is killed now
 		}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -161,7 +162,7 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 	// The named objects are checked first. Otherwise a planning error could reveal the existence or
 	// the columns of a table that the user may not use.
 	needs := planner.NeedsOf(t.tree, env)
-	if err := s.checkNeeds(needs); err != nil {
+	if err := cmp.Or(s.checkNeeds(needs), checkNotDropped(s.shared.Targets.Current(), needs)); err != nil {
 		return nil, err
 	}
 	p, err := s.planWithCatalog(t, needs, env)
@@ -225,7 +226,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Variables:   s.vars.User(),
 		Conversion:  s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
-		Visible:     s.back.Route.Visible,
+		Visible:     s.visibleIn(snap),
 
 		ClusterVersion: snap.ClusterVersion,
 	}

@@ -16,8 +16,8 @@ import (
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
 func isLocal(stmt parse.Statement) bool {
-	// Accounts are stored in the topology, not on the servers.
-	if grant.IsStatement(stmt) {
+	// Accounts and databases are stored in the topology, from which agents set up the servers.
+	if grant.IsStatement(stmt) || databaseStatement(stmt) != nil {
 		return true
 	}
 	switch st := stmt.(type) {
@@ -49,6 +49,9 @@ func (s *Session) runLocal(local *statement) error {
 	}
 	if grant.IsStatement(stmt) {
 		return s.accountStatement(snap, sql)
+	}
+	if x := databaseStatement(stmt); x != nil {
+		return s.runDatabaseStatement(x, sql)
 	}
 	// A statement that executes itself would recurse forever.
 	if s.stmt.nested {

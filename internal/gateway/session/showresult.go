@@ -142,7 +142,8 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
 	// No user has a privilege on mysql or sys, and mysqldump would try to dump them.
-	names := append(f.databases(), "information_schema", "performance_schema")
+	isDropped := func(name string) bool { return liveDatabase(f.Snapshot, name) == nil }
+	names := append(slices.DeleteFunc(f.databases(), isDropped), "information_schema", "performance_schema")
 	slices.Sort(names)
 	title := "Database"
 	if st.HasLike {

@@ -27,10 +27,14 @@ func (s *Session) use(name string) error {
 // resolve parses a target name and checks that the account may use it. An omitted database means
 // currentDatabase. The error does not reveal whether a forbidden database exists.
 func (sh *Shared) resolve(a *users.Account, currentDatabase, name string) (route.Scope, error) {
-	sc, err := route.Parse(sh.Targets.Current(), currentDatabase, name)
+	snap := sh.Targets.Current()
+	sc, err := route.Parse(snap, currentDatabase, name)
 	database := sc.Database
 	if err != nil {
 		database = cmp.Or(name[:strings.IndexAny(name+":", ":@/")], currentDatabase)
+	}
+	if db := snap.Databases[database]; db != nil && db.IsDropped() {
+		err = errcode.New(errcode.NoSuchDatabase, database)
 	}
 	if database != "" && !route.SystemSchema(database) && !a.Grants.Sees(database) {
 		err = errcode.New(errcode.DatabaseDenied, a.Name.User, database)

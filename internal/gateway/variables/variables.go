@@ -7,6 +7,7 @@
 package variables
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -86,6 +87,27 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 		v.system.Set("sql_mode", "concat(@@sql_mode,',IGNORE_SPACE')")
 	}
 	v.back.Settings = v.cfg.Settings.Intern(&v.system)
+}
+
+// SkipsForeignKeyChecks reports whether the session has turned foreign_key_checks off.
+func (v *Variables) SkipsForeignKeyChecks() bool {
+	return v.isSetTo("foreign_key_checks", "0", "OFF", "FALSE")
+}
+
+// IsReadOnly reports whether the session has made all its transactions read-only.
+func (v *Variables) IsReadOnly() bool {
+	on := []string{"1", "ON", "TRUE"}
+	return v.isSetTo("transaction_read_only", on...) || v.isSetTo("tx_read_only", on...)
+}
+
+// isSetTo reports whether the session has given a system variable one of some upper-case values.
+func (v *Variables) isSetTo(name string, values ...string) bool {
+	text := v.system.Value(name)
+	// A string can have an introducer and a collation.
+	if _, quoted, isString := strings.Cut(strings.ReplaceAll(text, `"`, "'"), "'"); isString {
+		text, _, _ = strings.Cut(quoted, "'")
+	}
+	return slices.Contains(values, strings.ToUpper(text))
 }
 
 // DDLStrategy returns the value of ddl_strategy.

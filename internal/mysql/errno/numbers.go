@@ -41,6 +41,7 @@ const (
 	WrongDatabaseName      = 1102 // ER_WRONG_DB_NAME
 	SelectTooBig           = 1104 // ER_TOO_BIG_SELECT
 	Unknown                = 1105 // ER_UNKNOWN_ERROR
+	UnknownTable           = 1109 // ER_UNKNOWN_TABLE
 	UnknownCharset         = 1115 // ER_UNKNOWN_CHARACTER_SET
 	RowTooLarge            = 1118 // ER_TOO_BIG_ROWSIZE
 	FunctionExists         = 1125 // ER_UDF_EXISTS: also INSTALL PLUGIN of an installed plugin
@@ -67,6 +68,7 @@ const (
 	NoSuchIndex            = 1176 // ER_KEY_DOES_NOT_EXITS
 	CommitFailed           = 1180 // ER_ERROR_DURING_COMMIT
 	NoFulltextIndex        = 1191 // ER_FT_MATCHING_KEY_NOT_FOUND
+	LockedTablesActive     = 1192 // ER_LOCK_OR_ACTIVE_TRANSACTION
 	UnknownVariable        = 1193 // ER_UNKNOWN_SYSTEM_VARIABLE
 	TransactionCacheFull   = 1197 // ER_TRANS_CACHE_FULL
 	TooManyUserConnections = 1203 // ER_TOO_MANY_USER_CONNECTIONS
@@ -188,6 +190,7 @@ const (
 	CannotChangeKeyColumn    = 1832 // ER_FK_COLUMN_CANNOT_CHANGE
 	CannotChangeParentColumn = 1833 // ER_FK_COLUMN_CANNOT_CHANGE_CHILD
 	CannotDropParent         = 3730 // ER_FK_CANNOT_DROP_PARENT
+	SchemaReadOnly           = 3989 // ER_SCHEMA_READ_ONLY
 	NoParentColumn           = 3734 // ER_FK_NO_COLUMN_PARENT
 	KeyNeedsEngine           = 3776 // ER_FK_CANNOT_CHANGE_ENGINE
 	IncompatibleKeyColumns   = 3780 // ER_FK_INCOMPATIBLE_COLUMNS

@@ -128,7 +128,7 @@ func (f *Flavor) dbaPrivileges() []string {
 
 // GrantPattern escapes a database name for GRANT, which treats _ and % as wildcards.
 func GrantPattern(name string) string {
-	return strings.NewReplacer("`", "``", "_", `\_`, "%", `\%`).Replace(name)
+	return strings.NewReplacer("`", "``", `\`, `\\`, "_", `\_`, "%", `\%`).Replace(name)
 }
 
 // GatewayAccounts returns a query for the name of each account that gateways log in to, and 1 if it

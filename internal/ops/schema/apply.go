@@ -243,7 +243,7 @@ func (c Client) ReassignDefiners(
 		began := time.Now()
 		result := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias}
 		r, err := c.Agents.Agent(p.Tablet).ReassignDefiners(ctx,
-			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: m.DryRun}))
+			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: m.DryRun, Database: m.Keyspace}))
 		if err != nil {
 			result.Error = new(err.Error())
 			resp.Complete = new(false)

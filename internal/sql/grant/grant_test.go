@@ -40,7 +40,6 @@ var refused = map[string]errcode.Code{
 	"GRANT ALL ON k.* TO u IDENTIFIED BY 'hunter2'":                errcode.AccountManaged,
 	"GRANT SELECT (c) ON k.t TO u":                                 errcode.AccountManaged,
 	"GRANT EXECUTE ON PROCEDURE k.p TO u":                          errcode.AccountManaged,
-	"GRANT SELECT ON `k%`.* TO u":                                  errcode.AccountManaged,
 	"GRANT FILE ON *.* TO u":                                       errcode.AccountManaged,
 	"GRANT r TO u":                                                 errcode.AccountManaged,
 	"GRANT SELECT ON * TO u":                                       errcode.NoDatabase,
@@ -60,16 +59,48 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
+func TestPatterns(t *testing.T) {
+	grants := Set{
+		OnDatabase(`test\_%`): DatabaseLevel | GrantOption, OnDatabase(`test\_ro%`): Select,
+		OnDatabase(`test\_one`): Insert, OnDatabase("my_shop"): Update, OnDatabase(`100\%`): Delete,
+		OnDatabase("a%b_c%d"): Index, {Database: "test_rows", Table: "t"}: Drop,
+	}
+	for database, want := range map[string]Privilege{
+		"test_": DatabaseLevel | GrantOption, "test_é": DatabaseLevel | GrantOption, "test": 0, "testxa": 0,
+		"Test_a": 0, "test_ro": Select, "test_rows": Select | Drop, "test_one": Insert,
+		"my_shop": Update, "myxshop": 0, "100%": Delete, "1000": 0,
+		"abxcd": Index, "abbbécdxd": Index, "abcd": 0, "abxcde": 0,
+	} {
+		if got := grants.On(database, "t"); got != want || grants.Sees(database) != (want != 0) {
+			t.Errorf("%s: %s, want %s", database, got, want)
+		}
+	}
+	if n := testing.AllocsPerRun(10, func() { grants.On("test_a", "t") }); n != 0 {
+		t.Errorf("On allocates %v times", n)
+	}
+	for text, want := range map[string]bool{`test\_a%`: true, `test\_%`: true, `test_%`: false, "%": false} {
+		if got := grants.OnObject(OnDatabase(text)).Has(GrantOption); got != want {
+			t.Errorf("may pass on %s: %v", text, got)
+		}
+	}
+	whole := Set{OnDatabase(`test\_%`): DatabaseLevel}
+	if grants.Covers(whole) || !whole.Covers(Set{{Database: "test_a"}: Select}) {
+		t.Error("Covers overlooks a restriction or a match")
+	}
+}
+
 // FuzzParse also checks that the output of SHOW GRANTS grants the same again.
 func FuzzParse(f *testing.F) {
 	for sql := range refused {
 		f.Add(sql)
 	}
 	f.Add("GRANT ALL ON k.`a``b` TO 'o''x'@'10.%' WITH GRANT OPTION")
+	f.Add("GRANT ALL ON `test\\_%`.* TO u")
+	f.Add("GRANT ALL ON `100\\%`.* TO u")
 	f.Fuzz(func(t *testing.T, sql string) {
 		st, err := Parse([]byte(sql), parse.Mode{}, Name{"me", AnyHost}, "k")
 		if err != nil || st.Verb != VerbGrant || st.Privileges == 0 || st.Targets[0].Name.User == "" ||
-			strings.Contains(st.Object.Database, "\\") {
+			st.Object.Table != "" && strings.Contains(st.Object.Database, "\\") {
 			return
 		}
 		rows := Set{}.With(st.Object, st.Privileges).Statements(st.Targets[0].Name)

@@ -367,17 +367,14 @@ func (p *parser) object() {
 	if !p.accept("*") {
 		o.Table = p.identifier()
 		if p.accept(".") {
-			o.Database = strings.ReplaceAll(o.Table, `\_`, "_")
-			o.Table = ""
+			database := o.Table
+			*o = OnDatabase(database)
 			if !p.accept("*") {
-				o.Table = p.identifier()
+				*o = Object{Database: strings.ReplaceAll(database, `\_`, "_"), Table: p.identifier()}
 			}
 		}
 	}
-	switch {
-	case o.Database == "":
+	if o.Database == "" {
 		p.stop(errcode.New(errcode.NoDatabase))
-	case strings.Contains(o.Database, "%"):
-		p.unsupported("a wildcard in a keyspace name")
 	}
 }

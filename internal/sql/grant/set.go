@@ -4,13 +4,18 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // Object is what privileges are granted on. The zero value is *.*, and an empty Table is
-// database.*. Names are case-sensitive and contain no wildcards.
-type Object struct{ Database, Table string }
+// database.*. Names are case-sensitive.
+type Object struct {
+	Database, Table string
+	// Pattern is set if Database is a LIKE pattern. Table is then empty.
+	Pattern bool
+}
 
 // All returns the meaning of ALL PRIVILEGES on o.
 func (o Object) All() Privilege {
@@ -31,7 +36,11 @@ func (o Object) String() string {
 		}
 		return value.Ident(name)
 	}
-	return part(o.Database) + "." + part(o.Table)
+	database := o.Database
+	if o.Table == "" && !o.Pattern {
+		database = strings.NewReplacer(`\`, `\\`, "%", `\%`).Replace(database) // see OnDatabase
+	}
+	return part(database) + "." + part(o.Table)
 }
 
 // Set holds the grants of an account. It has no empty entries, and nil grants nothing. Treat it as
@@ -60,7 +69,40 @@ func (s Set) Global() Privilege { return s[Object{}] }
 // On returns the privileges that apply to a table, including those of the levels above it. With an
 // empty table it returns those that apply to the whole database. It does not allocate.
 func (s Set) On(database, table string) Privilege {
-	return s[Object{}] | s[Object{Database: database}] | s[Object{database, table}]
+	p := s.Global() | s.databaseLevel(database)
+	if table != "" {
+		p |= s[Object{Database: database, Table: table}]
+	}
+	return p
+}
+
+// databaseLevel returns the grant on a database, or else that of the most specific pattern that
+// matches it. As on a server, these do not add up, so a grant on one database can restrict it.
+func (s Set) databaseLevel(database string) Privilege {
+	if p, isNamed := s[Object{Database: database}]; isNamed {
+		return p
+	}
+	return s.bestPattern(func(pattern string) bool { return matches(pattern, database) })
+}
+
+// bestPattern returns the grant of the most specific pattern that accept selects, or 0.
+func (s Set) bestPattern(accept func(pattern string) bool) (p Privilege) {
+	best := ""
+	for o, granted := range s {
+		if o.Pattern && accept(o.Database) && isMoreSpecific(o.Database, best) {
+			best = o.Database
+			p = granted
+		}
+	}
+	return p
+}
+
+// OnObject is like On. For a pattern, it returns what a grant gives on all databases that match.
+func (s Set) OnObject(o Object) Privilege {
+	if !o.Pattern {
+		return s.On(o.Database, o.Table)
+	}
+	return s.Global() | s.bestPattern(func(pattern string) bool { return includes(pattern, o.Database) })
 }
 
 // Sees reports whether s has a privilege on the database or on one of its tables.
@@ -69,7 +111,7 @@ func (s Set) Sees(database string) bool {
 		return true
 	}
 	for o, p := range s {
-		if o.Database == database && p&DatabaseLevel != 0 {
+		if o.Database == database && o.Table != "" && p&DatabaseLevel != 0 {
 			return true
 		}
 	}
@@ -89,7 +131,13 @@ func (s Set) ReadOnly() bool {
 // Covers reports whether s allows everything that other allows.
 func (s Set) Covers(other Set) bool {
 	for o, p := range other {
-		if !s.On(o.Database, o.Table).Has(p) {
+		if !s.OnObject(o).Has(p) {
+			return false
+		}
+	}
+	// A grant of s can take away a part of a pattern that both have.
+	for o := range s {
+		if o.Table == "" && !s.OnObject(o).Has(other.OnObject(o)) {
 			return false
 		}
 	}
@@ -107,7 +155,7 @@ func (s Set) Within(database string) Set {
 	}
 	for o, p := range s {
 		p &= TableLevel &^ whole
-		if o.Database == database && p != 0 {
+		if o.Database == database && o.Table != "" && p != 0 {
 			out[o] = p
 		}
 	}
@@ -117,7 +165,12 @@ func (s Set) Within(database string) Set {
 // Objects returns the objects of s in a fixed order: *.*, then databases, then tables.
 func (s Set) Objects() []Object {
 	return slices.SortedFunc(maps.Keys(s), func(a, b Object) int {
-		return cmp.Or(cmp.Compare(b.All(), a.All()), cmp.Compare(a.Database, b.Database), cmp.Compare(a.Table, b.Table))
+		order := cmp.Or(cmp.Compare(b.All(), a.All()), cmp.Compare(a.Database, b.Database),
+			cmp.Compare(a.Table, b.Table))
+		if order == 0 && a.Pattern != b.Pattern { // a name can have the text of a pattern
+			return cmp.Compare(a.String(), b.String())
+		}
+		return order
 	})
 }
 
@@ -164,7 +217,8 @@ func ForDatabases(databases []string, readOnly bool) Set {
 	return s
 }
 
-// Databases returns the sorted databases that s sees, or all as true if it sees every database.
+// Databases returns the sorted names and patterns on which s has privileges, or all as true if it
+// sees every database. Use Sees to test a name.
 func (s Set) Databases() (names []string, all bool) {
 	if s.Global()&DatabaseLevel != 0 {
 		return nil, true

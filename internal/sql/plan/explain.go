@@ -256,5 +256,3 @@ func (l *Lines) line() string { return fmt.Sprintf("Lines %d", len(l.Text)) }
 func (n *NextValue) line() string {
 	return fmt.Sprintf("NextValue %d of %s", n.Count, n.Sequence)
 }
-
-func (n *Note) line() string { return "Note " + n.Text }

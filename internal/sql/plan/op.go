@@ -187,16 +187,6 @@ type Lines struct {
 // Inputs implements Op.
 func (*Lines) Inputs() []Op { return nil }
 
-// Note is a no-op that succeeds and adds a note to the statement's warnings.
-type Note struct {
-	Code     uint16 // MySQL error number
-	Text     string
-	Affected uint64 // affected rows, as the server would report
-}
-
-// Inputs implements Op.
-func (*Note) Inputs() []Op { return nil }
-
 // NextValue allocates values from a sequence.
 type NextValue struct {
 	Sequence *vschema.Table
@@ -215,8 +205,8 @@ type CreateSelect struct {
 	// rows. The definitions of its columns belong at the offset ColumnsAt of Create.
 	Columns   *Gather
 	ColumnsAt int
-	// Copy is set if the other statements are for a scratch table. It creates the client's table from
-	// that one, and Drop follows in any case.
+	// Copy is set if the other statements are for a scratch table. It creates the client's table
+	// from that one, and Drop follows in any case.
 	Copy string
 }
 

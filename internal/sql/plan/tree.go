@@ -33,7 +33,7 @@ func (p *Plan) Type() Type {
 	switch op := p.Root.(type) {
 	case *Profile:
 		return op.Plan.Type()
-	case *Lines, *Note:
+	case *Lines:
 		return Local
 	case *Join:
 		// A join or gather keeps its name even if its routes scatter.

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -177,38 +176,11 @@ func (b *builder) managed(stmt parse.Statement) (*plan.Plan, error) {
 		switch {
 		case x.Object == "USER" || x.Object == "ROLE":
 			return nil, errcode.New(errcode.AccountManaged, x.Verb+" "+x.Object)
-		case x.Object == "DATABASE" && len(x.Tables) > 0:
-			return b.databaseDDL(x, x.Tables[0].Name.Name)
+		// A session runs these without a plan. On a server, they would contradict the topology.
+		case x.Object == "DATABASE" && x.Verb != "ALTER":
+			return nil, errcode.New(errcode.Unsupported, x.Verb+" DATABASE inside another statement",
+				"send it by itself")
 		}
-	}
-	return nil, nil
-}
-
-// databaseDDL accepts CREATE DATABASE and DROP DATABASE only when they are no-ops, as in a dump
-// that is loaded into an existing database. It returns nil for ALTER DATABASE.
-func (b *builder) databaseDDL(x *parse.DDLStmt, name string) (*plan.Plan, error) {
-	exists := b.database(name) != nil
-	// The gateway answers as a server would, with the same note.
-	note := func(code uint16, text string, affected uint64) (*plan.Plan, error) {
-		op := &plan.Note{Code: code, Text: text, Affected: affected}
-		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Reason: "handled by the gateway"}, nil
-	}
-	switch {
-	case x.Verb == "CREATE" && exists && x.IfNotExists:
-		affected := uint64(1) // MySQL reports one row although it does nothing
-		if b.env.Mode.MariaDB {
-			affected = 0
-		}
-		return note(errno.DatabaseExists, "Can't create database '"+name+"'; database exists", affected)
-	case x.Verb == "CREATE" && exists && !x.OrReplace:
-		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
-	case x.Verb == "CREATE":
-		// A database needs shards and tablets, which the statement does not describe.
-		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
-	case x.Verb == "DROP" && !exists && x.IfExists:
-		return note(errno.DropMissingDatabase, "Can't drop database '"+name+"'; database doesn't exist", 0)
-	case x.Verb == "DROP":
-		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace delete "+name)
 	}
 	return nil, nil
 }

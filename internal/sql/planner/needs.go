@@ -347,6 +347,9 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		for _, t := range x.Tables {
 			n.database(t.Name.Name, grant.Named(x.Verb))
 		}
+		if len(x.Tables) == 0 { // ALTER DATABASE without a name
+			n.database("", grant.Named(x.Verb))
+		}
 		if len(x.Tables) == 0 && n.env.Database != "" { // ALTER DATABASE of the session's database
 			n.database("", grant.Named(x.Verb))
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
@@ -61,9 +61,7 @@ func (w Writer) gatewayAllows(op topo.Op, txn []topo.Op) bool {
 	case topo.ClassUser:
 		return true
 	case topo.ClassVSchema:
-		record := topo.DatabaseKey(topo.DatabaseOfKey(op.Key))
-		deletesRecord := func(o topo.Op) bool { return o.Key == record && o.Delete }
-		return !op.Delete || slices.ContainsFunc(txn, deletesRecord)
+		return !op.Delete || w.isDeletedWithRecord(op, txn)
 	case topo.ClassDatabase:
 		return w.mayWriteDatabase(op)
 	case topo.ClassIndex:
@@ -110,22 +108,37 @@ func (w Writer) mayWriteJournal(op topo.Op, txn []topo.Op) bool {
 	return next.GetSpec().UnmarshalTo(spec) == nil && (!w.Restricted || len(spec.GetVschemas()) == 0)
 }
 
-// mayWriteDatabase lets a gateway create, alter and drop a database. Only a control node moves one.
+// isDeletedWithRecord reports whether op deletes the vschema or an index entry of a database whose
+// record the transaction deletes.
+func (w Writer) isDeletedWithRecord(op topo.Op, txn []topo.Op) bool {
+	return op.Delete && slices.ContainsFunc(txn, func(record topo.Op) bool {
+		if topo.Classify(record.Key) != topo.ClassDatabase || !record.Delete {
+			return false
+		}
+		return op.Key == topo.VSchemaKey(topo.DatabaseOfKey(record.Key)) || w.isDatabaseIndex(op, record)
+	})
+}
+
+// mayWriteDatabase lets a gateway request the creation or the drop of a database, and an agent
+// carry it out. Only a control node moves or adopts one.
 func (w Writer) mayWriteDatabase(op topo.Op) bool {
 	keyspace, name := topo.DatabaseOfKey(op.Key)
-	isFirst := name == keyspace
-	stored := decode[topov1.Database](w.Get(op.Key))
-	if op.Delete {
-		return stored != nil && !isFirst && stored.GetState() != topov1.DatabaseState_DATABASE_STATE_SERVING
+	stored, next := decode[topov1.Database](w.Get(op.Key)), decode[topov1.Database](op.Value)
+	if stored == nil && name == keyspace {
+		stored = topo.FirstRecord(keyspace)
 	}
-	next := decode[topov1.Database](op.Value)
+	if op.Delete {
+		next = nil
+	} else if next == nil || op.Key != topo.DatabaseKey(next.GetKeyspace(), next.GetName()) {
+		return false
+	}
 	switch {
-	case next == nil || op.Key != topo.DatabaseKey(next.GetKeyspace(), next.GetName()):
+	case w.Role == certs.Tablet:
+		return databases.AgentMayWrite(stored, next)
+	case !databases.GatewayMayWrite(stored, next):
 		return false
 	case stored != nil:
-		return topo.SameDatabase(stored, next) && bytes.Equal(stored.GetHome(), next.GetHome())
-	case isFirst:
-		return next.GetDbName() == "" && bytes.Equal(next.GetHome(), vschema.DefaultHome())
+		return true
 	}
 	// Agents act on the name, so it must not be that of a system schema or of another database.
 	isValid := next.GetDbName() == "" && topo.ValidateDatabaseName(name) == nil
@@ -177,6 +190,10 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 		return !op.Delete && slices.ContainsFunc(txn, func(o topo.Op) bool {
 			return o.Key == key && !o.Delete && w.mayWriteTablet(o)
 		})
+	case class == topo.ClassDatabase:
+		return w.mayWriteDatabase(op)
+	case w.isDeletedWithRecord(op, txn):
+		return true
 	case class == topo.ClassMovement:
 		return onlyRemovesCleanups(decode[reshardv1.Movement](w.Get(op.Key)), op)
 	case op.Key == lineage.StateKey: // an agent that notices lost records suspends the topology

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/acl"
@@ -47,30 +48,70 @@ func TestDatabases(t *testing.T) {
 	control := topo.New(store)
 	gateway, agent := topo.New(checkedStore{store, certs.Gateway}), topo.New(checkedStore{store, certs.Tablet})
 	expect("version", clusterversion.Create(ctx, control, upgrade.Own()), nil)
-	shard := &topov1.Shard{Keyspace: new("k"), Name: new("-")}
+	shard := &topov1.Shard{Keyspace: new("k"), Name: new("-"), Serving: new(true)}
 	expect("keyspace", control.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}, shard), nil)
 
 	rec := &topov1.Database{Name: new("a-b"), Keyspace: new("k"),
 		State: topov1.DatabaseState_DATABASE_STATE_SERVING.Enum()}
-	_, err := agent.CreateDatabase(ctx, rec, "")
+	_, err := gateway.CreateDatabase(ctx, rec, "")
+	expect("a gateway skips the check", err, errDenied)
+	rec.State = topov1.DatabaseState_DATABASE_STATE_CREATING.Enum()
+	rec.Operation = &topov1.DatabaseOperation{
+		Id: new(uint64(1)), Action: databases.ActionCreate.Enum(), Phase: databases.Checking.Enum(),
+	}
+	_, err = agent.CreateDatabase(ctx, rec, "")
 	expect("an agent creates", err, errDenied)
 	_, err = gateway.CreateDatabase(ctx, rec, "")
 	expect("a gateway creates", err, nil)
-	for _, name := range []string{"k", "a-b"} {
-		expect("a gateway moves "+name, gateway.UpdateDatabase(ctx, name, func(rec *topov1.Database) error {
-			rec.Home = []byte{1}
-			return nil
-		}), errDenied)
-		for _, key := range []string{topo.DatabaseKey("k", name), topo.VSchemaKey("k", name)} {
-			_, err = gateway.Txn(ctx, nil, []topo.Op{{Key: key, Delete: true}})
-			expect("a gateway deletes "+key, err, errDenied)
+
+	apply := func(rec *topov1.Database) error {
+		rec.Operation.Phase = databases.Applying.Enum()
+		if report := rec.Operation.Report; report != nil {
+			report.Done = nil
 		}
-	}
-	expect("a gateway starts to drop", gateway.UpdateDatabase(ctx, "a-b", func(rec *topov1.Database) error {
-		rec.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
+		if rec.Operation.GetAction() == databases.ActionDrop {
+			rec.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
+		}
 		return nil
-	}), nil)
-	d, err := gateway.Database(ctx, "a-b")
-	expect("read", err, nil)
-	expect("a gateway ends the drop", gateway.DeleteDatabase(ctx, d), nil)
+	}
+	report := func(as *topo.Topo) error {
+		d, err := control.Database(ctx, "a-b")
+		expect("read", err, nil)
+		return databases.Report(ctx, as, d, "-", databases.Outcome{})
+	}
+	complete := func() {
+		t.Helper()
+		expect("a gateway decides early", gateway.UpdateDatabase(ctx, "a-b", apply), errDenied)
+		expect("a gateway checks", report(gateway), errDenied)
+		expect("an agent checks", report(agent), nil)
+		expect("an agent decides", agent.UpdateDatabase(ctx, "a-b", apply), errDenied)
+		expect("a gateway decides", gateway.UpdateDatabase(ctx, "a-b", apply), nil)
+		expect("a gateway applies", report(gateway), errDenied)
+		expect("an agent applies", report(agent), nil)
+	}
+	complete()
+
+	drop := func(rec *topov1.Database) error {
+		rec.Operation = &topov1.DatabaseOperation{
+			Id: new(uint64(2)), Action: databases.ActionDrop.Enum(), Phase: databases.Checking.Enum(),
+		}
+		return nil
+	}
+	for _, name := range []string{"k", "a-b"} {
+		for _, as := range []*topo.Topo{gateway, agent} {
+			expect("move "+name, as.UpdateDatabase(ctx, name, func(rec *topov1.Database) error {
+				rec.Home = []byte{1}
+				return nil
+			}), errDenied)
+			for _, key := range []string{topo.DatabaseKey("k", name), topo.VSchemaKey("k", name)} {
+				_, err = as.Txn(ctx, nil, []topo.Op{{Key: key, Delete: true}})
+				expect("delete "+key, err, errDenied)
+			}
+		}
+		expect("an agent drops "+name, agent.UpdateDatabase(ctx, name, drop), errDenied)
+		expect("a gateway drops "+name, gateway.UpdateDatabase(ctx, name, drop), nil)
+	}
+	complete()
+	_, err = control.Database(ctx, "a-b")
+	expect("read after the drop", err, topo.ErrNotFound)
 }

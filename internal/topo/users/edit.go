@@ -49,7 +49,7 @@ func (e *Edit) Find(name grant.Name) *Account {
 func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 	o := st.Object
 	if st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke {
-		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.On(o.Database, o.Table)
+		missing := (st.Privileges | grant.GrantOption) &^ actor.Grants.OnObject(o)
 		switch {
 		case missing == 0:
 			return nil
@@ -88,6 +88,10 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 // SHARD_ADMIN cannot be named, and an account has it exactly if it has all other privileges. Its
 // record then means the same to release 0.3.
 func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) error {
+	// Release 0.3 would take a pattern for a name.
+	if err := upgrade.Databases.Require(cluster); err != nil && st.Object.Pattern {
+		return err
+	}
 	refusal := upgrade.ShardPrivilege.Require(cluster)
 	if refusal == nil {
 		return e.Apply(st)
@@ -239,7 +243,7 @@ func checkObject(o grant.Object) error {
 	if o == (grant.Object{}) {
 		return nil
 	}
-	err := topo.ValidateKeyspaceName(o.Database)
+	err := topo.ValidateDatabaseName(o.Database)
 	invalid := func(r rune) bool { return r >= utf8.RuneError || unicode.IsControl(r) }
 	badEnds := strings.HasSuffix(o.Table, " ") || strings.HasPrefix(o.Table, "#")
 	if utf8.RuneCountInString(o.Table) > maxTableName || strings.ContainsFunc(o.Table, invalid) || badEnds {

@@ -18,6 +18,8 @@ type Account struct {
 	// Password is nil if the account has none. It must not be modified.
 	Password *topov1.Password
 	Grants   grant.Set
+	// GrantsID is part of the version of the user's server accounts; see privilege.ForUser.
+	GrantsID uint64
 	// Require is empty, "SSL" or "X509". No connection satisfies any other value.
 	Require string
 	Locked  bool
@@ -52,7 +54,7 @@ func Accounts(rec *topov1.User) []Account {
 	for _, a := range rec.GetAccounts() {
 		grants := grant.Set{}
 		for _, g := range a.GetGrants() {
-			o := grant.Object{Database: g.GetKeyspace(), Table: g.GetTable()}
+			o := grant.Object{Database: g.GetKeyspace(), Table: g.GetTable(), Pattern: g.GetPattern()}
 			for _, name := range g.GetPrivileges() {
 				if p := grant.Named(name) & (o.All() | grant.GrantOption); p != 0 &&
 					(o.Database != "" || o.Table == "") {
@@ -65,7 +67,7 @@ func Accounts(rec *topov1.User) []Account {
 		}
 		accounts = append(accounts, Account{
 			Name: grant.Name{User: rec.GetName(), Host: a.GetHost()}, ID: a.GetId(),
-			Password: a.GetPassword(), Grants: grants,
+			Password: a.GetPassword(), Grants: grants, GrantsID: a.GetGrantsId(),
 			Require: a.GetRequire(), Locked: a.GetLocked(), MaxConnections: a.GetMaxConnections(),
 			ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 		})
@@ -92,9 +94,15 @@ func Encode(rec *topov1.User, accounts []Account) {
 			MaxConnections: &a.MaxConnections,
 			ReadSplitting:  a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 		}
+		if a.GrantsID != 0 {
+			out.GrantsId = &a.GrantsID
+		}
 		for _, o := range a.Grants.Objects() {
-			out.Grants = append(out.Grants,
-				&topov1.Grant{Keyspace: &o.Database, Table: &o.Table, Privileges: storedNames(a.Grants[o])})
+			g := &topov1.Grant{Keyspace: &o.Database, Table: &o.Table, Privileges: storedNames(a.Grants[o])}
+			if o.Pattern {
+				g.Pattern = new(true)
+			}
+			out.Grants = append(out.Grants, g)
 		}
 		rec.Accounts = append(rec.Accounts, out)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -14,7 +15,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -59,6 +62,9 @@ func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*
 	if err := change(e); err != nil {
 		return nil, err
 	}
+	if err := e.renewGrantsIDs(ctx, t, records); err != nil {
+		return nil, err
+	}
 	var txn topo.Change
 	for _, name := range names {
 		rec, err := e.record(name, records)
@@ -80,6 +86,68 @@ func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*
 		}
 	}
 	return e, nil
+}
+
+// renewGrantsIDs gives a new GrantsID to each account whose privileges may have changed in a
+// database other than the first of a keyspace. old has the records before the edit.
+func (e *Edit) renewGrantsIDs(ctx context.Context, t *topo.Topo, old map[string]*topov1.User) error {
+	for name, accounts := range e.Accounts {
+		stored := Accounts(old[name])
+		for i := range accounts {
+			a := &accounts[i]
+			var before grant.Set
+			if at := slices.IndexFunc(stored, func(s Account) bool { return s.ID == a.ID }); at >= 0 {
+				before = stored[at].Grants
+			}
+			renews, err := concernsFurtherDatabases(ctx, t, changedObjects(before, a.Grants))
+			if err != nil {
+				return err
+			}
+			if renews {
+				a.GrantsID = max(rand.Uint64(), 1)
+			}
+		}
+	}
+	return nil
+}
+
+// changedObjects returns the objects on which two sets differ in a privilege that servers enforce.
+func changedObjects(before, after grant.Set) (changed []grant.Object) {
+	for _, o := range slices.Concat(before.Objects(), after.Objects()) {
+		// An entry without such privileges still hides a pattern.
+		hidesPattern := o.Database != "" && (before[o] == 0) != (after[o] == 0)
+		if (before[o]^after[o])&grant.DatabaseLevel != 0 || hidesPattern {
+			changed = append(changed, o)
+		}
+	}
+	return changed
+}
+
+// concernsFurtherDatabases reports whether grants on the objects can apply to a database that is
+// not the first of a keyspace.
+func concernsFurtherDatabases(ctx context.Context, t *topo.Topo, objects []grant.Object) (bool, error) {
+	if len(objects) == 0 {
+		return false, nil
+	}
+	// Release 0.3 derives the passwords without the ID.
+	version, err := t.ClusterVersion(ctx)
+	if err != nil || !upgrade.Databases.Active(version) {
+		return false, err
+	}
+	keyspaces, err := t.Keyspaces(ctx)
+	if err != nil {
+		return false, err
+	}
+	// A name counts even if no database has it yet. An agent that learns of a new database before
+	// it learns of the grant must keep the user waiting.
+	isFurther := func(o grant.Object) bool { return o.Database != "" && !slices.Contains(keyspaces, o.Database) }
+	if slices.ContainsFunc(objects, isFurther) {
+		return true, nil
+	}
+	if !slices.Contains(objects, grant.Object{}) {
+		return false, nil
+	}
+	return t.HasFurtherDatabases(ctx)
 }
 
 // record returns a user's new record: nil if it has no accounts, and the old one if it is

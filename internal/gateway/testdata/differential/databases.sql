@@ -1,4 +1,4 @@
-# Databases are keyspaces. Statements that change nothing get the same response as from a server.
+# Statements that change nothing get the same response as from a server.
 CREATE DATABASE IF NOT EXISTS main
 SHOW WARNINGS
 CREATE SCHEMA IF NOT EXISTS `main` DEFAULT CHARACTER SET utf8mb4
