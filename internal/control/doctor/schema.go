@@ -15,15 +15,21 @@ import (
 // cannot route reads. vschemas must have every keyspace of c.
 func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 	for _, db := range c.Databases() {
+		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(db)}
 		for _, d := range db.Drifts() {
+			if d.Kind == "event" && schema.EventAtHome(vschemas.Database(db.Name), db.Event(d.Name)) {
+				continue // the other shards are meant to lack it
+			}
 			f.Add(Warning, "schema_drift", db.Name, d.Kind+" "+d.Name+": "+d.Detail,
 				"finish or revert the change on those shards: pelorus schema apply "+db.Name+" --shards SHARD")
 		}
 		for _, fault := range (constraint.Schema{VSchema: vschemas, Catalog: c}).Faults(db.Name) {
-			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason,
-				fault.Fix+", or accept per-shard behavior with "+fault.OptOut)
+			fix := fault.Fix
+			if fault.OptOut != "" {
+				fix += ", or accept per-shard behavior with " + fault.OptOut
+			}
+			f.Add(Warning, "not_shard_local", db.Name, fault.Object+" cannot work on shards: "+fault.Reason, fix)
 		}
-		schema := constraint.Schema{VSchema: vschemas, Catalog: c, Mode: constraint.ModeOf(db)}
 		for _, r := range globalindex.Compare(schema, db.Name).Refused {
 			// A unique key still works. An index that was declared global does nothing for its
 			// purpose.

@@ -1,8 +1,8 @@
 package session
 
 import (
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -55,8 +55,7 @@ func (s *Session) placeEvent(q *query) error {
 		case !exists:
 			atHome = belongsAtHome
 		case replacesBody && belongsAtHome != atHome:
-			places := map[bool]string{true: "the home shard alone", false: "every shard"}
-			return errcode.New(errcode.EventChangesShard, x.Name.Name.Name, places[atHome], places[belongsAtHome])
+			return constraint.EventChangesShard(x.Name.Name.Name, belongsAtHome)
 		}
 	}
 	if atHome {

@@ -25,6 +25,8 @@ type equalShards struct {
 	primary schema.Primary // of the first shard
 	schema  schemadiff.Schema
 	mode    parse.Mode
+	// borrowed has the events in schema that only the home shard is meant to have.
+	borrowed []schemadiff.Object
 }
 
 // DiffSchema returns the statements that make all shards equal to the chosen one, which by default
@@ -58,7 +60,9 @@ func (a Advisor) DiffSchema(
 	if err != nil {
 		return nil, err
 	}
-	changes, err := schemadiff.Diff(schema.Defined(res.GetCurrent()), schema.Defined(res.GetFile()), chosen.mode)
+	current := schema.Defined(res.GetCurrent())
+	current.Objects = append(current.Objects, chosen.borrowed...)
+	changes, err := schemadiff.Diff(current, schema.Defined(res.GetFile()), chosen.mode)
 	if err == nil && len(res.GetFile().GetObjects()) == 0 {
 		err = errors.New("the file defines nothing, so every object would be dropped")
 	}
@@ -87,14 +91,17 @@ func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*eq
 			fl, _, err := flavor.Detect(res.GetServerVersion())
 			if err == nil {
 				shards[i] = &equalShards{
-					[]string{p.Shard}, p, schema.Defined(res.GetCurrent()),
-					parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
+					names: []string{p.Shard}, primary: p, schema: schema.Defined(res.GetCurrent()),
+					mode: parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
 				}
 			}
 			return err
 		})
 	}
 	if err := reads.Wait(); err != nil {
+		return nil, err
+	}
+	if err := a.borrowEvents(ctx, keyspace, shards); err != nil {
 		return nil, err
 	}
 	for _, shard := range shards {
@@ -109,6 +116,29 @@ func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*eq
 	}
 	slices.SortStableFunc(groups, func(a, b *equalShards) int { return len(b.names) - len(a.names) })
 	return groups, nil
+}
+
+// borrowEvents adds the events that belong on the home shard alone to the schemas of the other
+// shards, so that their absence is no difference. Each element of shards is a single shard.
+func (a Advisor) borrowEvents(ctx context.Context, keyspace string, shards []*equalShards) error {
+	names, homeName, err := a.EventsAtHome(ctx, keyspace)
+	home := slices.IndexFunc(shards, func(s *equalShards) bool { return s.primary.Shard == homeName })
+	if home < 0 || err != nil {
+		return err
+	}
+	for _, event := range shards[home].schema.Objects {
+		if event.Kind != schemadiff.Event || !slices.Contains(names, event.Name) {
+			continue
+		}
+		isSame := func(o schemadiff.Object) bool { return o.Kind == event.Kind && o.Name == event.Name }
+		for _, shard := range shards {
+			if !slices.ContainsFunc(shard.schema.Objects, isSame) {
+				shard.borrowed = append(shard.borrowed, event)
+				shard.schema.Objects = append(shard.schema.Objects, event)
+			}
+		}
+	}
+	return nil
 }
 
 func (a Advisor) readDefinitions(

@@ -89,6 +89,11 @@ func (c Client) Apply(
 			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
 		})
 	}
+	if len(m.GetShards()) == 0 {
+		if err := b.placeEvents(ctx, vschemas, vschemas.Database(name)); err != nil {
+			return nil, err
+		}
+	}
 	indexes, err := c.newIndexedBatch(ctx, b, vschemas, name, current, len(m.GetShards()) > 0)
 	switch {
 	case err != nil:
@@ -157,6 +162,8 @@ type batch struct {
 	primaries  []Primary
 	statements []string
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
+	// onlyOn has the shard of each statement that the other shards skip, by the statement's index.
+	onlyOn map[int]string
 }
 
 // runUntil has each primary go on until it has run the first end statements, or one has failed.
@@ -176,6 +183,10 @@ func (b *batch) runOn(ctx context.Context, p Primary, out *controlv1.ShardSchema
 	began := time.Now()
 	agent := b.Agents.Agent(p.Tablet)
 	for i := int(out.GetStatementsDone()); i < end && out.Error == nil; i++ {
+		if only := b.onlyOn[i]; only != "" && only != p.Shard {
+			*out.StatementsDone++
+			continue
+		}
 		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{
 			Sql: &b.statements[i], Database: &b.database, AsOwner: new(true),
 		})

@@ -135,7 +135,9 @@ func shardsOf(primaries []Primary) (names []string) {
 // predictFrom starts a new draft, unless that would be wrong for some shard.
 func (x *indexedBatch) predictFrom(current *catalog.Database) {
 	x.draft = nil
-	if !x.onlyDrops && len(current.Drifts()) == 0 {
+	// Events have no bearing on indexes, and most exist on the home shard alone.
+	differs := slices.ContainsFunc(current.Drifts(), func(d *catalog.Drift) bool { return d.Kind != "event" })
+	if !x.onlyDrops && !differs {
 		x.draft = ddl.NewDraft(current, x.first.Mode)
 	}
 }

@@ -132,6 +132,9 @@ func (db *Database) Function(name string) *Routine { return db.routine(Function,
 // Procedure returns the named stored procedure, ignoring case, or nil.
 func (db *Database) Procedure(name string) *Routine { return db.routine(Procedure, name) }
 
+// Event is like Function for a scheduled event.
+func (db *Database) Event(name string) *Routine { return db.routine(Event, name) }
+
 func (db *Database) routine(kind, name string) *Routine {
 	if db == nil {
 		return nil

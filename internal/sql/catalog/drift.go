@@ -12,7 +12,7 @@ import (
 
 // Drift describes how the shards of a database disagree about one object.
 type Drift struct {
-	Kind   string // "table", "view", "function" or "procedure"
+	Kind   string // "table", "view", "function", "procedure" or "event"
 	Name   string
 	Detail string // one difference and the shards that have it, for messages
 

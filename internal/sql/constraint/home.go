@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -21,6 +22,12 @@ import (
 // need not have the event.
 func (s Schema) EventAtHome(db *vschema.Database, event *catalog.Routine) bool {
 	return s.checker().eventAtHome(db, event)
+}
+
+// EventChangesShard returns the error for a new body that belongs on other shards than its event.
+func EventChangesShard(event string, belongsAtHome bool) error {
+	places := map[bool]string{true: "the home shard alone", false: "every shard"}
+	return errcode.New(errcode.EventChangesShard, event, places[!belongsAtHome], places[belongsAtHome])
 }
 
 func (c *checker) eventAtHome(db *vschema.Database, event *catalog.Routine) bool {
@@ -49,11 +56,12 @@ func (c *checker) event(db *vschema.Database, event *catalog.Routine) *Fault {
 		return nil
 	}
 	// It was created at the home, and one of its tables has been sharded since.
-	if event.Drift != nil {
+	if event.Drift != nil && !db.ShardLocalRoutine(event.Kind, event.Name) {
 		return &Fault{
 			Object: "event " + db.Name + "." + event.Name,
 			Reason: "it uses sharded tables, but not every shard has it (" + event.Drift.Detail + ")",
 			Fix:    "drop it, and create it again once the tables are sharded",
+			OptOut: routineOptOut(db, event),
 		}
 	}
 	return c.routine(db, event, true).Fault
