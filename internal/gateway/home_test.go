@@ -57,14 +57,15 @@ func scriptFor(t *testing.T, database, name string) string {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), name)
-	if err := os.WriteFile(file, regexp.MustCompile(`\bmain\b`).ReplaceAll(text, []byte(database)), 0o600); err != nil {
+	text = regexp.MustCompile(`\bmain\b`).ReplaceAll(text, []byte(database))
+	if err := os.WriteFile(file, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return file
 }
 
 func (b *fixture) copiesStayEmpty(t *testing.T) {
-	for _, table := range []string{"author", "post", "log", "owed", "owed2"} {
+	for _, table := range []string{"author", "post", "log", "balance", "balance2"} {
 		expect(t, connect(t, b.servers[0].Addr, "app"), "SELECT COUNT(*) FROM "+table, "0")
 	}
 }
@@ -72,12 +73,12 @@ func (b *fixture) copiesStayEmpty(t *testing.T) {
 func (b *fixture) homeRefusals(t *testing.T) {
 	c := b.dial(t, "app")
 	runOrRefuse(t, c, `CREATE PROCEDURE dynamic() BEGIN PREPARE s FROM @text; EXECUTE s; END => "PROCEDURE dynamic"
-		UPDATE fee SET amount = owes(member_id) => PLR1001
+		UPDATE fee SET amount = balance_of(member_id) => PLR1001
 		SELECT * FROM fee WHERE => PLR
 		CREATE VIEW fees AS SELECT member_id, amount FROM fee
 		CREATE TEMPORARY TABLE fee (member_id INT, amount INT)
 		SELECT * FROM fees JOIN author ON id = member_id => PLR1850
-		DROP TABLE fee, owed2 => PLR1850
+		DROP TABLE fee, balance2 => PLR1850
 		DROP TEMPORARY TABLE fee`)
 	expect(t, c, "SELECT COUNT(*) FROM fees", "4")
 	if c.IsMariaDB() {

@@ -37,7 +37,8 @@ func (b *Backend) ShowTemporary(sh *discovery.Shard, table string) ([]byte, erro
 		return nil, errcode.Wrap(errcode.SessionLost, errors.New(err.Error()))
 	case errno.Is(err, errno.Interrupted):
 		return nil, b.orInterrupted(err)
-	// A temporary table needs no privilege and no lock, so any other error shows that there is none.
+	// A temporary table needs no privilege and no lock, so any other error shows that there is
+	// none.
 	case err != nil, len(rows) == 0 || len(rows[0]) < 2:
 		return nil, nil //nolint:nilerr // see above
 	}

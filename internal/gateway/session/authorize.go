@@ -143,7 +143,8 @@ func (s *Session) mayBeTemporary(o grant.Object) bool {
 		return true
 	}
 	allowsTemporary := targetsOneShard || db != nil && !db.Sharded
-	// For a table with an entry, the gateway would use counters and lookup tables with its own rights.
+	// For a table with an entry, the gateway would use counters and lookup tables with its own
+	// rights.
 	if db != nil && db.Sharded && db.Table(o.Table) == nil {
 		allowsTemporary = allowsTemporary || s.back.Tx.HasCreatedTemporary()
 	}

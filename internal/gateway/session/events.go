@@ -31,8 +31,8 @@ func (s *Session) placeEvent(q *query) error {
 		return err
 	}
 
-	// The catalog has no events, and the tables of an existing one may have changed their placement.
-	// So the shards are asked. The LIMIT overrides the session's sql_select_limit.
+	// The catalog has no events, and the tables of an existing one may have changed their
+	// placement. So the shards are asked. The LIMIT overrides the session's sql_select_limit.
 	found, err := s.queryShards(name, "SELECT 1 FROM information_schema.EVENTS WHERE EVENT_SCHEMA = "+
 		rewrite.String(name)+" AND EVENT_NAME = "+rewrite.String(x.Name.Name.Name)+" LIMIT 1")
 	if err != nil {

@@ -67,7 +67,8 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	}
 	targetsOneShard := s.back.Route.Scope.Shard != ""
 	env := s.env(snap)
-	// Only the catalog shows a view, and the global indexes that a table has even on a single shard.
+	// Only the catalog shows a view, and the global indexes that a table has even on a single
+	// shard.
 	isSpread := database != nil && database.Sharded
 	if isSpread {
 		if err := s.loadDatabase(name, !targetsOneShard); err != nil {
@@ -95,7 +96,8 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		running.addedWarning = errcode.New(errcode.GlobalIndexBypassed, table.String())
 	}
 	running.plan = &plan.Plan{
-		Class: plan.Write, Fast: fast, Databases: []string{db.Name}, Tables: []string{db.Name + "." + st.Table.Name.Name},
+		Class: plan.Write, Fast: fast, Databases: []string{db.Name},
+		Tables: []string{db.Name + "." + st.Table.Name.Name},
 		Properties: props.Properties{
 			Uses:               props.SetsUserVars, // the column list may assign them
 			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file

@@ -137,9 +137,9 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 			continue
 		}
 		d.addTable(name, table, withLinked, env)
-		// An unknown name goes to the home. That is wrong for a new view of sharded tables, but right
-		// for a temporary table, and for any name if all tables are there. DDL may be about to create
-		// the table.
+		// An unknown name goes to the home. That is wrong for a new view of sharded tables, but
+		// right for a temporary table, and for any name if all tables are there. DDL may be about
+		// to create the table.
 		isTemporary := slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
 			return t.Database == name && t.Name == table
 		})

@@ -90,8 +90,8 @@ func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []
 	if env.ForcedShard != "" { // that server resolves all names
 		return nil, nil
 	}
-	// DROP TABLE t must not reach the other shards if t is temporary, even if a procedure has created
-	// it. With the word TEMPORARY, it cannot mean anything else.
+	// DROP TABLE t must not reach the other shards if t is temporary, even if a procedure has
+	// created it. With the word TEMPORARY, it cannot mean anything else.
 	var named temporaryNames
 	if x := ddl.Of(stmt); x != nil && !x.Temporary && x.Object != "DATABASE" {
 		for _, t := range append(slices.Clip(x.Tables), x.Like) {

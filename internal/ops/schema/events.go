@@ -127,7 +127,8 @@ func eventShards(
 			}
 			isHomeOnly[name] = homeOnly
 		case !exists:
-			// The first attempt may have dropped it. The home's agent knows, and the others would fail.
+			// The first attempt may have dropped it. The home's agent knows, and the others would
+			// fail.
 			homeOnly = isRetry
 		}
 		if x.Verb == "DROP" {

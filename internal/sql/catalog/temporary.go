@@ -13,7 +13,8 @@ func (c *Catalog) WithTemporary(tables []Temporary) *Catalog {
 	if c == nil || len(tables) == 0 {
 		return c
 	}
-	// Copying the maps would cost a session with one temporary table as much as the catalog is large.
+	// Copying the maps would cost a session with one temporary table as much as the catalog is
+	// large.
 	out := *c
 	out.session = map[string]*Database{}
 	for _, t := range tables {

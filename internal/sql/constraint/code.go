@@ -25,8 +25,8 @@ type Routine struct {
 	Writes bool
 	// Unproven is true if only an opt-out made the code acceptable.
 	Unproven bool
-	// OptedOut is true if the vschema names this very routine in its opt-out. One for a table or for
-	// the whole database says nothing about how a particular routine may be called.
+	// OptedOut is true if the vschema names this very routine in its opt-out. One for a table or
+	// for the whole database says nothing about how a particular routine may be called.
 	OptedOut bool
 	// UsesSharded is true if it may use rows of a sharded table.
 	UsesSharded bool

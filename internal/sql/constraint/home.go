@@ -130,7 +130,7 @@ func (x *code) unknownTables(what string) {
 		return
 	}
 	x.unknown(what)
-	// Whoever names a routine in the opt-out vouches that it needs only the home.
+	// Naming a routine in the opt-out declares that it needs only the home.
 	if !x.result.OptedOut {
 		x.result.UsesSharded = true
 	}

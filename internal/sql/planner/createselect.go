@@ -111,11 +111,12 @@ type newTable struct {
 
 func newTableOf(src []byte, x *parse.DDLStmt) newTable {
 	nameEnd := x.Tables[0].End
+	verbs := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}
 	t := newTable{
 		name: string(x.Tables[0].Text(src)), head: string(src[:nameEnd]),
 		beforeQuery:    string(src[:x.Query.Range().Start]),
 		afterColumns:   ") " + string(src[nameEnd:x.Table.QueryIntro.Start]),
-		verb:           map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}[x.Table.Duplicates],
+		verb:           verbs[x.Table.Duplicates],
 		definesColumns: len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0,
 	}
 	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns

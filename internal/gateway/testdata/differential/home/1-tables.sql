@@ -99,11 +99,11 @@ DELETE FROM author WHERE id = 20
 SELECT id FROM post ORDER BY id
 
 # Copies between placements.
-@loose CREATE TABLE owed AS SELECT member_id, SUM(amount) AS total FROM fee GROUP BY member_id
-SELECT * FROM owed ORDER BY member_id
-@loose CREATE TABLE owed2 AS SELECT o.total, m.name FROM owed o JOIN member m ON m.id = o.member_id
-SELECT * FROM owed2 ORDER BY total
-INSERT INTO fee SELECT member_id, 9, total FROM owed
-INSERT INTO owed SELECT member_id + 10, amount FROM fee WHERE id = 9
+@loose CREATE TABLE balance AS SELECT member_id, SUM(amount) AS total FROM fee GROUP BY member_id
+SELECT * FROM balance ORDER BY member_id
+@loose CREATE TABLE balance2 AS SELECT o.total, m.name FROM balance o JOIN member m ON m.id = o.member_id
+SELECT * FROM balance2 ORDER BY total
+INSERT INTO fee SELECT member_id, 9, total FROM balance
+INSERT INTO balance SELECT member_id + 10, amount FROM fee WHERE id = 9
 DELETE FROM fee WHERE id = 9
-SELECT * FROM owed ORDER BY member_id
+SELECT * FROM balance ORDER BY member_id
