@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/rewind"
 	"github.com/pelorusdb/pelorus/internal/agent/servertls"
+	"github.com/pelorusdb/pelorus/internal/agent/sizes"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	"github.com/pelorusdb/pelorus/internal/api/request"
@@ -198,6 +199,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	a.acks = &tailer.AckCheck{IsReplicated: a.isReplicated}
 	a.streamer = a.newStreamer()
 	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
+	a.sizes = sizes.New(a.db, a.log)
 	if err := a.setUpBackups(); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // maxSchemaTables limits the definitions in one response.
@@ -72,6 +74,18 @@ func describeSchema(ctx context.Context, c *dba.Conn, database string, only []st
 		}
 	}
 	return tables, nil
+}
+
+// otherSizes returns the sizes of the shard's databases other than the first.
+func (a *Agent) otherSizes(ctx context.Context) ([]*tabletv1.DatabaseSize, error) {
+	databases, err := a.topo.Databases(ctx, a.cfg.Keyspace)
+	if err != nil {
+		return nil, err
+	}
+	databases = slices.DeleteFunc(databases, func(d *topo.Database) bool {
+		return d.IsFirst() || !d.IsVisible() || !d.BelongsOn(a.cfg.Shard)
+	})
+	return a.sizes.Get(ctx, databases), nil
 }
 
 // currentSizes is listTables without MySQL's statistics cache, whose values can be a day old.

@@ -664,7 +664,7 @@ func executeError(err error) error {
 	return toRPCError(err)
 }
 
-// GetSchema describes the base tables and views of the keyspace's database.
+// GetSchema describes the base tables and views of a database.
 func (s *service) GetSchema(
 	ctx context.Context, req *connect.Request[tabletv1.GetSchemaRequest],
 ) (*connect.Response[tabletv1.GetSchemaResponse], error) {
@@ -678,6 +678,9 @@ func (s *service) GetSchema(
 		}
 		return err
 	})
+	if err == nil && req.Msg.GetOtherSizes() {
+		out.OtherSizes, err = s.agent.otherSizes(ctx)
+	}
 	if errors.Is(err, errTooManyTables) {
 		return nil, connect.NewError(connect.CodeResourceExhausted, err)
 	}

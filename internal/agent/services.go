@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/peers"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/agent/sizes"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/agent/unblock"
@@ -29,6 +30,7 @@ type services struct {
 	streamer *streamer.Streamer
 	// definitions serves `schema diff`.
 	definitions *definitions.Service
+	sizes       *sizes.Meter
 	backups     *backups.Service
 	// archiver is nil without backup storage.
 	archiver    *archiver.Archiver
@@ -53,7 +55,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
-		a.binlogs.Run, a.userLocksLoop, a.countersLoop,
+		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

@@ -48,7 +48,8 @@ type Server func(ctx context.Context, sql string) (Result, error)
 type Servers interface {
 	// Shards returns the names of the shards.
 	Shards() []string
-	// Records returns the shard that has a keyspace ID, with access to View and Procedure.
+	// Records returns the shard of the keyspace that has a keyspace ID, with access to View and
+	// Procedure. For a compact database, it need not be among Shards.
 	Records(keyspaceID []byte) Server
 	// Tables returns a shard with read access to the database's tables.
 	Tables(shard string) Server

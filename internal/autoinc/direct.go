@@ -17,6 +17,9 @@ const dialTimeout = 5 * time.Second
 type Primary struct {
 	Shard string
 	Addr  string // empty if the shard has no primary
+	// OnlyRecords is true if the shard lacks the database, which is compact. It can still have the
+	// counter of a table.
+	OnlyRecords bool
 }
 
 // Direct implements Servers without a gateway, for agents and control nodes. It connects to a
@@ -47,7 +50,9 @@ func NewDirect(login client.Config, primaries []Primary) (*Direct, error) {
 		if err != nil {
 			return nil, err
 		}
-		d.names = append(d.names, p.Shard)
+		if !p.OnlyRecords {
+			d.names = append(d.names, p.Shard)
+		}
 		d.shards[p.Shard] = &directShard{Primary: p, keys: keys}
 	}
 	return d, nil

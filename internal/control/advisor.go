@@ -29,7 +29,7 @@ func (s advisorService) SuggestVSchema(
 func (s advisorService) DiffSchema(
 	ctx context.Context, req *connect.Request[controlv1.DiffSchemaRequest],
 ) (*connect.Response[controlv1.DiffSchemaResponse], error) {
-	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
 	return respond(s.advisor.DiffSchema(ctx, req.Msg))

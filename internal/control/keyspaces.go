@@ -189,6 +189,18 @@ func (s *Server) keyspace(ctx context.Context, name string) (*topov1.Keyspace, e
 	return rec, err
 }
 
+// database reads a database that clients can use. The name of a keyspace stands for its first one.
+func (s *Server) database(ctx context.Context, name string) (*topo.Database, error) {
+	if err := topo.ValidateDatabaseName(name); err != nil {
+		return nil, err
+	}
+	d, err := s.Topo.Database(ctx, name)
+	if errors.Is(err, topo.ErrNotFound) || err == nil && !d.IsVisible() {
+		return nil, errcode.Wrap(errcode.RecordMissing, topo.ErrNotFound, "database", name)
+	}
+	return d, err
+}
+
 // UpdateKeyspace implements the API.
 func (s keyspaceService) UpdateKeyspace(
 	ctx context.Context, req *connect.Request[controlv1.UpdateKeyspaceRequest],

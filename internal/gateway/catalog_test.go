@@ -61,9 +61,15 @@ func (b *fixture) peerGateway(t *testing.T) *fixture {
 // peerGatewayWith is like peerGateway with another configuration.
 func (b *fixture) peerGatewayWith(t *testing.T, cfg Config) *fixture {
 	t.Helper()
+	return b.peerGatewayOn(t, cfg, b.gw.topo)
+}
+
+// peerGatewayOn is like peerGatewayWith for a gateway with its own connection to the topology.
+func (b *fixture) peerGatewayOn(t *testing.T, cfg Config, top *topo.Topo) *fixture {
+	t.Helper()
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
 		"127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
-	peer := &fixture{gw: newGateway(cfg, b.gw.creds, b.gw.topo, b.gw.log), addr: cfg.Listen, done: make(chan error, 1)}
+	peer := &fixture{gw: newGateway(cfg, b.gw.creds, top, b.gw.log), addr: cfg.Listen, done: make(chan error, 1)}
 	go func() { peer.done <- peer.gw.run(t.Context()) }()
 	t.Cleanup(func() { <-peer.done })
 	peer.waitReady(t)

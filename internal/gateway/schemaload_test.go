@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -11,9 +12,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
@@ -52,6 +55,80 @@ func TestSchemaLoad(t *testing.T) {
 	})
 }
 
+// TestSchemaLoadOfTenants checks that the databases of a shard do not cause work for each other.
+func TestSchemaLoadOfTenants(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := &loadFixture{fixture: newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})}
+		b.meter = tally.New(t, tally.Of(b.servers...)...)
+		const tenants = 10
+		var conns []*client.Conn
+		for i := range tenants {
+			name := fmt.Sprint("tenant", i)
+			b.addDatabase(t, name, "shop", 0x90, "")
+			conns = append(conns, b.dial(t, name))
+			mustExec(t, conns[i], "CREATE TABLE t (id int PRIMARY KEY)")
+		}
+		useAll := func(t *testing.T) {
+			for _, c := range conns {
+				expect(t, c, "SELECT COUNT(*) FROM t", "0")
+			}
+		}
+
+		t.Run("one poll for all", func(t *testing.T) {
+			// Each database first catches up with the DDL of the others.
+			for i := range tenants {
+				if err := b.gw.schemas.Reload(t.Context(), fmt.Sprint("tenant", i)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			var took time.Duration
+			busy := b.meter.Count(t, func() {
+				for began := time.Now(); took < quietPeriod; took = time.Since(began) {
+					useAll(t)
+					_ = retry.Sleep(t.Context(), 50*time.Millisecond) // the statements check the context
+				}
+			})
+			polls := 0
+			for _, s := range busy[1].Statements {
+				if strings.Contains(s.SQL, pollText) {
+					polls++
+				}
+			}
+			// A database that has become idle meanwhile asks once by itself.
+			if limit := int(took/time.Second) + 2 + tenants; polls > limit {
+				t.Errorf("the home was polled %d times in %v, want at most %d", polls, took, limit)
+			}
+			if n := serversAsked(busy[:1], "'tenant"); n > 0 {
+				t.Errorf("a shard without the databases was asked for them\n%v", busy)
+			}
+		})
+
+		tablet := b.primaryOf(t, 1)
+		b.announce(t, 1, tablet)
+		for i := range tenants {
+			awaitCatalog(t, "the versions", func() bool { return b.hasVersion(t, tablet, fmt.Sprint("tenant", i)) })
+		}
+		t.Run("DDL in one", func(t *testing.T) {
+			useAll(t)
+			before := b.gw.targets.Current()
+			changed := b.meter.Count(t, func() {
+				mustExec(t, conns[0], "ALTER TABLE t ADD a int")
+				run(t, b.direct(t, 1, "tenant0"), "ALTER TABLE t ADD b int")
+				awaitCatalog(t, "the change", func() bool {
+					useAll(t)
+					return b.schemaOf("tenant0").Table("t").Column("b") != nil
+				})
+			})
+			expectAsked(t, changed, 0, columnsText, "'tenant1'")
+			now := b.gw.targets.Current()
+			if now.Keeps("tenant0", before.Version) || !now.Keeps("tenant1", before.Version) {
+				t.Error("DDL must invalidate the plans of its own database, and no others")
+			}
+		})
+	})
+}
+
 // primaryOf returns the primary of shard i of "shop".
 func (b *loadFixture) primaryOf(t *testing.T, i int) *topov1.Tablet {
 	t.Helper()
@@ -68,10 +145,21 @@ func (b *loadFixture) announce(t *testing.T, i int, tablet *topov1.Tablet) (stop
 	t.Helper()
 	stop = provision.AnnounceSchema(t, b.servers[i], b.topo, tablet)
 	awaitCatalog(t, "the version", func() bool {
-		kv, err := b.topo.Get(t.Context(), topo.SchemaVersionsRange+"shop/"+tablet.GetAlias())
-		return err == nil && len(kv.Value) > 16 // a shorter one only says that the agent is still reading
+		return b.hasVersion(t, tablet, "shop")
 	})
 	return stop
+}
+
+// hasVersion reports whether an agent has announced the schema of a database in "shop".
+func (b *loadFixture) hasVersion(t *testing.T, tablet *topov1.Tablet, database string) (has bool) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	bus.WatchSchemaVersions(ctx, b.topo, "shop", func(all map[string]*bus.SchemaVersions) {
+		v := all[tablet.GetAlias()].Of(database)
+		has = v != nil && v.Summary != nil
+		cancel()
+	})
+	return has
 }
 
 // awaitIdle waits until a gateway follows no keyspace, and therefore has no metrics of one.

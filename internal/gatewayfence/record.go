@@ -141,29 +141,37 @@ func write(ctx context.Context, c *client.Conn, database string, generation, rep
 }
 
 // Export returns the records of a primary that is about to be replaced by other shards. c's account
-// must be able to read the sidecar database. Import stores them.
-func Export(ctx context.Context, c *client.Conn, into map[Key]uint64) error {
+// must be able to read the sidecar database.
+func Export(ctx context.Context, c *client.Conn) (map[Key]uint64, error) {
 	_, rows, err := c.QueryAll(ctx, "SELECT name, value FROM "+store+" WHERE "+isRecord+noLimit)
 	if err != nil {
-		return fmt.Errorf("read the required vschema generations: %w", err)
+		return nil, fmt.Errorf("read the required vschema generations: %w", err)
 	}
+	records := map[Key]uint64{}
 	for _, row := range rows {
-		key := Key(row[0].String())
-		generation, _ := strconv.ParseUint(row[1].String(), 10, 64) // 0 requires nothing
-		into[key] = max(into[key], generation)
+		records[Key(row[0].String())], _ = strconv.ParseUint(row[1].String(), 10, 64) // 0 requires nothing
 	}
-	return nil
+	return records, nil
 }
 
-// Import raises the records of a primary that does not serve yet, and which no fence therefore
-// writes. c's account must be able to write the sidecar database.
-func Import(ctx context.Context, c *client.Conn, records map[Key]uint64) error {
-	have := map[Key]uint64{}
-	if err := Export(ctx, c, have); err != nil {
+// Import raises the records of a primary to those of several others. Its shard must not be serving,
+// so that no fence writes them meanwhile. c's account must be able to write the sidecar database.
+func Import(ctx context.Context, c *client.Conn, exported []map[Key]uint64) error {
+	highest := map[Key]uint64{}
+	for _, records := range exported {
+		for key, generation := range records {
+			highest[key] = max(highest[key], generation)
+		}
+	}
+	if len(highest) == 0 {
+		return nil
+	}
+	have, err := Export(ctx, c)
+	if err != nil {
 		return err
 	}
 	var rows []string
-	for key, generation := range records {
+	for key, generation := range highest {
 		if generation > have[key] {
 			rows = append(rows, fmt.Sprintf("(x'%x', %d)", key, generation))
 		}

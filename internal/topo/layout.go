@@ -16,7 +16,8 @@ const MetaPrefix = "_meta/"
 // BusPrefix holds the keys of package bus.
 const BusPrefix = "bus/"
 
-// SchemaVersionsRange holds the keys of the bus that agents write. KEYSPACE/ALIAS follows it.
+// SchemaVersionsRange holds the keys of the bus that agents write. KEYSPACE/ALIAS follows it,
+// and then /PAGE in all but one key of an agent.
 const SchemaVersionsRange = BusPrefix + "schemas/"
 
 // ClusterVersionKey holds the cluster version; see package clusterversion.

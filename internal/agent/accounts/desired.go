@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -135,6 +136,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	app.grants = parseGrants(app.initial)
 	app.grants.execute(flavor.KillProcedure)
 	app.grants.execute(gatewayfence.WriteProcedure)
+	app.grants.execute(infoschema.SecondaryBodiesProcedure)
 	if table := fl.LockWaitsTable(); table != "" {
 		app.grants.on("performance_schema", table, grant.Select)
 	}

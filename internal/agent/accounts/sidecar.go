@@ -32,6 +32,7 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{redo.RecoveryProcedure, m.creds.DBA.User, redo.StepDefinition()},
 		{gatewayfence.ReadProcedure, flavor.CommitAccount, gatewayfence.ReadDefinition()},
 		{gatewayfence.WriteProcedure, m.creds.DBA.User, gatewayfence.WriteDefinition()},
+		{infoschema.SecondaryBodiesProcedure, m.creds.DBA.User, infoschema.SecondaryBodiesDefinition(m.creds.App.User)},
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
 	}
 	if m.desired.GuardLookups {

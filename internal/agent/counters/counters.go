@@ -1,4 +1,4 @@
-// Package counters keeps the AUTO_INCREMENT counters of a keyspace ahead of the rows on a primary,
+// Package counters keeps the AUTO_INCREMENT counters of a keyspace's databases ahead of the rows on a primary,
 // which streams and direct writes can store without a gateway. The agent polls only its own server,
 // and reports a table that has changed to the shard with its counter. It also creates the missing
 // counters of its own shard. See docs/design/counters.md.
@@ -27,9 +27,11 @@ import (
 )
 
 const (
-	// A poll reads up to pollTables tables, because the server must open each of them.
-	pollInterval = time.Second
-	pollTables   = 200
+	// A poll reads up to pollTables tables, because the server must open each of them. It takes a
+	// query for each of up to pollDatabases databases.
+	pollInterval  = time.Second
+	pollTables    = 200
+	pollDatabases = 20
 	// timeout limits a poll and a report.
 	timeout = 10 * time.Second
 	// backoff is how long reports skip a shard that has not responded in time.
@@ -54,7 +56,7 @@ type Config struct {
 func Run(ctx context.Context, cfg Config) {
 	for retry.Sleep(ctx, pollInterval) == nil {
 		if cfg.Active() {
-			r := &reporter{Config: cfg, schedules: map[string]*schedule{}, skipped: map[primary]time.Time{}}
+			r := &reporter{Config: cfg, schedules: map[tableName]*schedule{}, skipped: map[primary]time.Time{}}
 			r.run(ctx)
 		}
 	}
@@ -66,15 +68,19 @@ type primary struct {
 	term  uint64
 }
 
+type tableName struct{ database, table string }
+
+func nameOf(t *vschema.Table) tableName { return tableName{t.Database.Name, t.Name} }
+
 // reporter works for as long as its server stays writable.
 type reporter struct {
 	Config
 	conn      *client.Conn // for polls; nil after an error
 	view      *topo.KeyspaceView
 	vschemas  *vschema.Cluster
-	tables    []*vschema.Table // that may have a counter in this keyspace
+	tables    []*vschema.Table // that may have a counter in this keyspace, sorted by database
 	next      int              // index of the table at which the next poll starts
-	schedules map[string]*schedule
+	schedules map[tableName]*schedule
 	skipped   map[primary]time.Time // until when
 	failing   bool
 }
@@ -102,16 +108,19 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
-// setTables needs all vschemas, because a table that other keyspaces copy has a counter too.
+// setTables needs all vschemas, because a table that other databases copy has a counter too.
 func (r *reporter) setTables(inputs map[string]vschema.Input) {
 	r.vschemas, _ = r.vschemas.Recompile(inputs, "", 0) // no gateway writes to an invalid table
 	r.tables = nil
-	kept := map[string]*schedule{}
-	if db := r.vschemas.Database(r.Keyspace); constraint.Applies(db) {
+	kept := map[tableName]*schedule{}
+	for _, db := range r.vschemas.Databases() {
+		if db.Keyspace != r.Keyspace || !constraint.HasCounters(db) {
+			continue
+		}
 		for _, t := range db.Tables() {
 			if t.Source == nil {
 				r.tables = append(r.tables, t)
-				kept[t.Name] = cmp.Or(r.schedules[t.Name], new(schedule))
+				kept[nameOf(t)] = cmp.Or(r.schedules[nameOf(t)], new(schedule))
 			}
 		}
 	}
@@ -127,13 +136,38 @@ func (r *reporter) poll(ctx context.Context) error {
 	if r.next >= len(r.tables) {
 		r.next = 0
 	}
-	batch := r.tables[r.next:min(r.next+pollTables, len(r.tables))]
-	r.next += len(batch)
-	observed, err := r.observe(ctx, batch)
+	var failure error
+	for _, batch := range nextBatches(r.tables[r.next:]) {
+		r.next += len(batch)
+		// The two watches can be a moment apart.
+		if d := r.view.Databases[batch[0].Database.Name]; d != nil && d.BelongsOn(r.Shard) {
+			failure = cmp.Or(failure, r.pollDatabase(ctx, d, batch))
+		}
+	}
+	return failure
+}
+
+// nextBatches returns the first of the tables that one poll can read, grouped by database.
+func nextBatches(tables []*vschema.Table) (batches [][]*vschema.Table) {
+	tables = tables[:min(len(tables), pollTables)]
+	for len(tables) > 0 && len(batches) < pollDatabases {
+		n := 1
+		for n < len(tables) && tables[n].Database == tables[0].Database {
+			n++
+		}
+		batches = append(batches, tables[:n])
+		tables = tables[n:]
+	}
+	return batches
+}
+
+// pollDatabase is poll for some tables of one database.
+func (r *reporter) pollDatabase(ctx context.Context, d *topo.Database, batch []*vschema.Table) error {
+	observed, err := r.observe(ctx, d.DBName, batch)
 	if err != nil || len(observed) == 0 {
 		return err
 	}
-	servers, err := r.servers()
+	servers, err := r.servers(d)
 	if err != nil {
 		return err
 	}
@@ -149,11 +183,11 @@ func (r *reporter) poll(ctx context.Context) error {
 		if !found {
 			continue
 		}
-		o.shard = servers.Find(autoinc.KeyspaceID(r.database(), t.Name))
+		o.shard = servers.Find(autoinc.KeyspaceID(d.DBName, t.Name))
 		o.term = r.view.Shards[o.shard].GetTerm()
 		o.optOuts = [2]bool{t.AutoIncrement != nil, t.ShardLocal(vschema.AutoIncrement)}
 		to := primary{o.shard, o.term}
-		if r.schedules[t.Name].observe(o, now, delay()) && r.skipped[to].IsZero() {
+		if r.schedules[nameOf(t)].observe(o, now, delay()) && r.skipped[to].IsZero() {
 			due[to] = append(due[to], t)
 		}
 	}
@@ -162,9 +196,9 @@ func (r *reporter) poll(ctx context.Context) error {
 	for to, tables := range due {
 		for _, t := range tables {
 			limited, cancel := context.WithTimeout(ctx, timeout)
-			err := r.report(limited, servers, t, to.shard)
+			err := r.report(limited, servers, d.DBName, t, to.shard)
 			cancel()
-			r.schedules[t.Name].finish(err == nil, time.Now(), delay())
+			r.schedules[nameOf(t)].finish(err == nil, time.Now(), delay())
 			// The agent of the counter's shard is about to create it.
 			if !errors.Is(err, autoinc.ErrNoCounter) {
 				failure = cmp.Or(failure, err)
@@ -180,10 +214,10 @@ func (r *reporter) poll(ctx context.Context) error {
 	return failure
 }
 
-func (r *reporter) database() string { return cmp.Or(r.view.Record.GetDbName(), r.Keyspace) }
-
 // observe reads those of the tables that have an AUTO_INCREMENT column from the local server.
-func (r *reporter) observe(ctx context.Context, tables []*vschema.Table) (map[string]observation, error) {
+func (r *reporter) observe(
+	ctx context.Context, dbName string, tables []*vschema.Table,
+) (map[string]observation, error) {
 	names := make([]string, len(tables))
 	for i, t := range tables {
 		names[i] = value.String(t.Name)
@@ -199,7 +233,7 @@ func (r *reporter) observe(ctx context.Context, tables []*vschema.Table) (map[st
 		r.conn = conn
 	}
 	_, rows, err := r.conn.QueryAll(ctx, "SELECT TABLE_NAME, AUTO_INCREMENT, UPDATE_TIME "+
-		"FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+value.String(r.database())+
+		"FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+value.String(dbName)+
 		" AND TABLE_NAME IN ("+strings.Join(names, ", ")+")")
 	if err != nil {
 		r.disconnect()
@@ -222,14 +256,14 @@ func (r *reporter) disconnect() {
 }
 
 // servers returns access to the serving primaries.
-func (r *reporter) servers() (*autoinc.Direct, error) {
+func (r *reporter) servers(d *topo.Database) (*autoinc.Direct, error) {
 	var primaries []autoinc.Primary
 	for _, name := range slices.Sorted(maps.Keys(r.view.Shards)) {
 		shard := r.view.Shards[name]
 		if !shard.GetServing() {
 			continue
 		}
-		p := autoinc.Primary{Shard: name}
+		p := autoinc.Primary{Shard: name, OnlyRecords: !d.BelongsOn(name)}
 		if tablet := r.view.Tablets[shard.GetPrimary()]; tablet != nil {
 			p.Addr = topo.ServerAddr(tablet)
 		}
@@ -239,8 +273,10 @@ func (r *reporter) servers() (*autoinc.Direct, error) {
 }
 
 // report makes a table's counter, which is on counterShard, follow this shard.
-func (r *reporter) report(ctx context.Context, servers *autoinc.Direct, t *vschema.Table, counterShard string) error {
-	table := autoinc.Table{Database: r.Keyspace, DBName: r.database(), Name: t.Name, Servers: servers}
+func (r *reporter) report(
+	ctx context.Context, servers *autoinc.Direct, dbName string, t *vschema.Table, counterShard string,
+) error {
+	table := autoinc.Table{Database: t.Database.Name, DBName: dbName, Name: t.Name, Servers: servers}
 	if err := table.Describe(ctx, r.Shard); err != nil || table.Column == "" {
 		return err
 	}

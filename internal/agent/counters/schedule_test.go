@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 func TestSchedule(t *testing.T) {
@@ -40,6 +42,26 @@ func TestSchedule(t *testing.T) {
 		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: reports at %v, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestNextBatches(t *testing.T) {
+	tablesOf := func(databases, each int) (tables []*vschema.Table) {
+		for range databases {
+			db := new(vschema.Database)
+			for range each {
+				tables = append(tables, &vschema.Table{Database: db})
+			}
+		}
+		return tables
+	}
+	for _, c := range []struct{ databases, each, batches, last int }{
+		{1, 3, 1, 3}, {1, 1000, 1, pollTables}, {2000, 1, pollDatabases, 1}, {2000, 30, 7, 20},
+	} {
+		got := nextBatches(tablesOf(c.databases, c.each))
+		if len(got) != c.batches || len(got[len(got)-1]) != c.last {
+			t.Errorf("%+v: got %d batches, the last with %d tables", c, len(got), len(got[len(got)-1]))
 		}
 	}
 }

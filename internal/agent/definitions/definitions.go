@@ -1,4 +1,4 @@
-// Package definitions reads the CREATE statements of a keyspace, and has the server normalize those
+// Package definitions reads the CREATE statements of a database, and has the server normalize those
 // of a schema file.
 //
 // A file runs in a scratch database, outside the binlog, under a temporary account that has
@@ -8,6 +8,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -51,7 +52,7 @@ type Service struct {
 	scratch  chan struct{} // holds a token while the scratch database is in use
 }
 
-// New creates a Service. database returns the name of the keyspace's database.
+// New creates a Service. database returns the name of the keyspace's first database.
 func New(db *dba.DB, keyspace string, database func() string, log *slog.Logger) *Service {
 	return &Service{db: db, keyspace: keyspace, database: database, log: log, scratch: make(chan struct{}, 1)}
 }
@@ -96,14 +97,16 @@ func (s *Service) ReadDefinitions(
 	ctx context.Context, req *connect.Request[tabletv1.ReadDefinitionsRequest],
 ) (*connect.Response[tabletv1.ReadDefinitionsResponse], error) {
 	out := new(tabletv1.ReadDefinitionsResponse)
+	dbName := cmp.Or(req.Msg.GetDatabase(), s.database())
+	clientName := cmp.Or(req.Msg.GetClientDatabase(), s.keyspace)
 	err := s.db.Session(ctx, func(c *dba.Conn) error {
 		fl, _, err := flavor.Detect(c.Version())
 		if err != nil {
 			return err
 		}
 		out.ServerVersion = new(c.Version())
-		if out.Current, err = read(ctx, c, s.database()); err == nil && req.Msg.File != nil {
-			out.File, err = s.normalize(ctx, c, fl, req.Msg.GetFile())
+		if out.Current, err = read(ctx, c, dbName); err == nil && req.Msg.File != nil {
+			out.File, err = s.normalize(ctx, c, fl, req.Msg.GetFile(), clientName, dbName)
 		}
 		return err
 	})
@@ -117,12 +120,12 @@ func (s *Service) ReadDefinitions(
 }
 
 // normalize loads a file into the scratch database and reads it back. admin's default database must
-// be the keyspace's.
+// be the one that the file describes, and names are those by which it may refer to that.
 func (s *Service) normalize(
-	ctx context.Context, admin *dba.Conn, fl *flavor.Flavor, file string,
+	ctx context.Context, admin *dba.Conn, fl *flavor.Flavor, file string, names ...string,
 ) (out *tabletv1.Definitions, err error) {
 	mode := parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()}
-	statements, err := schemadiff.ParseFile(file, mode, s.keyspace, s.database())
+	statements, err := schemadiff.ParseFile(file, mode, names...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errFile, err)
 	}

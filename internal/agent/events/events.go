@@ -31,6 +31,9 @@ const (
 	interval = time.Second
 	// restInterval is the time between two reads of the events of a primary that has none.
 	restInterval = 30 * time.Second
+	// pausePerEvent times the number of events is the least time between two reads of them. A server
+	// with thousands of databases can have many thousands.
+	pausePerEvent = time.Millisecond
 	// queryTimeout bounds the reads of a pass, and stopping the scheduler.
 	queryTimeout = 10 * time.Second
 )
@@ -69,7 +72,8 @@ type Manager struct {
 	// traced caches the results of binlog searches. Only Run uses it.
 	traced map[event]status
 	// settler spaces the passes over a primary that has no events. Only Run uses it.
-	settler retry.Settler[uint64]
+	settler    retry.Settler[uint64]
+	nextReadAt time.Time
 }
 
 // errNotPrimary ends a pass during which the server lost its role.
@@ -170,6 +174,9 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if scheduler == "DISABLED" || nothingToInherit {
 		return nil
 	}
+	if time.Now().Before(m.nextReadAt) && scheduler == "ON" {
+		return nil
+	}
 	if !m.settler.Due(m.cfg.Changes(), time.Now()) && scheduler == "ON" {
 		return nil
 	}
@@ -181,6 +188,7 @@ func (m *Manager) reconcile(ctx context.Context, fl *flavor.Flavor, mode Mode) e
 	if err != nil {
 		return err
 	}
+	m.nextReadAt = time.Now().Add(time.Duration(len(events)) * pausePerEvent)
 	// An event changes its own status when it completes, which no statement counter shows.
 	if len(events) > 0 || len(records) > 0 {
 		m.settler.Disturb()

@@ -78,42 +78,49 @@ func (e event) alter(s status) string {
 	return "ALTER DEFINER = " + definer + " EVENT " + e.quoted + " " + string(s)
 }
 
+// maxEvents limits the events of all databases on a server. Their records still fit into one
+// statement.
+const maxEvents = 100_000
+
 // readEvents lists the events of all databases that match an optional WHERE clause.
 func readEvents(ctx context.Context, db *dba.DB, where string) ([]event, error) {
-	res, err := db.Query(ctx, "SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
+	var out []event
+	err := db.EachRow(ctx, "SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
 		" ABS(UNIX_TIMESTAMP() - UNIX_TIMESTAMP(LAST_ALTERED)) > 1, DEFINER, CHARACTER_SET_CLIENT,"+
-		" COLLATION_CONNECTION FROM information_schema.EVENTS"+where)
+		" COLLATION_CONNECTION FROM information_schema.EVENTS"+where+fmt.Sprint(" LIMIT ", maxEvents+1),
+		func(row []string) {
+			e := event{
+				name: newName(row[0], row[1]), status: replicaSide,
+				quoted:  value.Ident(row[0]) + "." + value.Ident(row[1]),
+				altered: row[3], settled: row[4] == "1",
+				definer: row[5], charset: row[6], collation: row[7],
+			}
+			switch row[2] {
+			case "ENABLED":
+				e.status = enabled
+			case "DISABLED":
+				e.status = disabled
+			}
+			out = append(out, e)
+		})
 	if err != nil {
 		return nil, fmt.Errorf("list events: %w", err)
 	}
-	if res.Truncated {
-		return nil, fmt.Errorf("list events: the server has more than the supported %d", dba.MaxRows)
-	}
-	out := make([]event, len(res.Rows))
-	for i := range out {
-		out[i] = event{
-			name: newName(res.Text(i, 0), res.Text(i, 1)), status: replicaSide,
-			quoted:  value.Ident(res.Text(i, 0)) + "." + value.Ident(res.Text(i, 1)),
-			altered: res.Text(i, 3), settled: res.Text(i, 4) == "1",
-			definer: res.Text(i, 5), charset: res.Text(i, 6), collation: res.Text(i, 7),
-		}
-		switch res.Text(i, 2) {
-		case "ENABLED":
-			out[i].status = enabled
-		case "DISABLED":
-			out[i].status = disabled
-		}
+	if len(out) > maxEvents {
+		return nil, fmt.Errorf("list events: the server has more than the supported %d", maxEvents)
 	}
 	return out, nil
 }
 
 // readRecords returns all records by key.
 func readRecords(ctx context.Context, db *dba.DB) (map[string]string, error) {
-	res, err := db.Query(ctx, "SELECT name, value FROM "+recordTable+" WHERE name LIKE '"+keyPrefix+"%'")
+	records := map[string]string{}
+	err := db.EachRow(ctx, "SELECT name, value FROM "+recordTable+" WHERE name LIKE '"+keyPrefix+"%'",
+		func(row []string) { records[row[0]] = row[1] })
 	if err != nil {
 		return nil, fmt.Errorf("read the recorded status of events: %w", err)
 	}
-	return res.Pairs(), nil
+	return records, nil
 }
 
 // recordUpdates returns the statements that make the records match the events.

@@ -30,13 +30,16 @@ func (b *binlogTail) read(visit func(*event.Query)) error {
 		return err
 	}
 	at := slices.Index(files.Paths, b.path)
+	var errs []error
 	if at < 0 { // this is the first call, or the file was purged
+		if b.path != "" {
+			errs = append(errs, fmt.Errorf("%s was purged before it had been read", b.path))
+		}
 		at = len(files.Paths) - 1
 		// The size of a file need not be the end of an event, so the reading starts at its
 		// beginning.
 		visit = func(*event.Query) {}
 	}
-	var errs []error
 	for _, path := range files.Paths[at:] {
 		if path != b.path {
 			*b = binlogTail{index: b.index, path: path}

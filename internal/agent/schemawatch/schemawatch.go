@@ -1,4 +1,4 @@
-// Package schemawatch watches the schema on a primary and announces its version, so that gateways
+// Package schemawatch watches the schemas on a primary and announces their versions, so that gateways
 // need not poll the server. See docs/design/schema-catalog.md.
 package schemawatch
 
@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"log/slog"
+	"maps"
 	"math"
 	"sync"
 	"time"
@@ -25,19 +26,12 @@ const (
 	// behindAfter is how long a change may wait or take to read before gateways are told so.
 	behindAfter = 2 * time.Second
 
-	// An update adds costFactor times its duration to a backlog, which shrinks in real time.
-	// Updates wait while it exceeds restBacklog, and so use at most a tenth of one server
-	// connection.
-	costFactor  = 10
-	restBacklog = 20 * time.Second
-	maxBacklog  = time.Minute
-
 	// spacingPerShard times the number of shards is the least time between two announcements of an
 	// agent. A keyspace thus writes 200 a second under continuous DDL, up to 1,000 shards.
 	// maxSpacing and behindAfter together must stay below bus.VersionDelay.
 	spacingPerShard = 5 * time.Millisecond
 	maxSpacing      = 5 * time.Second
-	// baselineSpacing applies instead if the schema is the same, as after DDL in another database.
+	// baselineSpacing applies instead if the schemas are the same, as after a statement that failed.
 	baselineSpacing = 10 * time.Second
 )
 
@@ -47,7 +41,8 @@ type Server struct {
 	Primary    bool
 	Responding bool
 	MariaDB    bool
-	Database   string
+	// Database is the name of the keyspace's first database on the server.
+	Database string
 	// Counters are from the agent's last status, or nil.
 	Counters *shardschema.Counters
 }
@@ -74,24 +69,44 @@ type watcher struct {
 	state state
 }
 
-// state is what is known about the schema. The zero value stands for a server that is not watched.
+// state is what is known about the schemas. The zero value stands for a server that is not watched.
 type state struct {
-	summary  *shardschema.Summary
-	baseline shardschema.Baseline
+	databases []databaseState
+	baseline  shardschema.Baseline
 	// checkedAt is the time of the last check that found no error.
 	checkedAt time.Time
-	// outdatedSince is when a change was noticed that summary lacks, or zero.
-	outdatedSince time.Time
-	// reading is true during an update, unless the previous attempt has failed.
-	reading bool
+	// readingSince is when the running reads began, unless the previous attempt has failed.
+	readingSince time.Time
 }
 
-// version returns what to announce, or false if gateways must watch the server themselves.
-func (s state) version(now time.Time) (_ bus.SchemaVersion, ok bool) {
-	watching := s.reading || now.Sub(s.checkedAt) < blindTimeout
-	behind := !s.outdatedSince.IsZero() && now.Sub(s.outdatedSince) > behindAfter
-	v := bus.SchemaVersion{Summary: s.summary, Baseline: s.baseline, Behind: behind}
-	return v, watching && (s.summary != nil || behind)
+type databaseState struct {
+	name string
+	progress
+}
+
+// versions returns what to announce, or nil if gateways must watch the server themselves.
+func (s state) versions(now time.Time) *bus.SchemaVersions {
+	isLong := func(since time.Time) bool { return !since.IsZero() && now.Sub(since) > behindAfter }
+	if s.readingSince.IsZero() && now.Sub(s.checkedAt) >= blindTimeout {
+		return nil
+	}
+	v := &bus.SchemaVersions{
+		Databases: make(map[string]*bus.SchemaVersion, len(s.databases)), Baseline: s.baseline,
+		Behind: isLong(s.readingSince),
+	}
+	for _, d := range s.databases {
+		switch {
+		case d.isUnknown(now):
+			v.Databases[d.name] = nil
+		case d.summary != nil:
+			v.Databases[d.name] = &bus.SchemaVersion{Summary: d.summary, Behind: isLong(d.outdatedSince)}
+		}
+	}
+	// A short first read is not worth a write of its own.
+	if len(v.Databases) == 0 && !v.Behind {
+		return nil
+	}
+	return v
 }
 
 // Run announces the schema's version for as long as the server is the primary, until ctx is done.
@@ -114,23 +129,26 @@ func (w *watcher) change(f func(*state)) {
 	f(&w.state)
 }
 
-// watch follows the schema until the server is no longer the primary of the same database.
+// watch follows the schemas until the server is no longer the primary with the same first database.
 func (w *watcher) watch(ctx context.Context, server Server) {
-	f := &follower{
-		db: w.DB, database: server.Database, mariaDB: server.MariaDB, log: w.Log,
-		lastLogged: map[uint32]shardschema.Changes{},
-	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	databases := w.Topo.WatchDatabases(ctx, w.Keyspace)
+	f := newFollower(w.DB, server.Database, server.MariaDB, w.Log)
 	backoff := retry.Backoff{Min: checkInterval, Max: 10 * time.Second}
-	var backlogUntil time.Time
 	failures := 0
-	for server.Primary && server.Database == f.database {
+	for server.Primary && server.Database == f.first {
+		select {
+		case all := <-databases:
+			f.setDatabases(secondaryNames(all, w.Shard))
+		default:
+		}
 		pause := retry.UntilTick(checkInterval)
 		if !server.Responding {
 			f.observed = nil // it may come back with other settings and the same counters
-		} else if err := w.check(ctx, f, server, &backlogUntil, failures > 0); err != nil {
+		} else if err := w.check(ctx, f, server, failures > 0); err != nil {
 			failures++
 			pause = backoff.Delay(failures)
-			// A table that is dropped during a read causes a single failure.
 			if failures == 3 && ctx.Err() == nil {
 				w.Log.Warn("cannot read the schema; gateways poll the server meanwhile", "error", err)
 			}
@@ -144,8 +162,19 @@ func (w *watcher) watch(ctx context.Context, server Server) {
 	}
 }
 
-// check updates the state if the schema has changed.
-func (w *watcher) check(ctx context.Context, f *follower, server Server, backlogUntil *time.Time, failing bool) error {
+// secondaryNames returns the names on the server of a shard's databases other than the first. An
+// adopted server may have more, which are none of the agent's concern.
+func secondaryNames(databases map[string]*topo.Database, shard string) (names []string) {
+	for _, d := range databases {
+		if !d.IsFirst() && d.IsVisible() && d.BelongsOn(shard) {
+			names = append(names, d.DBName)
+		}
+	}
+	return names
+}
+
+// check updates the state with the schemas that have changed.
+func (w *watcher) check(ctx context.Context, f *follower, server Server, failing bool) error {
 	if w.Local && f.binlog == nil {
 		locating, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
@@ -155,46 +184,35 @@ func (w *watcher) check(ctx context.Context, f *follower, server Server, backlog
 		}
 		f.binlog = &binlogTail{index: index}
 	}
-	outdated, err := f.needsUpdate(ctx, server.Counters, time.Now())
-	if err != nil {
+	if err := f.notice(ctx, server.Counters, time.Now()); err != nil {
 		return err
 	}
-	began := time.Now()
-	mustRest := backlogUntil.Sub(began) > restBacklog
-	w.change(func(s *state) {
+	now := time.Now()
+	next := state{checkedAt: now}
+	if due := f.due(now); len(due) > 0 {
+		next.databases, next.baseline = f.states(now)
+		next.readingSince = now
+		// Reads that keep failing must let the versions lapse.
 		if !failing {
-			s.checkedAt = began
+			w.change(func(s *state) { *s = next })
 		}
-		if !outdated {
-			s.outdatedSince = time.Time{}
-		} else if s.outdatedSince.IsZero() {
-			s.outdatedSince = began
+		if err := f.read(ctx, due); err != nil {
+			w.change(func(s *state) { s.readingSince = time.Time{} })
+			return err
 		}
-		s.reading = outdated && !mustRest && !failing
-	})
-	if !outdated || mustRest {
-		return nil
+		defer w.wakeUp()
+		next = state{checkedAt: time.Now()}
 	}
+	next.databases, next.baseline = f.states(next.checkedAt)
+	w.change(func(s *state) { *s = next })
+	return nil
+}
 
-	before := f.schema
-	if err := f.update(ctx); err != nil {
-		w.change(func(s *state) { s.reading = false })
-		return err
-	}
-	backlog := max(time.Until(*backlogUntil), 0) + costFactor*time.Since(began)
-	*backlogUntil = time.Now().Add(min(backlog, maxBacklog))
-	w.change(func(s *state) {
-		summary := s.summary
-		if summary == nil || f.schema != before {
-			summary = f.schema.Summary()
-		}
-		*s = state{summary: summary, baseline: f.baseline, checkedAt: time.Now()}
-	})
+func (w *watcher) wakeUp() {
 	select {
 	case w.updated <- struct{}{}:
 	default:
 	}
-	return nil
 }
 
 // announce keeps the version in etcd equal to the state until ctx is done.
@@ -203,7 +221,7 @@ func (w *watcher) announce(ctx context.Context) {
 	// Gateways then take over at once, and not when the lease expires.
 	defer publisher.Withdraw(context.WithoutCancel(ctx))
 	spacing := spacingOf(w.Shard)
-	var published *bus.SchemaVersion
+	var published *bus.SchemaVersions
 	var publishedAt time.Time
 	for failing := false; ; {
 		select {
@@ -213,17 +231,17 @@ func (w *watcher) announce(ctx context.Context) {
 			return
 		}
 		w.mu.Lock()
-		v, ok := w.state.version(time.Now())
+		v := w.state.versions(time.Now())
 		w.mu.Unlock()
 
 		var err error
 		switch {
-		case !ok:
+		case v == nil:
 			publisher.Withdraw(ctx)
 			published = nil
-		case published == nil || isDue(*published, v, time.Since(publishedAt), spacing):
+		case published == nil || isDue(published, v, time.Since(publishedAt), spacing):
 			err = publisher.Publish(ctx, v)
-			published = &v
+			published = v
 			publishedAt = time.Now()
 		default:
 			err = publisher.Renew(ctx)
@@ -239,15 +257,10 @@ func (w *watcher) announce(ctx context.Context) {
 	}
 }
 
-// isDue reports whether next must replace a version that was published age ago.
-func isDue(published, next bus.SchemaVersion, age, spacing time.Duration) bool {
-	fingerprint := func(v bus.SchemaVersion) uint64 {
-		if v.Summary == nil {
-			return 0
-		}
-		return v.Summary.Fingerprint
-	}
-	if fingerprint(published) != fingerprint(next) || published.Behind != next.Behind {
+// isDue reports whether next must replace the versions that were published age ago.
+func isDue(published, next *bus.SchemaVersions, age, spacing time.Duration) bool {
+	sameSchemas := maps.EqualFunc(published.Databases, next.Databases, (*bus.SchemaVersion).Equal)
+	if !sameSchemas || published.Behind != next.Behind {
 		return age >= spacing
 	}
 	// From an outdated baseline, a gateway that takes over would read the whole schema. Created

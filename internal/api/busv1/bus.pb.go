@@ -752,17 +752,18 @@ func (x *FenceReply) GetConnections() map[string]*FenceReply_Connections {
 // SchemaChange is answered once the gateway has processed it. The Go type bus.SchemaChange
 // describes the fields.
 type SchemaChange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	Shard         *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
-	Verb          *string                `protobuf:"bytes,3,opt,name=verb" json:"verb,omitempty"`
-	Object        *string                `protobuf:"bytes,4,opt,name=object" json:"object,omitempty"`
-	Names         []string               `protobuf:"bytes,5,rep,name=names" json:"names,omitempty"`
-	Succeeded     *bool                  `protobuf:"varint,6,opt,name=succeeded" json:"succeeded,omitempty"`
-	Phase         *string                `protobuf:"bytes,7,opt,name=phase" json:"phase,omitempty"`
-	AllSwapped    *bool                  `protobuf:"varint,8,opt,name=all_swapped,json=allSwapped" json:"all_swapped,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace       *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Shard          *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
+	Verb           *string                `protobuf:"bytes,3,opt,name=verb" json:"verb,omitempty"`
+	Object         *string                `protobuf:"bytes,4,opt,name=object" json:"object,omitempty"`
+	Names          []string               `protobuf:"bytes,5,rep,name=names" json:"names,omitempty"`
+	Succeeded      *bool                  `protobuf:"varint,6,opt,name=succeeded" json:"succeeded,omitempty"`
+	Phase          *string                `protobuf:"bytes,7,opt,name=phase" json:"phase,omitempty"`
+	AllSwapped     *bool                  `protobuf:"varint,8,opt,name=all_swapped,json=allSwapped" json:"all_swapped,omitempty"`
+	OtherDatabases []string               `protobuf:"bytes,9,rep,name=other_databases,json=otherDatabases" json:"other_databases,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SchemaChange) Reset() {
@@ -851,31 +852,40 @@ func (x *SchemaChange) GetAllSwapped() bool {
 	return false
 }
 
-// SchemaVersion is what the agent of a primary knows about its server's schema. It is not a request,
-// but the value of the agent's key. The Go type bus.SchemaVersion describes the fields.
-type SchemaVersion struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Summary       *SchemaVersion_Summary  `protobuf:"bytes,1,opt,name=summary" json:"summary,omitempty"`
-	Baseline      *SchemaVersion_Baseline `protobuf:"bytes,2,opt,name=baseline" json:"baseline,omitempty"`
-	Behind        *bool                   `protobuf:"varint,3,opt,name=behind" json:"behind,omitempty"`
+func (x *SchemaChange) GetOtherDatabases() []string {
+	if x != nil {
+		return x.OtherDatabases
+	}
+	return nil
+}
+
+// SchemaVersions is a part of what the agent of a primary knows about its server's schemas. It is not
+// a request, but the value of one of the agent's keys. The Go type bus.SchemaVersions describes the
+// fields.
+type SchemaVersions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The tablet's own key has these two, and each page has some of the databases.
+	Baseline      *SchemaVersions_Baseline   `protobuf:"bytes,1,opt,name=baseline" json:"baseline,omitempty"`
+	Behind        *bool                      `protobuf:"varint,2,opt,name=behind" json:"behind,omitempty"`
+	Databases     []*SchemaVersions_Database `protobuf:"bytes,3,rep,name=databases" json:"databases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SchemaVersion) Reset() {
-	*x = SchemaVersion{}
+func (x *SchemaVersions) Reset() {
+	*x = SchemaVersions{}
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SchemaVersion) String() string {
+func (x *SchemaVersions) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SchemaVersion) ProtoMessage() {}
+func (*SchemaVersions) ProtoMessage() {}
 
-func (x *SchemaVersion) ProtoReflect() protoreflect.Message {
+func (x *SchemaVersions) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -887,30 +897,30 @@ func (x *SchemaVersion) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SchemaVersion.ProtoReflect.Descriptor instead.
-func (*SchemaVersion) Descriptor() ([]byte, []int) {
+// Deprecated: Use SchemaVersions.ProtoReflect.Descriptor instead.
+func (*SchemaVersions) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *SchemaVersion) GetSummary() *SchemaVersion_Summary {
-	if x != nil {
-		return x.Summary
-	}
-	return nil
-}
-
-func (x *SchemaVersion) GetBaseline() *SchemaVersion_Baseline {
+func (x *SchemaVersions) GetBaseline() *SchemaVersions_Baseline {
 	if x != nil {
 		return x.Baseline
 	}
 	return nil
 }
 
-func (x *SchemaVersion) GetBehind() bool {
+func (x *SchemaVersions) GetBehind() bool {
 	if x != nil && x.Behind != nil {
 		return *x.Behind
 	}
 	return false
+}
+
+func (x *SchemaVersions) GetDatabases() []*SchemaVersions_Database {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
 }
 
 // Database is described by the Go type gatewayfence.Change.
@@ -1043,7 +1053,7 @@ func (x *FenceReply_Connections) GetIds() []uint32 {
 	return nil
 }
 
-type SchemaVersion_Summary struct {
+type SchemaVersions_Summary struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Fingerprint   *uint64                `protobuf:"fixed64,1,opt,name=fingerprint" json:"fingerprint,omitempty"`
 	Database      *uint64                `protobuf:"fixed64,2,opt,name=database" json:"database,omitempty"`
@@ -1053,20 +1063,20 @@ type SchemaVersion_Summary struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SchemaVersion_Summary) Reset() {
-	*x = SchemaVersion_Summary{}
+func (x *SchemaVersions_Summary) Reset() {
+	*x = SchemaVersions_Summary{}
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SchemaVersion_Summary) String() string {
+func (x *SchemaVersions_Summary) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SchemaVersion_Summary) ProtoMessage() {}
+func (*SchemaVersions_Summary) ProtoMessage() {}
 
-func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
+func (x *SchemaVersions_Summary) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1078,40 +1088,40 @@ func (x *SchemaVersion_Summary) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SchemaVersion_Summary.ProtoReflect.Descriptor instead.
-func (*SchemaVersion_Summary) Descriptor() ([]byte, []int) {
+// Deprecated: Use SchemaVersions_Summary.ProtoReflect.Descriptor instead.
+func (*SchemaVersions_Summary) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 0}
 }
 
-func (x *SchemaVersion_Summary) GetFingerprint() uint64 {
+func (x *SchemaVersions_Summary) GetFingerprint() uint64 {
 	if x != nil && x.Fingerprint != nil {
 		return *x.Fingerprint
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Summary) GetDatabase() uint64 {
+func (x *SchemaVersions_Summary) GetDatabase() uint64 {
 	if x != nil && x.Database != nil {
 		return *x.Database
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Summary) GetRoutines() uint64 {
+func (x *SchemaVersions_Summary) GetRoutines() uint64 {
 	if x != nil && x.Routines != nil {
 		return *x.Routines
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Summary) GetBuckets() []uint32 {
+func (x *SchemaVersions_Summary) GetBuckets() []uint32 {
 	if x != nil {
 		return x.Buckets
 	}
 	return nil
 }
 
-type SchemaVersion_Baseline struct {
+type SchemaVersions_Baseline struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Started       *int64                 `protobuf:"varint,1,opt,name=started" json:"started,omitempty"`
 	Creates       *uint64                `protobuf:"varint,2,opt,name=creates" json:"creates,omitempty"`
@@ -1121,20 +1131,20 @@ type SchemaVersion_Baseline struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SchemaVersion_Baseline) Reset() {
-	*x = SchemaVersion_Baseline{}
+func (x *SchemaVersions_Baseline) Reset() {
+	*x = SchemaVersions_Baseline{}
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SchemaVersion_Baseline) String() string {
+func (x *SchemaVersions_Baseline) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SchemaVersion_Baseline) ProtoMessage() {}
+func (*SchemaVersions_Baseline) ProtoMessage() {}
 
-func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
+func (x *SchemaVersions_Baseline) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1146,37 +1156,98 @@ func (x *SchemaVersion_Baseline) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SchemaVersion_Baseline.ProtoReflect.Descriptor instead.
-func (*SchemaVersion_Baseline) Descriptor() ([]byte, []int) {
+// Deprecated: Use SchemaVersions_Baseline.ProtoReflect.Descriptor instead.
+func (*SchemaVersions_Baseline) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 1}
 }
 
-func (x *SchemaVersion_Baseline) GetStarted() int64 {
+func (x *SchemaVersions_Baseline) GetStarted() int64 {
 	if x != nil && x.Started != nil {
 		return *x.Started
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Baseline) GetCreates() uint64 {
+func (x *SchemaVersions_Baseline) GetCreates() uint64 {
 	if x != nil && x.Creates != nil {
 		return *x.Creates
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Baseline) GetAlters() uint64 {
+func (x *SchemaVersions_Baseline) GetAlters() uint64 {
 	if x != nil && x.Alters != nil {
 		return *x.Alters
 	}
 	return 0
 }
 
-func (x *SchemaVersion_Baseline) GetListed() int64 {
+func (x *SchemaVersions_Baseline) GetListed() int64 {
 	if x != nil && x.Listed != nil {
 		return *x.Listed
 	}
 	return 0
+}
+
+// Database has an unknown version if it has no summary and is not behind.
+type SchemaVersions_Database struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Name          *string                 `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Summary       *SchemaVersions_Summary `protobuf:"bytes,2,opt,name=summary" json:"summary,omitempty"`
+	Behind        *bool                   `protobuf:"varint,3,opt,name=behind" json:"behind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SchemaVersions_Database) Reset() {
+	*x = SchemaVersions_Database{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SchemaVersions_Database) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SchemaVersions_Database) ProtoMessage() {}
+
+func (x *SchemaVersions_Database) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SchemaVersions_Database.ProtoReflect.Descriptor instead.
+func (*SchemaVersions_Database) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 2}
+}
+
+func (x *SchemaVersions_Database) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *SchemaVersions_Database) GetSummary() *SchemaVersions_Summary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+func (x *SchemaVersions_Database) GetBehind() bool {
+	if x != nil && x.Behind != nil {
+		return *x.Behind
+	}
+	return false
 }
 
 var File_pelorus_bus_v1_bus_proto protoreflect.FileDescriptor
@@ -1244,7 +1315,7 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x03ids\x18\x01 \x03(\rR\x03ids\x1af\n" +
 	"\x10ConnectionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12<\n" +
-	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\xd7\x01\n" +
+	"\x05value\x18\x02 \x01(\v2&.pelorus.bus.v1.FenceReply.ConnectionsR\x05value:\x028\x01\"\x80\x02\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
@@ -1254,11 +1325,12 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\tsucceeded\x18\x06 \x01(\bR\tsucceeded\x12\x14\n" +
 	"\x05phase\x18\a \x01(\tR\x05phase\x12\x1f\n" +
 	"\vall_swapped\x18\b \x01(\bR\n" +
-	"allSwapped\"\x9b\x03\n" +
-	"\rSchemaVersion\x12?\n" +
-	"\asummary\x18\x01 \x01(\v2%.pelorus.bus.v1.SchemaVersion.SummaryR\asummary\x12B\n" +
-	"\bbaseline\x18\x02 \x01(\v2&.pelorus.bus.v1.SchemaVersion.BaselineR\bbaseline\x12\x16\n" +
-	"\x06behind\x18\x03 \x01(\bR\x06behind\x1a}\n" +
+	"allSwapped\x12'\n" +
+	"\x0fother_databases\x18\t \x03(\tR\x0eotherDatabases\"\x9d\x04\n" +
+	"\x0eSchemaVersions\x12C\n" +
+	"\bbaseline\x18\x01 \x01(\v2'.pelorus.bus.v1.SchemaVersions.BaselineR\bbaseline\x12\x16\n" +
+	"\x06behind\x18\x02 \x01(\bR\x06behind\x12E\n" +
+	"\tdatabases\x18\x03 \x03(\v2'.pelorus.bus.v1.SchemaVersions.DatabaseR\tdatabases\x1a}\n" +
 	"\aSummary\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\x06R\vfingerprint\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\x06R\bdatabase\x12\x1a\n" +
@@ -1268,7 +1340,11 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\astarted\x18\x01 \x01(\x03R\astarted\x12\x18\n" +
 	"\acreates\x18\x02 \x01(\x04R\acreates\x12\x16\n" +
 	"\x06alters\x18\x03 \x01(\x04R\x06alters\x12\x16\n" +
-	"\x06listed\x18\x04 \x01(\x03R\x06listedB7Z5github.com/pelorusdb/pelorus/internal/api/busv1;busv1b\beditionsp\xe8\a"
+	"\x06listed\x18\x04 \x01(\x03R\x06listed\x1ax\n" +
+	"\bDatabase\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12@\n" +
+	"\asummary\x18\x02 \x01(\v2&.pelorus.bus.v1.SchemaVersions.SummaryR\asummary\x12\x16\n" +
+	"\x06behind\x18\x03 \x01(\bR\x06behindB7Z5github.com/pelorusdb/pelorus/internal/api/busv1;busv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_bus_v1_bus_proto_rawDescOnce sync.Once
@@ -1282,7 +1358,7 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
@@ -1299,36 +1375,38 @@ var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Fence)(nil),                   // 12: pelorus.bus.v1.Fence
 	(*FenceReply)(nil),              // 13: pelorus.bus.v1.FenceReply
 	(*SchemaChange)(nil),            // 14: pelorus.bus.v1.SchemaChange
-	(*SchemaVersion)(nil),           // 15: pelorus.bus.v1.SchemaVersion
+	(*SchemaVersions)(nil),          // 15: pelorus.bus.v1.SchemaVersions
 	(*Fence_Database)(nil),          // 16: pelorus.bus.v1.Fence.Database
 	nil,                             // 17: pelorus.bus.v1.Fence.UptimesEntry
 	(*FenceReply_Connections)(nil),  // 18: pelorus.bus.v1.FenceReply.Connections
 	nil,                             // 19: pelorus.bus.v1.FenceReply.ConnectionsEntry
-	(*SchemaVersion_Summary)(nil),   // 20: pelorus.bus.v1.SchemaVersion.Summary
-	(*SchemaVersion_Baseline)(nil),  // 21: pelorus.bus.v1.SchemaVersion.Baseline
-	(*anypb.Any)(nil),               // 22: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 23: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 24: pelorus.topo.v1.ClientConnection
-	(*durationpb.Duration)(nil),     // 25: google.protobuf.Duration
+	(*SchemaVersions_Summary)(nil),  // 20: pelorus.bus.v1.SchemaVersions.Summary
+	(*SchemaVersions_Baseline)(nil), // 21: pelorus.bus.v1.SchemaVersions.Baseline
+	(*SchemaVersions_Database)(nil), // 22: pelorus.bus.v1.SchemaVersions.Database
+	(*anypb.Any)(nil),               // 23: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 24: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 25: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 26: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	22, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	23, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	23, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	24, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
 	6,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
 	6,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	24, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	25, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
 	16, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
 	17, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
 	19, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
-	20, // 8: pelorus.bus.v1.SchemaVersion.summary:type_name -> pelorus.bus.v1.SchemaVersion.Summary
-	21, // 9: pelorus.bus.v1.SchemaVersion.baseline:type_name -> pelorus.bus.v1.SchemaVersion.Baseline
-	25, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
+	21, // 8: pelorus.bus.v1.SchemaVersions.baseline:type_name -> pelorus.bus.v1.SchemaVersions.Baseline
+	22, // 9: pelorus.bus.v1.SchemaVersions.databases:type_name -> pelorus.bus.v1.SchemaVersions.Database
+	26, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
 	18, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	20, // 12: pelorus.bus.v1.SchemaVersions.Database.summary:type_name -> pelorus.bus.v1.SchemaVersions.Summary
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_bus_v1_bus_proto_init() }
@@ -1342,7 +1420,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

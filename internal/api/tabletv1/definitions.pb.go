@@ -26,9 +26,13 @@ const (
 type ReadDefinitionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// file is a schema file for the server to normalize in a scratch database.
-	File          *string `protobuf:"bytes,1,opt,name=file" json:"file,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	File *string `protobuf:"bytes,1,opt,name=file" json:"file,omitempty"`
+	// database is the name on the server. It defaults to the keyspace's first database.
+	Database *string `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
+	// client_database is the name that clients use, by which the file may also qualify its objects.
+	ClientDatabase *string `protobuf:"bytes,3,opt,name=client_database,json=clientDatabase" json:"client_database,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReadDefinitionsRequest) Reset() {
@@ -64,6 +68,20 @@ func (*ReadDefinitionsRequest) Descriptor() ([]byte, []int) {
 func (x *ReadDefinitionsRequest) GetFile() string {
 	if x != nil && x.File != nil {
 		return *x.File
+	}
+	return ""
+}
+
+func (x *ReadDefinitionsRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *ReadDefinitionsRequest) GetClientDatabase() string {
+	if x != nil && x.ClientDatabase != nil {
+		return *x.ClientDatabase
 	}
 	return ""
 }
@@ -266,9 +284,11 @@ var File_pelorus_tablet_v1_definitions_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_definitions_proto_rawDesc = "" +
 	"\n" +
-	"#pelorus/tablet/v1/definitions.proto\x12\x11pelorus.tablet.v1\",\n" +
+	"#pelorus/tablet/v1/definitions.proto\x12\x11pelorus.tablet.v1\"q\n" +
 	"\x16ReadDefinitionsRequest\x12\x12\n" +
-	"\x04file\x18\x01 \x01(\tR\x04file\"\xae\x01\n" +
+	"\x04file\x18\x01 \x01(\tR\x04file\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12'\n" +
+	"\x0fclient_database\x18\x03 \x01(\tR\x0eclientDatabase\"\xae\x01\n" +
 	"\x17ReadDefinitionsResponse\x12%\n" +
 	"\x0eserver_version\x18\x01 \x01(\tR\rserverVersion\x128\n" +
 	"\acurrent\x18\x02 \x01(\v2\x1e.pelorus.tablet.v1.DefinitionsR\acurrent\x122\n" +

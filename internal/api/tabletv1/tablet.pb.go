@@ -5084,7 +5084,9 @@ type GetSchemaRequest struct {
 	Database *string  `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
 	Tables   []string `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
 	// sizes_only omits the definitions of the tables.
-	SizesOnly     *bool `protobuf:"varint,90,opt,name=sizes_only,json=sizesOnly" json:"sizes_only,omitempty"`
+	SizesOnly *bool `protobuf:"varint,90,opt,name=sizes_only,json=sizesOnly" json:"sizes_only,omitempty"`
+	// other_sizes asks for the field of that name in the response.
+	OtherSizes    *bool `protobuf:"varint,91,opt,name=other_sizes,json=otherSizes" json:"other_sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5140,10 +5142,20 @@ func (x *GetSchemaRequest) GetSizesOnly() bool {
 	return false
 }
 
+func (x *GetSchemaRequest) GetOtherSizes() bool {
+	if x != nil && x.OtherSizes != nil {
+		return *x.OtherSizes
+	}
+	return false
+}
+
 type GetSchemaResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Database      *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
-	Tables        []*TableSchema         `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Database *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Tables   []*TableSchema         `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	// other_sizes has the shard's databases other than the first. The agent measures them in the
+	// background, so the values can be minutes old.
+	OtherSizes    []*DatabaseSize `protobuf:"bytes,3,rep,name=other_sizes,json=otherSizes" json:"other_sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5192,6 +5204,84 @@ func (x *GetSchemaResponse) GetTables() []*TableSchema {
 	return nil
 }
 
+func (x *GetSchemaResponse) GetOtherSizes() []*DatabaseSize {
+	if x != nil {
+		return x.OtherSizes
+	}
+	return nil
+}
+
+// DatabaseSize has sums over the base tables of a database, without the tables of global indexes.
+// They are absent until the agent has measured it.
+type DatabaseSize struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is the one that clients use.
+	Name          *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	DataBytes     *uint64 `protobuf:"varint,2,opt,name=data_bytes,json=dataBytes" json:"data_bytes,omitempty"`
+	RowsEstimate  *uint64 `protobuf:"varint,3,opt,name=rows_estimate,json=rowsEstimate" json:"rows_estimate,omitempty"`
+	Tables        *uint32 `protobuf:"varint,4,opt,name=tables" json:"tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseSize) Reset() {
+	*x = DatabaseSize{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseSize) ProtoMessage() {}
+
+func (x *DatabaseSize) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseSize.ProtoReflect.Descriptor instead.
+func (*DatabaseSize) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *DatabaseSize) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *DatabaseSize) GetDataBytes() uint64 {
+	if x != nil && x.DataBytes != nil {
+		return *x.DataBytes
+	}
+	return 0
+}
+
+func (x *DatabaseSize) GetRowsEstimate() uint64 {
+	if x != nil && x.RowsEstimate != nil {
+		return *x.RowsEstimate
+	}
+	return 0
+}
+
+func (x *DatabaseSize) GetTables() uint32 {
+	if x != nil && x.Tables != nil {
+		return *x.Tables
+	}
+	return 0
+}
+
 type TableSchema struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Name            *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
@@ -5206,7 +5296,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5218,7 +5308,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5231,7 +5321,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *TableSchema) GetName() string {
@@ -5291,7 +5381,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5393,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5406,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -5378,7 +5468,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5480,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5493,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -5431,7 +5521,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +5533,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +5546,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -5516,7 +5606,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5528,7 +5618,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5541,7 +5631,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -5620,7 +5710,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5632,7 +5722,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5645,7 +5735,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -5684,7 +5774,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5696,7 +5786,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5709,7 +5799,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 type ListErrantResponse struct {
@@ -5721,7 +5811,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5733,7 +5823,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5746,7 +5836,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -5767,7 +5857,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5779,7 +5869,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5792,7 +5882,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -5819,7 +5909,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5831,7 +5921,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5844,7 +5934,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5868,7 +5958,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5970,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5983,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -5926,7 +6016,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5938,7 +6028,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5951,7 +6041,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -5974,7 +6064,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5986,7 +6076,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5999,7 +6089,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -6032,7 +6122,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6044,7 +6134,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6057,7 +6147,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -6076,7 +6166,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6088,7 +6178,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6101,7 +6191,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -6119,7 +6209,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6131,7 +6221,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6144,7 +6234,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{84}
 }
 
 type SendDataRequest struct {
@@ -6157,7 +6247,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6169,7 +6259,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[84]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6182,7 +6272,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -6204,7 +6294,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6216,7 +6306,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[85]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6229,7 +6319,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -6643,15 +6733,25 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x03Row\x120\n" +
 	"\x06values\x18\x01 \x03(\v2\x18.pelorus.tablet.v1.ValueR\x06values\"\x1b\n" +
 	"\x05Value\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"e\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\x86\x01\n" +
 	"\x10GetSchemaRequest\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x16\n" +
 	"\x06tables\x18\x01 \x03(\tR\x06tables\x12\x1d\n" +
 	"\n" +
-	"sizes_only\x18Z \x01(\bR\tsizesOnly\"g\n" +
+	"sizes_only\x18Z \x01(\bR\tsizesOnly\x12\x1f\n" +
+	"\vother_sizes\x18[ \x01(\bR\n" +
+	"otherSizes\"\xa9\x01\n" +
 	"\x11GetSchemaResponse\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x126\n" +
-	"\x06tables\x18\x02 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xec\x01\n" +
+	"\x06tables\x18\x02 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\x12@\n" +
+	"\vother_sizes\x18\x03 \x03(\v2\x1f.pelorus.tablet.v1.DatabaseSizeR\n" +
+	"otherSizes\"~\n" +
+	"\fDatabaseSize\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\x02 \x01(\x04R\tdataBytes\x12#\n" +
+	"\rrows_estimate\x18\x03 \x01(\x04R\frowsEstimate\x12\x16\n" +
+	"\x06tables\x18\x04 \x01(\rR\x06tables\"\xec\x01\n" +
 	"\vTableSchema\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10create_statement\x18\x02 \x01(\tR\x0fcreateStatement\x129\n" +
@@ -6802,7 +6902,7 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
@@ -6876,51 +6976,52 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*Value)(nil),                      // 69: pelorus.tablet.v1.Value
 	(*GetSchemaRequest)(nil),           // 70: pelorus.tablet.v1.GetSchemaRequest
 	(*GetSchemaResponse)(nil),          // 71: pelorus.tablet.v1.GetSchemaResponse
-	(*TableSchema)(nil),                // 72: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 73: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 74: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 75: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 76: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 77: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 78: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 79: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 80: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 81: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 82: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 83: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 84: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 85: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 86: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 87: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 88: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 89: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 90: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 91: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 92: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 93: pelorus.topo.v1.TabletType
-	(*errorv1.Error)(nil),              // 94: pelorus.error.v1.Error
-	(topov1.Durability)(0),             // 95: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 96: pelorus.topo.v1.IdleSessions
-	(*ReadObjectsRequest)(nil),         // 97: pelorus.tablet.v1.ReadObjectsRequest
-	(*ApplyObjectsRequest)(nil),        // 98: pelorus.tablet.v1.ApplyObjectsRequest
-	(*ReadObjectsResponse)(nil),        // 99: pelorus.tablet.v1.ReadObjectsResponse
-	(*ApplyObjectsResponse)(nil),       // 100: pelorus.tablet.v1.ApplyObjectsResponse
+	(*DatabaseSize)(nil),               // 72: pelorus.tablet.v1.DatabaseSize
+	(*TableSchema)(nil),                // 73: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 74: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 75: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 76: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 77: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 78: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 79: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 80: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 81: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 82: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 83: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 84: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 85: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 86: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 87: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 88: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 89: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 90: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 91: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 92: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 93: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 94: pelorus.topo.v1.TabletType
+	(*errorv1.Error)(nil),              // 95: pelorus.error.v1.Error
+	(topov1.Durability)(0),             // 96: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 97: pelorus.topo.v1.IdleSessions
+	(*ReadObjectsRequest)(nil),         // 98: pelorus.tablet.v1.ReadObjectsRequest
+	(*ApplyObjectsRequest)(nil),        // 99: pelorus.tablet.v1.ApplyObjectsRequest
+	(*ReadObjectsResponse)(nil),        // 100: pelorus.tablet.v1.ReadObjectsResponse
+	(*ApplyObjectsResponse)(nil),       // 101: pelorus.tablet.v1.ApplyObjectsResponse
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	91,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	92,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
 	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
 	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	33,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	92,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	92,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	93,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	93,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	93,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	93,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	94,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	94,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
 	34,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
 	35,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
 	36,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	90,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	91,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
 	37,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
 	38,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
 	27,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
@@ -6932,129 +7033,130 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	18,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
 	17,  // 23: pelorus.tablet.v1.FullStatus.archive:type_name -> pelorus.tablet.v1.ArchiveStatus
 	16,  // 24: pelorus.tablet.v1.FullStatus.acknowledged_writes:type_name -> pelorus.tablet.v1.AcknowledgedWrites
-	91,  // 25: pelorus.tablet.v1.AcknowledgedWrites.first_ago:type_name -> google.protobuf.Duration
-	91,  // 26: pelorus.tablet.v1.AcknowledgedWrites.last_ago:type_name -> google.protobuf.Duration
-	91,  // 27: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
-	91,  // 28: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	92,  // 25: pelorus.tablet.v1.AcknowledgedWrites.first_ago:type_name -> google.protobuf.Duration
+	92,  // 26: pelorus.tablet.v1.AcknowledgedWrites.last_ago:type_name -> google.protobuf.Duration
+	92,  // 27: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
+	92,  // 28: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	22,  // 29: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	91,  // 30: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	94,  // 31: pelorus.tablet.v1.StreamStatus.error_detail:type_name -> pelorus.error.v1.Error
-	91,  // 32: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	92,  // 30: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	95,  // 31: pelorus.tablet.v1.StreamStatus.error_detail:type_name -> pelorus.error.v1.Error
+	92,  // 32: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
 	23,  // 33: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopies
 	24,  // 34: pelorus.tablet.v1.TableRecopies.list:type_name -> pelorus.tablet.v1.TableRecopy
 	1,   // 35: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	92,  // 36: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	94,  // 37: pelorus.tablet.v1.CloneStatus.error_detail:type_name -> pelorus.error.v1.Error
-	91,  // 38: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	92,  // 39: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	91,  // 40: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	91,  // 41: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	93,  // 36: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	95,  // 37: pelorus.tablet.v1.CloneStatus.error_detail:type_name -> pelorus.error.v1.Error
+	92,  // 38: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	93,  // 39: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	92,  // 40: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	92,  // 41: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
 	29,  // 42: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	91,  // 43: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	92,  // 44: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	92,  // 43: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	93,  // 44: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
 	30,  // 45: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	91,  // 46: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	92,  // 46: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
 	32,  // 47: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
 	2,   // 48: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
 	2,   // 49: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	91,  // 50: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	91,  // 51: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	91,  // 52: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	91,  // 53: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	91,  // 54: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	92,  // 50: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	92,  // 51: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	92,  // 52: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	92,  // 53: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	92,  // 54: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
 	3,   // 55: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	92,  // 56: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	91,  // 57: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	91,  // 58: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	91,  // 59: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	92,  // 60: pelorus.tablet.v1.ReplicationStatus.last_ended_at:type_name -> google.protobuf.Timestamp
-	91,  // 61: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	92,  // 62: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	95,  // 63: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	91,  // 64: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	91,  // 65: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	96,  // 66: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	91,  // 67: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	93,  // 56: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	92,  // 57: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	92,  // 58: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	92,  // 59: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	93,  // 60: pelorus.tablet.v1.ReplicationStatus.last_ended_at:type_name -> google.protobuf.Timestamp
+	92,  // 61: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	93,  // 62: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	96,  // 63: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	92,  // 64: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	92,  // 65: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	97,  // 66: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	92,  // 67: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
 	18,  // 68: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	91,  // 69: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	91,  // 70: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	91,  // 71: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	92,  // 69: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	92,  // 70: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	92,  // 71: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
 	67,  // 72: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
 	68,  // 73: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
 	69,  // 74: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	72,  // 75: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	73,  // 76: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	76,  // 77: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	92,  // 78: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	77,  // 79: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	76,  // 80: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	25,  // 81: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	25,  // 82: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	11,  // 83: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
-	13,  // 84: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
-	39,  // 85: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
-	41,  // 86: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
-	43,  // 87: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
-	45,  // 88: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
-	47,  // 89: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
-	49,  // 90: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
-	51,  // 91: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
-	53,  // 92: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
-	55,  // 93: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
-	57,  // 94: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
-	59,  // 95: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
-	61,  // 96: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	65,  // 97: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	63,  // 98: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	97,  // 99: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
-	98,  // 100: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
-	70,  // 101: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 102: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 103: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 104: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	74,  // 105: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	78,  // 106: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	80,  // 107: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	82,  // 108: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	84,  // 109: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	86,  // 110: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	88,  // 111: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	19,  // 112: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 113: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 114: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	40,  // 115: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	42,  // 116: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	44,  // 117: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	46,  // 118: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	48,  // 119: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	50,  // 120: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	52,  // 121: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	54,  // 122: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	56,  // 123: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	58,  // 124: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	60,  // 125: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	62,  // 126: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	66,  // 127: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	64,  // 128: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	99,  // 129: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
-	100, // 130: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
-	71,  // 131: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 132: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 133: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 134: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	75,  // 135: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	79,  // 136: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	81,  // 137: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	83,  // 138: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	85,  // 139: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	87,  // 140: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	89,  // 141: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	20,  // 142: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	113, // [113:143] is the sub-list for method output_type
-	83,  // [83:113] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	73,  // 75: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	72,  // 76: pelorus.tablet.v1.GetSchemaResponse.other_sizes:type_name -> pelorus.tablet.v1.DatabaseSize
+	74,  // 77: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	77,  // 78: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	93,  // 79: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	78,  // 80: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	77,  // 81: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	25,  // 82: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	25,  // 83: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	11,  // 84: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
+	13,  // 85: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
+	39,  // 86: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
+	41,  // 87: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
+	43,  // 88: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
+	45,  // 89: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
+	47,  // 90: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
+	49,  // 91: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
+	51,  // 92: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
+	53,  // 93: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
+	55,  // 94: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
+	57,  // 95: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
+	59,  // 96: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
+	61,  // 97: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
+	65,  // 98: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	63,  // 99: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	98,  // 100: pelorus.tablet.v1.TabletService.ReadObjects:input_type -> pelorus.tablet.v1.ReadObjectsRequest
+	99,  // 101: pelorus.tablet.v1.TabletService.ApplyObjects:input_type -> pelorus.tablet.v1.ApplyObjectsRequest
+	70,  // 102: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 103: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 104: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 105: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	75,  // 106: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	79,  // 107: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	81,  // 108: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	83,  // 109: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	85,  // 110: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	87,  // 111: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	89,  // 112: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	19,  // 113: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 114: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 115: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	40,  // 116: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	42,  // 117: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	44,  // 118: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	46,  // 119: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	48,  // 120: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	50,  // 121: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	52,  // 122: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	54,  // 123: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	56,  // 124: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	58,  // 125: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	60,  // 126: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	62,  // 127: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	66,  // 128: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	64,  // 129: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	100, // 130: pelorus.tablet.v1.TabletService.ReadObjects:output_type -> pelorus.tablet.v1.ReadObjectsResponse
+	101, // 131: pelorus.tablet.v1.TabletService.ApplyObjects:output_type -> pelorus.tablet.v1.ApplyObjectsResponse
+	71,  // 132: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 133: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 134: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 135: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	76,  // 136: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	80,  // 137: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	82,  // 138: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	84,  // 139: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	86,  // 140: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	88,  // 141: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	90,  // 142: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	20,  // 143: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	114, // [114:144] is the sub-list for method output_type
+	84,  // [84:114] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_tablet_proto_init() }
@@ -7069,7 +7171,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   87,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,18 +24,29 @@ import (
 const (
 	// A shard is measured again after refreshInterval. Its size is unknown after maxAge.
 	refreshInterval, maxAge = 30 * time.Second, 10 * time.Minute
+	// retryInterval applies instead while the size of a database is missing.
+	retryInterval = 2 * time.Second
 	// timeout limits the measurements of one request, and maxParallel those that run at once.
 	timeout, maxParallel = 3 * time.Second, 32
 )
 
 type shardKey struct{ keyspace, shard string }
 
+// Total has sums over base tables, without those of global indexes.
+type Total struct{ Bytes, Rows, Tables uint64 }
+
 // shardSize is the latest measurement of a shard.
 type shardSize struct {
 	tried, measured time.Time
 	tables          []*tabletv1.TableSchema // only names and sizes
 	tablesOmitted   bool                    // true if only the sums were kept
-	bytes, rows     uint64                  // sums over the tables
+	first           Total                   // sums over the tables
+	// others has the databases other than the first that the agent has measured. lacksOthers is true
+	// if there are more.
+	others      map[string]Total
+	lacksOthers bool
+	// databases is the number that the keyspace had at the last attempt.
+	databases int
 }
 
 // Cache has at most one entry for each existing shard. The zero value is empty. It is safe for
@@ -49,7 +60,7 @@ type Cache struct {
 type Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 
 // Get returns the known sizes of all shards. If only names a keyspace, it returns the sizes of that
-// keyspace's shards and of its tables.
+// keyspace's shards and of the tables of its first database.
 func (c *Cache) Get(
 	ctx context.Context, agent Agent, views map[string]*topo.KeyspaceView, only string,
 ) *controlv1.GetSizesResponse {
@@ -75,7 +86,6 @@ func (c *Cache) Get(
 		if inTotals && size.tablesOmitted {
 			totalsComplete = false
 		}
-		bytes, rows := size.bytes, size.rows
 		for _, t := range size.tables {
 			isView := t.DataBytes == nil
 			if inTotals && !isView {
@@ -86,8 +96,17 @@ func (c *Cache) Get(
 				}
 			}
 		}
+		// A sum that lacks a database would look like a smaller shard.
+		if size.lacksOthers {
+			continue
+		}
+		sum := size.first
+		for _, other := range size.others {
+			sum.Bytes += other.Bytes
+			sum.Rows += other.Rows
+		}
 		resp.Shards = append(resp.Shards,
-			&controlv1.ShardSize{Keyspace: &key.keyspace, Shard: &key.shard, Bytes: &bytes, Rows: &rows})
+			&controlv1.ShardSize{Keyspace: &key.keyspace, Shard: &key.shard, Bytes: &sum.Bytes, Rows: &sum.Rows})
 	}
 	// A total that lacks a shard would look like a smaller table.
 	if totalsComplete {
@@ -98,13 +117,53 @@ func (c *Cache) Get(
 	return resp
 }
 
+// Databases returns the sizes of a keyspace's databases by name. It omits those that have not been
+// measured on all their serving shards.
+func (c *Cache) Databases(
+	ctx context.Context, agent Agent, views map[string]*topo.KeyspaceView, keyspace string,
+) map[string]Total {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refresh(ctx, agent, views, keyspace)
+
+	totals := map[string]Total{}
+	view := views[keyspace]
+	if view == nil {
+		return totals
+	}
+	shards := slices.Collect(maps.Values(view.Shards))
+	for name, d := range view.Databases {
+		var sum Total
+		serving := d.Resolve(shards).Shards
+		isComplete := len(serving) > 0
+		for _, shard := range serving {
+			size := c.shards[shardKey{keyspace, shard.GetName()}]
+			part, isKnown := size.others[name]
+			if d.IsFirst() {
+				part = size.first
+				isKnown = true
+			}
+			isComplete = isComplete && isKnown && time.Since(size.measured) <= maxAge
+			sum.Bytes += part.Bytes
+			sum.Rows += part.Rows
+			sum.Tables = max(sum.Tables, part.Tables) // every shard defines every table
+		}
+		if isComplete {
+			totals[name] = sum
+		}
+	}
+	return totals
+}
+
 // refresh measures the shards that are due until ctx is done, and forgets deleted shards. The
 // caller holds the lock.
 func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo.KeyspaceView, only string) {
 	type task struct {
 		size    *shardSize
 		primary *topov1.Tablet
-		shards  int // of the keyspace
+		view    *topo.KeyspaceView
 	}
 	var due []task
 	current := map[shardKey]*shardSize{}
@@ -115,8 +174,13 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 			size := cmp.Or(c.shards[key], new(shardSize))
 			current[key] = size
 			primary := view.Tablets[rec.GetPrimary()]
-			if selected && primary != nil && time.Since(size.tried) > refreshInterval {
-				due = append(due, task{size, primary, len(view.Shards)})
+			interval := refreshInterval
+			// The agent is still measuring, or a database is new.
+			if size.lacksOthers || size.databases != len(view.Databases) {
+				interval = retryInterval
+			}
+			if selected && primary != nil && time.Since(size.tried) > interval {
+				due = append(due, task{size, primary, view})
 			}
 		}
 	}
@@ -132,12 +196,14 @@ func (c *Cache) refresh(ctx context.Context, agent Agent, views map[string]*topo
 				return nil
 			}
 			t.size.tried = time.Now()
-			resp, err := agent(t.primary).GetSchema(ctx,
-				connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
+			t.size.databases = len(t.view.Databases)
+			request := &tabletv1.GetSchemaRequest{SizesOnly: new(true), OtherSizes: new(t.size.databases > 1)}
+			resp, err := agent(t.primary).GetSchema(ctx, connect.NewRequest(request))
 			if err != nil {
 				return nil // the shard's health reports an unreachable primary
 			}
-			t.size.set(resp.Msg.GetTables(), t.shards)
+			t.size.set(resp.Msg.GetTables(), len(t.view.Shards))
+			t.size.setOthers(resp.Msg.GetOtherSizes())
 			return nil
 		})
 	}
@@ -153,15 +219,28 @@ func (s *shardSize) set(tables []*tabletv1.TableSchema, shards int) {
 	// must add up to that of the shard.
 	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
 	s.measured = time.Now()
-	s.bytes = 0
-	s.rows = 0
+	s.first = Total{}
 	for _, t := range tables {
-		s.bytes += t.GetDataBytes()
-		s.rows += t.GetRowsEstimate()
+		s.first.Bytes += t.GetDataBytes()
+		s.first.Rows += t.GetRowsEstimate()
+		if isView := t.DataBytes == nil; !isView {
+			s.first.Tables++
+		}
 	}
 	s.tables = tables
 	s.tablesOmitted = len(tables)*shards > maxCachedTables
 	if s.tablesOmitted {
 		s.tables = nil
 	}
+}
+
+// setOthers stores the sizes of the databases other than the first.
+func (s *shardSize) setOthers(sizes []*tabletv1.DatabaseSize) {
+	s.others = map[string]Total{}
+	for _, d := range sizes {
+		if d.DataBytes != nil {
+			s.others[d.GetName()] = Total{Bytes: d.GetDataBytes(), Rows: d.GetRowsEstimate(), Tables: uint64(d.GetTables())}
+		}
+	}
+	s.lacksOthers = len(s.others) < len(sizes)
 }

@@ -56,7 +56,7 @@ func (b *Backend) ResetCounter(database, table string) {
 	defer cancel()
 	err := t.Reset(ctx)
 	if err != nil {
-		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", database, "table", table, "error", err)
+		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "database", database, "table", table, "error", err)
 	}
 	// A legacy counter that is in use is not raised by the reset.
 	if err != nil || t.Legacy {
@@ -89,7 +89,7 @@ func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) erro
 	t.Servers = counterServers{b, db}
 	t.Layout = snap.Layout
 	t.Legacy = !b.cfg.ClusterVersion.Active(upgrade.CachedCounters)
-	if sh := db.Find(t.Location()); sh != nil {
+	if sh := db.Keyspace.First.Find(t.Location()); sh != nil {
 		t.Term = sh.Term
 	}
 	return nil
@@ -111,7 +111,7 @@ func (s counterServers) Shards() []string {
 
 // Records uses the gateway's account, because no other may use the sidecar database.
 func (s counterServers) Records(keyspaceID []byte) autoinc.Server {
-	return s.server(s.database.Find(keyspaceID), gatewayIdentity)
+	return s.server(s.database.Keyspace.First.Find(keyspaceID), gatewayIdentity)
 }
 
 // Tables uses another account, because the gateway's must not open an application's table.

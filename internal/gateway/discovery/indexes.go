@@ -13,7 +13,7 @@ type indexTimes map[[2]string]time.Time
 func (w *Watcher) noteReadable(c *catalog.Catalog) {
 	now := time.Now()
 	times := indexTimes{}
-	for _, db := range c.Databases() {
+	for db := range c.All() {
 		for _, table := range db.IndexTables() {
 			if table.State != catalog.Readable {
 				continue

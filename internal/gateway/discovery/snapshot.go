@@ -185,6 +185,7 @@ type Snapshot struct {
 	Managed bool
 
 	byTabletType map[string]*Snapshot // see For
+	changes      changes
 }
 
 // For returns the view of the snapshot for a tablet type. During a migration, read traffic can be

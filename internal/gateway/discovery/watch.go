@@ -84,7 +84,9 @@ func (w *Watcher) SetCatalog(c *catalog.Catalog) {
 	defer w.mu.Unlock()
 	w.noteReadable(c)
 	w.version++
+	changes := changesOf(w.Current(), w.version, changedCatalogs(w.Current().Catalog, c))
 	updated := func(s Snapshot) *Snapshot {
+		s.changes = changes
 		s.Version, s.Catalog, s.byTabletType = w.version, c, maps.Clone(s.byTabletType)
 		return &s
 	}
@@ -294,8 +296,10 @@ func (w *Watcher) rebuild() {
 	if changesLayout(before, snap) {
 		snap.Layout++
 	}
+	snap.changes = topologyChanges(before, snap)
 	for _, r := range snap.byTabletType {
 		r.Layout = snap.Layout
+		r.changes = snap.changes
 	}
 	for _, p := range snap.Problems {
 		w.cfg.Log.Warn("vschema has a problem", "error", p)

@@ -180,6 +180,10 @@ func (s *Session) checkIndexes() error {
 // hasNewIndex reports whether a write that was planned with one snapshot could miss an index table
 // that a later one has.
 func hasNewIndex(planned, current *discovery.Snapshot, database, table string) bool {
+	// The database has been evicted from the catalog, and planning loads it again.
+	if current.Catalog.Database(database) == nil {
+		return planned.Catalog.Database(database) != nil
+	}
 	// CREATE TABLE makes the index tables first. A write for an earlier table of that name would
 	// reach the new one.
 	if current.Catalog.Table(database, table) == nil {

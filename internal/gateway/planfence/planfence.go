@@ -123,19 +123,30 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.Fence) (*busv1.Fence
 
 // connections returns the IDs of the open connections to the request's primaries, by tablet.
 func (f *Fence) connections(request *busv1.Fence) map[string]*busv1.FenceReply_Connections {
-	out := map[string]*busv1.FenceReply_Connections{}
+	// A server that belongs to several keyspaces has a pool for each, and its process list does not
+	// tell their connections apart.
+	byAddr := map[string][]*discovery.Endpoint{}
 	for _, keyspace := range f.current().Keyspaces {
 		for _, shard := range keyspace.Shards {
-			if shard.Primary == nil {
-				continue
+			if shard.Primary != nil {
+				byAddr[shard.Primary.Addr] = append(byAddr[shard.Primary.Addr], shard.Primary)
 			}
-			uptime, isAsked := request.GetUptimes()[shard.Primary.Alias]
+		}
+	}
+	out := map[string]*busv1.FenceReply_Connections{}
+	for _, endpoints := range byAddr {
+		for _, asked := range endpoints {
+			uptime, isAsked := request.GetUptimes()[asked.Alias]
 			if !isAsked {
 				continue
 			}
-			// A server that has restarted gives the IDs of its lost connections to others.
-			if ids := shard.Primary.Pool.ConnectionIDs(uptime.AsDuration()); len(ids) > 0 {
-				out[shard.Primary.Alias] = &busv1.FenceReply_Connections{Ids: ids}
+			var ids []uint32
+			for _, e := range endpoints {
+				// A server that has restarted gives the IDs of its lost connections to others.
+				ids = append(ids, e.Pool.ConnectionIDs(uptime.AsDuration())...)
+			}
+			if len(ids) > 0 {
+				out[asked.Alias] = &busv1.FenceReply_Connections{Ids: ids}
 			}
 		}
 	}

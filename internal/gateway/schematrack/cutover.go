@@ -210,10 +210,11 @@ func (t *Tracker) AnnouncePhase(ctx context.Context, c bus.SchemaChange) error {
 func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	db := t.database(c.Database)
 	changesSchema := c.Phase == "" || c.Phase == bus.Release && c.Succeeded
-	if db != nil && changesSchema {
-		t.apply(ctx, db, c)
+	for _, name := range append([]string{c.Database}, c.OtherDatabases...) {
+		if db := t.database(name); db != nil && changesSchema {
+			t.apply(ctx, db, c)
+		}
 	}
 	if c.Phase != "" && len(c.Names) > 0 {
 		t.Cutovers.Apply(c, t.targets.Current().Catalog.Database(c.Database))

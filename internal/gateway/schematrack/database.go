@@ -1,7 +1,6 @@
 package schematrack
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"sync/atomic"
@@ -37,6 +36,13 @@ const (
 // database is the state of one database. Tracker.mu guards the fields that are not atomic.
 type database struct {
 	name, dbName string
+	// id distinguishes the database from a dropped one with the same name.
+	id      uint64
+	isFirst bool
+	// watch and servers are shared with other databases.
+	watch   *versionWatch
+	servers servers
+
 	// used is set by each statement and cleared by each tick. joined is the same for statements
 	// whose plans depend on row estimates.
 	used, joined atomic.Bool
@@ -47,13 +53,12 @@ type database struct {
 
 	topology *discovery.Database
 	shards   []*shard
-	// versions is by tablet alias. It is nil until etcd has responded.
-	versions  map[string]*bus.SchemaVersion
-	stopWatch context.CancelFunc
+	home     *shard // may be nil
 
 	// active is true while statements use the database. Only then does the Tracker start reads.
 	active, closed bool
 	unusedTicks    int
+	idleSince      time.Time
 	waiters        int
 	// reloading counts the changes being applied. Run does not publish meanwhile, so that a change
 	// does not appear as drift while some shards have yet to be read.
@@ -68,10 +73,22 @@ type database struct {
 	merged    *catalog.Database
 }
 
-func newDatabase(name, dbName string) *database {
-	db := &database{name: name, dbName: dbName, fullReads: make(chan struct{}, maxFullReads)}
+func newDatabase(current *discovery.Database, watch *versionWatch, servers servers) *database {
+	db := &database{
+		name: current.Name, dbName: current.DBName, id: current.Record.GetId(), isFirst: current.IsFirst(),
+		watch: watch, servers: servers, idleSince: time.Now(), fullReads: make(chan struct{}, maxFullReads),
+	}
 	db.estimates.due.All = true
 	return db
+}
+
+// is reports whether current, which may be nil, is still the same database.
+func (db *database) is(current *discovery.Database) bool {
+	if current == nil || current.Keyspace.Name != db.watch.keyspace {
+		return false
+	}
+	// A first database gets its record, and with it an ID, only when it needs one.
+	return current.DBName == db.dbName && (db.isFirst || current.Record.GetId() == db.id)
 }
 
 func (db *database) newTicket() uint64 {
@@ -90,6 +107,8 @@ func (db *database) follow(current *discovery.Database, now time.Time) {
 		before[s.target.Name] = s
 	}
 	db.shards = make([]*shard, len(current.Shards))
+	db.home = nil
+	home := current.HomeShard()
 	for i, target := range current.Shards {
 		s := before[target.Name]
 		if s == nil {
@@ -97,6 +116,9 @@ func (db *database) follow(current *discovery.Database, now time.Time) {
 		}
 		delete(before, target.Name)
 		db.shards[i] = s
+		if target == home {
+			db.home = s
+		}
 		oldPrimary := s.primary()
 		s.target = target
 		if s.primary() == oldPrimary {
@@ -111,18 +133,14 @@ func (db *database) follow(current *discovery.Database, now time.Time) {
 		}
 	}
 	for _, s := range before {
-		s.removed = true
 		s.leavePrimary()
 	}
 }
 
-// close ends all work for a database that no longer exists.
+// close ends all work for a database that no longer exists, or is evicted.
 func (db *database) close() {
 	db.closed = true
 	db.deactivate()
-	if db.stopWatch != nil {
-		db.stopWatch()
-	}
 	for _, s := range db.shards {
 		if s.read != nil {
 			s.read.cancel()
@@ -138,6 +156,7 @@ func (db *database) activate(now time.Time, hasEtcd bool) {
 	ticket := db.newTicket()
 	for _, s := range db.shards {
 		switch {
+		case s.version == nil && db.servers.isUnchanged(s, now):
 		case s.version == nil:
 			s.request(request{ticket: ticket, check: true})
 		// The version covers the DDL of the meantime, in fewer reads than its announcements would.
@@ -154,9 +173,7 @@ func (db *database) activate(now time.Time, hasEtcd bool) {
 func (db *database) deactivate() {
 	db.active = false
 	db.current.Store(false)
-	for _, s := range db.shards {
-		s.disconnect()
-	}
+	db.idleSince = time.Now()
 }
 
 // leave ends a call that Tracker.enter has begun.
@@ -191,16 +208,17 @@ func (db *database) note(c bus.SchemaChange, ticket uint64, now time.Time) {
 // assignVersions gives each shard the version of its primary.
 func (db *database) assignVersions(now time.Time, hasEtcd bool) {
 	for _, s := range db.shards {
+		s.agent = nil
 		s.version = nil
 		if hasEtcd && s.target.Primary != nil {
-			s.version = db.versions[s.target.Primary.Alias]
-			if s.version == nil && now.Before(s.graceUntil) {
+			s.agent = db.watch.versions[s.target.Primary.Alias]
+			s.version = s.agent.Of(db.dbName)
+			if s.agent == nil && now.Before(s.graceUntil) {
 				s.version = &bus.SchemaVersion{Behind: true}
 			}
 		}
 		if s.version != nil {
 			s.hadVersion = true
-			s.disconnect()
 		}
 	}
 }
@@ -227,9 +245,10 @@ func (db *database) review(now time.Time, hasEtcd bool) {
 		}
 
 		if s.matchesVersion() {
-			if s.compared != s.version {
+			if s.compared != s.version || s.adopted != s.agent.Baseline {
 				s.compared = s.version
-				s.baseline = s.version.Baseline
+				s.adopted = s.agent.Baseline
+				s.baseline = s.adopted
 			}
 			if !s.pending.needsServer() {
 				s.pending = request{}
@@ -282,7 +301,7 @@ func (db *database) tick(now time.Time, sample int) {
 		if s.read != nil || s.backlogUntil.Sub(now) > pollBacklog {
 			continue
 		}
-		r := request{ticket: ticket, check: s.version == nil, throttled: true}
+		r := request{ticket: ticket, check: s.version == nil && !s.isPolled(), throttled: true}
 		if now.Sub(s.fullReadAt) > fullReadInterval {
 			s.fullReadAt = now
 			r.changes.All = true
@@ -355,6 +374,15 @@ func (db *database) failure() error {
 	return errors.New("no server has responded")
 }
 
+// size returns the number of tables that the database keeps in memory, plus a few for itself.
+func (db *database) size() int {
+	n := 5
+	for _, v := range db.variants {
+		n += len(v.schema.Tables)
+	}
+	return n
+}
+
 // variant is a schema, and the shards that have it.
 type variant struct {
 	schema *shardschema.Schema
@@ -363,7 +391,7 @@ type variant struct {
 	shards string
 }
 
-// merge updates k.merged and reports whether it has changed. It leaves out unreadable shards, whose
+// merge updates db.merged and reports whether it has changed. It leaves out unreadable shards, whose
 // schemas may be outdated. If no shard is readable, the last result stays in use.
 func (db *database) merge() (changed bool) {
 	variants := variantsOf(db.shards, func(s *shard) bool {
@@ -376,6 +404,14 @@ func (db *database) merge() (changed bool) {
 		variants = db.variants
 	default: // a replica may have been read in place of its primary
 		variants = variantsOf(db.shards, func(*shard) bool { return true })
+	}
+	// Of equally long definitions, Merge takes the first. The rows of an unsharded table are at the
+	// home, so no other shard's definition of it matters.
+	if len(variants) > 1 && db.home != nil && db.home.schema != nil {
+		at := slices.IndexFunc(variants, func(v variant) bool { return v.schema.Fingerprint == db.home.schema.Fingerprint })
+		if at > 0 {
+			variants = slices.Concat(variants[at:at+1], variants[:at], variants[at+1:])
+		}
 	}
 	same := slices.EqualFunc(variants, db.variants, func(a, b variant) bool {
 		return a.schema.Fingerprint == b.schema.Fingerprint && a.shards == b.shards

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -44,15 +45,15 @@ type model struct {
 }
 
 func newModel(t *testing.T, shards int) *model {
-	m := &model{t: t, k: newDatabase("shop", "shop"), now: time.Unix(1e9, 0), columns: map[string]string{}}
-	topology := &discovery.Database{}
+	topology := &discovery.Database{Name: "shop", DBName: "shop", Keyspace: &discovery.Keyspace{Name: "shop"}}
+	watch := &versionWatch{keyspace: "shop", versions: map[string]*bus.SchemaVersions{}}
+	m := &model{t: t, k: newDatabase(topology, watch, servers{}), now: time.Unix(1e9, 0), columns: map[string]string{}}
 	for i := range shards {
 		name := fmt.Sprint(i)
 		primary := &discovery.Endpoint{Alias: name, Pool: new(pool.Pool)}
 		topology.Shards = append(topology.Shards, &discovery.Shard{Name: name, Primary: primary})
 	}
 	m.k.follow(topology, m.now)
-	m.k.versions = map[string]*bus.SchemaVersion{}
 	m.alter("a")
 	m.announce("a")
 	m.k.activate(m.now, true)
@@ -78,7 +79,9 @@ func (m *model) alter(column string, shards ...string) {
 func (m *model) announce(column string, shards ...string) {
 	summary := schemaWith(m.t, column).Summary()
 	for _, name := range m.selected(shards) {
-		m.k.versions[name] = &bus.SchemaVersion{Summary: summary}
+		m.k.watch.versions[name] = &bus.SchemaVersions{
+			Databases: map[string]*bus.SchemaVersion{"shop": {Summary: summary}},
+		}
 	}
 }
 
@@ -196,16 +199,56 @@ func TestShardsThatDiffer(t *testing.T) {
 func TestShardWithoutVersionIsPolled(t *testing.T) {
 	m := newModel(t, 3)
 	m.expect("first use", 1, "a")
-	delete(m.k.versions, "0")
+	delete(m.k.watch.versions, "0")
 	m.expect("the agent has died", 0, "a")
 	m.alter("b", "0")
+	polled := m.k.shards[0]
+	server := m.k.servers.of(polled.primary())
+	tracker := &Tracker{woken: map[*database]bool{}}
 	m.wait(pollInterval)
-	m.expect("a poll", 1, "b", "a")
+	tracker.finishPoll(server, []polledShard{{m.k, polled}}, nil)
+	m.expect("a poll that finds the same counters", 0, "a")
+	server.last.counted.Alters++
+	tracker.finishPoll(server, []polledShard{{m.k, polled}}, nil)
+	m.expect("a poll that finds DDL", 1, "b", "a")
 
 	for range idlePolls {
 		m.k.tick(m.now, 0)
 	}
 	if m.k.active {
 		t.Error("a keyspace without statements is still followed")
+	}
+}
+
+func TestOnePollChecksFewDatabases(t *testing.T) {
+	server := servers{}.of(new(pool.Pool))
+	server.last.counted.Alters++
+	target := &discovery.Shard{Primary: &discovery.Endpoint{Pool: server.pool}}
+	var shards []polledShard
+	for range 2000 {
+		shards = append(shards, polledShard{&database{active: true}, &shard{target: target}})
+	}
+	tracker := &Tracker{woken: map[*database]bool{}}
+	tracker.finishPoll(server, shards, nil)
+	if len(tracker.woken) != maxChecksPerPoll {
+		t.Errorf("%d databases are checked, want %d", len(tracker.woken), maxChecksPerPoll)
+	}
+}
+
+func TestEvictions(t *testing.T) {
+	all := map[string]*database{}
+	for i, db := range []*database{
+		{name: "first", isFirst: true}, {name: "busy", active: true}, {name: "awaited", waiters: 1},
+		{name: "oldest"}, {name: "older"}, {name: "recent"},
+	} {
+		db.idleSince = time.Unix(int64(i), 0)
+		all[db.name] = db
+	}
+	size := all["recent"].size()
+	if got := evictions(all, 3*size); len(got) > 0 {
+		t.Errorf("%d databases are evicted although all fit", len(got))
+	}
+	if got := evictions(all, size); !slices.Equal(got, []*database{all["oldest"], all["older"]}) {
+		t.Errorf("%d databases are evicted, want the two that have been idle longest", len(got))
 	}
 }

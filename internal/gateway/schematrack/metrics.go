@@ -19,18 +19,28 @@ func (t *Tracker) Describe(ch chan<- *prometheus.Desc) {
 func (t *Tracker) Collect(ch chan<- prometheus.Metric) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for name, db := range *t.databases.Load() {
+	// A label for each database would make thousands of series.
+	drifts := map[string]int{}
+	unreadable := map[string]map[string]bool{}
+	for _, db := range *t.databases.Load() {
 		// The gateway does not follow an idle database, so its state is unknown.
 		if !db.active {
 			continue
 		}
-		unreadable := 0.0
+		keyspace := db.watch.keyspace
+		drifts[keyspace] += len(db.merged.Drifts())
+		if unreadable[keyspace] == nil {
+			unreadable[keyspace] = map[string]bool{}
+		}
 		for _, s := range db.shards {
 			if s.err != nil {
-				unreadable++
+				unreadable[keyspace][s.target.Name] = true
 			}
 		}
-		ch <- prometheus.MustNewConstMetric(driftDesc, prometheus.GaugeValue, float64(len(db.merged.Drifts())), name)
-		ch <- prometheus.MustNewConstMetric(unreadableDesc, prometheus.GaugeValue, unreadable, name)
+	}
+	for keyspace, n := range drifts {
+		shards := len(unreadable[keyspace])
+		ch <- prometheus.MustNewConstMetric(driftDesc, prometheus.GaugeValue, float64(n), keyspace)
+		ch <- prometheus.MustNewConstMetric(unreadableDesc, prometheus.GaugeValue, float64(shards), keyspace)
 	}
 }

@@ -3,9 +3,9 @@ package schematrack
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -45,10 +45,8 @@ type read struct {
 	// nil.
 	base   *shardschema.Schema
 	target *shardschema.Summary
-	// polled is true for a shard without a version. kept is the connection of its last poll, or
-	// nil.
+	// polled is true for a shard without a version.
 	polled bool
-	kept   *client.Conn
 
 	candidates []candidate
 	source     *shard // nil until a server has accepted the connection
@@ -75,9 +73,8 @@ func (db *database) startReads(ctx context.Context, now time.Time) (reads []*rea
 		}
 		r := byGroup[g]
 		if r == nil {
-			r = &read{group: g, base: s.schema, polled: s.version == nil, kept: s.conn, startedAt: now}
+			r = &read{group: g, base: s.schema, polled: s.version == nil, startedAt: now}
 			r.ctx, r.cancel = context.WithCancel(ctx)
-			s.conn = nil
 			byGroup[g] = r
 			reads = append(reads, r)
 		}
@@ -97,7 +94,7 @@ func (db *database) startReads(ctx context.Context, now time.Time) (reads []*rea
 		if r.base == nil && r.target != nil {
 			r.base = db.anySchema()
 		}
-		r.candidates = candidatesOf(r.shards, db.merged == nil)
+		r.candidates = db.candidatesOf(r)
 	}
 	return reads
 }
@@ -110,23 +107,28 @@ func (db *database) anySchema() *shardschema.Schema {
 	return nil
 }
 
-// candidatesOf returns the servers that can answer for the shards, in the order in which to try
+// candidatesOf returns the servers that can answer a read, in the order in which to try
 // them. It is random, so that the gateways spread over the shards.
-func candidatesOf(shards []*shard, withReplicas bool) []candidate {
+func (db *database) candidatesOf(r *read) []candidate {
 	var healthy, failed, replicas []candidate
-	for _, i := range rand.Perm(len(shards)) {
-		s := shards[i]
-		switch primary := (candidate{shard: s, pool: s.primary()}); {
-		case primary.pool == nil:
-		case s.err == nil && s.target.Primary.Healthy():
-			healthy = append(healthy, primary)
-		default:
-			failed = append(failed, primary)
+	for _, i := range rand.Perm(len(r.shards)) {
+		s := r.shards[i]
+		if s.primary() != nil {
+			primary := candidate{shard: s, server: db.servers.of(s.primary())}
+			switch {
+			case s.err != nil || !s.target.Primary.Healthy():
+				failed = append(failed, primary)
+			// A check looks for DDL that no gateway has announced. Stored code runs that at the home.
+			case r.throttled && s == db.home:
+				healthy = slices.Insert(healthy, 0, primary)
+			default:
+				healthy = append(healthy, primary)
+			}
 		}
 		// A replica may lack the latest DDL, so it serves only while there is no catalog at all.
-		if withReplicas {
+		if db.merged == nil {
 			for _, e := range s.target.Replicas {
-				replicas = append(replicas, candidate{shard: s, pool: e.Pool, replica: true})
+				replicas = append(replicas, candidate{shard: s, server: db.servers.of(e.Pool), replica: true})
 			}
 		}
 	}
@@ -140,25 +142,18 @@ func (t *Tracker) run(db *database, r *read) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.finish(db, r, out, time.Now())
-	t.wakeUp() // Run starts what follows from the outcome, and signals the waiters
+	t.wakeUp(db) // Run starts what follows from the outcome, and signals the waiters
 }
 
 // finish applies the outcome of a read to its shards.
 func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 	source := out.from.shard
 	// The outcome is not that of the shard's primary if a reparent has intervened.
-	reparented := source != nil && !out.from.replica && out.from.pool != source.primary()
+	reparented := source != nil && !out.from.replica && out.from.server.pool != source.primary()
 	obsolete := reparented || r.ctx.Err() != nil
 	succeeded := !obsolete && out.err == nil
 	for _, s := range r.shards {
 		s.read = nil
-	}
-	if out.conn != nil {
-		source.conn = out.conn
-		keepsPolling := r.polled && db.active && !source.removed
-		if !succeeded || !keepsPolling || out.from.replica {
-			source.disconnect()
-		}
 	}
 	if succeeded {
 		db.storeEstimates(out, now)
@@ -174,11 +169,7 @@ func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 			// If only the chosen server has failed, another shard of the group takes its place.
 			wasTried := s == source || source == nil || out.from.replica
 			if wasTried && !obsolete {
-				if s.err == nil {
-					t.log.Info("cannot read the schema of a shard", "keyspace", db.name, "shard", s.target.Name,
-						"error", out.failure())
-				}
-				s.err = out.failure()
+				t.fail(db, s, out.failure())
 				s.taken.ticket = 0
 			}
 			s.request(s.taken)
@@ -225,6 +216,14 @@ func (t *Tracker) finish(db *database, r *read, out outcome, now time.Time) {
 			s.noteChange(now)
 		}
 	}
+}
+
+// fail records that a shard cannot be read. The next tick tries again.
+func (t *Tracker) fail(db *database, s *shard, err error) {
+	if s.err == nil {
+		t.log.Info("cannot read the schema of a shard", "database", db.name, "shard", s.target.Name, "error", err)
+	}
+	s.err = err
 }
 
 // storeEstimates records the row estimates that a read has taken along.

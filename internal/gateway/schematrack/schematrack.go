@@ -2,8 +2,8 @@
 //
 // It reads a database when a statement first needs it, and follows it only while statements use it.
 // The agent of each primary announces a fingerprint of its schema, and the Tracker reads one shard
-// for all that have the same. It polls only the shards whose version is unknown. It publishes the
-// merged catalog in the discovery snapshot, which invalidates cached plans. See
+// for all that have the same. It polls only the servers whose versions are unknown. It publishes
+// the merged catalog in the discovery snapshot, which invalidates cached plans. See
 // docs/design/schema-catalog.md.
 package schematrack
 
@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,9 @@ const (
 	idlePolls = 3
 	// etcdTimeout is how long the announced versions count as current after etcd last responded.
 	etcdTimeout = 8 * time.Second
+	// maxIdleSize limits the sum of database.size for the idle databases other than first ones. It
+	// has room for 2,000 databases of 20 tables.
+	maxIdleSize = 50_000
 	// announcePause is how long changes are not announced after the topology was unreachable.
 	announcePause = 10 * time.Second
 
@@ -61,14 +65,29 @@ type Tracker struct {
 	sample int
 	// wake makes Run start the reads that are due.
 	wake chan struct{}
-	// databases is replaced as a whole, under mu, so that Use needs no lock.
+	// databases has those that were used or announced. It is replaced as a whole, under mu, so that
+	// Use needs no lock.
 	databases atomic.Pointer[map[string]*database]
 
-	mu          sync.Mutex
-	progress    chan struct{} // closed and replaced when a caller may be able to stop waiting
+	mu       sync.Mutex
+	progress chan struct{} // closed and replaced when a caller may be able to stop waiting
+	// woken has the databases that the next step must look at, unless allWoken is set.
+	woken       map[*database]bool
+	allWoken    bool
+	watches     map[string]*versionWatch // by keyspace
+	servers     servers
 	version     uint64
 	etcdSeenAt  time.Time
 	pausedUntil time.Time
+}
+
+// versionWatch follows the versions that the agents of a keyspace announce.
+type versionWatch struct {
+	keyspace string
+	// versions is by tablet alias. It is nil until etcd has responded.
+	versions map[string]*bus.SchemaVersions
+	// stop is nil until a database of the keyspace is used.
+	stop context.CancelFunc
 }
 
 // New creates a Tracker for the gateway with a bus.Gateway.ID. The caller must call Run, pass the
@@ -77,6 +96,7 @@ func New(targets *discovery.Watcher, store *topo.Topo, id string, log *slog.Logg
 	t := &Tracker{
 		targets: targets, store: store, log: log, id: id, sample: rand.Int(),
 		wake: make(chan struct{}, 1), progress: make(chan struct{}),
+		woken: map[*database]bool{}, watches: map[string]*versionWatch{}, servers: servers{},
 	}
 	t.databases.Store(&map[string]*database{})
 	return t
@@ -95,39 +115,54 @@ func (t *Tracker) hasEtcd(now time.Time) bool { return now.Sub(t.etcdSeenAt) < e
 // Run follows the databases that are in use until ctx is done.
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
-	defer wg.Wait()
 	tick := retry.NextTick(pollInterval)
-	for ticked := false; ctx.Err() == nil; {
-		// The channel is taken before the state is read, so that no change in between is missed.
-		changed := t.targets.Changed()
-		t.step(ctx, &wg, ticked)
-		ticked = false
+	changed := t.targets.Changed()
+	for ctx.Err() == nil {
 		select {
 		case <-changed:
+			// The channel is taken before the state is read, so that no change in between is missed.
+			changed = t.targets.Changed()
+			t.step(ctx, &wg, true, false)
 		case <-t.wake:
+			t.step(ctx, &wg, false, false)
 		case <-tick:
 			tick = retry.NextTick(pollInterval)
-			ticked = true
+			t.step(ctx, &wg, true, true)
 		case <-ctx.Done():
 		}
 	}
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, db := range *t.databases.Load() {
 		db.close()
 	}
+	t.mu.Unlock()
+	wg.Wait()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.servers.closeIdle(time.Now().Add(keepTime))
 }
 
-// step starts the watches and reads that are due, and publishes what has been read.
-func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, ticked bool) {
+// step starts the watches and reads that are due, and publishes what has been read. Unless all is
+// set, it looks only at the databases that were woken, because thousands may be in use.
+func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, all, ticked bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer t.signal()
 	now := time.Now()
-	t.follow(now)
-	for _, db := range *t.databases.Load() {
-		if db.stopWatch == nil && (db.active || db.waiters > 0) {
-			t.watchVersions(ctx, wg, db)
+	due := maps.Keys(t.woken)
+	if all || t.allWoken {
+		t.follow(now)
+		due = maps.Values(*t.databases.Load())
+	}
+	t.woken = map[*database]bool{}
+	t.allWoken = false
+	hasChanged := false
+	for db := range due {
+		if db.closed {
+			continue
+		}
+		if db.watch.stop == nil && (db.active || db.waiters > 0) {
+			t.watchVersions(ctx, wg, db.watch)
 		}
 		if !db.active {
 			continue
@@ -139,49 +174,90 @@ func (t *Tracker) step(ctx context.Context, wg *sync.WaitGroup, ticked bool) {
 		for _, r := range db.startReads(ctx, now) {
 			wg.Go(func() { t.run(db, r) })
 		}
-		if db.reloading == 0 {
-			t.merge(db)
+		if db.reloading == 0 && t.merge(db) {
+			hasChanged = true
 		}
+	}
+	if hasChanged {
+		t.publish()
+	}
+	if ticked {
+		t.startPolls(ctx, wg)
+		t.servers.closeIdle(now.Add(-keepTime))
+		t.remove(evictions(*t.databases.Load(), maxIdleSize))
 	}
 }
 
 // follow makes the databases and their shards match the topology.
 func (t *Tracker) follow(now time.Time) {
 	snap := t.targets.Current()
-	before := *t.databases.Load()
-	after := make(map[string]*database, len(snap.Databases))
-	for name, current := range snap.Databases {
-		db := before[name]
-		if db == nil || db.dbName != current.DBName {
-			db = newDatabase(name, current.DBName)
+	var gone []*database
+	for name, db := range *t.databases.Load() {
+		if current := snap.Databases[name]; db.is(current) {
+			db.follow(current, now)
+		} else {
+			gone = append(gone, db)
 		}
-		db.follow(current, now)
-		after[name] = db
 	}
-	if maps.Equal(before, after) {
-		return
-	}
-	t.databases.Store(&after)
-	for name, db := range before {
-		if after[name] == db {
+	t.remove(gone)
+	for keyspace, w := range t.watches {
+		if snap.Keyspaces[keyspace] != nil {
 			continue
 		}
-		db.close()
-		if db.merged != nil {
-			t.publish()
+		delete(t.watches, keyspace)
+		if w.stop != nil {
+			w.stop()
 		}
 	}
 }
 
-// watchVersions follows the versions that the agents of k announce, until k is closed.
-func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, db *database) {
-	ctx, db.stopWatch = context.WithCancel(ctx)
+// remove forgets databases, and takes them out of the catalog.
+func (t *Tracker) remove(list []*database) {
+	if len(list) == 0 {
+		return
+	}
+	remaining := maps.Clone(*t.databases.Load())
+	for _, db := range list {
+		db.close()
+		delete(remaining, db.name)
+	}
+	t.databases.Store(&remaining)
+	if slices.ContainsFunc(list, func(db *database) bool { return db.merged != nil }) {
+		t.publish()
+	}
+}
+
+// evictions returns the databases that have been idle longest, and without which the other idle
+// ones fit into limit. A first database stays, so that it can be planned while its servers are down.
+func evictions(databases map[string]*database, limit int) (list []*database) {
+	size := 0
+	for _, db := range databases {
+		if !db.isFirst && !db.active && db.waiters == 0 {
+			list = append(list, db)
+			size += db.size()
+		}
+	}
+	if size <= limit {
+		return nil
+	}
+	slices.SortFunc(list, func(a, b *database) int { return a.idleSince.Compare(b.idleSince) })
+	n := 0
+	for ; size > limit; n++ {
+		size -= list[n].size()
+	}
+	return list[:n]
+}
+
+// watchVersions starts w.
+func (t *Tracker) watchVersions(ctx context.Context, wg *sync.WaitGroup, w *versionWatch) {
+	ctx, w.stop = context.WithCancel(ctx)
 	wg.Go(func() {
-		bus.WatchSchemaVersions(ctx, t.store, db.name, func(versions map[string]*bus.SchemaVersion) {
+		bus.WatchSchemaVersions(ctx, t.store, w.keyspace, func(versions map[string]*bus.SchemaVersions) {
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			db.versions = versions
-			t.wakeUp()
+			w.versions = versions
+			t.allWoken = true
+			t.wakeUp(nil)
 		})
 	})
 }
@@ -289,7 +365,7 @@ func (t *Tracker) Reload(ctx context.Context, name string) error {
 	defer t.mu.Unlock()
 	db := t.enter(ctx, name)
 	if db == nil {
-		return fmt.Errorf("reload the schema of keyspace %s: %w", name, errNoDatabase)
+		return fmt.Errorf("reload the schema of database %s: %w", name, errNoDatabase)
 	}
 	defer db.leave()
 	w := wait{ticket: db.newTicket(), straggler: reloadTimeout, retries: true}
@@ -297,7 +373,7 @@ func (t *Tracker) Reload(ctx context.Context, name string) error {
 		s.request(request{ticket: w.ticket, check: true, strict: true})
 	}
 	if done := t.awaitReads(ctx, db, w, reloadTimeout); !done || !db.hasServed(w.ticket) {
-		return fmt.Errorf("reload the schema of keyspace %s: %w", name, db.failure())
+		return fmt.Errorf("reload the schema of database %s: %w", name, db.failure())
 	}
 	return nil
 }
@@ -313,9 +389,11 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		// The database becomes idle during a long statement, but its client will go on using it.
-		if db := t.enter(ctx, c.Database); db != nil {
-			defer db.leave()
-			t.apply(ctx, db, c)
+		for _, name := range append([]string{c.Database}, c.OtherDatabases...) {
+			if db := t.enter(ctx, name); db != nil {
+				t.apply(ctx, db, c)
+				db.leave()
+			}
 		}
 	})
 	t.mu.Lock()
@@ -328,7 +406,7 @@ func (t *Tracker) Changed(ctx context.Context, c bus.SchemaChange) error {
 	if err == nil || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err()) // this gateway may not have finished either
 	}
-	t.log.Warn("other gateways will learn of a schema change with a delay", "keyspace", c.Database, "error", err)
+	t.log.Warn("other gateways will learn of a schema change with a delay", "database", c.Database, "error", err)
 	// If etcd is down, every further DDL statement would wait for it too. An unconfirmed
 	// announcement shows that etcd works.
 	if !errors.Is(err, bus.ErrUnconfirmed) {
@@ -354,13 +432,32 @@ func (t *Tracker) apply(ctx context.Context, db *database, c bus.SchemaChange) {
 	db.waiters--
 }
 
-var errNoDatabase = errors.New("the topology has no such keyspace")
+var errNoDatabase = errors.New("the topology has no such database")
 
 // database returns the named database, or nil. The caller's snapshot may be newer than the one that
 // Run has seen.
 func (t *Tracker) database(name string) *database {
-	t.follow(time.Now())
-	return (*t.databases.Load())[name]
+	current := t.targets.Current().Databases[name]
+	db := (*t.databases.Load())[name]
+	if db != nil && !db.is(current) {
+		t.remove([]*database{db})
+		db = nil
+	}
+	if current == nil {
+		return nil
+	}
+	if db == nil {
+		keyspace := current.Keyspace.Name
+		if t.watches[keyspace] == nil {
+			t.watches[keyspace] = &versionWatch{keyspace: keyspace}
+		}
+		db = newDatabase(current, t.watches[keyspace], t.servers)
+		all := maps.Clone(*t.databases.Load())
+		all[db.name] = db
+		t.databases.Store(&all)
+	}
+	db.follow(current, time.Now())
+	return db
 }
 
 // enter returns the named database, or nil. The database stays active until the caller calls leave.
@@ -370,9 +467,9 @@ func (t *Tracker) enter(ctx context.Context, name string) *database {
 		return nil
 	}
 	db.waiters++
-	t.wakeUp() // Run starts the watch
+	t.wakeUp(db) // Run starts the watch
 	t.await(ctx, versionsTimeout, func(now time.Time) bool {
-		return db.active || db.versions != nil || !t.hasEtcd(now)
+		return db.active || db.watch.versions != nil || !t.hasEtcd(now)
 	})
 	if !db.active && !db.closed {
 		now := time.Now()
@@ -384,9 +481,11 @@ func (t *Tracker) enter(ctx context.Context, name string) *database {
 // awaitReads waits for the requests that w covers and publishes the result. It returns false if it
 // gave up.
 func (t *Tracker) awaitReads(ctx context.Context, db *database, w wait, timeout time.Duration) (done bool) {
-	t.wakeUp()
+	t.wakeUp(db)
 	done = t.await(ctx, timeout, func(now time.Time) bool { return db.closed || !db.isAwaited(w, now) })
-	t.merge(db)
+	if t.merge(db) {
+		t.publish()
+	}
 	// After a timeout, statements go on with the catalog that there is. A caller that was killed
 	// has not waited on their behalf.
 	if ctx.Err() == nil && db.active {
@@ -421,22 +520,27 @@ func (t *Tracker) signal() {
 	t.progress = make(chan struct{})
 }
 
-func (t *Tracker) wakeUp() {
+// wakeUp makes Run look at db, which may be nil.
+func (t *Tracker) wakeUp(db *database) {
+	if db != nil {
+		t.woken[db] = true
+	}
 	select {
 	case t.wake <- struct{}{}:
 	default:
 	}
 }
 
-// merge publishes a database if the schemas of its shards or its row estimates have changed.
-func (t *Tracker) merge(db *database) {
+// merge reports whether the schemas of a database's shards or its row estimates have changed. The
+// caller must then call publish.
+func (t *Tracker) merge(db *database) bool {
 	if db.closed || !db.merge() {
-		return
+		return false
 	}
 	// A cutover may have begun before this gateway knew the views and triggers that reach its
 	// table.
 	t.Cutovers.refresh(db.merged)
-	t.publish()
+	return true
 }
 
 func (t *Tracker) publish() {

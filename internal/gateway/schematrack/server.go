@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
@@ -28,14 +26,13 @@ const (
 // candidate is a server from which a shard can be read.
 type candidate struct {
 	shard   *shard
-	pool    *pool.Pool
+	server  *server
 	replica bool
 }
 
 // outcome is the result of a read.
 type outcome struct {
-	from candidate    // zero if no server accepted a connection
-	conn *client.Conn // still open
+	from candidate // zero if no server accepted a connection
 	err  error
 
 	schema   *shardschema.Schema
@@ -53,20 +50,11 @@ func (o outcome) failure() error {
 
 // readServer does the I/O of a read. It is called without the lock.
 func (t *Tracker) readServer(db *database, r *read) (out outcome) {
-	if r.kept != nil {
-		// A restart of the server has closed the connection, which is no failure of the shard.
-		if !r.kept.Broken() && r.kept.Wire().CheckIdle() == nil {
-			out.from = r.candidates[0]
-			out.conn = r.kept
-		} else {
-			_ = r.kept.Close()
-		}
+	var conn *client.Conn
+	if out.from, conn, out.err = dialFirst(r.ctx, r.candidates); out.err != nil {
+		return out
 	}
-	if out.conn == nil {
-		if out.from, out.conn, out.err = dialFirst(r.ctx, r.candidates); out.err != nil {
-			return out
-		}
-	}
+	defer func() { out.from.server.release(conn, out.err == nil && !out.from.replica) }()
 
 	t.mu.Lock()
 	r.source = out.from.shard
@@ -78,14 +66,14 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		return func(sql string, row func([]string)) error {
 			ctx, cancel := context.WithTimeout(r.ctx, timeout)
 			defer cancel()
-			return out.conn.EachRow(ctx, sql, row)
+			return conn.EachRow(ctx, sql, row)
 		}
 	}
 	changes := r.changes
 	// A replica's counters say nothing about the primary's.
 	if !out.from.replica {
 		var found shardschema.Changes
-		if found, out.baseline, out.err = r.detect(query(probeTimeout), out.conn, out.baseline); out.err != nil {
+		if found, out.baseline, out.err = r.detect(query(probeTimeout), conn.IsMariaDB(), out.baseline); out.err != nil {
 			return out
 		}
 		changes.Add(found)
@@ -98,7 +86,7 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		case <-r.ctx.Done(): // the first query fails
 		}
 	}
-	reader := shardschema.Reader{DBName: db.dbName, Query: query(queryTimeout)}
+	reader := shardschema.Reader{DBName: db.dbName, Secondary: !db.isFirst, Query: query(queryTimeout)}
 	if out.schema, out.err = reader.Update(r.base, changes, r.target); out.err != nil || out.estimated.Empty() {
 		return out
 	}
@@ -120,29 +108,22 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 // detect returns the changes that a server's counters reveal beyond those that r lists, and the
 // baseline after reading both.
 func (r *read) detect(
-	query shardschema.Query, conn *client.Conn, baseline shardschema.Baseline,
+	query shardschema.Query, mariaDB bool, baseline shardschema.Baseline,
 ) (none shardschema.Changes, _ shardschema.Baseline, _ error) {
-	// Without a version, the baseline must be kept valid. The server may have restarted since the
-	// last connection, and its counters alone do not show that.
-	isNew := conn != r.kept
-	check := r.check || r.polled && isNew
-	credits := r.polled && r.announced != shardschema.Counters{}
-	if credits || check && !isNew {
+	if r.polled && r.announced != (shardschema.Counters{}) {
 		counted, err := shardschema.ReadCounters(query)
 		if err != nil {
 			return none, baseline, err
 		}
-		if credits {
-			baseline = baseline.Credit(r.announced, counted)
-		}
-		isUnchanged := !isNew && counted == baseline.Finished
-		check = check && (r.strict || !isUnchanged)
+		baseline = baseline.Credit(r.announced, counted)
 	}
-	if !check {
+	// Without a baseline from before this read, the next poll would have everything read again.
+	lacksBaseline := r.polled && baseline.Started == 0
+	if !r.check && !lacksBaseline {
 		return none, baseline, nil
 	}
 
-	o, err := shardschema.Observe(query, conn.IsMariaDB())
+	o, err := shardschema.Observe(query, mariaDB)
 	if err != nil {
 		return none, baseline, err
 	}
@@ -166,12 +147,12 @@ func dialFirst(ctx context.Context, candidates []candidate) (candidate, *client.
 	}
 	attempts := make(chan attempt)
 	dial := func(to candidate) {
-		conn, err := to.pool.DialUnpooled(ctx, capacity.Auxiliary, shardschema.SessionSQL)
+		conn, err := to.server.connect(ctx)
 		select {
 		case attempts <- attempt{to, conn, err}:
 		case <-ctx.Done():
 			if err == nil {
-				_ = conn.Close() // another server was faster
+				to.server.release(conn, false) // another server was faster
 			}
 		}
 	}

@@ -5,7 +5,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -57,6 +56,10 @@ type shard struct {
 
 	// version is what the agent of the primary has announced. If it is nil, the shard is polled.
 	version *bus.SchemaVersion
+	// agent has the versions of all databases on the primary. It is nil if there are none.
+	agent *bus.SchemaVersions
+	// adopted is the last baseline of the agent that baseline was set to.
+	adopted shardschema.Baseline
 	// compared is the last version that schema was brought up to. They can still differ, because
 	// the gateway may know of a change before the agent does.
 	compared *bus.SchemaVersion
@@ -75,11 +78,8 @@ type shard struct {
 	read  *read
 	taken request
 
-	// conn is kept between the polls of a shard without a version.
-	conn         *client.Conn
 	backlogUntil time.Time
 	fullReadAt   time.Time
-	removed      bool
 }
 
 func (s *shard) request(r request) { s.pending.add(r) }
@@ -108,8 +108,15 @@ func (s *shard) matchesVersion() bool {
 // versionIsNewest reports whether the announced summary includes every change that the gateway has
 // heard of.
 func (s *shard) versionIsNewest(now time.Time) bool {
-	return s.summary() != nil && !s.version.Behind && now.Sub(s.changedAt) > bus.VersionDelay
+	if s.summary() == nil || s.version.Behind || s.agent.Behind {
+		return false
+	}
+	return now.Sub(s.changedAt) > bus.VersionDelay
 }
+
+// isPolled reports whether the poll of the primary must reveal the shard's changes. One that has
+// failed is read again instead.
+func (s *shard) isPolled() bool { return s.version == nil && s.err == nil && s.primary() != nil }
 
 // noteChange records that the gateway may now know more than the shard's agent has announced.
 func (s *shard) noteChange(now time.Time) {
@@ -126,17 +133,10 @@ func (s *shard) awaits(ticket uint64) bool {
 // leavePrimary forgets what is valid only for the shard's current primary.
 func (s *shard) leavePrimary() {
 	s.baseline = shardschema.Baseline{}
-	s.disconnect()
+	s.adopted = shardschema.Baseline{}
 	// A server that has failed may never answer. A read for several shards goes on, unless it uses
 	// this one's server.
 	if r := s.read; r != nil && (r.source == s || len(r.shards) == 1) {
 		r.cancel()
-	}
-}
-
-func (s *shard) disconnect() {
-	if s.conn != nil {
-		_ = s.conn.Close() // it is idle, so this does not wait for the server
-		s.conn = nil
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -256,7 +257,8 @@ func (s *Session) preparedPlan(st *statement) *plan.Plan {
 		return nil
 	}
 	// A prepared statement outlives reshards and schema changes, and its plan must follow them.
-	if ps.Version != st.snap.Version || ps.Conversion != s.vars.Conversion() {
+	isCurrent := plancache.IsCurrent(ps.Plan, ps.Version, s.back.Route.Scope.Database, st.snap)
+	if !isCurrent || ps.Conversion != s.vars.Conversion() {
 		// The tree is not kept between commands, because it is many times the size of the text.
 		p, err := s.authorizedPlan(st.text, s.env(st.snap))
 		if err != nil || !goesUnchanged(p) { // running it as text reports the error

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -51,7 +52,7 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 
 		// The statement may be right, and the catalog may lack DDL that has just run on a server. A
 		// single server resolves names against its own schema, and so does a named shard.
-		isFresh := s.shared.Targets.Current().Catalog == env.Catalog
+		isFresh := sameSchemas(s.shared.Targets.Current().Catalog, env.Catalog, d.databases)
 		if isFresh && !checked && env.ForcedShard == "" {
 			failed := err != nil
 			lacksColumn := !failed && p.Fast == nil && hasUnknownColumn(t.tree, p, env)
@@ -62,11 +63,25 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 		}
 
 		current := s.shared.Targets.Current().Catalog
-		if current == env.Catalog || attempt == maxPlanAttempts {
+		if sameSchemas(current, env.Catalog, d.databases) || attempt == maxPlanAttempts {
 			return p, err
 		}
 		env.Catalog = current
 	}
+}
+
+// sameSchemas reports whether two catalogs agree in some databases. Others are being loaded all the
+// time if there are thousands.
+func sameSchemas(a, b *catalog.Catalog, databases []string) bool {
+	if a == b {
+		return true
+	}
+	for _, name := range databases {
+		if a.Database(name) != b.Database(name) {
+			return false
+		}
+	}
+	return true
 }
 
 // dependencies lists the parts of the catalog on which the planning of a statement depends.
@@ -215,7 +230,7 @@ func (s *Session) checkSuspects(d dependencies, failed bool) {
 }
 
 // awaitSchemas brings the databases of st up to date, if they were not in use. It returns
-// errRestart if there is a newer catalog than the one with which st began. For a cached plan whose
+// errRestart if they have changed since st began. For a cached plan whose
 // databases are in use, it takes no lock and does not allocate.
 func (s *Session) awaitSchemas(st *statement) error {
 	schemas := s.shared.Schemas
@@ -242,7 +257,11 @@ func (s *Session) awaitSchemas(st *statement) error {
 	// Another session may just have brought a database up to date, so this applies even if Use has
 	// returned true. The cutovers also take their state from the start of the attempt. One restart
 	// is enough, and more could go on for as long as DDL does.
-	if !st.hasNewCatalog && s.shared.Targets.Current().Catalog != st.snap.Catalog {
+	if sameSchemas(s.shared.Targets.Current().Catalog, st.snap.Catalog, databases) {
+		st.hasNewCatalog = false
+		return nil
+	}
+	if !st.hasNewCatalog {
 		st.hasNewCatalog = true
 		return errRestart
 	}
@@ -370,6 +389,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 	if len(p.Tables) > 0 {
 		c.Database, _, _ = strings.Cut(p.Tables[0], ".")
 	}
+	named := map[string]bool{}
 	for _, t := range append(slices.Clone(ddl.Tables), ddl.Name) {
 		if t.Name.Name == "" {
 			continue
@@ -378,8 +398,12 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 		// The name of a database is not that of a table.
 		if ddl.Object != "DATABASE" {
 			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
+			named[strings.Clone(c.Database)] = true
 		}
 	}
+	// DROP TABLE and RENAME TABLE can change several databases.
+	delete(named, c.Database)
+	c.OtherDatabases = slices.Sorted(maps.Keys(named))
 	return c
 }
 

@@ -271,7 +271,7 @@ func (s *Session) reusePlan(st *statement) bool {
 	case st.prepared != nil:
 		p = s.preparedPlan(st)
 	case st.fingerprinted:
-		e := s.shared.Plans.Get(st.key, st.snap.Version)
+		e := s.shared.Plans.Get(st.key, st.snap)
 		if e == nil {
 			return false
 		}
@@ -322,7 +322,7 @@ func (s *Session) parseSource(st *statement) error {
 		// fingerprint have the same tree.
 		_, isTxn := st.tree.(*parse.TxnStmt)
 		if isTxn && st.fingerprinted && len(st.slots) == 0 {
-			s.shared.Plans.Put(st.key, st.snap.Version, &plancache.Entry{Stmt: st.tree})
+			s.shared.Plans.Put(st.key, st.snap, &plancache.Entry{Stmt: st.tree})
 		}
 		return nil
 	}
@@ -463,7 +463,7 @@ func (s *Session) cachePlan(st *statement) {
 	// DDL must pass through runUncacheable every time, for its implicit commit and its checks.
 	reusable := !st.plan.NoCache && st.plan.Class != plan.DDL
 	if st.fingerprinted && reusable && !hasSessionValues {
-		s.shared.Plans.Put(st.key, st.snap.Version, &plancache.Entry{Plan: st.plan})
+		s.shared.Plans.Put(st.key, st.snap, &plancache.Entry{Plan: st.plan})
 	}
 }
 

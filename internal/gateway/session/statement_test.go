@@ -72,7 +72,7 @@ func TestStatementsAreParsedOnce(t *testing.T) {
 		want       uint64
 	}{{false, 0}, {true, 1}, {false, 0}} {
 		if test.newCatalog {
-			shared.Targets.SetCatalog(catalog.New(1))
+			shared.Targets.SetCatalog(catalog.New(1, catalog.Merge("plain", new(catalog.Shard))))
 		}
 		if err := execute(t, st); err != nil {
 			t.Fatal(err)

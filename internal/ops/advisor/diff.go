@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // equalShards is a group of shards with the same schema.
@@ -34,7 +35,11 @@ type equalShards struct {
 func (a Advisor) DiffSchema(
 	ctx context.Context, m *controlv1.DiffSchemaRequest,
 ) (*controlv1.DiffSchemaResponse, error) {
-	groups, err := a.groupShards(ctx, m.GetKeyspace())
+	d, err := a.Topo.Database(ctx, m.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	groups, err := a.groupShards(ctx, d)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +61,7 @@ func (a Advisor) DiffSchema(
 	if m.Desired == nil {
 		return out, nil
 	}
-	res, err := a.readDefinitions(ctx, m.GetKeyspace(), chosen.primary, m.Desired)
+	res, err := a.readDefinitions(ctx, d, chosen.primary, m.Desired)
 	if err != nil {
 		return nil, err
 	}
@@ -74,8 +79,8 @@ func (a Advisor) DiffSchema(
 }
 
 // groupShards reads the schemas of the serving shards. It returns the largest group first.
-func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*equalShards, _ error) {
-	primaries, _, err := a.servingPrimaries(ctx, keyspace)
+func (a Advisor) groupShards(ctx context.Context, d *topo.Database) (groups []*equalShards, _ error) {
+	primaries, err := a.Primaries(ctx, d.Name, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +89,7 @@ func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*eq
 	reads.SetLimit(schema.MaxParallelShards)
 	for i, p := range primaries {
 		reads.Go(func() error {
-			res, err := a.readDefinitions(readCtx, keyspace, p, nil)
+			res, err := a.readDefinitions(readCtx, d, p, nil)
 			if err != nil {
 				return err
 			}
@@ -101,7 +106,7 @@ func (a Advisor) groupShards(ctx context.Context, keyspace string) (groups []*eq
 	if err := reads.Wait(); err != nil {
 		return nil, err
 	}
-	if err := a.borrowEvents(ctx, keyspace, shards); err != nil {
+	if err := a.borrowEvents(ctx, d.Name, shards); err != nil {
 		return nil, err
 	}
 	for _, shard := range shards {
@@ -142,17 +147,17 @@ func (a Advisor) borrowEvents(ctx context.Context, keyspace string, shards []*eq
 }
 
 func (a Advisor) readDefinitions(
-	ctx context.Context, keyspace string, p schema.Primary, file *string,
+	ctx context.Context, d *topo.Database, p schema.Primary, file *string,
 ) (*tabletv1.ReadDefinitionsResponse, error) {
-	res, err := a.Definitions(p.Tablet).ReadDefinitions(ctx,
-		connect.NewRequest(&tabletv1.ReadDefinitionsRequest{File: file}))
+	request := &tabletv1.ReadDefinitionsRequest{File: file, Database: &d.DBName, ClientDatabase: &d.Name}
+	res, err := a.Definitions(p.Tablet).ReadDefinitions(ctx, connect.NewRequest(request))
 	switch code := connect.CodeOf(err); {
 	case err == nil:
 		return res.Msg, nil
 	case code == connect.CodeInvalidArgument:
 		return nil, err
 	}
-	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", keyspace, p.Shard, p.Tablet.GetAlias(), err)
+	return nil, fmt.Errorf("read the schema of %s/%s from %s: %w", d.Name, p.Shard, p.Tablet.GetAlias(), err)
 }
 
 func schemaChanges(changes []schemadiff.Change) (out []*controlv1.SchemaChange) {

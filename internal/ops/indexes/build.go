@@ -86,16 +86,16 @@ func recordWaiting(ctx context.Context, w *run.Work, reason string) error {
 func (b *build) changeTables(
 	ctx context.Context, w *run.Work, change func(context.Context, *survey, *others) error,
 ) error {
-	keyspace := b.spec.GetKeyspace()
+	database := b.spec.GetKeyspace()
 	return b.yielding(ctx, w, b.spec.GetAutomatic(), func() error {
-		s, err := b.survey(ctx, keyspace)
+		s, err := b.survey(ctx, database)
 		if err != nil {
 			return err
 		}
 		w.Progress()
-		return b.WithIndexLock(ctx, keyspace, func(ctx context.Context) error {
+		return b.WithIndexLock(ctx, database, func(ctx context.Context) error {
 			// An operation may have started, and taken the lock, since the last look.
-			o, err := b.readOthers(ctx, keyspace, b.spec.GetAutomatic(), b.spec.GetForWorkflow())
+			o, err := b.readOthers(ctx, database, b.spec.GetAutomatic(), b.spec.GetForWorkflow())
 			if err != nil {
 				return err
 			}
@@ -191,7 +191,7 @@ func (b *build) publish(ctx context.Context, w *run.Work) error {
 	if len(created) == 0 {
 		return nil
 	}
-	keyspace := b.spec.GetKeyspace()
+	database := b.spec.GetKeyspace()
 	return b.changeTables(ctx, w, func(ctx context.Context, s *survey, _ *others) error {
 		var steps []globalindex.Step
 		var published, replaced []string
@@ -216,14 +216,14 @@ func (b *build) publish(ctx context.Context, w *run.Work) error {
 		if len(published) == 0 {
 			return nil
 		}
-		if err := b.RunIndexSteps(ctx, keyspace, steps); err != nil {
+		if err := b.RunIndexSteps(ctx, database, steps); err != nil {
 			return err
 		}
 		if err := w.Point("readable"); err != nil {
 			return err
 		}
 		// Gateways should know the new table before they find the old one retired.
-		b.AnnounceIndexTables(ctx, keyspace, published)
-		return b.DropIndexTables(ctx, keyspace, replaced)
+		b.AnnounceIndexTables(ctx, database, published)
+		return b.DropIndexTables(ctx, database, replaced)
 	})
 }

@@ -163,7 +163,7 @@ type Fault struct {
 	Duplicate bool
 }
 
-// Checker compares the readable indexes of a keyspace with the rows. It is not safe for concurrent
+// Checker compares the readable indexes of a database with the rows. It is not safe for concurrent
 // use.
 type Checker struct {
 	// Repair makes Check claim the missing entries that it reports.
@@ -179,12 +179,12 @@ type Checker struct {
 
 // NewChecker returns a Checker for the given tables, or for all if there are none. It returns nil
 // if they have no index table. Otherwise the caller must call Close.
-func (d Deps) NewChecker(ctx context.Context, keyspace string, tables []string) (*Checker, error) {
+func (d Deps) NewChecker(ctx context.Context, database string, tables []string) (*Checker, error) {
 	selects := func(table string) bool { return len(tables) == 0 || slices.Contains(tables, table) }
-	if names, err := d.IndexTables(ctx, keyspace, selects); len(names) == 0 || err != nil {
+	if names, err := d.IndexTables(ctx, database, selects); len(names) == 0 || err != nil {
 		return nil, err
 	}
-	s, err := d.survey(ctx, keyspace)
+	s, err := d.survey(ctx, database)
 	if err != nil {
 		return nil, err
 	}
@@ -254,8 +254,7 @@ func (c *Checker) Check(
 	s.advance = func(upto move.Key, _ int) error {
 		// After a cutover, the old shards lack the newest entries.
 		if len(faults) > 0 {
-			keyspace := s.targets[0].Table.Database.Name
-			if err := c.servers.checkPrimaries(ctx, keyspace, c.servers.primaries); err != nil {
+			if err := c.servers.checkPrimaries(ctx); err != nil {
 				return err
 			}
 		}
@@ -277,7 +276,7 @@ func (c *Checker) Orphans(ctx context.Context, table string, progress func()) (o
 		var entries int64
 		for shard := range c.servers.shards {
 			if err := c.servers.use(ctx, shard, func(conn *client.Conn) error {
-				n, err := countEntries(ctx, conn, c.servers.database, t.table, progress)
+				n, err := countEntries(ctx, conn, c.servers.dbName, t.table, progress)
 				entries += n
 				return err
 			}); err != nil {

@@ -221,7 +221,7 @@ func (f *filler) waitForReplicas(ctx context.Context) error {
 	defer f.lagMu.Unlock()
 	interval := lagInterval + movement.FanOutTime(len(f.servers.shards))
 	for time.Since(f.lagCheckedAt) >= interval {
-		tablets, err := f.build.Topo.Tablets(ctx, f.build.spec.GetKeyspace(), "")
+		tablets, err := f.build.Topo.Tablets(ctx, f.servers.keyspace, "")
 		if err != nil {
 			return err
 		}
@@ -260,16 +260,15 @@ func (f *filler) checkIfDue(ctx context.Context) error {
 
 // check fails unless the work so far is known to have been done on the serving primaries.
 func (f *filler) check(ctx context.Context) error {
-	keyspace := f.build.spec.GetKeyspace()
 	// In this order, a cutover is either still running or has changed the serving shards.
-	o, err := f.build.readOthers(ctx, keyspace, false, f.build.spec.GetForWorkflow())
+	o, err := f.build.readOthers(ctx, f.build.spec.GetKeyspace(), false, f.build.spec.GetForWorkflow())
 	if err != nil {
 		return err
 	}
 	if reason := o.keyspaceObstacle(); reason != "" {
 		return &yieldError{reason}
 	}
-	if err := f.build.checkPrimaries(ctx, keyspace, f.servers.primaries); err != nil {
+	if err := f.servers.checkPrimaries(ctx); err != nil {
 		return err
 	}
 	f.checkedAt = time.Now()

@@ -47,24 +47,28 @@ type Deps struct {
 func (d Deps) schemas() schema.Client { return schema.Client{Topo: d.Topo, Agents: d.Agents} }
 
 // claim returns the claim that a workflow holds while it builds indexes of a table.
-func claim(keyspace, table string) string { return "global indexes of " + keyspace + "." + table }
+func claim(database, table string) string { return "global indexes of " + database + "." + table }
 
-// Request returns the request that starts a build.
-func Request(spec *reshardv1.IndexSpec, by string) run.Request {
+// Request returns the request that starts a build in a database of the keyspace. The spec's field
+// keyspace names the database.
+func Request(keyspace string, spec *reshardv1.IndexSpec, by string) run.Request {
 	verb := "build"
 	if spec.GetRebuild() {
 		verb = "rebuild"
 	}
 	r := run.Request{
-		ID: run.NewID(spec.GetKeyspace(), Kind, time.Now()), Kind: Kind, Spec: spec, By: by,
+		ID: run.NewID(keyspace, Kind, time.Now()), Kind: Kind, Spec: spec, By: by,
 		Title: fmt.Sprintf("%s the global indexes of %s", verb, prose.List(spec.GetTables(), 4)),
+	}
+	if spec.GetKeyspace() != keyspace {
+		r.Title += " in " + spec.GetKeyspace()
 	}
 	for _, table := range spec.GetTables() {
 		r.Claims = append(r.Claims, claim(spec.GetKeyspace(), table))
 	}
 	// After an upgrade or a restore every table needs a build, and they must not all scan at once.
 	if spec.GetAutomatic() {
-		r.Claims = append(r.Claims, automaticClaim(spec.GetKeyspace()))
+		r.Claims = append(r.Claims, automaticClaim(keyspace))
 	}
 	return r
 }
@@ -81,7 +85,12 @@ type Starter struct {
 func (s Starter) Start(ctx context.Context, r *busv1.BuildIndexes) (*busv1.IndexBuild, error) {
 	tables := slices.Compact(slices.Sorted(slices.Values(r.GetTables())))
 	tables = tables[:min(len(tables), maxTables)]
-	request := Request(&reshardv1.IndexSpec{Keyspace: r.Keyspace, Tables: tables, ForWorkflow: r.ForWorkflow}, "DDL")
+	d, err := s.Topo.Database(ctx, r.GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	spec := &reshardv1.IndexSpec{Keyspace: r.Keyspace, Tables: tables, ForWorkflow: r.ForWorkflow}
+	request := Request(d.Keyspace, spec, "DDL")
 	for {
 		w, err := s.Workflows.Begin(ctx, request)
 		if !errcode.Has(err, errcode.WorkflowConflict) {

@@ -1,6 +1,7 @@
 package indexes
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 	"time"
@@ -42,7 +43,7 @@ func testSurvey(t *testing.T, state catalog.IndexState, more ...*catalog.Table) 
 
 func TestPlanBuilds(t *testing.T) {
 	s := testSurvey(t, "")
-	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	o := &others{database: "shop", keyspace: "shop", automatic: true, now: time.Now()}
 	var p planner
 	expect := func(when string, want ...string) {
 		t.Helper()
@@ -81,7 +82,7 @@ func TestPlanDrops(t *testing.T) {
 	name := globalindex.TableName(1)
 	early := catalogtest.IndexTable(name, catalog.Building, catalog.IndexIdentity{Table: "u", Key: "00"})
 	s := testSurvey(t, catalog.Readable, early)
-	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	o := &others{database: "shop", keyspace: "shop", automatic: true, now: time.Now()}
 	var p planner
 	if drop := p.plan(s, o).drop; len(drop) > 0 {
 		t.Errorf("drops %v at once", drop)
@@ -95,7 +96,7 @@ func TestPlanDrops(t *testing.T) {
 func TestPlanSweep(t *testing.T) {
 	const rows = 1000
 	s := testSurvey(t, catalog.Readable)
-	o := &others{keyspace: "shop", automatic: true, now: time.Now()}
+	o := &others{database: "shop", keyspace: "shop", automatic: true, now: time.Now()}
 	var p planner
 	sweeps := func(entries uint64) bool {
 		return len(p.planSweep(s, o, map[string]uint64{"t": rows, globalindex.TableName(0): entries})) > 0
@@ -110,5 +111,35 @@ func TestPlanSweep(t *testing.T) {
 	o.now = o.now.Add(sweepInterval)
 	if !sweeps(limit + 1) {
 		t.Error("no sweep starts after the interval")
+	}
+}
+
+func TestOrderOfDatabases(t *testing.T) {
+	now := time.Now()
+	k := &watcher{databases: map[string]*database{}}
+	add := func(name string, db database) {
+		db.name = name
+		db.isValid = true
+		db.surveyedAt = cmp.Or(db.surveyedAt, now)
+		k.databases[name] = &db
+	}
+	changed := func(ago time.Duration) database {
+		return database{changedSince: now.Add(-ago), changedAt: now.Add(-ago)}
+	}
+	add("complete", database{})
+	add("settling", changed(0))
+	add("just changed", changed(settleTime))
+	add("after a failover", changed(time.Hour))
+	add("waiting", database{planner: planner{isWaiting: true}})
+	add("periodic", database{surveyedAt: now.Add(-2 * resurveyInterval)})
+	for _, want := range []string{"just changed", "after a failover", "waiting", "periodic"} {
+		_, db, _ := k.next(now)
+		if db == nil || db.name != want {
+			t.Fatalf("got %+v, want %s", db, want)
+		}
+		delete(k.databases, want)
+	}
+	if replans, db, _ := k.next(now); db != nil || len(replans) > 0 {
+		t.Errorf("%+v has work", db)
 	}
 }

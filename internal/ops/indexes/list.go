@@ -24,13 +24,13 @@ const (
 	Refused  = "refused"
 )
 
-// List describes the global indexes of a keyspace, sorted by table and name.
-func (d Deps) List(ctx context.Context, keyspace string) (list []*controlv1.GlobalIndex, _ error) {
-	s, err := d.survey(ctx, keyspace)
+// List describes the global indexes of a database, sorted by table and name.
+func (d Deps) List(ctx context.Context, database string) (list []*controlv1.GlobalIndex, _ error) {
+	s, err := d.survey(ctx, database)
 	if err != nil {
 		return nil, err
 	}
-	o, err := d.readOthers(ctx, keyspace, true, "")
+	o, err := d.readOthers(ctx, database, true, "")
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (d Deps) List(ctx context.Context, keyspace string) (list []*controlv1.Glob
 		default:
 			item.State = new(Pending)
 		}
-		w := o.holder(claim(keyspace, x.Table.Name))
+		w := o.holder(claim(database, x.Table.Name))
 		isComplete := x.Readable() != nil && building == nil
 		switch {
 		case isComplete:
@@ -97,12 +97,12 @@ func describeBuild(item *controlv1.GlobalIndex, w *workflowv1.Workflow) {
 
 // NeedsBuild reports whether a table lacks an index that a build would give it. It reads the schema
 // of one shard.
-func (d Deps) NeedsBuild(ctx context.Context, keyspace, shard, table string) (bool, error) {
+func (d Deps) NeedsBuild(ctx context.Context, database, shard, table string) (bool, error) {
 	version, err := d.Topo.ClusterVersion(ctx)
 	if err != nil || upgrade.GlobalIndexes.Require(version) != nil {
 		return false, err
 	}
-	s, err := d.survey(ctx, keyspace, shard)
+	s, err := d.survey(ctx, database, shard)
 	if err != nil {
 		return false, err
 	}

@@ -25,7 +25,7 @@ const (
 	sweepInterval = 24 * time.Hour
 )
 
-// planner makes the decisions of a Supervisor for one keyspace. It does no I/O. What it remembers
+// planner makes the decisions of a Supervisor for one database. It does no I/O. What it remembers
 // only delays work, so another node can take over without it. The zero value is ready to use.
 type planner struct {
 	// isWaiting is true if the last plan found work, whether or not that was due.
@@ -42,7 +42,7 @@ type attempts struct {
 	next  time.Time
 }
 
-// work is what is due in a keyspace.
+// work is what is due in a database.
 type work struct {
 	drop  []string // index tables
 	build []string // tables
@@ -82,7 +82,7 @@ func (p *planner) plan(s *survey, o *others) (todo work) {
 			delay = readableSurplusDelay
 		}
 		isUsable := !t.Partial && t.State != catalog.Retired
-		isInBuild := isUsable && hasOwner(func(table string) bool { return o.holder(claim(o.keyspace, table)) != nil })
+		isInBuild := isUsable && hasOwner(func(table string) bool { return o.holder(claim(o.database, table)) != nil })
 		isDue := o.now.Sub(since[t.Name]) >= delay
 		if isDue && !isInBuild && obstacle == "" {
 			todo.drop = append(todo.drop, t.Name)
@@ -108,7 +108,7 @@ func (p *planner) plan(s *survey, o *others) (todo work) {
 
 // mayStart reports whether an automatic build of a table can start now.
 func mayStart(o *others, table string) bool {
-	isClaimed := o.holder(automaticClaim(o.keyspace)) != nil || o.holder(claim(o.keyspace, table)) != nil
+	isClaimed := o.holder(automaticClaim(o.keyspace)) != nil || o.holder(claim(o.database, table)) != nil
 	return !isClaimed && o.keyspaceObstacle() == "" && o.tableObstacle(table) == ""
 }
 

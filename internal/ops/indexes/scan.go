@@ -73,7 +73,7 @@ func (s *scan) run(ctx context.Context) (err error) {
 		return onShard(s.primaries[s.shard], err)
 	}
 	defer s.conn.Close()
-	if s.table, err = tabledef.LoadOne(ctx, s.conn, s.database, owner.Name); err != nil {
+	if s.table, err = tabledef.LoadOne(ctx, s.conn, s.dbName, owner.Name); err != nil {
 		return err
 	}
 	after, todo := s.start(s.table.KeyDigest())
@@ -124,7 +124,7 @@ func (s *scan) run(ctx context.Context) (err error) {
 // checkKey fails if DDL has changed the scan order. Rows may then have moved behind the scan, and
 // the next attempt starts again.
 func (s *scan) checkKey(ctx context.Context) error {
-	current, err := tabledef.LoadOne(ctx, s.conn, s.database, s.table.Name)
+	current, err := tabledef.LoadOne(ctx, s.conn, s.dbName, s.table.Name)
 	if err == nil && current.KeyDigest() != s.table.KeyDigest() {
 		return fmt.Errorf("the key of %s was altered while its rows were read", s.table)
 	}

@@ -30,15 +30,15 @@ const (
 // or its writes lost.
 var errPrimaryChanged = errors.New("a shard has a new primary or no longer serves")
 
-// servers reaches the primaries of a keyspace. Shards are identified by their position in shards.
+// servers reaches the primaries of a spread database. Shards are identified by their position in shards.
 // It is safe for concurrent use.
 type servers struct {
 	Deps
-	database  string
-	shards    []vschema.ShardInfo
-	primaries []*movement.Primary
-	sessions  []session
-	hasher    globalindex.Hasher
+	keyspace, dbName string
+	shards           []vschema.ShardInfo
+	primaries        []*movement.Primary
+	sessions         []session
+	hasher           globalindex.Hasher
 }
 
 // session is the connection to a primary that all scans share. With one writer on each shard, its
@@ -50,10 +50,10 @@ type session struct {
 	statements atomic.Uint64
 }
 
-// openServers finds the primaries of a keyspace. The caller must call close.
+// openServers finds the primaries of a spread database. The caller must call close.
 func (d Deps) openServers(ctx context.Context, db *vschema.Database) (_ *servers, err error) {
-	s := &servers{Deps: d, shards: db.Shards, sessions: make([]session, len(db.Shards))}
-	if s.database, err = d.Database(ctx, db.Name); err != nil {
+	s := &servers{Deps: d, keyspace: db.Keyspace, shards: db.Shards, sessions: make([]session, len(db.Shards))}
+	if s.dbName, err = d.Database(ctx, db.Name); err != nil {
 		return nil, err
 	}
 	var names []string
@@ -102,7 +102,7 @@ func (s *servers) dial(ctx context.Context, shard int) (*client.Conn, error) {
 	// A new primary is named before it has applied all transactions, and becomes writable after.
 	_, err = movement.ExecutedPosition(ctx, conn, true)
 	if err == nil {
-		err = conn.InitDB(ctx, s.database)
+		err = conn.InitDB(ctx, s.dbName)
 	}
 	if err == nil {
 		_, err = conn.Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
@@ -198,18 +198,18 @@ func (s *servers) read(
 
 // checkPrimaries returns errPrimaryChanged unless the primaries are still those of all serving
 // shards, in the same terms.
-func (d Deps) checkPrimaries(ctx context.Context, keyspace string, primaries []*movement.Primary) error {
-	shards, err := d.Topo.Shards(ctx, keyspace)
+func (s *servers) checkPrimaries(ctx context.Context) error {
+	shards, err := s.Topo.Shards(ctx, s.keyspace)
 	if err != nil {
 		return err
 	}
 	terms := map[string]uint64{}
-	for _, p := range primaries {
+	for _, p := range s.primaries {
 		terms[p.Shard.GetName()] = p.Shard.GetTerm()
 	}
-	shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool { return !s.GetServing() })
-	hasChanged := func(s *topov1.Shard) bool { return terms[s.GetName()] != s.GetTerm() }
-	if len(shards) != len(primaries) || slices.ContainsFunc(shards, hasChanged) {
+	shards = slices.DeleteFunc(shards, func(shard *topov1.Shard) bool { return !shard.GetServing() })
+	hasChanged := func(shard *topov1.Shard) bool { return terms[shard.GetName()] != shard.GetTerm() }
+	if len(shards) != len(s.primaries) || slices.ContainsFunc(shards, hasChanged) {
 		return errPrimaryChanged
 	}
 	return nil

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -36,6 +38,12 @@ const (
 	settleTime, maxSettleTime = 2 * time.Second, time.Minute
 	// costFactor keeps the reads of a large schema below a tenth of the time.
 	costFactor = 10
+	// periodicCostFactor keeps the periodic work for thousands of databases below a hundredth.
+	periodicCostFactor = 100
+	// maxKeptSurveys limits the databases of a keyspace whose last survey stays in memory.
+	maxKeptSurveys = 16
+	// maxParallelDrops is the number of databases whose indexes are dropped at once after a failover.
+	maxParallelDrops = 8
 	// resurveyInterval limits the effect of a change that no agent has announced.
 	resurveyInterval = 15 * time.Minute
 	// errorDelay is the pause after a failure, and passTimeout the limit for one pass.
@@ -45,7 +53,7 @@ const (
 	shardLockTTL = 2 * time.Second
 )
 
-// Supervisor builds the indexes that keyspaces lack, rebuilds those that consist mostly of orphans,
+// Supervisor builds the indexes that databases lack, rebuilds those that consist mostly of orphans,
 // and drops those that are of no use or may lack entries.
 type Supervisor struct {
 	Deps
@@ -80,35 +88,46 @@ func (s Supervisor) Run(ctx context.Context) {
 	}
 }
 
-// watcher supervises one keyspace.
+// watcher supervises the spread databases of one keyspace. A compact one has no global index.
 type watcher struct {
 	Supervisor
 	keyspace string
 
-	// serving lists the serving shards by name. vschema is the text from which sharded was derived.
-	serving []*topov1.Shard
-	vschema string
-	sharded bool
-	// fingerprints has the announced schema of each primary, by alias.
-	fingerprints map[string]uint64
+	// serving lists the serving shards by name, and versions has their announced schemas by alias.
+	serving   []*topov1.Shard
+	versions  map[string]*bus.SchemaVersions
+	databases map[string]*database
 
-	// last is nil until the schema has been read. It is out of date if changedSince is not zero.
-	last                                *survey
-	changedSince, changedAt, surveyedAt time.Time
-	restUntil, planDue, sizesDue        time.Time
-	planner                             planner
-	lastError                           string
+	// No work starts before restUntil, and no periodic work before periodicRestUntil.
+	restUntil, periodicRestUntil time.Time
+	lastError                    string
 
 	// interrupt cancels the running pass, unless that is dropAfterLoss.
 	interrupt atomic.Pointer[context.CancelFunc]
 }
 
+// database is the state of one spread database.
+type database struct {
+	name, dbName string
+	// isValid says whether vschema can be parsed. Without it, every index would seem surplus.
+	vschema string
+	isValid bool
+
+	// last is the last survey, for as long as the planner has work that is not due. It is out of
+	// date if changedSince is not zero.
+	last                                *survey
+	hasIndexTables                      bool
+	changedSince, changedAt, surveyedAt time.Time
+	retryAt, planDue, sizesDue          time.Time
+	planner                             planner
+}
+
 func (k *watcher) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	versions := make(chan map[string]*bus.SchemaVersion)
+	versions := make(chan map[string]*bus.SchemaVersions)
 	wg.Go(func() {
-		bus.WatchSchemaVersions(ctx, k.Topo, k.keyspace, func(v map[string]*bus.SchemaVersion) {
+		bus.WatchSchemaVersions(ctx, k.Topo, k.keyspace, func(v map[string]*bus.SchemaVersions) {
 			select {
 			case versions <- v:
 			case <-ctx.Done():
@@ -119,7 +138,6 @@ func (k *watcher) run(ctx context.Context) {
 	wg.Go(func() { k.forwardViews(ctx, views) })
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
-	k.sizesDue = time.Now().Add(sizeInterval)
 	for {
 		select {
 		case view, open := <-views:
@@ -131,14 +149,13 @@ func (k *watcher) run(ctx context.Context) {
 			k.noteVersions(v)
 		case <-tick.C:
 		}
-		if !k.sharded || !k.Owns("indexes/"+k.keyspace) {
+		if len(k.databases) == 0 || !k.Owns("indexes/"+k.keyspace) {
 			continue
 		}
 		err := k.pass(ctx)
 		if err == nil || ctx.Err() != nil {
 			continue
 		}
-		k.restUntil = time.Now().Add(errorDelay)
 		if err.Error() != k.lastError { // an error that persists is logged once
 			k.lastError = err.Error()
 			k.Log.LogAttrs(ctx, slog.LevelInfo, "cannot check the global indexes",
@@ -167,10 +184,10 @@ func (k *watcher) forwardViews(ctx context.Context, out chan *topo.KeyspaceView)
 	}
 }
 
-func (k *watcher) noteChange() {
-	k.changedAt = time.Now()
-	if k.changedSince.IsZero() {
-		k.changedSince = k.changedAt
+func (db *database) noteChange() {
+	db.changedAt = time.Now()
+	if db.changedSince.IsZero() {
+		db.changedSince = db.changedAt
 	}
 }
 
@@ -186,35 +203,63 @@ func (k *watcher) noteView(view *topo.KeyspaceView) {
 	})
 	k.serving = serving
 	if !sameShards {
-		k.noteChange()
 		k.restUntil = time.Time{} // a failover may have lost entries, or removed the cause of an error
 	}
-	if view.VSchema != k.vschema {
-		k.noteChange()
-		k.vschema = view.VSchema
-		doc, err := vschema.Parse(view.VSchema)
-		k.sharded = err == nil && doc.Sharded
+	before := k.databases
+	k.databases = map[string]*database{}
+	for name, stored := range view.Databases {
+		if !stored.IsVisible() || !stored.Resolve(nil).Spread {
+			continue
+		}
+		db := before[name]
+		if db == nil || db.dbName != stored.DBName {
+			db = &database{name: name, dbName: stored.DBName, sizesDue: time.Now().Add(sizeInterval)}
+		}
+		k.databases[name] = db
+		if !sameShards {
+			db.noteChange()
+			db.retryAt = time.Time{}
+		}
+		if stored.VSchema != db.vschema {
+			db.noteChange()
+			db.vschema = stored.VSchema
+			_, err := vschema.Parse(stored.VSchema)
+			db.isValid = err == nil
+		}
 	}
 }
 
-func (k *watcher) noteVersions(versions map[string]*bus.SchemaVersion) {
-	fingerprints := map[string]uint64{}
-	for alias, v := range versions {
-		if v != nil && v.Summary != nil {
-			fingerprints[alias] = v.Summary.Fingerprint
+func (k *watcher) noteVersions(versions map[string]*bus.SchemaVersions) {
+	// Either map can have an alias that the other lacks.
+	for _, aliases := range []map[string]*bus.SchemaVersions{versions, k.versions} {
+		for alias := range aliases {
+			was, is := k.versions[alias], versions[alias]
+			if was == is {
+				continue
+			}
+			for _, db := range k.databases {
+				if db.fingerprintIn(was) != db.fingerprintIn(is) {
+					db.noteChange()
+				}
+			}
 		}
 	}
-	if !maps.Equal(fingerprints, k.fingerprints) {
-		k.fingerprints = fingerprints
-		k.noteChange()
+	k.versions = versions
+}
+
+// fingerprintIn returns the announced schema of the database on one primary, or 0.
+func (db *database) fingerprintIn(versions *bus.SchemaVersions) uint64 {
+	if v := versions.Of(db.dbName); v != nil && v.Summary != nil {
+		return v.Summary.Fingerprint
 	}
+	return 0
 }
 
 // representatives returns one serving shard for each schema that is announced, or else the first.
-func (k *watcher) representatives() (names []string) {
+func (k *watcher) representatives(db *database) (names []string) {
 	seen := map[uint64]bool{}
 	for _, shard := range k.serving {
-		if fingerprint, known := k.fingerprints[shard.GetPrimary()]; known && !seen[fingerprint] {
+		if fingerprint := db.fingerprintIn(k.versions[shard.GetPrimary()]); fingerprint != 0 && !seen[fingerprint] {
 			seen[fingerprint] = true
 			names = append(names, shard.GetName())
 		}
@@ -225,7 +270,71 @@ func (k *watcher) representatives() (names []string) {
 	return names
 }
 
-// pass does the work that is due.
+// task is a kind of work for one database. A lower one is more urgent.
+type task uint8
+
+const (
+	noTask task = iota
+	// replan uses the last survey. All other tasks begin with a new one.
+	replan
+	followChange
+	resume
+	// The remaining ones are periodic.
+	sweepOrphans
+	resurvey
+)
+
+// dueTask returns the most urgent work that is due for the database.
+func (db *database) dueTask(now time.Time) task {
+	hasChanged := !db.changedSince.IsZero()
+	isSettling := now.Sub(db.changedAt) < settleTime && now.Sub(db.changedSince) < maxSettleTime
+	isPlanDue := db.planner.isWaiting && now.After(db.planDue)
+	switch {
+	case !db.isValid, now.Before(db.retryAt), hasChanged && isSettling:
+		return noTask
+	case hasChanged:
+		return followChange
+	case isPlanDue && db.last != nil && now.Sub(db.surveyedAt) <= resurveyInterval:
+		return replan
+	case isPlanDue:
+		return resume
+	case db.hasIndexTables && now.After(db.sizesDue):
+		return sweepOrphans
+	case now.Sub(db.surveyedAt) > resurveyInterval:
+		return resurvey
+	}
+	return noTask
+}
+
+// next returns the databases that only need a new plan, and the one whose schema to read, or nil.
+func (k *watcher) next(now time.Time) (replans []*database, first *database, firstTask task) {
+	for _, db := range k.databases {
+		t := db.dueTask(now)
+		isResting := t >= sweepOrphans && now.Before(k.periodicRestUntil)
+		if t == replan {
+			replans = append(replans, db)
+		}
+		if t <= replan || isResting {
+			continue
+		}
+		if first == nil || t < firstTask || t == firstTask && db.precedes(first, t) {
+			first = db
+			firstTask = t
+		}
+	}
+	return replans, first, firstTask
+}
+
+// precedes orders two databases with the same task.
+func (db *database) precedes(other *database, t task) bool {
+	// A failover marks all databases as changed, and a later change must not wait for thousands.
+	if t == followChange {
+		return db.changedAt.After(other.changedAt)
+	}
+	return db.surveyedAt.Before(other.surveyedAt)
+}
+
+// pass does the work that is due, but reads the schema of at most one database anew.
 func (k *watcher) pass(ctx context.Context) error {
 	now := time.Now()
 	if len(k.serving) == 0 || now.Before(k.restUntil) {
@@ -234,7 +343,11 @@ func (k *watcher) pass(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, passTimeout)
 	defer cancel()
 	if slices.ContainsFunc(k.serving, (*topov1.Shard).GetCommitsLost) {
-		return k.dropAfterLoss(ctx)
+		err := k.dropAfterLoss(ctx)
+		if err != nil {
+			k.restUntil = time.Now().Add(errorDelay)
+		}
+		return err
 	}
 	if !k.Enabled() {
 		return nil
@@ -242,84 +355,109 @@ func (k *watcher) pass(ctx context.Context) error {
 	k.interrupt.Store(&cancel)
 	defer k.interrupt.Store(nil)
 
-	hasChanged := !k.changedSince.IsZero()
-	isSettling := now.Sub(k.changedAt) < settleTime && now.Sub(k.changedSince) < maxSettleTime
-	if hasChanged && isSettling {
-		return nil
+	replans, db, t := k.next(now)
+	var failure error
+	for _, waiting := range replans {
+		failure = cmp.Or(failure, k.do(ctx, waiting, replan))
 	}
-	if k.last == nil || hasChanged || now.Sub(k.surveyedAt) > resurveyInterval {
-		if err := k.read(ctx, k.representatives()...); err != nil {
-			return err
+	if db != nil {
+		failure = cmp.Or(failure, k.do(ctx, db, t))
+	}
+	return failure
+}
+
+// do runs a task.
+func (k *watcher) do(ctx context.Context, db *database, t task) (err error) {
+	began := time.Now()
+	if t != replan {
+		err = k.read(ctx, db, k.representatives(db)...)
+	}
+	// Even after a periodic read, a movement may have begun to write to a table that has an index.
+	if err == nil {
+		err = k.act(ctx, db)
+	}
+	if err == nil && t == sweepOrphans {
+		db.sizesDue = time.Now().Add(sizeInterval)
+		err = k.sweep(ctx, db)
+	}
+	if t >= sweepOrphans {
+		k.periodicRestUntil = time.Now().Add(min(periodicCostFactor*time.Since(began), resurveyInterval))
+	}
+
+	// A survey holds the vschemas of the whole cluster.
+	kept := 0
+	for _, other := range k.databases {
+		if other.last != nil {
+			kept++
 		}
-		// A movement may have begun to write to a table that has an index.
-		return k.act(ctx)
 	}
-	if k.planner.isWaiting && now.After(k.planDue) {
-		return k.act(ctx)
+	if !db.planner.isWaiting || kept > maxKeptSurveys {
+		db.last = nil
 	}
-	if now.After(k.sizesDue) {
-		k.sizesDue = now.Add(sizeInterval)
-		return k.sweep(ctx)
+	if err != nil {
+		db.retryAt = time.Now().Add(errorDelay)
+		return fmt.Errorf("database %s: %w", db.name, err)
 	}
 	return nil
 }
 
 // read replaces the survey with one of the given shards, or of all.
-func (k *watcher) read(ctx context.Context, shards ...string) error {
+func (k *watcher) read(ctx context.Context, db *database, shards ...string) error {
 	began := time.Now()
-	s, err := k.survey(ctx, k.keyspace, shards...)
+	s, err := k.survey(ctx, db.name, shards...)
 	if err != nil {
 		return err
 	}
-	k.last = s
-	k.changedSince = time.Time{}
-	k.surveyedAt = time.Now()
-	k.restUntil = k.surveyedAt.Add(min(costFactor*k.surveyedAt.Sub(began), maxSettleTime))
+	db.last = s
+	db.hasIndexTables = len(s.indexTables()) > 0
+	db.changedSince = time.Time{}
+	db.surveyedAt = time.Now()
+	k.restUntil = db.surveyedAt.Add(min(costFactor*db.surveyedAt.Sub(began), maxSettleTime))
 	return nil
 }
 
 // act drops and builds what the planner asks for.
-func (k *watcher) act(ctx context.Context) error {
-	k.planner.isWaiting = true // until a plan says otherwise
-	o, err := k.readOthers(ctx, k.keyspace, true, "")
+func (k *watcher) act(ctx context.Context, db *database) error {
+	db.planner.isWaiting = true // until a plan says otherwise
+	o, err := k.readOthers(ctx, db.name, true, "")
 	if err != nil {
 		return err
 	}
-	todo := k.planner.plan(k.last, o)
+	todo := db.planner.plan(db.last, o)
 	if todo.isEmpty() {
-		k.planDue = time.Now().Add(waitInterval)
+		db.planDue = time.Now().Add(waitInterval)
 		return nil
 	}
 	// The survey may be old, and lacks the shards that have announced nothing.
-	if err := k.read(ctx); err != nil {
+	if err := k.read(ctx, db); err != nil {
 		// A vschema can be stored while a shard is down, and can let stored code write an indexed
 		// key. Retiring the table on the other shards stops the reads.
-		return errors.Join(err, k.DropIndexTables(ctx, k.keyspace, k.last.readableAmong(todo.drop)))
+		return errors.Join(err, k.DropIndexTables(ctx, db.name, db.last.readableAmong(todo.drop)))
 	}
-	if err := k.WithIndexLock(ctx, k.keyspace, func(ctx context.Context) error {
-		o, err := k.readOthers(ctx, k.keyspace, true, "")
+	if err := k.WithIndexLock(ctx, db.name, func(ctx context.Context) error {
+		o, err := k.readOthers(ctx, db.name, true, "")
 		if err != nil {
 			return err
 		}
-		todo = k.planner.plan(k.last, o)
-		return k.DropIndexTables(ctx, k.keyspace, todo.drop)
+		todo = db.planner.plan(db.last, o)
+		return k.DropIndexTables(ctx, db.name, todo.drop)
 	}); err != nil {
 		return err
 	}
 	if len(todo.drop) > 0 {
-		k.Log.Info("dropped index tables that are of no use", "keyspace", k.keyspace, "tables", todo.drop)
-		k.noteChange()
+		k.Log.Info("dropped index tables that are of no use", "database", db.name, "tables", todo.drop)
+		db.noteChange()
 	}
 	if len(todo.build) == 0 {
 		return nil
 	}
-	k.planner.noteBuild(todo.build, time.Now())
-	return k.begin(ctx, todo.build, false)
+	db.planner.noteBuild(todo.build, time.Now())
+	return k.begin(ctx, db, todo.build, false)
 }
 
-func (k *watcher) begin(ctx context.Context, tables []string, rebuild bool) error {
-	spec := &reshardv1.IndexSpec{Keyspace: &k.keyspace, Tables: tables, Rebuild: &rebuild, Automatic: new(true)}
-	_, err := k.Workflows.Begin(ctx, Request(spec, k.Name))
+func (k *watcher) begin(ctx context.Context, db *database, tables []string, rebuild bool) error {
+	spec := &reshardv1.IndexSpec{Keyspace: &db.name, Tables: tables, Rebuild: &rebuild, Automatic: new(true)}
+	_, err := k.Workflows.Begin(ctx, Request(k.keyspace, spec, k.Name))
 	if errcode.Has(err, errcode.WorkflowConflict) { // DDL has asked for the same
 		return nil
 	}
@@ -343,21 +481,42 @@ func (k *watcher) dropAfterLoss(ctx context.Context) error {
 		return err
 	}
 	if upgrade.GlobalIndexes.Active(version) {
-		// This takes no index lock, because its holder may be waiting for the failed primary.
-		names, listErr := k.IndexTables(ctx, k.keyspace, nil)
-		if err := cmp.Or(k.DropIndexTables(ctx, k.keyspace, names), listErr); err != nil {
+		if err := k.dropAll(ctx); err != nil {
 			// The other shards have retired the tables. The new primary may be writable in a
 			// moment.
 			return fmt.Errorf("drop the indexes after a failover: %w", err)
 		}
 	}
-	k.noteChange()
+	for _, db := range k.databases {
+		db.noteChange()
+	}
 	for _, shard := range shards {
 		if err := k.clearLoss(ctx, shard); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// dropAll drops the index tables of all databases. It takes no index lock, because its holder may
+// be waiting for the failed primary.
+func (k *watcher) dropAll(ctx context.Context) error {
+	// The view may lack a database that has just been spread.
+	databases, err := k.Topo.ResolveDatabases(ctx, k.keyspace)
+	if err != nil {
+		return err
+	}
+	var group errgroup.Group
+	group.SetLimit(maxParallelDrops)
+	for _, d := range databases {
+		if d.Spread {
+			group.Go(func() error {
+				names, listErr := k.IndexTables(ctx, d.Name, nil)
+				return cmp.Or(k.DropIndexTables(ctx, d.Name, names), listErr)
+			})
+		}
+	}
+	return group.Wait()
 }
 
 // clearLoss clears Shard.commits_lost, unless the shard has had another reparent since.
@@ -376,11 +535,11 @@ func (k *watcher) clearLoss(ctx context.Context, handled *topov1.Shard) error {
 }
 
 // sweep rebuilds the indexes of a table if one of them consists mostly of orphans.
-func (k *watcher) sweep(ctx context.Context) error {
-	if len(k.last.indexTables()) == 0 || !k.last.allowsBuilds() {
+func (k *watcher) sweep(ctx context.Context, db *database) error {
+	if !db.hasIndexTables || !db.last.allowsBuilds() {
 		return nil
 	}
-	all, err := k.openServers(ctx, k.last.database)
+	all, err := k.openServers(ctx, db.last.database)
 	if err != nil {
 		return err
 	}
@@ -389,7 +548,7 @@ func (k *watcher) sweep(ctx context.Context) error {
 	sizes := map[string]uint64{}
 	for shard := range all.shards {
 		if err := all.use(ctx, shard, func(conn *client.Conn) error {
-			estimates, err := tabledef.EstimateRows(ctx, conn, all.database)
+			estimates, err := tabledef.EstimateRows(ctx, conn, all.dbName)
 			for table, rows := range estimates {
 				sizes[table] += rows
 			}
@@ -398,12 +557,12 @@ func (k *watcher) sweep(ctx context.Context) error {
 			return err
 		}
 	}
-	o, err := k.readOthers(ctx, k.keyspace, true, "")
+	o, err := k.readOthers(ctx, db.name, true, "")
 	if err != nil {
 		return err
 	}
-	if tables := k.planner.planSweep(k.last, o, sizes); len(tables) > 0 {
-		return k.begin(ctx, tables, true)
+	if tables := db.planner.planSweep(db.last, o, sizes); len(tables) > 0 {
+		return k.begin(ctx, db, tables, true)
 	}
 	return nil
 }

@@ -21,31 +21,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// survey compares the indexes of a keyspace with those that it should have.
+// survey compares the indexes of a database with those that it should have.
 type survey struct {
 	*globalindex.Comparison
 	schema   constraint.Schema
 	database *vschema.Database
 }
 
-// survey reads the schema of a keyspace from the given shards, or from all if there are none. It
-// fails if one of them cannot be read, and permanently if the keyspace is gone.
-func (d Deps) survey(ctx context.Context, keyspace string, shards ...string) (*survey, error) {
+// survey reads the schema of a database from the given shards, or from all if there are none. It
+// fails if one of them cannot be read, and permanently if the database is gone.
+func (d Deps) survey(ctx context.Context, database string, shards ...string) (*survey, error) {
 	vschemas, err := d.Topo.CompileVSchemas(ctx)
 	if err != nil {
 		return nil, err
 	}
-	db := vschemas.Database(keyspace)
+	db := vschemas.Database(database)
 	if db == nil {
-		return nil, run.Refused("keyspace %s does not exist", keyspace)
+		return nil, run.Refused("database %s does not exist", database)
 	}
-	own, err := d.schemas().ReadCatalog(ctx, keyspace, shards...)
+	own, err := d.schemas().ReadCatalog(ctx, database, shards...)
 	if err != nil {
 		return nil, err
 	}
 	loaded := []*catalog.Database{own}
 	// The column types of a lookup table decide whether its vindex already enforces a key.
-	for _, other := range lookupKeyspaces(db) {
+	for _, other := range lookupDatabases(db) {
 		if other == db || len(other.Shards) == 0 {
 			continue
 		}
@@ -56,11 +56,11 @@ func (d Deps) survey(ctx context.Context, keyspace string, shards ...string) (*s
 		loaded = append(loaded, c)
 	}
 	s := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, loaded...), Mode: constraint.ModeOf(own)}
-	return &survey{Comparison: globalindex.Compare(s, keyspace), schema: s, database: db}, nil
+	return &survey{Comparison: globalindex.Compare(s, database), schema: s, database: db}, nil
 }
 
-// lookupKeyspaces returns the keyspaces of the lookup tables that k uses.
-func lookupKeyspaces(db *vschema.Database) (out []*vschema.Database) {
+// lookupDatabases returns the databases of the lookup tables that db uses.
+func lookupDatabases(db *vschema.Database) (out []*vschema.Database) {
 	for _, t := range db.Tables() {
 		for _, cv := range t.ColumnVindexes {
 			if cv.Lookup != nil && !slices.Contains(out, cv.Lookup.Database) {
@@ -85,9 +85,8 @@ func (s *survey) readableAmong(names []string) (out []string) {
 	return out
 }
 
-// allowsBuilds reports whether the keyspace has several shards. On one shard an index would only
-// add a commit to each insert. A gateway that is cut off from etcd could also still write there
-// with a vschema in which the keyspace is not sharded, and no fence would notice.
+// allowsBuilds reports whether the database has several shards. On one shard an index would only
+// add a commit to each insert, and gateways do not look for one there.
 func (s *survey) allowsBuilds() bool { return len(s.database.Shards) > 1 }
 
 // wantedOf returns the wanted indexes of a table.
@@ -117,23 +116,33 @@ const quietTime = time.Minute
 
 // others holds the workflows to which a build yields.
 type others struct {
-	keyspace  string
-	open      []*workflowv1.Workflow
-	movements []*reshardv1.Movement
+	// database is the one whose indexes are to change, in keyspace.
+	database, keyspace string
+	open               []*workflowv1.Workflow
+	movements          []*reshardv1.Movement
 	// automatic is true if no client waits for the work.
 	automatic bool
 	now       time.Time
 }
 
 // readOthers reads the workflows of the cluster. It leaves out the one with the ID except.
-func (d Deps) readOthers(ctx context.Context, keyspace string, automatic bool, except string) (*others, error) {
+func (d Deps) readOthers(ctx context.Context, database string, automatic bool, except string) (*others, error) {
+	stored, err := d.Topo.Database(ctx, database)
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil, run.Refused("database %s does not exist", database)
+	}
+	if err != nil {
+		return nil, err
+	}
 	// A move of tables out of the keyspace is listed under its target.
 	entries, openErr := d.Topo.OpenWorkflows(ctx, "")
 	movements, err := d.Topo.Movements(ctx)
 	if err := errors.Join(openErr, err); err != nil {
 		return nil, err
 	}
-	o := &others{keyspace: keyspace, movements: movements, automatic: automatic, now: time.Now()}
+	o := &others{
+		database: database, keyspace: stored.Keyspace, movements: movements, automatic: automatic, now: time.Now(),
+	}
 	for _, e := range entries {
 		if e.Record.GetId() != except {
 			o.open = append(o.open, e.Record)
@@ -169,7 +178,7 @@ func (o *others) keyspaceObstacle() string {
 // streamInto returns the workflow whose streams write the rows of a table, or "".
 func (o *others) streamInto(table string) string {
 	for _, m := range o.movements {
-		if move.FillsTable(m, o.keyspace, table) {
+		if move.FillsTable(m, o.database, table) {
 			return m.GetWorkflow()
 		}
 	}
@@ -190,7 +199,7 @@ func (o *others) tableObstacle(table string) string {
 		}
 		// Each of the following drops the table's indexes once, and must not find new ones
 		// afterwards.
-		if !isIdle(w) && slices.Contains(w.GetClaims(), topo.SchemaClaim(o.keyspace, table)) {
+		if !isIdle(w) && slices.Contains(w.GetClaims(), topo.SchemaClaim(o.database, table)) {
 			return fmt.Sprintf("migration %s is altering %s", w.GetId(), table)
 		}
 		if !isReshard && o.isActive(w) && o.streamsWrite(w, table) {
@@ -203,7 +212,7 @@ func (o *others) tableObstacle(table string) string {
 // streamsWrite reports whether a workflow has a movement that moves or maintains a table.
 func (o *others) streamsWrite(w *workflowv1.Workflow, table string) bool {
 	return slices.ContainsFunc(o.movements, func(m *reshardv1.Movement) bool {
-		return m.GetWorkflow() == w.GetId() && move.WritesTable(m, o.keyspace, table)
+		return m.GetWorkflow() == w.GetId() && move.WritesTable(m, o.database, table)
 	})
 }
 

@@ -39,11 +39,15 @@ func (d Deps) ServingPrimaries(ctx context.Context, database string) ([]*Primary
 	return d.Primaries(ctx, db.Keyspace, names, true)
 }
 
-// WithIndexLock runs fn while no other control node changes the index tables of a keyspace. A build
-// looks for running workflows while it holds this lock. A running workflow that has taken the lock
+// WithIndexLock runs fn while no other control node changes the index tables in the keyspace of a
+// database. A build looks for running workflows while it holds this lock. A running workflow that has taken the lock
 // once therefore meets no DDL of a build afterwards.
-func (d Deps) WithIndexLock(ctx context.Context, keyspace string, fn func(context.Context) error) error {
-	lock, err := d.Topo.Lock(ctx, "indexes/"+keyspace, "a change of global indexes", indexLockTTL)
+func (d Deps) WithIndexLock(ctx context.Context, database string, fn func(context.Context) error) error {
+	stored, err := d.Topo.Database(ctx, database)
+	if err != nil {
+		return err
+	}
+	lock, err := d.Topo.Lock(ctx, "indexes/"+stored.Keyspace, "a change of global indexes", indexLockTTL)
 	if err != nil {
 		return err
 	}
@@ -63,14 +67,14 @@ func (j *Job) awaitIndexDDL(ctx context.Context, w *run.Work) error {
 	return j.WithIndexLock(ctx, keyspace, func(context.Context) error { return nil })
 }
 
-// onServingPrimaries calls fn with a session in the keyspace's database on each serving primary. A
+// onServingPrimaries calls fn with a session in the database on each of its serving primaries. A
 // shard that fails does not stop the others.
-func (d Deps) onServingPrimaries(ctx context.Context, keyspace string, fn func(*client.Conn) error) error {
-	database, err := d.Database(ctx, keyspace)
+func (d Deps) onServingPrimaries(ctx context.Context, database string, fn func(*client.Conn) error) error {
+	dbName, err := d.Database(ctx, database)
 	if err != nil {
 		return err
 	}
-	primaries, err := d.ServingPrimaries(ctx, keyspace)
+	primaries, err := d.ServingPrimaries(ctx, database)
 	if err != nil {
 		return err
 	}
@@ -80,7 +84,7 @@ func (d Deps) onServingPrimaries(ctx context.Context, keyspace string, fn func(*
 			return err
 		}
 		defer conn.Close()
-		if err := conn.InitDB(ctx, database); err != nil {
+		if err := conn.InitDB(ctx, dbName); err != nil {
 			return err
 		}
 		return fn(conn)
@@ -94,8 +98,8 @@ func (d Deps) onServingPrimaries(ctx context.Context, keyspace string, fn func(*
 }
 
 // RunIndexSteps runs the steps, in order, on each serving shard.
-func (d Deps) RunIndexSteps(ctx context.Context, keyspace string, steps []globalindex.Step) error {
-	return d.onServingPrimaries(ctx, keyspace, func(conn *client.Conn) error {
+func (d Deps) RunIndexSteps(ctx context.Context, database string, steps []globalindex.Step) error {
+	return d.onServingPrimaries(ctx, database, func(conn *client.Conn) error {
 		if _, err := conn.Exec(ctx, indexDDLSession); err != nil {
 			return err
 		}
@@ -111,17 +115,17 @@ func (d Deps) RunIndexSteps(ctx context.Context, keyspace string, steps []global
 
 // AnnounceIndexTables tells the gateways that index tables have changed. One that misses it learns
 // of the change from the servers, so a failure is ignored.
-func (d Deps) AnnounceIndexTables(ctx context.Context, keyspace string, names []string) {
-	_ = bus.Announce(ctx, d.Topo, bus.SchemaChange{Database: keyspace, Verb: "ALTER", Object: "TABLE", Names: names})
+func (d Deps) AnnounceIndexTables(ctx context.Context, database string, names []string) {
+	_ = bus.Announce(ctx, d.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE", Names: names})
 }
 
 // DropIndexTables drops index tables on all serving shards. If a shard fails, the tables are still
 // retired on the others, which is enough for gateways to stop reading them.
-func (d Deps) DropIndexTables(ctx context.Context, keyspace string, names []string) error {
+func (d Deps) DropIndexTables(ctx context.Context, database string, names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
-	defer d.AnnounceIndexTables(ctx, keyspace, names)
+	defer d.AnnounceIndexTables(ctx, database, names)
 	var retire, drop []globalindex.Step
 	for _, name := range names {
 		steps := globalindex.DropSteps(name)
@@ -129,10 +133,10 @@ func (d Deps) DropIndexTables(ctx context.Context, keyspace string, names []stri
 		retire = append(retire, steps[:last]...)
 		drop = append(drop, steps[last])
 	}
-	if err := d.RunIndexSteps(ctx, keyspace, retire); err != nil {
+	if err := d.RunIndexSteps(ctx, database, retire); err != nil {
 		return fmt.Errorf("retire global indexes: %w", err)
 	}
-	if err := d.RunIndexSteps(ctx, keyspace, drop); err != nil {
+	if err := d.RunIndexSteps(ctx, database, drop); err != nil {
 		return fmt.Errorf("drop global indexes: %w", err)
 	}
 	return nil
@@ -141,10 +145,10 @@ func (d Deps) DropIndexTables(ctx context.Context, keyspace string, names []stri
 // IndexTables returns the sorted names of the index tables that a serving shard has, and for whose
 // indexed table match returns true. A nil match selects all. With an error, the result has those of
 // the shards that have answered.
-func (d Deps) IndexTables(ctx context.Context, keyspace string, match func(table string) bool) ([]string, error) {
+func (d Deps) IndexTables(ctx context.Context, database string, match func(table string) bool) ([]string, error) {
 	var mu sync.Mutex
 	found := map[string]bool{}
-	err := d.onServingPrimaries(ctx, keyspace, func(conn *client.Conn) error {
+	err := d.onServingPrimaries(ctx, database, func(conn *client.Conn) error {
 		_, rows, err := conn.QueryAll(ctx, globalindex.ListSQL("table_name, table_comment", ""))
 		mu.Lock()
 		defer mu.Unlock()
@@ -161,10 +165,10 @@ func (d Deps) IndexTables(ctx context.Context, keyspace string, match func(table
 }
 
 // DropIndexesOf drops the index tables that IndexTables returns.
-func (d Deps) DropIndexesOf(ctx context.Context, keyspace string, match func(table string) bool) error {
-	return d.WithIndexLock(ctx, keyspace, func(ctx context.Context) error {
-		names, listErr := d.IndexTables(ctx, keyspace, match)
-		return cmp.Or(d.DropIndexTables(ctx, keyspace, names), listErr)
+func (d Deps) DropIndexesOf(ctx context.Context, database string, match func(table string) bool) error {
+	return d.WithIndexLock(ctx, database, func(ctx context.Context) error {
+		names, listErr := d.IndexTables(ctx, database, match)
+		return cmp.Or(d.DropIndexTables(ctx, database, names), listErr)
 	})
 }
 

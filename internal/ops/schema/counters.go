@@ -21,28 +21,28 @@ const resetTimeout = 10 * time.Second
 
 // ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in a statement that has
 // run. It only logs failures: a lower value then leaves a gap, and the agents pass on a higher one.
-func (c Client) ResetCounters(ctx context.Context, keyspace, database, sql string) {
+func (c Client) ResetCounters(ctx context.Context, name, dbName, sql string) {
 	vschemas, err := c.Topo.CompileVSchemas(ctx)
 	if err != nil {
-		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", keyspace, "error", err)
+		c.Log.Info("cannot reset AUTO_INCREMENT counters", "database", name, "error", err)
 		return
 	}
-	c.resetCounters(ctx, vschemas.Database(keyspace), database, []string{sql})
+	c.resetCounters(ctx, vschemas.Database(name), dbName, []string{sql})
 }
 
-// resetCounters is like ResetCounters for several statements. k may be nil.
-func (c Client) resetCounters(ctx context.Context, db *vschema.Database, database string, statements []string) {
+// resetCounters is like ResetCounters for several statements. db may be nil.
+func (c Client) resetCounters(ctx context.Context, db *vschema.Database, dbName string, statements []string) {
 	var tables []string
 	for _, sql := range statements {
 		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
 		tables = append(tables, ddl.ResetTables(stmt)...)
 	}
-	if !constraint.Applies(db) || len(tables) == 0 {
+	if !constraint.HasCounters(db) || len(tables) == 0 {
 		return
 	}
-	servers, err := c.counterServers(ctx, db.Name)
+	servers, err := c.counterServers(ctx, db)
 	if err != nil {
-		c.Log.Info("cannot reset AUTO_INCREMENT counters", "keyspace", db.Name, "error", err)
+		c.Log.Info("cannot reset AUTO_INCREMENT counters", "database", db.Name, "error", err)
 		return
 	}
 	defer servers.Close()
@@ -55,7 +55,7 @@ func (c Client) resetCounters(ctx context.Context, db *vschema.Database, databas
 			continue
 		}
 		t := autoinc.Table{
-			Database: db.Name, DBName: database, Name: name, Servers: servers,
+			Database: db.Name, DBName: dbName, Name: name, Servers: servers,
 			Legacy: !upgrade.CachedCounters.Active(version),
 		}
 		limited, cancel := context.WithTimeout(ctx, resetTimeout)
@@ -63,7 +63,7 @@ func (c Client) resetCounters(ctx context.Context, db *vschema.Database, databas
 		timedOut := limited.Err() != nil
 		cancel()
 		if err != nil {
-			c.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", db.Name, "table", name, "error", err)
+			c.Log.Info("cannot reset an AUTO_INCREMENT counter", "database", db.Name, "table", name, "error", err)
 		}
 		if timedOut { // each further table would wait for the same server
 			return
@@ -71,14 +71,15 @@ func (c Client) resetCounters(ctx context.Context, db *vschema.Database, databas
 	}
 }
 
-func (c Client) counterServers(ctx context.Context, keyspace string) (*autoinc.Direct, error) {
-	primaries, err := c.Primaries(ctx, keyspace, nil)
+func (c Client) counterServers(ctx context.Context, db *vschema.Database) (*autoinc.Direct, error) {
+	primaries, err := c.Primaries(ctx, db.Keyspace, nil)
 	if err != nil {
 		return nil, err
 	}
 	servers := make([]autoinc.Primary, len(primaries))
 	for i, p := range primaries {
-		servers[i] = autoinc.Primary{Shard: p.Shard, Addr: topo.ServerAddr(p.Tablet)}
+		hasDatabase := slices.ContainsFunc(db.Shards, func(s vschema.ShardInfo) bool { return s.Name == p.Shard })
+		servers[i] = autoinc.Primary{Shard: p.Shard, Addr: topo.ServerAddr(p.Tablet), OnlyRecords: !hasDatabase}
 	}
 	return autoinc.NewDirect(client.Config{User: c.Streams.User, Password: c.Streams.Secret()}, servers)
 }

@@ -7,6 +7,7 @@
 package catalog
 
 import (
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -56,6 +57,24 @@ func (c *Catalog) Databases() []*Database {
 		return nil
 	}
 	return sortedValues(c.databases)
+}
+
+// All returns the loaded databases in no particular order, without the cost of sorting thousands.
+func (c *Catalog) All() iter.Seq[*Database] {
+	if c == nil {
+		return func(func(*Database) bool) {}
+	}
+	return maps.Values(c.databases)
+}
+
+// Every reports whether match is true for all loaded databases.
+func (c *Catalog) Every(match func(*Database) bool) bool {
+	for db := range c.All() {
+		if !match(db) {
+			return false
+		}
+	}
+	return true
 }
 
 // Table returns a table or view, or nil. System schemas are not in the catalog, and temporary

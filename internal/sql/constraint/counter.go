@@ -15,6 +15,9 @@ func Counted(c *catalog.Catalog, t *vschema.Table) *catalog.Column {
 	return column
 }
 
+// HasCounters reports whether Counts can be true for a table of a database, which may be nil.
+func HasCounters(db *vschema.Database) bool { return db != nil && (db.Sharded || db.HasCopies) }
+
 // Counts reports whether gateways fill column, the AUTO_INCREMENT column of t, from a counter.
 func Counts(t *vschema.Table, column string) bool {
 	switch {

@@ -21,7 +21,7 @@ func checkDrift(p *plan.Plan, stmt parse.Statement, env plan.Env) error {
 		return nil
 	}
 	// Drift is rare, so most statements skip the walk.
-	if all(env.Catalog.Databases(), func(db *catalog.Database) bool { return len(db.Drifts()) == 0 }) {
+	if env.Catalog.Every(func(db *catalog.Database) bool { return len(db.Drifts()) == 0 }) {
 		return nil
 	}
 	use := schemaUse{env: env, columns: map[string]bool{}, views: map[*catalog.Table]bool{}}

@@ -272,7 +272,7 @@ func (m *merger) fixedOffset() bool {
 		return zone == "utc" || zone[0] == '+' || zone[0] == '-'
 	}
 	// The session uses the servers' default.
-	return all(m.b.env.Catalog.Databases(), func(db *catalog.Database) bool { return db.UTC })
+	return m.b.env.Catalog.Every(func(db *catalog.Database) bool { return db.UTC })
 }
 
 // exprNeedsWeight is columnNeedsWeight for other expressions, which must be valid as select items.

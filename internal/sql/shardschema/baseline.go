@@ -203,10 +203,19 @@ func (b Baseline) Credit(statements, counted Counters) Baseline {
 	return b
 }
 
+// Reflects reports whether b has all statements of a server that started at the given time.
+func (b Baseline) Reflects(started int64, counted Counters) bool {
+	return !b.restartedAt(started) && b.Finished == counted
+}
+
+func (b Baseline) restartedAt(started int64) bool {
+	return max(started-b.Started, b.Started-started) > startTolerance
+}
+
 // Advance returns what must be read to bring a schema from b up to o, and the baseline afterward.
 // explained counts the statements since b whose objects the caller reads anyway.
 func (b Baseline) Advance(o Observation, explained Counters) (Changes, Baseline) {
-	restarted := max(o.Started-b.Started, b.Started-o.Started) > startTolerance
+	restarted := b.restartedAt(o.Started)
 	wasReset := o.Counted.Alters < b.Finished.Alters // by FLUSH GLOBAL STATUS
 	unexplained := o.Finished.Minus(b.Finished.Plus(explained))
 

@@ -64,12 +64,23 @@ func ChangesOf(object string, names []string) Changes {
 	return c
 }
 
-// Logged returns what a statement from the binlog may have changed in s, and how the server has
-// counted it. database is the statement's default database. Both results are zero unless it is DDL.
-func (s *Schema) Logged(text []byte, database string, mode parse.Mode) (Changes, Counters) {
-	counted := countersOfText(text, mode)
-	if counted == (Counters{}) {
-		return Changes{}, counted
+// Logged is a statement from the binlog. It is the zero value unless the statement is DDL.
+type Logged struct {
+	// Counted is how the server has counted it.
+	Counted Counters
+	// Opaque is true if the statement could not be parsed. It may then have changed any database,
+	// although In reports only its default database.
+	Opaque bool
+
+	databases []string
+	changes   Changes
+}
+
+// ParseLogged interprets a statement from the binlog. database is its default database.
+func ParseLogged(text []byte, database string, mode parse.Mode) Logged {
+	l := Logged{Counted: countersOfText(text, mode)}
+	if l.Counted == (Counters{}) {
+		return l
 	}
 	tree, _ := parse.Parse(text, mode)
 	if set, ok := tree.(*parse.SetStmt); ok { // MariaDB's SET STATEMENT ... FOR
@@ -77,31 +88,39 @@ func (s *Schema) Logged(text []byte, database string, mode parse.Mode) (Changes,
 	}
 	ddl, ok := tree.(*parse.DDLStmt)
 	if !ok {
-		return Changes{All: true}, counted
+		return Logged{Counted: l.Counted, Opaque: true, databases: []string{database}, changes: Changes{All: true}}
 	}
 
-	var names, databases []string
+	var names []string
 	for _, t := range append(slices.Clip(ddl.Tables), ddl.Name) {
 		switch {
 		case t.Name.Name == "":
 		case ddl.Object == "DATABASE":
-			databases = append(databases, t.Name.Name)
+			l.databases = append(l.databases, strings.Clone(t.Name.Name))
 		default:
 			names = append(names, strings.Clone(t.Name.Name))
-			databases = append(databases, cmp.Or(t.Schema.Name, database))
+			l.databases = append(l.databases, strings.Clone(cmp.Or(t.Schema.Name, database)))
 		}
 	}
-	if len(databases) == 0 { // as in ALTER DATABASE without a name
-		databases = []string{database}
+	if len(l.databases) == 0 { // as in ALTER DATABASE without a name
+		l.databases = []string{database}
 	}
-	// One name in this database is enough, because the table of a trigger is in the trigger's
-	// database even without a qualifier. Reading a name from another database does no harm.
-	if slices.ContainsFunc(databases, func(name string) bool { return strings.EqualFold(name, s.DBName) }) {
-		return ChangesOf(ddl.Object, names), counted
+	l.databases = slices.Compact(l.databases)
+	l.changes = ChangesOf(ddl.Object, names)
+	return l
+}
+
+// In returns what the statement may have changed in a database, given by its name on the server. s
+// is that database's schema. It may be nil if that is unknown or RefersToOthers is false.
+func (l Logged) In(dbName string, s *Schema) (c Changes) {
+	for _, named := range l.databases {
+		// One name in this database is enough, because the table of a trigger is in the trigger's
+		// database even without a qualifier. Reading a name from another database does no harm.
+		if strings.EqualFold(named, dbName) {
+			c.Add(l.changes)
+		} else if s != nil {
+			c.Add(Changes{Names: s.UsersOf(named)})
+		}
 	}
-	var c Changes
-	for _, other := range slices.Compact(databases) {
-		c.Add(Changes{Names: s.UsersOf(other)})
-	}
-	return c, counted
+	return c
 }

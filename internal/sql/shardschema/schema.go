@@ -197,3 +197,14 @@ func (s *Schema) UsersOf(database string) (names []string) {
 	}
 	return names
 }
+
+// RefersToOthers reports whether UsersOf can return a name.
+func (s *Schema) RefersToOthers() bool {
+	isForeign := func(key catalog.ForeignKey) bool { return key.ParentDatabase != "" }
+	for _, t := range s.Tables {
+		if t.View != nil || slices.ContainsFunc(t.ForeignKeys, isForeign) {
+			return true
+		}
+	}
+	return false
+}

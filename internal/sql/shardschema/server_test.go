@@ -97,7 +97,8 @@ func testOnServer(t *testing.T, socket, database string) {
 		before := byNames.Fingerprint
 		run(sql)
 		want := update(gateway, nil, Changes{}, nil).Fingerprint
-		logged, counted := byNames.Logged([]byte(sql), database, parse.Mode{MariaDB: fl.IsMariaDB()})
+		statement := ParseLogged([]byte(sql), database, parse.Mode{MariaDB: fl.IsMariaDB()})
+		logged, counted := statement.In(byNames.DBName, byNames), statement.Counted
 		byNames = update(agent, byNames, logged, nil)
 		bySummary = update(gateway, bySummary, Changes{}, byNames.Summary())
 		o := observe()

@@ -40,7 +40,6 @@ func TestHashCoversCatalog(t *testing.T) {
 
 func TestLogged(t *testing.T) {
 	s := &Schema{}
-	s.DBName = "shop"
 	s.Tables = map[string]*catalog.Table{
 		"v": {Name: "v", View: &catalog.View{Definition: "select `a` from `used`.`t`"}},
 	}
@@ -73,7 +72,8 @@ func TestLogged(t *testing.T) {
 		{"shop", "ALTER TABLE other.t ADD b int", Changes{}, alter},
 		{"used", "ALTER TABLE t MODIFY a bigint", names("v"), alter},
 	} {
-		changes, counted := s.Logged([]byte(tt.text), tt.database, parse.Mode{MariaDB: true, Version: parse.AnyVersion})
+		logged := ParseLogged([]byte(tt.text), tt.database, parse.Mode{MariaDB: true, Version: parse.AnyVersion})
+		changes, counted := logged.In("shop", s), logged.Counted
 		if !reflect.DeepEqual(changes, tt.changes) || counted != tt.counted {
 			t.Errorf("%s: got %+v and %+v, want %+v and %+v", tt.text, changes, counted, tt.changes, tt.counted)
 		}
@@ -83,8 +83,8 @@ func TestLogged(t *testing.T) {
 func FuzzLogged(f *testing.F) {
 	f.Add("CREATE DEFINER = a@b VIEW v AS SELECT 1", true)
 	f.Fuzz(func(t *testing.T, text string, mariaDB bool) {
-		changes, counted := new(Schema).Logged([]byte(text), "", parse.Mode{MariaDB: mariaDB})
-		if counted == (Counters{}) && !changes.Empty() {
+		logged := ParseLogged([]byte(text), "shop", parse.Mode{MariaDB: mariaDB})
+		if changes := logged.In("shop", nil); logged.Counted == (Counters{}) && !changes.Empty() {
 			t.Errorf("a statement that is not DDL changes %+v", changes)
 		}
 	})

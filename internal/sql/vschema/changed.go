@@ -5,6 +5,8 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // ChangedSince returns the sorted names of the tables for which a statement may get another plan
@@ -35,13 +37,21 @@ func (db *Database) ChangedSince(before *Database) (tables []string, all bool) {
 	return slices.Sorted(maps.Keys(changed)), false
 }
 
-// entry is all that a document says about one table.
+// entry is all that the vschemas say about one table.
 type entry struct {
 	table    TableDoc
 	vindexes []VindexDoc
+	// children has the remote foreign keys that refer to the table, by the name of their child.
+	children map[string][]catalog.ForeignKey
 }
 
 func (db *Database) entryOf(table string) (e entry) {
+	if t := db.tables[table]; t != nil && len(t.Children) > 0 {
+		e.children = map[string][]catalog.ForeignKey{}
+		for _, key := range t.Children {
+			e.children[key.Child.String()] = append(e.children[key.Child.String()], key.ForeignKey)
+		}
+	}
 	doc := db.source.doc
 	if doc == nil {
 		return e

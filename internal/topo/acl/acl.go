@@ -169,7 +169,8 @@ func (w Writer) isDatabaseIndex(op, record topo.Op) bool {
 func (w Writer) HoldsLease(key string) bool {
 	// A false schema version would hide a change from the gateways.
 	if name, ok := strings.CutPrefix(key, topo.SchemaVersionsRange); ok {
-		keyspace, alias, _ := strings.Cut(name, "/")
+		keyspace, rest, _ := strings.Cut(name, "/")
+		alias, _, _ := strings.Cut(rest, "/")
 		t := w.tablet(alias)
 		return w.Role == certs.Tablet && w.owns(t) && t.GetKeyspace() == keyspace
 	}

@@ -9,7 +9,8 @@
 //	bus/broadcasts/ID           a busv1.Request for gateways           the sender's lease
 //	bus/calls/ID                a busv1.Request for a control node     the sender's lease
 //	bus/replies/ID/NUMBER       a busv1.Reply                          the sender's lease
-//	bus/schemas/KEYSPACE/ALIAS  a busv1.SchemaVersion                  the agent's lease
+//	bus/schemas/KEYSPACE/ALIAS  a busv1.SchemaVersions                 the agent's lease
+//	  and /PAGE below it        more of them, with some databases      the agent's lease
 package bus
 
 import (

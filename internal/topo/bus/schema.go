@@ -17,7 +17,10 @@ const confirmTimeout = 5 * time.Second
 // SchemaChange describes the objects that a statement may have changed.
 type SchemaChange struct {
 	Database string
-	Shard    string // empty for all shards
+	// OtherDatabases are further ones that have some of the Names, as after a RENAME TABLE across
+	// databases.
+	OtherDatabases []string
+	Shard          string // empty for all shards
 	// Verb and Object are the statement's type, such as ALTER and TABLE. If Object is empty,
 	// anything may have changed.
 	Verb, Object string
@@ -63,7 +66,7 @@ var ErrUnconfirmed = errors.New("a gateway did not confirm the schema change")
 
 // Announce returns once every registered gateway has processed c, or with an error. It waits up to
 // five seconds for the gateways. Delivery is best effort. A gateway that misses c learns of the
-// change from the SchemaVersion of each shard, or from the servers.
+// change from the SchemaVersions of each shard, or from the servers.
 func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	// Names are in the client's character set, and protobuf accepts only UTF-8. The replacement is
 	// not ASCII either, so the receiver still knows that it cannot trust the name.
@@ -74,6 +77,9 @@ func Announce(ctx context.Context, t *topo.Topo, c SchemaChange) error {
 	}
 	for _, name := range c.Names {
 		request.Names = append(request.Names, valid(name))
+	}
+	for _, name := range c.OtherDatabases {
+		request.OtherDatabases = append(request.OtherDatabases, valid(name))
 	}
 	b := broadcast{request: request, listWait: listTimeout, replyWait: confirmTimeout}
 	if c.Origin != "" {
@@ -96,6 +102,7 @@ func HandleSchemaChanges(apply func(context.Context, SchemaChange)) Handler {
 		apply(ctx, SchemaChange{
 			Database: r.GetKeyspace(), Shard: r.GetShard(), Verb: r.GetVerb(), Object: r.GetObject(),
 			Names: r.GetNames(), Succeeded: r.GetSucceeded(), Phase: Phase(r.GetPhase()), AllSwapped: r.GetAllSwapped(),
+			OtherDatabases: r.GetOtherDatabases(),
 		})
 		return new(busv1.Done), nil
 	})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -14,10 +15,17 @@ import (
 
 // copyCounters passes the sources' AUTO_INCREMENT counters on to the targets. The sources must be
 // fenced. The rows alone lack the values that are on their way to other shards.
+//
+// It also copies the vschema generations that the sources require. After a reversal, a gateway that
+// has been cut off from etcd since before the first switch uses the targets again.
 func (j *job) copyCounters(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	exported := make([][]autoinc.Exported, len(m.GetSources()))
+	required := make([]map[gatewayfence.Key]uint64, len(m.GetSources()))
 	err := j.Each(ctx, w, m.GetSources(), "read the AUTO_INCREMENT counters",
 		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) (err error) {
+			if required[at], err = gatewayfence.Export(ctx, conn); err != nil {
+				return err
+			}
 			exported[at], err = autoinc.Export(ctx, conn)
 			return err
 		})
@@ -36,6 +44,9 @@ func (j *job) copyCounters(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 				if keys.Contains(c.KeyspaceID) {
 					own = append(own, c)
 				}
+			}
+			if err := gatewayfence.Import(ctx, conn, required); err != nil {
+				return err
 			}
 			return autoinc.Import(ctx, conn, own)
 		})

@@ -11,7 +11,7 @@ import (
 // BodiesProcedure names a procedure that reads routines with the administrator's privileges. A
 // server shows a routine's body only to its definer and to accounts with global privileges. Given a
 // kind and a name, the procedure runs SHOW CREATE. Given empty strings, it lists the bodies of all
-// routines.
+// routines. It serves the first database of a keyspace, and release 0.3 has no other.
 const BodiesProcedure = flavor.Sidecar + ".routine_bodies"
 
 // BodiesDefinition returns the parameter list and body of BodiesProcedure for a database.
@@ -25,6 +25,34 @@ func BodiesDefinition(database string) string {
 		"PREPARE pelorus_show FROM @pelorus_show; EXECUTE pelorus_show; DEALLOCATE PREPARE pelorus_show; END IF"
 }
 
+// SecondaryBodiesProcedure is like BodiesProcedure, with a database as its first argument.
+const SecondaryBodiesProcedure = flavor.Sidecar + ".database_routine_bodies"
+
+// SecondaryBodiesDefinition returns the parameter list and body of SecondaryBodiesProcedure. It
+// reveals only the databases on which the account app has a grant.
+func SecondaryBodiesDefinition(app string) string {
+	// A grant has a pattern, in which a backslash precedes _ and %.
+	unescaped := func(name string) string { return "CAST(REPLACE(" + name + ", x'5c', '') AS BINARY)" }
+	quoted := func(name string) string { return "'`', REPLACE(" + name + ", '`', '``'), '`'" }
+	return "(wanted_db varchar(64) CHARSET utf8mb4, kind varchar(16), wanted varchar(64) CHARSET utf8mb4) " +
+		"READS SQL DATA IF EXISTS (SELECT 1 FROM mysql.db WHERE User = " + value.String(app) + " AND " +
+		unescaped("Db") + " = " + unescaped("wanted_db") + ") THEN IF kind = '' THEN " +
+		"SET @pelorus_show = CONCAT('SELECT ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_DEFINITION " +
+		"FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = _utf8mb4 x''', HEX(wanted_db), ''''); ELSE " +
+		"SET @pelorus_show = CONCAT('SHOW CREATE ', IF(kind = 'FUNCTION', 'FUNCTION ', 'PROCEDURE '), " +
+		quoted("wanted_db") + ", '.', " + quoted("wanted") + "); END IF; " +
+		"PREPARE pelorus_show FROM @pelorus_show; EXECUTE pelorus_show; DEALLOCATE PREPARE pelorus_show; END IF"
+}
+
+// callBodies returns the call of the procedure that serves the database.
+func (r Reader) callBodies(kind, name string) string {
+	arguments := value.String(kind) + ", " + value.String(name)
+	if r.Secondary {
+		return "CALL " + SecondaryBodiesProcedure + "(" + value.String(r.DBName) + ", " + arguments + ")"
+	}
+	return "CALL " + BodiesProcedure + "(" + arguments + ")"
+}
+
 // completeBodies reads hidden bodies and restores their string literals. routines is keyed by kind
 // and name.
 func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
@@ -36,15 +64,14 @@ func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 				hidden = map[[2]string]string{}
 				// The procedure is missing until the agent has set up the server. The bodies then
 				// stay empty.
-				_ = r.Query("CALL "+BodiesProcedure+"('', '')", func(f []string) {
+				_ = r.Query(r.callBodies("", ""), func(f []string) {
 					if len(f) == 3 {
 						hidden[[2]string(f)] = f[2]
 					}
 				})
 			}
 			routine.Body = hidden[key]
-			show = "CALL " + BodiesProcedure + "(" + value.String(routine.Kind) + ", " +
-				value.String(routine.Name) + ")"
+			show = r.callBodies(routine.Kind, routine.Name)
 		}
 		routine.Body = r.originalBody(routine.Body, show)
 	}

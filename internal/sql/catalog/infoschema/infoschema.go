@@ -16,6 +16,9 @@ import (
 // Reader reads one database.
 type Reader struct {
 	DBName string
+	// Secondary is true unless DBName is the first database of its keyspace. It matters only for an
+	// account from which the server hides the bodies of routines.
+	Secondary bool
 	// Query runs a query in a utf8mb4 session without NO_BACKSLASH_ESCAPES, and calls row for each
 	// row. NULL is passed as "".
 	Query func(sql string, row func([]string)) error

@@ -95,6 +95,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 	announced, err := owner.Grant(ctx, time.Hour)
 	must(t, err)
 	must(t, announce(owner, "k/z-1", announced))
+	must(t, announce(owner, "k/z-1/7", announced))
 	must(t, second(owner.KeepAlive(ctx, announced)))
 	movement := &reshardv1.Movement{
 		Workflow: new("k.w"), PendingCleanups: []*reshardv1.PendingCleanup{
