@@ -117,7 +117,8 @@ func (b *fixture) declareSharded(t *testing.T, table string) gatewayfence.Change
 		t.Fatal(err)
 	}
 	doc.Tables[table] = vschema.TableDoc{ColumnVindexes: []vschema.ColumnVindexDoc{{Column: "id", Name: "hash"}}}
-	if _, err := b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: new(doc.Encode())}, revision); err != nil {
+	changed := &topov1.VSchema{Json: new(doc.Encode())}
+	if _, err := b.topo.PutVSchema(t.Context(), "shop", changed, revision); err != nil {
 		t.Fatal(err)
 	}
 	return gatewayfence.Change{Database: "shop", Tables: []string{table}}
@@ -196,7 +197,9 @@ func (b *fixture) fenceStopsStaleGateway(t *testing.T) {
 	mustExec(t, peer.dial(t, "main"), "INSERT INTO plain VALUES (2)")
 
 	link.set(false)
-	peer.awaitSnapshot(t, func() bool { return peer.gw.targets.Current().VSchema.Database("shop").Table("missed") != nil })
+	peer.awaitSnapshot(t, func() bool {
+		return peer.gw.targets.Current().VSchema.Database("shop").Table("missed") != nil
+	})
 	mustExec(t, c, "INSERT INTO missed (id) VALUES (4)")
 	b.expectRowOnSecondShard(t, "missed")
 }

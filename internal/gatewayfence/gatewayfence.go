@@ -40,8 +40,8 @@ const (
 	// replyDelay is how long a gateway that stays registered may fail to answer. It exceeds the
 	// time in which the registration of a dead one expires.
 	replyDelay = 15 * time.Second
-	// rejoinDelay is how long a connection is spared although all registered gateways have answered.
-	// After an outage of etcd, its gateway needs a moment to register again.
+	// rejoinDelay is how long a connection is spared although all registered gateways have
+	// answered. After an outage of etcd, its gateway needs a moment to register again.
 	rejoinDelay = 5 * time.Second
 	// serverTimeout limits each step on one server.
 	serverTimeout     = 10 * time.Second
@@ -248,7 +248,8 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(byPath), func(a, b *server) int { return cmp.Compare(a.path(), b.path()) }), nil
+	comparePaths := func(a, b *server) int { return cmp.Compare(a.path(), b.path()) }
+	return slices.SortedFunc(maps.Values(byPath), comparePaths), nil
 }
 
 // each calls step for the servers that have not failed, and stores its errors.

@@ -1,7 +1,7 @@
-// Package counters keeps the AUTO_INCREMENT counters of a keyspace's databases ahead of the rows on a primary,
-// which streams and direct writes can store without a gateway. The agent polls only its own server,
-// and reports a table that has changed to the shard with its counter. It also creates the missing
-// counters of its own shard. See docs/design/counters.md.
+// Package counters keeps the AUTO_INCREMENT counters of a keyspace's databases ahead of the rows on
+// a primary, which streams and direct writes can store without a gateway. The agent polls only its
+// own server, and reports a table that has changed to the shard with its counter. It also creates
+// the missing counters of its own shard. See docs/design/counters.md.
 package counters
 
 import (

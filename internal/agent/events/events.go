@@ -31,8 +31,8 @@ const (
 	interval = time.Second
 	// restInterval is the time between two reads of the events of a primary that has none.
 	restInterval = 30 * time.Second
-	// pausePerEvent times the number of events is the least time between two reads of them. A server
-	// with thousands of databases can have many thousands.
+	// pausePerEvent times the number of events is the least time between two reads of them. A
+	// server with thousands of databases can have many thousands.
 	pausePerEvent = time.Millisecond
 	// queryTimeout bounds the reads of a pass, and stopping the scheduler.
 	queryTimeout = 10 * time.Second

@@ -1,5 +1,5 @@
-// Package schemawatch watches the schemas on a primary and announces their versions, so that gateways
-// need not poll the server. See docs/design/schema-catalog.md.
+// Package schemawatch watches the schemas on a primary and announces their versions, so that
+// gateways need not poll the server. See docs/design/schema-catalog.md.
 package schemawatch
 
 import (
@@ -31,7 +31,8 @@ const (
 	// maxSpacing and behindAfter together must stay below bus.VersionDelay.
 	spacingPerShard = 5 * time.Millisecond
 	maxSpacing      = 5 * time.Second
-	// baselineSpacing applies instead if the schemas are the same, as after a statement that failed.
+	// baselineSpacing applies instead if the schemas are the same, as after a statement that
+	// failed.
 	baselineSpacing = 10 * time.Second
 )
 

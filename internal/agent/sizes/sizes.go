@@ -1,6 +1,6 @@
 // Package sizes estimates the sizes of a shard's databases. A server opens every table for that,
-// which takes too long for one request if it has thousands of databases. So a request starts a sweep
-// in the background, and gets the latest results. Without requests, nothing is measured.
+// which takes too long for one request if it has thousands of databases. So a request starts a
+// sweep in the background, and gets the latest results. Without requests, nothing is measured.
 package sizes
 
 import (

@@ -41,8 +41,8 @@ type shardSize struct {
 	tables          []*tabletv1.TableSchema // only names and sizes
 	tablesOmitted   bool                    // true if only the sums were kept
 	first           Total                   // sums over the tables
-	// others has the databases other than the first that the agent has measured. lacksOthers is true
-	// if there are more.
+	// others has the databases other than the first that the agent has measured. lacksOthers is
+	// true if there are more.
 	others      map[string]Total
 	lacksOthers bool
 	// databases is the number that the keyspace had at the last attempt.
@@ -239,7 +239,8 @@ func (s *shardSize) setOthers(sizes []*tabletv1.DatabaseSize) {
 	s.others = map[string]Total{}
 	for _, d := range sizes {
 		if d.DataBytes != nil {
-			s.others[d.GetName()] = Total{Bytes: d.GetDataBytes(), Rows: d.GetRowsEstimate(), Tables: uint64(d.GetTables())}
+			s.others[d.GetName()] = Total{Bytes: d.GetDataBytes(), Rows: d.GetRowsEstimate(),
+				Tables: uint64(d.GetTables())}
 		}
 	}
 	s.lacksOthers = len(s.others) < len(sizes)

@@ -106,8 +106,8 @@ func (f *Fence) await(ctx context.Context, database string) error {
 }
 
 // verify disregards the record of a database if etcd has a lower generation. A fence records only
-// what etcd has had. Such a record is thus from a restored server, or has outlived the topology that
-// caused it, and no watch would ever satisfy it.
+// what etcd has had. Such a record is thus from a restored server, or has outlived the topology
+// that caused it, and no watch would ever satisfy it.
 func (f *Fence) verify(database string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), statementWait)
 	defer cancel()
@@ -159,10 +159,13 @@ func (f *Fence) isRegistered() bool {
 // readRecords asks the server of c what it requires, unless a fence would tell the gateway anyway.
 // After an error, the caller must discard c.
 func (f *Fence) readRecords(ctx context.Context, ep *discovery.Endpoint, c *pool.Conn) error {
-	isPrimary := ep.Type == "primary"
-	// Fences do not visit replicas, whose records arrive at any time. A gateway that a fence might
-	// not wait for therefore asks before each statement.
-	if isPrimary && c.HasReadFence || !isPrimary && f.isRegistered() {
+	isCovered := c.HasReadFence
+	if ep.Type != "primary" {
+		// Fences do not visit replicas, whose records arrive at any time. A gateway that a fence
+		// might not wait for therefore asks before each statement.
+		isCovered = f.isRegistered()
+	}
+	if isCovered {
 		return nil
 	}
 	f.mu.Lock()

@@ -2,8 +2,8 @@
 // global index. It is the gateway's side of package gatewayfence.
 //
 // The gateway learns of a change from the request of a fence, or from the server on a connection
-// that the fence has not seen. It then refuses older plans, and counts those that are still running.
-// On primaries, neither rule depends on a clock or on the gateway's contact with etcd. See
+// that the fence has not seen. It then refuses older plans, and counts those that are still
+// running. On primaries, neither rule depends on a clock or on the gateway's contact with etcd. See
 // docs/design/fence.md.
 package planfence
 

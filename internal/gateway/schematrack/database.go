@@ -391,8 +391,8 @@ type variant struct {
 	shards string
 }
 
-// merge updates db.merged and reports whether it has changed. It leaves out unreadable shards, whose
-// schemas may be outdated. If no shard is readable, the last result stays in use.
+// merge updates db.merged and reports whether it has changed. It leaves out unreadable shards,
+// whose schemas may be outdated. If no shard is readable, the last result stays in use.
 func (db *database) merge() (changed bool) {
 	variants := variantsOf(db.shards, func(s *shard) bool {
 		// A server without a free connection still serves statements, so its drift still matters.
@@ -408,7 +408,8 @@ func (db *database) merge() (changed bool) {
 	// Of equally long definitions, Merge takes the first. The rows of an unsharded table are at the
 	// home, so no other shard's definition of it matters.
 	if len(variants) > 1 && db.home != nil && db.home.schema != nil {
-		at := slices.IndexFunc(variants, func(v variant) bool { return v.schema.Fingerprint == db.home.schema.Fingerprint })
+		atHome := db.home.schema.Fingerprint
+		at := slices.IndexFunc(variants, func(v variant) bool { return v.schema.Fingerprint == atHome })
 		if at > 0 {
 			variants = slices.Concat(variants[at:at+1], variants[:at], variants[at+1:])
 		}

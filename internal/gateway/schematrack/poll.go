@@ -175,7 +175,8 @@ func (t *Tracker) startPolls(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// finishPoll has those of the shards checked whose schemas may lack DDL that the server has counted.
+// finishPoll has those of the shards checked whose schemas may lack DDL that the server has
+// counted.
 func (t *Tracker) finishPoll(server *server, shards []polledShard, err error) {
 	now := time.Now()
 	checks := 0

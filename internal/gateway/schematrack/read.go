@@ -118,7 +118,8 @@ func (db *database) candidatesOf(r *read) []candidate {
 			switch {
 			case s.err != nil || !s.target.Primary.Healthy():
 				failed = append(failed, primary)
-			// A check looks for DDL that no gateway has announced. Stored code runs that at the home.
+			// A check looks for DDL that no gateway has announced. Stored code runs that at the
+			// home.
 			case r.throttled && s == db.home:
 				healthy = slices.Insert(healthy, 0, primary)
 			default:

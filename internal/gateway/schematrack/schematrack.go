@@ -120,7 +120,8 @@ func (t *Tracker) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
 		case <-changed:
-			// The channel is taken before the state is read, so that no change in between is missed.
+			// The channel is taken before the state is read, so that no change in between is
+			// missed.
 			changed = t.targets.Changed()
 			t.step(ctx, &wg, true, false)
 		case <-t.wake:
@@ -228,7 +229,8 @@ func (t *Tracker) remove(list []*database) {
 }
 
 // evictions returns the databases that have been idle longest, and without which the other idle
-// ones fit into limit. A first database stays, so that it can be planned while its servers are down.
+// ones fit into limit. A first database stays, so that it can be planned while its servers are
+// down.
 func evictions(databases map[string]*database, limit int) (list []*database) {
 	size := 0
 	for _, db := range databases {

@@ -73,7 +73,8 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	// A replica's counters say nothing about the primary's.
 	if !out.from.replica {
 		var found shardschema.Changes
-		if found, out.baseline, out.err = r.detect(query(probeTimeout), conn.IsMariaDB(), out.baseline); out.err != nil {
+		found, out.baseline, out.err = r.detect(query(probeTimeout), conn.IsMariaDB(), out.baseline)
+		if out.err != nil {
 			return out
 		}
 		changes.Add(found)

@@ -30,8 +30,8 @@ const (
 // or its writes lost.
 var errPrimaryChanged = errors.New("a shard has a new primary or no longer serves")
 
-// servers reaches the primaries of a spread database. Shards are identified by their position in shards.
-// It is safe for concurrent use.
+// servers reaches the primaries of a spread database. Shards are identified by their position in
+// shards. It is safe for concurrent use.
 type servers struct {
 	Deps
 	keyspace, dbName string

@@ -42,7 +42,8 @@ const (
 	periodicCostFactor = 100
 	// maxKeptSurveys limits the databases of a keyspace whose last survey stays in memory.
 	maxKeptSurveys = 16
-	// maxParallelDrops is the number of databases whose indexes are dropped at once after a failover.
+	// maxParallelDrops is the number of databases whose indexes are dropped at once after a
+	// failover.
 	maxParallelDrops = 8
 	// resurveyInterval limits the effect of a change that no agent has announced.
 	resurveyInterval = 15 * time.Minute
@@ -317,7 +318,8 @@ func (k *watcher) next(now time.Time) (replans []*database, first *database, fir
 		if t <= replan || isResting {
 			continue
 		}
-		if first == nil || t < firstTask || t == firstTask && db.precedes(first, t) {
+		isMoreUrgent := first == nil || t < firstTask
+		if isMoreUrgent || t == firstTask && db.precedes(first, t) {
 			first = db
 			firstTask = t
 		}

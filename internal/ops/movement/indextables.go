@@ -40,8 +40,8 @@ func (d Deps) ServingPrimaries(ctx context.Context, database string) ([]*Primary
 }
 
 // WithIndexLock runs fn while no other control node changes the index tables in the keyspace of a
-// database. A build looks for running workflows while it holds this lock. A running workflow that has taken the lock
-// once therefore meets no DDL of a build afterwards.
+// database. A build looks for running workflows while it holds this lock. A running workflow that
+// has taken the lock once therefore meets no DDL of a build afterwards.
 func (d Deps) WithIndexLock(ctx context.Context, database string, fn func(context.Context) error) error {
 	stored, err := d.Topo.Database(ctx, database)
 	if err != nil {
