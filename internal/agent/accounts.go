@@ -160,6 +160,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 		isOtherServer := inputs.repl != previous.repl || inputs.pid != previous.pid
 		if isOtherServer && len(d.Others) > 0 {
 			m.Reexamine()
+			a.accounts.fingerprint.Store(nil) // a restore waits for it before it uses the accounts
 		}
 		previous = inputs
 		if !settler.Due(inputs, time.Now()) && !blocked {

@@ -639,6 +639,9 @@ func (a *Agent) execute(
 		if db := req.GetDatabase(); db != "" {
 			before = append(before, "USE "+value.Ident(db))
 		}
+		if req.GetSkipForeignKeyChecks() {
+			before = append(before, "SET foreign_key_checks = 0")
+		}
 		if req.GetNoBinlog() {
 			before = append(before, "SET SESSION sql_log_bin = 0")
 		}

@@ -162,7 +162,7 @@ func TestDetachVSchema(t *testing.T) {
 {"column": "name", "name": "name"}, {"column": "mail", "name": "mail"}]}}}`},
 	}
 	for _, name := range []string{"main", "shop"} {
-		text, _, err := DetachVSchema(inputs[name].JSON, name, name+"_old")
+		text, _, err := DetachVSchema(inputs[name].JSON, name, map[string]string{name: name + "_old"})
 		if err != nil || strings.Contains(text, `"main.`) || strings.Contains(text, `"shop.`) {
 			t.Fatalf("%v\n%s", err, text)
 		}

@@ -20,8 +20,10 @@ type Notable struct {
 	// Time is the estimated commit time in Unix microseconds.
 	Time       int64
 	GTID, Text string
-	seq        uint64
-	index      int
+	// Database is Mark.database.
+	Database string
+	seq      uint64
+	index    int
 }
 
 // Find returns the newest notable transactions of a keyspace's serving shards whose text matches,
@@ -48,7 +50,10 @@ func (c *Catalog) Find(
 					continue
 				}
 				if c.servedAt(s, t.GetTime()) && match(m.GetText()) {
-					all = append(all, Notable{s, t.GetTime(), t.GetGtid(), m.GetText(), ref.Seq, int(m.GetIndex())})
+					all = append(all, Notable{
+						Shard: s, Time: t.GetTime(), GTID: t.GetGtid(), Text: m.GetText(), Database: m.GetDatabase(),
+						seq: ref.Seq, index: int(m.GetIndex()),
+					})
 				}
 			}
 			if len(all) >= enough {
@@ -118,7 +123,7 @@ func (p *planner) locateBefore(ctx context.Context) (t int64, err error) {
 func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Found) (int64, error) {
 	named := omitted{shard: s, seq: f.Ref.Seq, index: f.Index - 1}
 	t := f.Segment.GetTransactions()[named.index].GetTime()
-	text := ""
+	var text, database string
 	spread := cut.MaxSkew
 	for _, m := range f.Segment.GetMarks() {
 		switch {
@@ -127,9 +132,11 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 			named.txnIDs = append(named.txnIDs, string(m.GetTxnId()))
 		case m.GetKind() == backupv1.MarkKind_MARK_KIND_DDL:
 			text = m.GetText()
+			database = m.GetDatabase()
 			spread = cut.MaxSpread
 		default:
 			text = withoutCounts(m.GetText())
+			database = m.GetDatabase()
 		}
 	}
 	p.omit = append(p.omit, named)
@@ -141,6 +148,10 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 		func(other string) bool { return other == text || withoutCounts(other) == text })
 	byShard := map[string][]Notable{}
 	for _, n := range copies {
+		// Tenants run the same statements. An agent of release 0.3 has not recorded the database.
+		if n.Database != database && n.Database != "" && database != "" {
+			continue
+		}
 		byShard[shardDir(n.Shard)] = append(byShard[shardDir(n.Shard)], n)
 	}
 	own := byShard[shardDir(s)]

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -47,7 +48,8 @@ func (c decidedChange) owns(s loggedStatement) bool {
 	if s.change != "" {
 		return s.change == c.GetId()
 	}
-	return s.time >= c.since && slices.Contains(s.tables, c.GetTable())
+	isInDatabase := s.database == cmp.Or(c.GetDatabaseName(), c.GetKeyspace())
+	return isInDatabase && s.time >= c.since && slices.Contains(s.tables, c.GetTable())
 }
 
 // withoutRoutine removes the statements that an application keeps repeating, such as CREATE TABLE
@@ -56,8 +58,8 @@ func (c decidedChange) owns(s loggedStatement) bool {
 func withoutRoutine(log []loggedStatement) (out []loggedStatement) {
 	// TRUNCATE is counted apart, because it does not undo the CREATE that it alternates with.
 	type subject struct {
-		name      string
-		truncated bool
+		database, name string
+		truncated      bool
 	}
 	type series struct {
 		key    string
@@ -67,7 +69,7 @@ func withoutRoutine(log []loggedStatement) (out []loggedStatement) {
 	for _, s := range log {
 		routine := s.idempotent && len(s.names) > 0
 		for _, name := range s.names {
-			of := subject{name, s.truncates}
+			of := subject{s.database, name, s.truncates}
 			next := series{s.key, 1}
 			if latest[of].key == s.key {
 				next.length += latest[of].length
@@ -84,10 +86,20 @@ func withoutRoutine(log []loggedStatement) (out []loggedStatement) {
 
 // statementsOf converts the DDL of a shard of a keyspace for cut.WholeStatements.
 func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []cut.Statement) {
-	lastSwap := map[string]int{} // by table
-	for _, s := range withoutRoutine(log) {
+	// A compact database has only one shard. Its statements have no counterparts, although other
+	// tenants on other shards run the same ones.
+	var spread []loggedStatement
+	for _, s := range log {
+		// From here on, this is the name that clients use.
+		if s.database = w.spread[[2]string{keyspace, s.database}]; s.database != "" {
+			spread = append(spread, s)
+		}
+	}
+	lastSwap := map[[2]string]int{} // by database and table
+	for _, s := range withoutRoutine(spread) {
 		next := cut.Statement{
-			Key: s.key, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at, DoneTime: s.time, Swap: s.swap,
+			Key: s.database + " " + s.key, Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at,
+			DoneTime: s.time, Swap: s.swap,
 		}
 		switch {
 		case s.swap:
@@ -105,21 +117,21 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 				}
 			}
 			for _, table := range s.tables {
-				lastSwap[table] = len(out)
+				lastSwap[[2]string{s.database, table}] = len(out)
 			}
 		case s.change != "": // the only other statement of a change on the table adds those keys
 			for _, table := range s.tables {
-				if i, found := lastSwap[table]; found {
+				if i, found := lastSwap[[2]string{s.database, table}]; found {
 					out[i].DoneAt = s.at
 					out[i].DoneTime = s.time
 				}
 			}
 			continue
-		case s.changesOnly(func(name string) bool { return removes(w.orphans, keyspace, name) }):
+		case s.changesOnly(func(name string) bool { return removes(w.orphans, s.database, name) }):
 			// The shards build the indexes of a copy hours apart, and the restore drops it anyway.
 			continue
 		case s.time >= w.unrecordedSince &&
-			s.changesOnly(func(name string) bool { return removes(w.unrecorded, keyspace, name) }):
+			s.changesOnly(func(name string) bool { return removes(w.unrecorded, s.database, name) }):
 			// Without the workflow's record, its new tables would pass for the application's.
 			next.DoneAt = cut.Never
 		}
@@ -143,7 +155,7 @@ func (p *planner) precedeSchemaChanges(
 		omit, lone := cut.WholeStatements(histories)
 		for _, e := range slices.Backward(lone) {
 			for _, name := range e.Names {
-				if key := keyspace + "." + name; partial[key] == "" && len(partial) < maxPartialDDL {
+				if key := e.Database + "." + name; partial[key] == "" && len(partial) < maxPartialDDL {
 					partial[key] = fmt.Sprintf("a statement at %s ran on %s but not on all shards",
 						FormatTime(time.UnixMicro(e.Time)), e.Shard)
 				}
@@ -153,7 +165,7 @@ func (p *planner) precedeSchemaChanges(
 			continue
 		}
 		first := omit[0]
-		what := fmt.Sprintf("a schema change of %s in %s", prose.List(first.Names, 3), keyspace)
+		what := fmt.Sprintf("a schema change of %s in %s", prose.List(first.Names, 3), first.Database)
 		if p.spec.GetAllowDrift() {
 			p.notef("%s is incomplete at the restore point", what)
 			continue
@@ -247,6 +259,7 @@ func (p *planner) readDDL(ctx context.Context, w *window, from, to int64) ([]log
 				continue
 			}
 			if x, ok := readStatement(m.GetText()); ok {
+				x.database = m.GetDatabase()
 				t := min(s.GetTransactions()[m.GetIndex()].GetTime(), segments.timeAfter(i))
 				found[i] = append(found[i], loggedStatement{x, logPosition(segments[i].Seq, int(m.GetIndex())), t})
 			}

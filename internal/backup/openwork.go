@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // This file finds the workflows that were open at a restore point.
@@ -36,6 +38,27 @@ type openWork struct {
 	// writeOnly is Plan.write_only.
 	writeOnly []string
 	notes     []string
+	// nearby is Plan.nearby_snapshots.
+	nearby []string
+	// names maps a keyspace and a Mark.database to the name that clients use. spread has those
+	// entries whose database is on all shards.
+	names, spread map[[2]string]string
+}
+
+// addDatabases notes the names of a snapshot's databases.
+func (w *openWork) addDatabases(t *Topology) {
+	for _, d := range t.Databases {
+		keys := [][2]string{{d.Keyspace, d.DBName}}
+		if d.IsFirst() {
+			keys = append(keys, [2]string{d.Keyspace, ""})
+		}
+		for _, key := range keys {
+			w.names[key] = d.Name
+			if d.IsFirst() || vschema.IsSharded(d.VSchema) {
+				w.spread[key] = d.Name
+			}
+		}
+	}
 }
 
 // topology reads a snapshot once. A damaged one is empty unless it is required.
@@ -75,7 +98,21 @@ func (p *planner) openWork(ctx context.Context, period int, point, end int64) (*
 		return nil, err
 	}
 
-	w := &openWork{unrecordedSince: all[nextAt].Time - recordDelay}
+	w := &openWork{
+		unrecordedSince: all[nextAt].Time - recordDelay, names: map[[2]string]string{}, spread: map[[2]string]string{},
+	}
+	// The previous snapshot has a database that the cut keeps by omitting its DROP DATABASE.
+	for _, ref := range []SnapshotRef{all[nextAt], p.periods[period].snapshotAt(point), all[max(at-1, 0)]} {
+		t, err := p.topology(ctx, ref, false)
+		if err != nil {
+			return nil, err
+		}
+		w.addDatabases(t)
+		if ref != all[at] && !slices.Contains(w.nearby, ref.Name()) {
+			w.nearby = append(w.nearby, ref.Name())
+		}
+	}
+	w.addDatabases(current)
 	seen := map[string]bool{}
 	for _, m := range slices.Concat(current.Movements, earlier.Movements) {
 		if seen[m.GetWorkflow()] {
@@ -111,13 +148,16 @@ func (p *planner) openWork(ctx context.Context, period int, point, end int64) (*
 			w.notes = append(w.notes, describeSchemaChange(c))
 		}
 	}
-	for _, keyspace := range p.keyspaces {
-		names := slices.Concat(writeOnlyVindexes(current.VSchemas[keyspace]),
-			writeOnlyVindexes(earlier.VSchemas[keyspace]))
+	for _, database := range slices.Sorted(maps.Keys(current.Databases)) {
+		if !slices.Contains(p.keyspaces, current.Databases[database].Keyspace) {
+			continue
+		}
+		names := slices.Concat(writeOnlyVindexes(current.vschemaOf(database)),
+			writeOnlyVindexes(earlier.vschemaOf(database)))
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-			w.writeOnly = append(w.writeOnly, keyspace+"."+name)
+			w.writeOnly = append(w.writeOnly, database+"."+name)
 			w.notes = append(w.notes, fmt.Sprintf("vindex %s of %s is write-only, because its backfill had not "+
-				"ended; run \"pelorus backfill\" for it in the restored keyspace", name, keyspace))
+				"ended; run \"pelorus backfill\" for it in the restored keyspace", name, database))
 		}
 	}
 	return w, nil
@@ -168,11 +208,11 @@ func (p *planner) createdAfter(ctx context.Context, c *migrationv1.SchemaChange,
 // withoutReused removes the tables from pending cleanups that have been defined anew since. The
 // application can reuse a name once the workflow has ended.
 func (p *planner) withoutReused(
-	ctx context.Context, windows map[string]*window, orphans []*backupv1.Orphan, end int64,
+	ctx context.Context, windows map[string]*window, work *openWork, end int64,
 ) error {
-	for _, orphan := range orphans {
+	for _, orphan := range work.orphans {
 		w := windows[orphan.GetKeyspace()+"/"+orphan.GetShard()]
-		if w == nil || w.start == nil {
+		if w == nil || w.start == nil || orphan.Since == nil {
 			continue
 		}
 		since := orphan.GetSince().AsTime().UnixMicro()
@@ -183,7 +223,8 @@ func (p *planner) withoutReused(
 		cutPoint := w.cutPoint()
 		reused := map[string]bool{}
 		for _, s := range log {
-			if s.time >= since && s.at < logPosition(cutPoint.Ref.Seq, cutPoint.Index) {
+			isInDatabase := work.names[[2]string{orphan.GetKeyspace(), s.database}] == OrphanDatabase(orphan)
+			if isInDatabase && s.time >= since && s.at < logPosition(cutPoint.Ref.Seq, cutPoint.Index) {
 				for _, name := range s.tables {
 					reused[name] = true
 				}

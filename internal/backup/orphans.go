@@ -49,13 +49,33 @@ func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
 		for _, c := range m.GetPendingCleanups() {
 			out = append(out, &backupv1.Orphan{
 				Workflow: m.Workflow, Keyspace: c.Keyspace, Shard: c.Shard, Since: c.GetSince(),
-				Drop: c.GetDrop(), Truncate: c.GetEmpty(), Started: new(true),
+				Drop: c.GetDrop(), Truncate: c.GetEmpty(), Started: new(true), Database: databaseOfCleanup(m, c),
 			})
 		}
 		return out
 	}
+	switch move.KindOf(m) {
+	case move.KindPlacement: // its copies are helper tables, and a restore drops all of those
+		return nil
+	case move.KindDatabase:
+		// Every shard of a spread database keeps the definitions. A restore drops the copy of a
+		// compact one as a whole.
+		var tables []string
+		for _, t := range m.GetTables() {
+			tables = append(tables, t.GetName())
+		}
+		for _, end := range m.GetTargets() {
+			out = append(out, &backupv1.Orphan{
+				Workflow: m.Workflow, Keyspace: end.Keyspace, Database: end.LogicalDatabase, Shard: end.Shard,
+				Truncate: tables, Started: new(true),
+			})
+		}
+		return out
+	}
+	target := m.GetTargets()[0]
 	orphan := &backupv1.Orphan{
-		Workflow: m.Workflow, Keyspace: m.GetTargets()[0].Keyspace, Drop: copiedTables(m), Started: &started,
+		Workflow: m.Workflow, Keyspace: target.Keyspace, Database: target.LogicalDatabase, Drop: copiedTables(m),
+		Started: &started,
 	}
 	for _, o := range m.GetObjects() {
 		// As after a cancel or a complete, the keyspace keeps the objects that are its own. It is
@@ -71,12 +91,22 @@ func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
 	return []*backupv1.Orphan{orphan}
 }
 
-// removes reports whether orphans include a table or object of a keyspace.
-func removes(orphans []*backupv1.Orphan, keyspace, name string) bool {
+// databaseOfCleanup returns Orphan.database for a cleanup, which has the name on the servers.
+func databaseOfCleanup(m *reshardv1.Movement, c *reshardv1.PendingCleanup) *string {
+	for _, end := range slices.Concat(m.GetSources(), m.GetTargets()) {
+		if end.GetKeyspace() == c.GetKeyspace() && end.GetDatabase() == c.GetDatabase() {
+			return end.LogicalDatabase
+		}
+	}
+	return nil
+}
+
+// removes reports whether orphans include a table or object of a database.
+func removes(orphans []*backupv1.Orphan, database, name string) bool {
 	isObject := func(o *backupv1.OrphanObject) bool { return o.GetName() == name }
 	return slices.ContainsFunc(orphans, func(orphan *backupv1.Orphan) bool {
 		listed := slices.Contains(orphan.GetDrop(), name) || slices.ContainsFunc(orphan.GetObjects(), isObject)
-		return orphan.GetKeyspace() == keyspace && listed
+		return OrphanDatabase(orphan) == database && listed
 	})
 }
 
@@ -86,11 +116,10 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 		return nil
 	}
 	id := m.GetWorkflow()
-	serving := m.GetSources()[0].GetKeyspace()
-	receiving := m.GetTargets()[0].GetKeyspace()
+	serving, receiving := move.SourceDatabase(m), move.TargetDatabase(m)
 	tables := prose.List(copiedTables(m), 5)
-	hasServing := slices.Contains(keyspaces, serving)
-	hasReceiving := slices.Contains(keyspaces, receiving)
+	hasServing := slices.Contains(keyspaces, m.GetSources()[0].GetKeyspace())
+	hasReceiving := slices.Contains(keyspaces, m.GetTargets()[0].GetKeyspace())
 	switch {
 	case hasEnded(m):
 		if hasReceiving && !move.Reshards(m) {
@@ -101,6 +130,9 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 		return nil
 	case move.Reshards(m):
 		return []string{fmt.Sprintf("reshard %s is not restored; %s has the shards that took its writes", id, serving)}
+	case move.KindOf(m) == move.KindPlacement, move.KindOf(m) == move.KindDatabase:
+		return []string{fmt.Sprintf("workflow %s is not restored; the rows of %s are where they took the writes",
+			id, serving)}
 	case !hasReceiving:
 		notes = append(notes, fmt.Sprintf("workflow %s, which was copying rows from %s to %s, is not restored",
 			id, serving, receiving))
@@ -128,6 +160,10 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 
 // writeOnlyVindexes returns the lookup vindexes of a vschema that wait for a backfill.
 func writeOnlyVindexes(text string) (names []string) {
+	// There can be thousands of vschemas, and few have such a vindex.
+	if !strings.Contains(text, writeOnlyParam) {
+		return nil
+	}
 	doc, err := vschema.Parse(text)
 	if err != nil {
 		return nil
@@ -140,29 +176,30 @@ func writeOnlyVindexes(text string) (names []string) {
 	return names
 }
 
-// SettleVSchema returns a keyspace's archived vschema without the tables that a plan removes, and
+// SettleVSchema returns a database's archived vschema without the tables that a plan removes, and
 // with the vindexes that it lists as write-only. It returns text itself if nothing changes.
-func SettleVSchema(text, keyspace string, plan *backupv1.Plan) (string, error) {
+func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 	var tables, writeOnly []string
 	for _, orphan := range plan.GetOrphans() {
 		// Otherwise the table may turn out to be the application's, or exists on the other shards.
-		if orphan.GetKeyspace() == keyspace && orphan.GetStarted() && orphan.GetShard() == "" {
+		if OrphanDatabase(orphan) == database && orphan.GetStarted() && orphan.GetShard() == "" {
 			tables = append(tables, orphan.GetDrop()...)
 		}
 	}
 	for _, name := range plan.GetWriteOnly() {
-		if name, ok := strings.CutPrefix(name, keyspace+"."); ok {
+		if name, ok := strings.CutPrefix(name, database+"."); ok {
 			writeOnly = append(writeOnly, name)
 		}
 	}
-	if len(tables)+len(writeOnly) == 0 {
+	if len(tables)+len(writeOnly) == 0 && !isChanging(text) {
 		return text, nil
 	}
 	doc, err := vschema.Parse(text)
 	if err != nil {
-		return "", fmt.Errorf("parse the archived vschema of %s: %w", keyspace, err)
+		return "", fmt.Errorf("parse the archived vschema of %s: %w", database, err)
 	}
 	before := doc.Encode()
+	doc.Changing = nil // the workflow that would make these tables available again is not restored
 	maps.DeleteFunc(doc.Tables, func(name string, _ vschema.TableDoc) bool { return slices.Contains(tables, name) })
 	used := map[string]bool{}
 	for _, t := range doc.Tables {
@@ -224,19 +261,23 @@ func (t *Topology) needsOtherKeyspace(r vschema.Rule, restored []string) bool {
 			named = append(named, keyspace)
 		}
 	}
-	return slices.ContainsFunc(named, func(keyspace string) bool {
+	return slices.ContainsFunc(named, func(database string) bool {
+		keyspace := database
+		if d := t.Databases[database]; d != nil {
+			keyspace = d.Keyspace
+		}
 		return t.Keyspaces[keyspace] != nil && !slices.Contains(restored, keyspace)
 	})
 }
 
 // endsWithWorkflow reports whether a rule belongs to a movetables workflow and is not restored.
 func endsWithWorkflow(r vschema.Rule, m *reshardv1.Movement) bool {
-	if move.Reshards(m) || move.Materializes(m) || hasEnded(m) {
+	if move.KindOf(m) != move.KindTables || hasEnded(m) {
 		return false
 	}
 	from, _, forOneType := strings.Cut(r.FromTable, "@")
 	for _, end := range []*reshardv1.MovementEnd{m.GetSources()[0], m.GetTargets()[0]} {
-		from = strings.TrimPrefix(from, end.GetKeyspace()+".")
+		from = strings.TrimPrefix(from, move.DatabaseOf(end)+".")
 	}
 	moved := slices.Contains(copiedTables(m), from) ||
 		slices.ContainsFunc(m.GetObjects(), func(o *reshardv1.MovedObject) bool {

@@ -135,14 +135,14 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 				slack = 0
 				continue
 			}
-			if err := p.withoutReused(ctx, windows, work.orphans, target+slack); err != nil {
+			if err := p.withoutReused(ctx, windows, work, target+slack); err != nil {
 				return nil, err
 			}
 			return p.finish(ctx, windows, &backupv1.Plan{
 				Cluster: &p.Cluster, Snapshot: new(c.periods[i].snapshotAt(target + slack).Name()),
 				Target: timestamppb.New(time.UnixMicro(target)), Point: timestamppb.New(time.UnixMicro(point)),
 				Notes: slices.Concat(p.notes, work.notes), Orphans: work.orphans, WriteOnly: work.writeOnly,
-				PartialDdl: partial,
+				PartialDdl: partial, NearbySnapshots: work.nearby,
 			})
 		}
 	}

@@ -38,6 +38,8 @@ type scenario struct {
 	records map[int][]proto.Message
 	// running is what 80- reports in its segments. If it is nil, the archive is that of 0.3.0.
 	running map[string]int64
+	// vschemas has those of the databases other than k.
+	vschemas map[string]string
 }
 
 const scenarioEnd = 99
@@ -54,6 +56,10 @@ func (s scenario) archive(t *testing.T) Archive {
 		return archive.Record{Key: key, Value: data, Revision: 1}
 	}
 	fixed := []archive.Record{record(topo.KeyspaceKey("k"), &topov1.Keyspace{Name: new("k")})}
+	for name, text := range s.vschemas {
+		fixed = append(fixed, record(topo.DatabaseKey("k", name), &topov1.Database{Name: &name, Keyspace: new("k")}),
+			record(topo.VSchemaKey("k", name), &topov1.VSchema{Json: &text}))
+	}
 	for i, name := range []string{"-80", "80-"} {
 		shard := shardAt(name)
 		shard.Term = new(uint64(1))
@@ -75,7 +81,7 @@ func (s scenario) archive(t *testing.T) Archive {
 					ref.Notable = true
 					segment.Marks = append(segment.Marks, &backupv1.Mark{
 						Index: new(uint32(at - first)), Kind: backupv1.MarkKind_MARK_KIND_DDL.Enum(),
-						Text: new(text[:min(len(text), 1024)]),
+						Text: new(text[:min(len(text), 1024)]), Database: new(ChangedDatabase(text, "")),
 					})
 				}
 			}
@@ -185,6 +191,14 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		"overlapping statements": {scenario{ddl: [2]map[int]string{
 			{20: alter, 25: "DROP VIEW v"}, {30: alter, 40: "DROP VIEW v"},
 		}}, [][2]int{{20, 39}}, false},
+		"tenants on two shards": {scenario{
+			ddl:      [2]map[int]string{{20: "TRUNCATE a.t", 90: "TRUNCATE b.t"}, {80: "TRUNCATE a.t"}},
+			vschemas: map[string]string{"a": "", "b": ""},
+		}, nil, false},
+		"drop of a spread database": {scenario{
+			ddl:      both("DROP DATABASE IF EXISTS `a`", 20, 30),
+			vschemas: map[string]string{"a": `{"sharded": true}`},
+		}, [][2]int{{20, 29}}, false},
 		"helper tables":      {scenario{ddl: both("CREATE TABLE _plr_0123abcd_new LIKE t", 20, 80)}, nil, false},
 		"maintenance":        {scenario{ddl: both("ANALYZE TABLE t", 20, 80)}, nil, false},
 		"events on failover": {scenario{ddl: both("ALTER EVENT e ENABLE", 20, 80)}, nil, false},

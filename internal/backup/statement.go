@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"encoding/hex"
 	"slices"
 	"strings"
@@ -13,6 +14,8 @@ import (
 
 // statement is what the beginning of a logged DDL statement says about it.
 type statement struct {
+	// database is Mark.database.
+	database string
 	// key is equal on all shards that ran it.
 	key string
 	// names lists the objects that it changes. tables are those that are tables or views.
@@ -41,6 +44,24 @@ var logMode = parse.Mode{ANSIQuotes: true, MariaDB: true, Version: parse.AnyVers
 func ChangedObjects(text string) []string {
 	s, _ := readStatement(text)
 	return s.names
+}
+
+// ChangedDatabase returns the name on the server of the database that a logged statement changes.
+// session is the default database of the session that has run it.
+func ChangedDatabase(text, session string) string {
+	_, text, _ = cutComment(text, move.SwapComment)
+	_, text, _ = cutComment(text, move.ChangeComment)
+	const maxHeader = 1024 // the names come first, and a body can be very long
+	x := parseDDL([]byte(text[:min(len(text), maxHeader)]))
+	switch {
+	case x == nil:
+		return session
+	case len(x.Tables) == 0:
+		return cmp.Or(x.Name.Schema.Name, session)
+	case x.Object == "DATABASE":
+		return x.Tables[0].Name.Name
+	}
+	return cmp.Or(x.Tables[0].Schema.Name, x.Name.Schema.Name, session)
 }
 
 // readStatement interprets the text of a DDL mark. ok is false if it does not change the
@@ -72,6 +93,11 @@ func readStatement(text string) (s statement, ok bool) {
 	x := parseDDL(src)
 	if x == nil { // ParseHeader does not read a RENAME TABLE that has been cut off
 		return s, parse.Lexemes(src, logMode).Is("RENAME")
+	}
+	// A restore creates a database that only some shards have, but cannot bring back its rows.
+	if x.Object == "DATABASE" && x.Verb == "DROP" {
+		s.names, _ = objectNames(x)
+		return s, true
 	}
 	changesSchema := slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb)
 	if !changesSchema || x.Temporary || !slices.Contains(schemaObjects, x.Object) {

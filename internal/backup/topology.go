@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"math"
 	"strconv"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -32,11 +34,10 @@ type Topology struct {
 	// Serving holds each keyspace's serving shards that have had a primary.
 	Serving map[string][]*topov1.Shard
 	Tablets []*topov1.Tablet
-	// Databases holds the database records by name. A first database may have none.
-	Databases map[string]*topov1.Database
-	// VSchemas holds JSON documents by database, and Rules the JSON routing rules.
-	VSchemas map[string]string
-	Rules    string
+	// Databases holds the databases in all states by name, including the first of each keyspace.
+	Databases map[string]*topo.Database
+	// Rules holds the routing rules as JSON.
+	Rules string
 	// Movements holds the workflows that were moving rows.
 	Movements []*reshardv1.Movement
 	// SchemaChanges holds the online schema changes. A restore keeps only the serving tables.
@@ -58,16 +59,19 @@ func Archived(key string) bool {
 
 func decodeTopology(records []archive.Record) (*Topology, error) {
 	t := &Topology{
-		Keyspaces: map[string]*topov1.Keyspace{}, Serving: map[string][]*topov1.Shard{}, VSchemas: map[string]string{},
-		Databases: map[string]*topov1.Database{},
+		Keyspaces: map[string]*topov1.Keyspace{}, Serving: map[string][]*topov1.Shard{},
+		Databases: map[string]*topo.Database{},
 	}
+	ofKeyspace := map[string][]topo.KV{} // what determines its databases
 	for _, r := range records {
 		var err error
+		kv := topo.KV{Key: r.Key, Value: r.Value, ModRevision: max(r.Revision, 1)}
 		switch class := topo.Classify(r.Key); class {
 		case topo.ClassKeyspace:
 			k := new(topov1.Keyspace)
 			err = topo.Unmarshal(r.Value, k)
 			t.Keyspaces[k.GetName()] = k
+			ofKeyspace[k.GetName()] = append(ofKeyspace[k.GetName()], kv)
 		case topo.ClassShard:
 			s := new(topov1.Shard)
 			err = topo.Unmarshal(r.Value, s)
@@ -78,15 +82,9 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			tablet := new(topov1.Tablet)
 			err = topo.Unmarshal(r.Value, tablet)
 			t.Tablets = append(t.Tablets, tablet)
-		case topo.ClassVSchema:
-			v := new(topov1.VSchema)
-			err = topo.Unmarshal(r.Value, v)
-			_, database := topo.DatabaseOfKey(r.Key)
-			t.VSchemas[database] = v.GetJson()
-		case topo.ClassDatabase:
-			d := new(topov1.Database)
-			err = topo.Unmarshal(r.Value, d)
-			t.Databases[d.GetName()] = d
+		case topo.ClassVSchema, topo.ClassDatabase:
+			keyspace, _ := topo.DatabaseOfKey(r.Key)
+			ofKeyspace[keyspace] = append(ofKeyspace[keyspace], kv)
 		case topo.ClassMovement:
 			m := new(reshardv1.Movement)
 			err = topo.Unmarshal(r.Value, m)
@@ -111,14 +109,29 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			return nil, fmt.Errorf("decode the record %s: %w", r.Key, err)
 		}
 	}
+	for keyspace, kvs := range ofKeyspace {
+		databases, err := topo.DecodeDatabases(keyspace, kvs)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(t.Databases, databases)
+	}
 	return t, nil
+}
+
+// vschemaOf returns the vschema of a database as JSON, or "".
+func (t *Topology) vschemaOf(database string) string {
+	if d := t.Databases[database]; d != nil {
+		return d.VSchema
+	}
+	return ""
 }
 
 // SnapshotRef is what a snapshot's key says about it.
 type SnapshotRef struct {
 	// Time is when the control node had read the records, in Unix microseconds.
 	Time int64
-	// Layout is a hash of the serving shards and the routing rules, and Content of all records.
+	// Layout is a hash of all that a cutover changes, and Content of all records.
 	Layout, Content string
 	// Moving is true if a workflow was moving rows, so that a cutover could follow at any time.
 	Moving bool
@@ -164,6 +177,16 @@ func NewSnapshot(export *archive.Archive) (SnapshotRef, *backupv1.Snapshot, erro
 	for _, c := range t.SchemaChanges {
 		if c.GetGeneration() > 1 { // the shards swap their tables at slightly different times
 			fmt.Fprintf(layout, "%q%d", c.GetId(), c.GetGeneration())
+		}
+	}
+	// The cutover of these changes neither a shard nor a rule, but it does change where rows are.
+	for _, m := range t.Movements {
+		kind := move.KindOf(m)
+		if kind != move.KindPlacement && kind != move.KindDatabase || hasEnded(m) {
+			continue
+		}
+		if d := t.Databases[move.SourceDatabase(m)]; d != nil {
+			fmt.Fprintf(layout, "%q%q%q", m.GetWorkflow(), d.Home(), d.VSchema)
 		}
 	}
 	data, err := kept.Encode()

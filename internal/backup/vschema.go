@@ -9,10 +9,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// DetachVSchema returns the vschema for a copy of keyspace from under the name into. The copy
-// takes no part in global routing, and writes to it never reach the tables of another keyspace.
-// Sequences in other keyspaces stay in use. notes describes what was removed.
-func DetachVSchema(text, from, into string) (out string, notes []string, _ error) {
+// DetachVSchema returns the vschema for a copy of database from. names has the new name of each
+// database that is copied with it, and its own. The copy takes no part in global routing, and
+// writes to it never reach or wait for the tables of a live database. Sequences there stay in use.
+// notes describes what was removed.
+func DetachVSchema(text, from string, names map[string]string) (out string, notes []string, _ error) {
 	doc := new(vschema.Document)
 	if text != "" {
 		var err error
@@ -21,15 +22,15 @@ func DetachVSchema(text, from, into string) (out string, notes []string, _ error
 		}
 	}
 	doc.RequireExplicitRouting = true
-	// own returns a table name for use in the copy, and whether the table is in the keyspace.
+	// own returns a table name for use in the copy, and whether the table is copied too.
 	own := func(name string) (string, bool) {
-		keyspace, table, qualified := strings.Cut(strings.TrimSpace(name), ".")
+		database, table, qualified := strings.Cut(strings.TrimSpace(name), ".")
 		if !qualified {
-			_, declared := doc.Tables[strings.Trim(keyspace, "`")]
+			_, declared := doc.Tables[strings.Trim(database, "`")]
 			return name, declared
 		}
-		if strings.Trim(keyspace, "`") == from {
-			return into + "." + table, true
+		if copied := names[strings.Trim(database, "`")]; copied != "" {
+			return copied + "." + table, true
 		}
 		return name, false
 	}
@@ -47,10 +48,24 @@ func DetachVSchema(text, from, into string) (out string, notes []string, _ error
 		if t.AutoIncrement != nil {
 			t.AutoIncrement.Sequence, _ = own(t.AutoIncrement.Sequence)
 		}
-		if t.Source != "" {
+		if source, isCopied := own(t.Source); isCopied && strings.Contains(source, ".") {
+			t.Source = source
+		} else if t.Source != "" {
 			notes = append(notes, fmt.Sprintf("reference table %s no longer follows its source %s", name, t.Source))
 			t.Source = ""
 		}
+		var keys []vschema.ForeignKeyDoc
+		for _, key := range t.ForeignKeys {
+			parent := key.ParentDatabase
+			if parent != "" && names[parent] == "" {
+				notes = append(notes, fmt.Sprintf("foreign key %s of %s is removed, because its parent is in %s",
+					key.Name, name, parent))
+				continue
+			}
+			key.ParentDatabase = names[parent]
+			keys = append(keys, key)
+		}
+		t.ForeignKeys = keys
 		if len(t.ColumnVindexes) > 0 {
 			primary[t.ColumnVindexes[0].Name] = true
 			rest := slices.DeleteFunc(t.ColumnVindexes[1:], func(c vschema.ColumnVindexDoc) bool {

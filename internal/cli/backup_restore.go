@@ -190,10 +190,11 @@ func (a *app) backupFind() *cobra.Command {
 					return unicode.IsSpace(r) || unicode.IsControl(r)
 				}), " ")
 				rows = append(rows, []string{
-					backup.FormatTime(t.GetTime().AsTime()), t.GetShard(), t.GetGtid(), fmt.Sprintf("%.120s", text),
+					backup.FormatTime(t.GetTime().AsTime()), t.GetShard(), t.GetGtid(), t.GetDatabase(),
+					fmt.Sprintf("%.120s", text),
 				})
 			}
-			return a.printTable([]string{"TIME", "SHARD", "GTID", "STATEMENT"}, rows)
+			return a.printTable([]string{"TIME", "SHARD", "GTID", "DATABASE", "STATEMENT"}, rows)
 		},
 	}
 	a.jsonFlag(cmd)

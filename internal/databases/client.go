@@ -244,7 +244,12 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 	if err != nil {
 		return Result{}, err
 	}
-	return c.announce(ctx, r), nil
+	result := c.announce(ctx, r)
+	// Gateways keep the catalog of a first database. They would also notice by themselves.
+	if name == r.keyspace {
+		_ = bus.Announce(ctx, c.Topo, bus.SchemaChange{Database: name})
+	}
+	return result, nil
 }
 
 // SetSharding changes how a database places the tables that are created without SHARD BY.

@@ -41,10 +41,18 @@ func DefaultKeyspace(ctx context.Context, t *topo.Topo) (*topov1.Keyspace, error
 	if len(records) == 0 {
 		return nil, errcode.Refused("the cluster has no keyspace; create one with \"pelorus keyspace create\"")
 	}
+	return DefaultOf(records), nil
+}
+
+// DefaultOf is DefaultKeyspace among some records. It returns nil if there are none.
+func DefaultOf(records []*topov1.Keyspace) *topov1.Keyspace {
+	if len(records) == 0 {
+		return nil
+	}
 	return slices.MinFunc(records, func(a, b *topov1.Keyspace) int {
 		return cmp.Or(cmp.Compare(b.GetDefaultPriority(), a.GetDefaultPriority()),
 			a.GetCreatedAt().AsTime().Compare(b.GetCreatedAt().AsTime()), cmp.Compare(a.GetName(), b.GetName()))
-	}), nil
+	})
 }
 
 // chooseHomes returns the keyspace, which is the default one if the argument is empty, and its

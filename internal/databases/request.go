@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -266,21 +265,9 @@ func (r *request) decide(ctx context.Context) error {
 		if d.Record.GetOperation().GetPhase() != Checked {
 			return nil
 		}
-		// A first database keeps its record, and must not pass its vschema on to its successor.
-		var reset *string
-		if d.IsFirst() && r.op.GetAction() == ActionDrop {
-			reset = new(emptyVSchema(vschema.IsSharded(d.VSchema)))
-		}
 		r.mayBeDecided = true
-		return write(ctx, r.topo, d, decided(d.Record), reset)
+		return write(ctx, r.topo, d, decided(d.Record), nil)
 	})
-}
-
-func emptyVSchema(spread bool) string {
-	if spread {
-		return `{"sharded": true}`
-	}
-	return ""
 }
 
 // cancel removes the operation unless it has been decided, even if ctx is done. It returns the

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -246,8 +247,46 @@ func Report(ctx context.Context, t *topo.Topo, d *topo.Database, shard string, o
 		if err != nil {
 			return err
 		}
-		return write(ctx, t, d, reported(d, shards, shard, outcome), nil)
+		next := reported(d, shards, shard, outcome)
+		// A first database keeps its record, and must not pass its vschema on to its successor. A
+		// restore to any earlier moment still needs the entries.
+		var reset *string
+		if next.GetState() == dropped && next.Operation == nil {
+			reset = new(emptyVSchema(vschema.IsSharded(d.VSchema)))
+		}
+		return write(ctx, t, d, next, reset)
 	})
+}
+
+func emptyVSchema(spread bool) string {
+	if spread {
+		return `{"sharded": true}`
+	}
+	return ""
+}
+
+// EndsFirstDatabase reports whether a vschema is the one that an agent writes together with next.
+func EndsFirstDatabase(stored, next *topov1.Database, vschemaJSON string) bool {
+	isEmpty := vschemaJSON == emptyVSchema(vschema.IsSharded(vschemaJSON))
+	return isEmpty && stored.GetState() == dropping && next.GetState() == dropped
+}
+
+// Interrupted returns a record from a topology that may be out of date, without an operation that
+// could drop anything or that has lost its requester. The result is nil if the database does not
+// exist. A drop that was already done may concern a successor of the database by now.
+func Interrupted(rec *topov1.Database) *topov1.Database {
+	switch op := rec.GetOperation(); {
+	case op == nil:
+		return rec
+	case op.GetPhase() != Applying:
+		return canceled(rec)
+	case op.GetAction() != ActionDrop && op.GetAction() != ActionRemoveShards:
+		return rec
+	}
+	next := proto.CloneOf(rec)
+	next.Operation = nil
+	next.State = serving.Enum()
+	return next
 }
 
 // reported returns d's record with an outcome.

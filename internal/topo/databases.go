@@ -292,6 +292,7 @@ type databaseDecoder struct {
 	keyspaces *decoder[topov1.Keyspace, *topov1.Keyspace]
 	records   *decoder[topov1.Database, *topov1.Database]
 	vschemas  *decoder[topov1.VSchema, *topov1.VSchema]
+	last      map[string]*Database
 }
 
 func newDatabaseDecoder(keyspace string, log *slog.Logger) *databaseDecoder {
@@ -301,6 +302,12 @@ func newDatabaseDecoder(keyspace string, log *slog.Logger) *databaseDecoder {
 		records:   newDecoder[topov1.Database](log),
 		vschemas:  newDecoder[topov1.VSchema](log),
 	}
+}
+
+// DecodeDatabases returns the databases by name among the keys of a keyspace, such as those of an
+// export. They always include the first.
+func DecodeDatabases(keyspace string, kvs []KV) (map[string]*Database, error) {
+	return decodeDatabases(keyspace, byKey(kvs))
 }
 
 // decodeDatabases is databaseDecoder.decode for a single read, which fails on a damaged record.
@@ -347,8 +354,14 @@ func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
 		}
 		d.VSchemaRevision = kv.ModRevision
 		d.Generation = rec.GetGeneration()
-		d.sharded = vschema.IsSharded(d.VSchema)
+		// Each change of one database comes here, and must not parse the vschemas of all.
+		if last := x.last[name]; last != nil && last.VSchema == d.VSchema {
+			d.sharded = last.sharded
+		} else {
+			d.sharded = vschema.IsSharded(d.VSchema)
+		}
 	}
+	x.last = databases
 	x.records.prune(kvs)
 	x.vschemas.prune(kvs)
 	return databases

@@ -250,6 +250,41 @@ func (d *Database) deletions() []Op {
 	return ops
 }
 
+// RestoreDatabase returns the Change that gives a database of a keyspace that does not serve yet
+// a record and a vschema. It writes nothing that is already stored. stored is the present database,
+// or nil if there is none. rec is nil for a first database that needs no record.
+func RestoreDatabase(keyspace string, stored *Database, rec *topov1.Database, vschemaJSON string) (Change, error) {
+	name := cmp.Or(rec.GetName(), keyspace)
+	var change Change
+	if stored == nil {
+		stored = &Database{Name: name, Keyspace: keyspace}
+		change.If = []Cmp{{Key: nameKey(name)}, {Key: databaseNameKey(name)}}
+		change.Do = databaseIndexOps(rec)
+	}
+	change.If = append(change.If, stored.unchanged()...)
+	changesRecord := rec != nil && (stored.Revision == 0 || !proto.Equal(rec, stored.Record))
+	if changesRecord {
+		op, err := encode(databaseKey(keyspace, name), rec)
+		if err != nil {
+			return Change{}, err
+		}
+		change.Do = append(change.Do, op)
+	}
+	// The new generation exceeds every one that the restored servers have recorded.
+	if changesRecord || vschemaJSON != stored.VSchema {
+		op, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, stored.Generation))
+		if err != nil {
+			return Change{}, err
+		}
+		change.Do = append(change.Do, op)
+	}
+	return change, nil
+}
+
+// ForgetDatabase returns the Change that deletes the record of a database in any state, for one
+// that the restored servers turn out not to have.
+func ForgetDatabase(d *Database) Change { return Change{If: d.unchanged(), Do: d.deletions()} }
+
 // deleteDatabasesOf deletes every database of a keyspace that has a record, for as long as conds
 // hold. Thousands of them need several transactions.
 func (t *Topo) deleteDatabasesOf(ctx context.Context, keyspace string, conds []Cmp) error {

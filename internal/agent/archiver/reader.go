@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
@@ -91,6 +92,8 @@ type openTxn struct {
 	// rows counts the updated and deleted rows. summary describes the first such change.
 	rows    int
 	summary string
+	// database is that of summary.
+	database string
 }
 
 func (r *reader) run(ctx context.Context) error {
@@ -177,6 +180,7 @@ func (r *reader) commit(ctx context.Context, t *openTxn) error {
 	if t.rows >= bulkRows {
 		t.marks = append(t.marks, &backupv1.Mark{
 			Kind: backupv1.MarkKind_MARK_KIND_BULK.Enum(), Text: new(fmt.Sprintf("%s (%d rows)", t.summary, t.rows)),
+			Database: new(t.database),
 		})
 	}
 	if len(r.batch.txns) == 0 {
@@ -225,7 +229,7 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 	case *event.Unknown:
 		t.changesData = t.changesData || !b.Skip
 	case *event.Query:
-		return t.addStatement(b.Text), nil
+		return t.addStatement(b.Text, b.Database), nil
 	case *event.Rows:
 		if b.Table.Database == flavor.Sidecar {
 			return false, r.indexSidecar(t, b)
@@ -233,6 +237,9 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 		t.changesData = true
 		if b.Change == event.Insert {
 			break
+		}
+		if t.summary == "" {
+			t.database = strings.ToValidUTF8(b.Table.Database, "?")
 		}
 		if t.summary == "" && b.Change == event.Delete {
 			t.summary = "DELETE FROM " + b.Table.Name
@@ -247,7 +254,7 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 }
 
 // addStatement indexes a logged statement and reports whether it ends the transaction.
-func (t *openTxn) addStatement(text []byte) (last bool) {
+func (t *openTxn) addStatement(text, defaultDatabase []byte) (last bool) {
 	statement := strings.ToValidUTF8(string(text[:min(len(text), maxMarkText)]), "?")
 	switch {
 	case statement == "BEGIN", strings.HasPrefix(statement, "XA START"):
@@ -260,7 +267,9 @@ func (t *openTxn) addStatement(text []byte) (last bool) {
 	}), move.IsWriteBlockStatement(statement):
 	case !slices.ContainsFunc(t.marks, func(m *backupv1.Mark) bool { return m.Text != nil }):
 		t.changesData = true
-		t.marks = append(t.marks, &backupv1.Mark{Kind: backupv1.MarkKind_MARK_KIND_DDL.Enum(), Text: &statement})
+		database := strings.ToValidUTF8(backup.ChangedDatabase(string(text), string(defaultDatabase)), "?")
+		t.marks = append(t.marks,
+			&backupv1.Mark{Kind: backupv1.MarkKind_MARK_KIND_DDL.Enum(), Text: &statement, Database: &database})
 	}
 	return !t.begun
 }

@@ -67,6 +67,12 @@ type attempt struct {
 	err      error
 }
 
+// occasion changes whenever the server or the topology may have gone back in time.
+type occasion struct {
+	term  uint64
+	epoch int64
+}
+
 type runner struct {
 	Config
 	tasks map[string]*task
@@ -74,10 +80,10 @@ type runner struct {
 	wg    sync.WaitGroup
 	// hasFurther is set if the keyspace has more than its first database.
 	hasFurther bool
-	// completedTerm is the term in which createMissing has last succeeded, or 0 if the shard has
-	// not served since.
-	completedTerm uint64
-	completeAt    time.Time // the earliest time of the next attempt
+	// completed is when createMissing has last succeeded. It is zero if the shard has not served
+	// since.
+	completed  occasion
+	completeAt time.Time // the earliest time of the next attempt
 }
 
 // Run works on the operations in views, which come from topo.WatchDatabases, until ctx is done.
@@ -193,13 +199,15 @@ func (r *runner) start(ctx context.Context, s *server) {
 	}
 }
 
-// complete runs createMissing once each time that the server starts to serve as primary.
+// complete runs createMissing once each time that the server starts to serve as primary, and
+// after a rebuild of the topology.
 func (r *runner) complete(ctx context.Context, s *server) {
 	if !s.shard.GetServing() {
-		r.completedTerm = 0
+		r.completed = occasion{}
 		return
 	}
-	if !r.hasFurther || r.completedTerm == s.shard.GetTerm() || time.Now().Before(r.completeAt) {
+	now := occasion{s.shard.GetTerm(), r.Topo.Epoch()}
+	if !r.hasFurther || r.completed == now || time.Now().Before(r.completeAt) {
 		return
 	}
 	if err := s.createMissing(ctx); err != nil {
@@ -207,7 +215,7 @@ func (r *runner) complete(ctx context.Context, s *server) {
 		r.Log.Warn("missing_databases_not_created", "error", err)
 		return
 	}
-	r.completedTerm = s.shard.GetTerm()
+	r.completed = now
 }
 
 func drops(op *topov1.DatabaseOperation) bool {

@@ -475,7 +475,10 @@ type Mark struct {
 	// saved_at is when the redo record was saved, in Unix microseconds.
 	SavedAt *int64 `protobuf:"varint,5,opt,name=saved_at,json=savedAt" json:"saved_at,omitempty"`
 	// text is the beginning of the statement, or a summary of the changed rows.
-	Text          *string `protobuf:"bytes,6,opt,name=text" json:"text,omitempty"`
+	Text *string `protobuf:"bytes,6,opt,name=text" json:"text,omitempty"`
+	// database is the name on the server of the database that text concerns. If it is absent, that is
+	// the keyspace's first.
+	Database      *string `protobuf:"bytes,7,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -548,6 +551,13 @@ func (x *Mark) GetSavedAt() int64 {
 func (x *Mark) GetText() string {
 	if x != nil && x.Text != nil {
 		return *x.Text
+	}
+	return ""
+}
+
+func (x *Mark) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -1041,13 +1051,16 @@ type Plan struct {
 	Notes []string `protobuf:"bytes,6,rep,name=notes" json:"notes,omitempty"`
 	// orphans lists what the restore removes, because the workflows that own it are not restored.
 	Orphans []*Orphan `protobuf:"bytes,7,rep,name=orphans" json:"orphans,omitempty"`
-	// write_only lists the lookup vindexes whose backfill had not ended at point, as KEYSPACE.VINDEX.
+	// write_only lists the lookup vindexes whose backfill had not ended at point, as DATABASE.VINDEX.
 	WriteOnly []string `protobuf:"bytes,8,rep,name=write_only,json=writeOnly" json:"write_only,omitempty"`
-	// partial_ddl maps KEYSPACE.OBJECT to the description of a restored statement that changed the
+	// partial_ddl maps DATABASE.OBJECT to the description of a restored statement that changed the
 	// object on only some shards. It explains why their definitions differ.
-	PartialDdl    map[string]string `protobuf:"bytes,9,rep,name=partial_ddl,json=partialDdl" json:"partial_ddl,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PartialDdl map[string]string `protobuf:"bytes,9,rep,name=partial_ddl,json=partialDdl" json:"partial_ddl,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// nearby_snapshots names the snapshots before and after snapshot, which may have the record of a
+	// restored database.
+	NearbySnapshots []string `protobuf:"bytes,10,rep,name=nearby_snapshots,json=nearbySnapshots" json:"nearby_snapshots,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Plan) Reset() {
@@ -1143,13 +1156,20 @@ func (x *Plan) GetPartialDdl() map[string]string {
 	return nil
 }
 
-// Orphan is the copy that an open movetables or materialize workflow had in the keyspace that
-// received its rows.
+func (x *Plan) GetNearbySnapshots() []string {
+	if x != nil {
+		return x.NearbySnapshots
+	}
+	return nil
+}
+
+// Orphan is the copy that an open movement had in the database that received its rows.
 type Orphan struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Workflow *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
 	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
-	// shard is set if the workflow had ended at the time since, and only this shard's cleanup was pending.
+	// shard is set if only this shard has a copy. With since, the workflow had ended at that time and
+	// the cleanup was pending. Without it, the shard was receiving a database's unsharded tables.
 	Shard *string                `protobuf:"bytes,3,opt,name=shard" json:"shard,omitempty"`
 	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since" json:"since,omitempty"`
 	// drop and truncate list tables.
@@ -1157,7 +1177,9 @@ type Orphan struct {
 	Truncate []string        `protobuf:"bytes,5,rep,name=truncate" json:"truncate,omitempty"`
 	Objects  []*OrphanObject `protobuf:"bytes,6,rep,name=objects" json:"objects,omitempty"`
 	// started is false if the workflow had not begun to copy. A table with rows is then not its own.
-	Started       *bool `protobuf:"varint,7,opt,name=started" json:"started,omitempty"`
+	Started *bool `protobuf:"varint,7,opt,name=started" json:"started,omitempty"`
+	// database is the name that clients use. If it is absent, that is the keyspace's.
+	Database      *string `protobuf:"bytes,9,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1246,6 +1268,13 @@ func (x *Orphan) GetStarted() bool {
 		return *x.Started
 	}
 	return false
+}
+
+func (x *Orphan) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
 }
 
 // OrphanObject is a view, routine or event. See pelorus.reshard.v1.MovedObject.
@@ -1695,14 +1724,15 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x03R\x04time\x12\x1d\n" +
 	"\n" +
-	"not_before\x18\x04 \x01(\x03R\tnotBefore\"\xab\x01\n" +
+	"not_before\x18\x04 \x01(\x03R\tnotBefore\"\xc7\x01\n" +
 	"\x04Mark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12/\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\x1b.pelorus.backup.v1.MarkKindR\x04kind\x12\x15\n" +
 	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12\x16\n" +
 	"\x06shards\x18\x04 \x03(\tR\x06shards\x12\x19\n" +
 	"\bsaved_at\x18\x05 \x01(\x03R\asavedAt\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\tR\x04text\"D\n" +
+	"\x04text\x18\x06 \x01(\tR\x04text\x12\x1a\n" +
+	"\bdatabase\x18\a \x01(\tR\bdatabase\"D\n" +
 	"\bLocation\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x10\n" +
@@ -1740,7 +1770,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\tR\x06backup\x12\x16\n" +
-	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xc1\x03\n" +
+	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xec\x03\n" +
 	"\x04Plan\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x122\n" +
 	"\x06target\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06target\x120\n" +
@@ -1752,10 +1782,12 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"write_only\x18\b \x03(\tR\twriteOnly\x12H\n" +
 	"\vpartial_ddl\x18\t \x03(\v2'.pelorus.backup.v1.Plan.PartialDdlEntryR\n" +
-	"partialDdl\x1a=\n" +
+	"partialDdl\x12)\n" +
+	"\x10nearby_snapshots\x18\n" +
+	" \x03(\tR\x0fnearbySnapshots\x1a=\n" +
 	"\x0fPartialDdlEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x02\n" +
 	"\x06Orphan\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x14\n" +
@@ -1764,7 +1796,8 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x04drop\x18\x04 \x03(\tR\x04drop\x12\x1a\n" +
 	"\btruncate\x18\x05 \x03(\tR\btruncate\x129\n" +
 	"\aobjects\x18\x06 \x03(\v2\x1f.pelorus.backup.v1.OrphanObjectR\aobjects\x12\x18\n" +
-	"\astarted\x18\a \x01(\bR\astarted\"6\n" +
+	"\astarted\x18\a \x01(\bR\astarted\x12\x1a\n" +
+	"\bdatabase\x18\t \x01(\tR\bdatabase\"6\n" +
 	"\fOrphanObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"4\n" +

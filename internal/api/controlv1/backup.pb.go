@@ -1185,11 +1185,13 @@ func (x *FindTransactionsResponse) GetTransactions() []*FoundTransaction {
 
 // FoundTransaction is an archived DDL statement or bulk change.
 type FoundTransaction struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time" json:"time,omitempty"`
-	Shard         *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
-	Gtid          *string                `protobuf:"bytes,3,opt,name=gtid" json:"gtid,omitempty"`
-	Text          *string                `protobuf:"bytes,4,opt,name=text" json:"text,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Time  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time" json:"time,omitempty"`
+	Shard *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
+	Gtid  *string                `protobuf:"bytes,3,opt,name=gtid" json:"gtid,omitempty"`
+	Text  *string                `protobuf:"bytes,4,opt,name=text" json:"text,omitempty"`
+	// database is the name on the servers. It is absent in an archive of release 0.3.
+	Database      *string `protobuf:"bytes,5,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1248,6 +1250,13 @@ func (x *FoundTransaction) GetGtid() string {
 func (x *FoundTransaction) GetText() string {
 	if x != nil && x.Text != nil {
 		return *x.Text
+	}
+	return ""
+}
+
+func (x *FoundTransaction) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
 	}
 	return ""
 }
@@ -1333,12 +1342,13 @@ const file_pelorus_control_v1_backup_proto_rawDesc = "" +
 	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\"d\n" +
 	"\x18FindTransactionsResponse\x12H\n" +
-	"\ftransactions\x18\x01 \x03(\v2$.pelorus.control.v1.FoundTransactionR\ftransactions\"\x80\x01\n" +
+	"\ftransactions\x18\x01 \x03(\v2$.pelorus.control.v1.FoundTransactionR\ftransactions\"\x9c\x01\n" +
 	"\x10FoundTransaction\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x12\n" +
 	"\x04gtid\x18\x03 \x01(\tR\x04gtid\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text2\xdf\x05\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\x12\x1a\n" +
+	"\bdatabase\x18\x05 \x01(\tR\bdatabase2\xdf\x05\n" +
 	"\rBackupService\x12^\n" +
 	"\vListBackups\x12&.pelorus.control.v1.ListBackupsRequest\x1a'.pelorus.control.v1.ListBackupsResponse\x12a\n" +
 	"\fCreateBackup\x12'.pelorus.control.v1.CreateBackupRequest\x1a(.pelorus.control.v1.CreateBackupResponse\x12a\n" +

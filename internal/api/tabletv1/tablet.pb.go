@@ -4775,9 +4775,10 @@ type ExecuteSqlRequest struct {
 	MaxRows  *uint32 `protobuf:"varint,4,opt,name=max_rows,json=maxRows" json:"max_rows,omitempty"`
 	// as_owner runs the statement with privileges on the keyspace only, if every tablet of the shard
 	// has the owner's account.
-	AsOwner       *bool `protobuf:"varint,60,opt,name=as_owner,json=asOwner" json:"as_owner,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AsOwner              *bool `protobuf:"varint,60,opt,name=as_owner,json=asOwner" json:"as_owner,omitempty"`
+	SkipForeignKeyChecks *bool `protobuf:"varint,70,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *ExecuteSqlRequest) Reset() {
@@ -4841,6 +4842,13 @@ func (x *ExecuteSqlRequest) GetMaxRows() uint32 {
 func (x *ExecuteSqlRequest) GetAsOwner() bool {
 	if x != nil && x.AsOwner != nil {
 		return *x.AsOwner
+	}
+	return false
+}
+
+func (x *ExecuteSqlRequest) GetSkipForeignKeyChecks() bool {
+	if x != nil && x.SkipForeignKeyChecks != nil {
+		return *x.SkipForeignKeyChecks
 	}
 	return false
 }
@@ -6711,13 +6719,14 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"4\n" +
 	"\x18ReassignDefinersResponse\x12\x18\n" +
-	"\aobjects\x18\x01 \x03(\tR\aobjects\"\x94\x01\n" +
+	"\aobjects\x18\x01 \x03(\tR\aobjects\"\xcb\x01\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x1b\n" +
 	"\tno_binlog\x18\x03 \x01(\bR\bnoBinlog\x12\x19\n" +
 	"\bmax_rows\x18\x04 \x01(\rR\amaxRows\x12\x19\n" +
-	"\bas_owner\x18< \x01(\bR\aasOwner\"\xd5\x01\n" +
+	"\bas_owner\x18< \x01(\bR\aasOwner\x125\n" +
+	"\x17skip_foreign_key_checks\x18F \x01(\bR\x14skipForeignKeyChecks\"\xd5\x01\n" +
 	"\x12ExecuteSqlResponse\x123\n" +
 	"\acolumns\x18\x01 \x03(\v2\x19.pelorus.tablet.v1.ColumnR\acolumns\x12*\n" +
 	"\x04rows\x18\x02 \x03(\v2\x16.pelorus.tablet.v1.RowR\x04rows\x12#\n" +

@@ -28,9 +28,10 @@ const (
 
 // Statement is one shard's execution of a DDL statement. Times are Unix microseconds.
 type Statement struct {
-	// Key is equal for all executions of the same statement. Names lists the objects it changes.
-	Key   string
-	Names []string
+	// Key is equal for all executions of the same statement. Names lists the objects of Database
+	// that it changes.
+	Key, Database string
+	Names         []string
 	// At is its position in the log, and Time its commit time.
 	At, Time int64
 	// DoneAt and DoneTime describe the last transaction that belongs to it. They equal At and Time,

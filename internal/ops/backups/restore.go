@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -122,11 +123,16 @@ func (r *restore) keyspaces() map[string]string {
 
 // topology reads the archived topology of the restore point.
 func (r *restore) topology(ctx context.Context) (*backup.Topology, error) {
-	repo, err := r.sourceRepo(r.spec.GetSource())
+	a, err := r.sourceArchive()
 	if err != nil {
 		return nil, err
 	}
-	return backup.Archive{Repo: repo, Cluster: r.plan.GetCluster()}.Topology(ctx, r.plan.GetSnapshot())
+	return a.Topology(ctx, r.plan.GetSnapshot())
+}
+
+func (r *restore) sourceArchive() (backup.Archive, error) {
+	repo, err := r.sourceRepo(r.spec.GetSource())
+	return backup.Archive{Repo: repo, Cluster: r.plan.GetCluster()}, err
 }
 
 // sourceRepo returns the repository that a restore reads.
@@ -158,6 +164,15 @@ func (m *Manager) checkTarget(ctx context.Context, spec *backupv1.RestoreSpec) e
 				"restore single keyspaces with --into", name)
 		}
 		return refusef("keyspace %s exists, and a restore never overwrites data; choose a new name with --into", name)
+	}
+	if spec.Into == nil {
+		return nil
+	}
+	switch d, err := m.Topo.Database(ctx, spec.GetInto()); {
+	case err == nil:
+		return refusef("keyspace %s has a database %s; choose another name with --into", d.Keyspace, d.Name)
+	case !errors.Is(err, topo.ErrNotFound):
+		return err
 	}
 	return nil
 }
@@ -388,17 +403,14 @@ func (r *restore) createRecords(ctx context.Context) error {
 		rec := proto.CloneOf(cmp.Or(archived.Keyspaces[original], new(topov1.Keyspace)))
 		rec.Name = &name
 		rec.CreatedAt = r.createdAt()
-		vschema, err := backup.SettleVSchema(archived.VSchemas[original], original, r.plan)
-		if err != nil {
-			return run.Permanent(err)
-		}
 		notes := []string(nil)
 		if name != original {
 			rec.DbName = new(cmp.Or(rec.GetDbName(), original))
 			rec.BackupSchedule = nil
-			if vschema, notes, err = backup.DetachVSchema(vschema, original, name); err != nil {
-				return run.Permanent(err)
-			}
+			rec.DefaultPriority = nil
+		} else if name == databases.DefaultOf(slices.Collect(maps.Values(archived.Keyspaces))).GetName() {
+			// It may have been the default as the oldest, and all now have the same age.
+			rec.DefaultPriority = new(max(rec.GetDefaultPriority(), 1))
 		}
 		if !r.work.Dry() && !r.canAcknowledge(rec, tablets) {
 			rec.Durability, notes = nil, append(notes,
@@ -407,8 +419,15 @@ func (r *restore) createRecords(ctx context.Context) error {
 		for _, note := range notes {
 			r.work.Note(name, note)
 		}
-		if err := r.work.Act(ctx, name, "create the keyspace, its vschema and its shards",
-			func(ctx context.Context) error { return r.createKeyspace(ctx, rec, vschema) }); err != nil {
+		if err := r.work.Act(ctx, name, "create the keyspace, its databases and its shards",
+			func(ctx context.Context) error { return r.createKeyspace(ctx, rec) }); err != nil {
+			return err
+		}
+		if !r.work.Dry() {
+			continue
+		}
+		// This shows the new names of the databases, and what their vschemas lose.
+		if err := r.createDatabases(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -463,7 +482,7 @@ func (r *restore) canAcknowledge(rec *topov1.Keyspace, tablets map[string][]*top
 	return true
 }
 
-func (r *restore) createKeyspace(ctx context.Context, rec *topov1.Keyspace, vschema string) error {
+func (r *restore) createKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
 	name := rec.GetName()
 	err := r.Topo.CreateKeyspace(ctx, rec)
 	if errors.Is(err, topo.ErrExists) {
@@ -475,11 +494,8 @@ func (r *restore) createKeyspace(ctx context.Context, rec *topov1.Keyspace, vsch
 	if err != nil {
 		return err
 	}
-	if vschema != "" {
-		_, err := r.Topo.PutVSchema(ctx, name, &topov1.VSchema{Json: &vschema, UpdatedAt: timestamppb.Now()}, 0)
-		if err != nil && !errors.Is(err, topo.ErrConflict) {
-			return err
-		}
+	if err := r.createDatabases(ctx, name); err != nil {
+		return err
 	}
 	for _, path := range r.shards() {
 		if shard, ok := strings.CutPrefix(path, name+"/"); ok {

@@ -1,10 +1,10 @@
 package backups
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 
@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -132,37 +133,46 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	archived, err := r.topology(ctx)
-	if err != nil {
-		return err
+	if r.work.Dry() {
+		return nil
 	}
 	// This follows the transactions, whose statements may use the tables.
-	if err := r.removeOrphans(ctx, archived); err != nil {
-		return err
+	restored := map[string]*topo.Database{}
+	for keyspace := range r.keyspaces() {
+		if err := r.settleDatabases(ctx, keyspace); err != nil {
+			return err
+		}
+		k, err := r.readKeyspace(ctx, keyspace)
+		if err != nil {
+			return err
+		}
+		if err := r.removeOrphans(ctx, k); err != nil {
+			return err
+		}
+		maps.Copy(restored, k.stored)
 	}
-	return r.advanceSequences(ctx, archived)
+	return r.advanceSequences(ctx, restored)
 }
 
 // advanceSequences moves the restored sequences past the restored rows. A sequence is updated
-// outside the transactions that use its values, so its shard's cut can precede them.
-func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topology) error {
-	inputs, renamed := map[string]vschema.Input{}, map[string]string{}
-	for keyspace, shards := range archived.Serving {
-		in := vschema.Input{JSON: archived.VSchemas[keyspace]}
-		for _, s := range shards {
-			in.Shards = append(in.Shards, s.GetName())
-		}
-		inputs[keyspace] = in
-	}
-	for name, original := range r.keyspaces() {
-		renamed[original] = name
+// outside the transactions that use its values, so its shard's cut can precede them. restored has
+// the databases by their new names.
+func (r *restore) advanceSequences(ctx context.Context, restored map[string]*topo.Database) error {
+	// A live database is left out, and so are the tables that use its sequences.
+	inputs := map[string]vschema.Input{}
+	for name, d := range restored {
+		in := d.Input()
+		in.Shards = r.shardsOf(d.Keyspace)
+		inputs[name] = in
 	}
 	// onShards returns the first value of a statement on each shard of a table.
 	onShards := func(ctx context.Context, t *vschema.Table, statement string) (values []string, _ error) {
-		keyspace := t.Database.Name
-		for _, s := range archived.Serving[keyspace] {
-			v, err := r.execute(ctx, renamed[keyspace], s.GetName(),
-				cmp.Or(archived.Keyspaces[keyspace].GetDbName(), keyspace), statement)
+		d := restored[t.Database.Name]
+		for _, shard := range r.shardsOf(d.Keyspace) {
+			if !d.BelongsOn(shard) {
+				continue
+			}
+			v, err := r.execute(ctx, d.Keyspace, shard, d.DBName, statement)
 			if err != nil {
 				return nil, err
 			}
@@ -175,10 +185,6 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 		for _, t := range db.Tables() {
 			auto := t.AutoIncrement
 			if auto == nil || auto.Sequence == nil {
-				continue
-			}
-			bothRestored := renamed[db.Name] != "" && renamed[auto.Sequence.Database.Name] != ""
-			if !bothRestored {
 				continue
 			}
 			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(),

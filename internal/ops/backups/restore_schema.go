@@ -1,7 +1,6 @@
 package backups
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -50,48 +51,47 @@ func (r *restore) shardsOf(keyspace string) (names []string) {
 	return names
 }
 
-// removeOrphans drops the helper tables, the index tables and the plan's orphans. It can be
-// repeated.
-func (r *restore) removeOrphans(ctx context.Context, archived *backup.Topology) error {
-	if r.work.Dry() {
-		return nil
-	}
-	database := func(keyspace string) string {
-		original := r.keyspaces()[keyspace]
-		return cmp.Or(archived.Keyspaces[original].GetDbName(), original)
-	}
-	orphans := map[string][]*backupv1.Orphan{}
-	for keyspace, original := range r.keyspaces() {
-		for _, o := range r.plan.GetOrphans() {
-			if o.GetKeyspace() != original {
-				continue
-			}
-			if err := r.keepTablesWithRows(ctx, keyspace, database(keyspace), o); err != nil {
-				return err
-			}
-			orphans[keyspace] = append(orphans[keyspace], o)
+// removeOrphans drops the helper tables, the index tables and the plan's orphans from a keyspace.
+// It can be repeated.
+func (r *restore) removeOrphans(ctx context.Context, k *restoredKeyspace) error {
+	orphans := map[*topo.Database][]*backupv1.Orphan{}
+	for _, o := range r.plan.GetOrphans() {
+		d := k.stored[k.names[backup.OrphanDatabase(o)]]
+		if o.GetKeyspace() != k.original || d == nil {
+			continue
 		}
+		if err := r.keepTablesWithRows(ctx, d, o); err != nil {
+			return err
+		}
+		orphans[d] = append(orphans[d], o)
 	}
-	return r.eachShard(ctx, "remove the tables of open workflows",
-		func(ctx context.Context, keyspace, shard string) error {
-			return r.removeOnShard(ctx, keyspace, shard, database(keyspace), orphans[keyspace])
+	var paths []string
+	for _, shard := range r.shardsOf(k.name) {
+		paths = append(paths, k.name+"/"+shard)
+	}
+	return r.work.Each(ctx, paths, run.Quorum{}, "remove the tables of open workflows",
+		func(ctx context.Context, path string) error {
+			return r.removeOnShard(ctx, k, strings.TrimPrefix(path, k.name+"/"), orphans)
 		})
 }
 
 // keepTablesWithRows removes the application's tables from an orphan. A workflow is recorded
 // before it checks its target, and gives up if it finds a table with rows there.
-func (r *restore) keepTablesWithRows(ctx context.Context, keyspace, database string, o *backupv1.Orphan) error {
+func (r *restore) keepTablesWithRows(ctx context.Context, d *topo.Database, o *backupv1.Orphan) error {
 	if o.GetStarted() {
 		return nil
 	}
 	for _, table := range slices.Clone(o.GetDrop()) {
-		for _, shard := range r.shardsOf(keyspace) {
-			row, err := r.execute(ctx, keyspace, shard, database, "SELECT 1 FROM "+value.Ident(table)+" LIMIT 1")
+		for _, shard := range r.shardsOf(d.Keyspace) {
+			if !d.BelongsOn(shard) {
+				continue
+			}
+			row, err := r.execute(ctx, d.Keyspace, shard, d.DBName, "SELECT 1 FROM "+value.Ident(table)+" LIMIT 1")
 			if err != nil {
 				return err
 			}
 			if row != "" {
-				r.work.Note(keyspace, "table "+table+" stays, because it had rows before "+o.GetWorkflow()+" began")
+				r.work.Note(d.Name, "table "+table+" stays, because it had rows before "+o.GetWorkflow()+" began")
 				o.Drop = slices.DeleteFunc(o.Drop, func(name string) bool { return name == table })
 				break
 			}
@@ -101,29 +101,55 @@ func (r *restore) keepTablesWithRows(ctx context.Context, keyspace, database str
 }
 
 func (r *restore) removeOnShard(
-	ctx context.Context, keyspace, shard, database string, orphans []*backupv1.Orphan,
+	ctx context.Context, k *restoredKeyspace, shard string, orphans map[*topo.Database][]*backupv1.Orphan,
 ) error {
-	t, err := r.primary(ctx, keyspace, shard, anyStatus)
+	t, err := r.primary(ctx, k.name, shard, anyStatus)
 	if err != nil {
 		return err
 	}
-	var tables, statements []string
+	helpers := map[string][]string{} // by name of the database on the server
 	// Agents also drop the helper tables of schema changes, but only after the shard has begun to
 	// serve.
 	if err := (schema.Client{Agents: r.Agents}).QueryPages(ctx, schema.Primary{Shard: shard, Tablet: t},
-		"SELECT table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND table_schema = "+
-			value.String(database)+" AND "+flavor.HasPrefixSQL("table_name", "_")+" ORDER BY 1",
+		"SELECT table_schema, table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE' AND "+
+			flavor.HasPrefixSQL("table_name", "_")+" ORDER BY BINARY table_schema, 2",
 		func(row []string) {
 			// The entries of a global index are committed apart from their rows, so the cut can
 			// have a row and lack its entry. A control node builds the indexes again.
-			if move.IsHelperTable(row[0]) || catalog.IsIndexTable(row[0]) {
-				tables = append(tables, row[0])
+			if move.IsHelperTable(row[1]) || catalog.IsIndexTable(row[1]) {
+				helpers[row[0]] = append(helpers[row[0]], row[1])
 			}
 		}); err != nil {
 		return fmt.Errorf("list the helper tables: %w", err)
 	}
+	for _, d := range k.stored {
+		if !d.BelongsOn(shard) {
+			continue
+		}
+		if err := r.removeInDatabase(ctx, t, d, helpers[d.DBName], orphans[d]); err != nil {
+			return fmt.Errorf("database %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// removeInDatabase drops some tables and the orphans of a database on the primary t.
+func (r *restore) removeInDatabase(
+	ctx context.Context, t *topov1.Tablet, d *topo.Database, tables []string, orphans []*backupv1.Orphan,
+) error {
+	keyspace, shard := d.Keyspace, t.GetShard()
+	var statements []string
 	for _, o := range orphans {
 		if o.GetShard() != "" && o.GetShard() != shard {
+			continue
+		}
+		// This shard was receiving the unsharded tables. It must never be the one that has them.
+		if o.GetShard() != "" && o.Since == nil {
+			for _, table := range o.GetTruncate() {
+				if !d.IsHome(shard) {
+					statements = append(statements, "TRUNCATE TABLE "+value.Ident(table)) // it fires no trigger
+				}
+			}
 			continue
 		}
 		tables = append(tables, o.GetDrop()...)
@@ -148,8 +174,10 @@ func (r *restore) removeOnShard(
 		statements = append(statements, drop)
 	}
 	for _, sql := range statements {
-		_, err := r.Agents.Agent(t).ExecuteSql(ctx,
-			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database}))
+		// An agent of release 0.3 ignores the last field, so only a TRUNCATE relies on it.
+		_, err := r.Agents.Agent(t).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+			Sql: &sql, Database: &d.DBName, SkipForeignKeyChecks: new(true),
+		}))
 		if err != nil && !errno.Is(err, errno.NoSuchTable) {
 			return fmt.Errorf("%.100s: %w", sql, err)
 		}
@@ -162,18 +190,27 @@ func (r *restore) removeOnShard(
 // workflow once, so that an operator sees it. resumed is true after that.
 func (r *restore) checkDefinitions(ctx context.Context, resumed bool) (string, error) {
 	var unexplained, explained []string
-	originals := r.keyspaces()
-	for _, keyspace := range slices.Sorted(maps.Keys(originals)) {
-		names, err := r.differingObjects(ctx, keyspace)
+	for _, keyspace := range slices.Sorted(maps.Keys(r.keyspaces())) {
+		k, err := r.readKeyspace(ctx, keyspace)
 		if err != nil {
 			return "", err
 		}
-		for _, name := range names {
-			if cause := r.plan.GetPartialDdl()[originals[keyspace]+"."+name]; cause != "" {
-				explained = append(explained, fmt.Sprintf("%s.%s (as in the original cluster: %s)", keyspace, name,
-					cause))
-			} else {
-				unexplained = append(unexplained, keyspace+"."+name)
+		for _, original := range slices.Sorted(maps.Keys(k.names)) {
+			d := k.stored[k.names[original]]
+			if d == nil || !d.IsVisible() {
+				continue
+			}
+			names, err := r.differingObjects(ctx, d)
+			if err != nil {
+				return "", err
+			}
+			for _, name := range names {
+				if cause := r.plan.GetPartialDdl()[original+"."+name]; cause != "" {
+					explained = append(explained,
+						fmt.Sprintf("%s.%s (as in the original cluster: %s)", d.Name, name, cause))
+				} else {
+					unexplained = append(unexplained, d.Name+"."+name)
+				}
 			}
 		}
 	}
@@ -194,10 +231,12 @@ func (r *restore) checkDefinitions(ctx context.Context, resumed bool) (string, e
 		"; `pelorus schema diff` prints the repair", nil
 }
 
-// differingObjects returns the names of the objects that are not the same on all shards.
-func (r *restore) differingObjects(ctx context.Context, keyspace string) (names []string, _ error) {
-	shards := r.shardsOf(keyspace)
-	if len(shards) == 1 {
+// differingObjects returns the names of the objects of a database that are not the same on all its
+// shards.
+func (r *restore) differingObjects(ctx context.Context, d *topo.Database) (names []string, _ error) {
+	keyspace := d.Keyspace
+	shards := slices.DeleteFunc(r.shardsOf(keyspace), func(shard string) bool { return !d.BelongsOn(shard) })
+	if len(shards) < 2 {
 		return nil, nil
 	}
 	var first schemadiff.Schema
@@ -206,7 +245,8 @@ func (r *restore) differingObjects(ctx context.Context, keyspace string) (names 
 		if err != nil {
 			return nil, err
 		}
-		res, err := r.Agents.Definitions(t).ReadDefinitions(ctx, connect.NewRequest(&tabletv1.ReadDefinitionsRequest{}))
+		res, err := r.Agents.Definitions(t).ReadDefinitions(ctx,
+			connect.NewRequest(&tabletv1.ReadDefinitionsRequest{Database: &d.DBName}))
 		if err != nil {
 			return nil, fmt.Errorf("read the definitions of %s/%s: %w", keyspace, shard, err)
 		}

@@ -327,6 +327,7 @@ func Find(
 	for _, n := range found {
 		res.Transactions = append(res.Transactions, &controlv1.FoundTransaction{
 			Time: timestamppb.New(time.UnixMicro(n.Time)), Shard: new(n.Shard.GetName()), Gtid: &n.GTID, Text: &n.Text,
+			Database: &n.Database,
 		})
 	}
 	return res, err

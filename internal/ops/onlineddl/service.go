@@ -232,18 +232,22 @@ func (s *Service) get(ctx context.Context, id string) (*workflowv1.Workflow, err
 // and "" those of the cluster.
 func (s *Service) list(ctx context.Context, name string) (*controlv1.ListMigrationsResponse, error) {
 	keyspace := name
+	var createdAt time.Time
 	if name != "" {
 		if d, err := s.Topo.Database(ctx, name); err == nil { // a deleted keyspace still has a history
 			keyspace = d.Keyspace
+			createdAt = d.Record.GetCreatedAt().AsTime()
 		}
 	}
 	all, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: keyspace, Kind: Kind, Finished: true})
-	if keyspace != name {
-		all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
-			spec := new(migrationv1.Spec)
-			return w.GetSpec().UnmarshalTo(spec) != nil || spec.GetKeyspace() != name
-		})
-	}
+	all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
+		// A drop waits for the open migrations, so only finished ones can be a predecessor's.
+		if workflow.Final(w.GetState()) && w.GetCreatedAt().AsTime().Before(createdAt) {
+			return true
+		}
+		spec := new(migrationv1.Spec)
+		return keyspace != name && (w.GetSpec().UnmarshalTo(spec) != nil || spec.GetKeyspace() != name)
+	})
 	finished := 0
 	all = slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
 		if workflow.Final(w.GetState()) {

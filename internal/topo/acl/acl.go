@@ -195,6 +195,13 @@ func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
 		return w.mayWriteDatabase(op)
 	case w.isDeletedWithRecord(op, txn):
 		return true
+	case class == topo.ClassVSchema && !op.Delete:
+		key := topo.DatabaseKey(topo.DatabaseOfKey(op.Key))
+		written := decode[topov1.VSchema](op.Value)
+		return written != nil && slices.ContainsFunc(txn, func(record topo.Op) bool {
+			return record.Key == key && databases.EndsFirstDatabase(
+				decode[topov1.Database](w.Get(key)), decode[topov1.Database](record.Value), written.GetJson())
+		})
 	case class == topo.ClassMovement:
 		return onlyRemovesCleanups(decode[reshardv1.Movement](w.Get(op.Key)), op)
 	case op.Key == lineage.StateKey: // an agent that notices lost records suspends the topology

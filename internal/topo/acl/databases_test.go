@@ -74,22 +74,22 @@ func TestDatabases(t *testing.T) {
 		}
 		return nil
 	}
-	report := func(as *topo.Topo) error {
-		d, err := control.Database(ctx, "a-b")
+	report := func(as *topo.Topo, name string) error {
+		d, err := control.Database(ctx, name)
 		expect("read", err, nil)
 		return databases.Report(ctx, as, d, "-", databases.Outcome{})
 	}
-	complete := func() {
+	complete := func(name string) {
 		t.Helper()
-		expect("a gateway decides early", gateway.UpdateDatabase(ctx, "a-b", apply), errDenied)
-		expect("a gateway checks", report(gateway), errDenied)
-		expect("an agent checks", report(agent), nil)
-		expect("an agent decides", agent.UpdateDatabase(ctx, "a-b", apply), errDenied)
-		expect("a gateway decides", gateway.UpdateDatabase(ctx, "a-b", apply), nil)
-		expect("a gateway applies", report(gateway), errDenied)
-		expect("an agent applies", report(agent), nil)
+		expect("a gateway decides early", gateway.UpdateDatabase(ctx, name, apply), errDenied)
+		expect("a gateway checks", report(gateway, name), errDenied)
+		expect("an agent checks", report(agent, name), nil)
+		expect("an agent decides", agent.UpdateDatabase(ctx, name, apply), errDenied)
+		expect("a gateway decides", gateway.UpdateDatabase(ctx, name, apply), nil)
+		expect("a gateway applies", report(gateway, name), errDenied)
+		expect("an agent applies", report(agent, name), nil)
 	}
-	complete()
+	complete("a-b")
 
 	drop := func(rec *topov1.Database) error {
 		rec.Operation = &topov1.DatabaseOperation{
@@ -111,7 +111,10 @@ func TestDatabases(t *testing.T) {
 		expect("an agent drops "+name, agent.UpdateDatabase(ctx, name, drop), errDenied)
 		expect("a gateway drops "+name, gateway.UpdateDatabase(ctx, name, drop), nil)
 	}
-	complete()
+	complete("a-b")
+	_, err = agent.PutVSchema(ctx, "k", new(topov1.VSchema), 0)
+	expect("an agent empties a vschema", err, errDenied)
+	complete("k")
 	_, err = control.Database(ctx, "a-b")
 	expect("read after the drop", err, topo.ErrNotFound)
 }

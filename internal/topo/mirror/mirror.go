@@ -27,6 +27,8 @@ const (
 	// saveDelay lets all watches deliver the same transaction before the copy is saved. It also
 	// keeps the disk write out of the write pause of a reparent.
 	saveDelay = 100 * time.Millisecond
+	// maxSaveDelay limits the longer delay of a large copy.
+	maxSaveDelay = time.Second
 	// pollInterval is how often the Guard's cached state is inspected.
 	pollInterval = 250 * time.Millisecond
 	// uploadCheckDelay spaces the checks that the store still has the upload.
@@ -283,18 +285,24 @@ func (m *Mirror) snapshot() Copy {
 
 // saveLoop writes the copy to disk after each change. A stalled disk does not delay uploads.
 func (m *Mirror) saveLoop(ctx context.Context) {
+	var encoding time.Duration // of the last copy
 	for failing := false; ctx.Err() == nil; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-m.changed:
 		}
-		_ = retry.Sleep(ctx, saveDelay) // save even during shutdown
+		// With thousands of databases and users, a series of changes would otherwise keep a core
+		// busy.
+		delay := min(max(saveDelay, 20*encoding), maxSaveDelay)
+		_ = retry.Sleep(ctx, delay) // save even during shutdown
 		select {
 		case <-m.changed:
 		default:
 		}
+		began := time.Now()
 		value, err := m.snapshot().Encode()
+		encoding = time.Since(began)
 		if err == nil {
 			err = atomicfile.Write(filepath.Join(m.cfg.Dir, FileName), value, 0o600)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -75,6 +76,25 @@ func (p *Plan) prove(statuses map[string]*tabletv1.FullStatus, now time.Time) {
 	slices.Sort(p.Unproven)
 	p.Unproven = slices.Compact(p.Unproven)
 	p.settleWorkflows(now)
+	p.settleDatabases()
+}
+
+// settleDatabases ends the operations on databases that must not be resumed from old records.
+func (p *Plan) settleDatabases() {
+	records := decodeAll[topov1.Database](p, topo.ClassDatabase)
+	for _, key := range slices.Sorted(maps.Keys(records)) {
+		rec := records[key]
+		switch next := databases.Interrupted(rec); next {
+		case rec:
+		case nil:
+			delete(p.records, key)
+			delete(p.records, topo.VSchemaKey(topo.DatabaseOfKey(key)))
+			p.correct("database %s: removed, because its creation had not been decided", rec.GetName())
+		default:
+			p.put(key, next)
+			p.correct("database %s: its unfinished operation is not resumed; repeat it if needed", rec.GetName())
+		}
+	}
 }
 
 // termProven reports whether the shard cannot have a newer term than rec. The primary of a newer

@@ -15,9 +15,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/mirror"
@@ -134,6 +136,39 @@ func TestImportWithoutCopies(t *testing.T) {
 			if got, err := target.ClaimHolder(ctx, claim); err != nil || got != want {
 				t.Errorf("claim %s is held by %q, %v", claim, got, err)
 			}
+		}
+	})
+}
+
+// TestImportDatabases imports an export that was taken in the middle of a drop and of a creation.
+func TestImportDatabases(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		ctx, source, target := t.Context(), topo.New(mem.New()), topo.New(mem.New())
+		must(t, clusterversion.Create(ctx, source, upgrade.Own()),
+			source.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")},
+				&topov1.Shard{Keyspace: new("k"), Name: new("0")}))
+		for name, rec := range map[string]*topov1.Database{
+			"a-b": {State: topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum(), Operation: &topov1.DatabaseOperation{
+				Action: databases.ActionDrop.Enum(), Phase: databases.Applying.Enum(),
+			}},
+			"new": {State: topov1.DatabaseState_DATABASE_STATE_CREATING.Enum(), Operation: &topov1.DatabaseOperation{
+				Action: databases.ActionCreate.Enum(), Phase: databases.Checking.Enum(),
+			}},
+		} {
+			rec.Name = &name
+			rec.Keyspace = new("k")
+			_, err := source.CreateDatabase(ctx, rec, `{"sharded": true}`)
+			must(t, err)
+		}
+		data, _ := export(t, source)
+		_, err := newRebuilder(target, nil).Import(ctx, data, false)
+		must(t, err)
+		d, err := target.Database(ctx, "a-b")
+		if err != nil || !d.IsVisible() || d.Record.Operation != nil || d.Generation == 0 {
+			t.Errorf("the database that was being dropped is %v, %v", d, err)
+		}
+		if _, err := target.Database(ctx, "new"); !errors.Is(err, topo.ErrNotFound) {
+			t.Errorf("the database that was being created: %v", err)
 		}
 	})
 }

@@ -65,7 +65,7 @@ func TestUserCommands(t *testing.T) {
 			root := f.login("root", "")
 			f.exec(root, "CREATE TABLE w (id int PRIMARY KEY)", "")
 			f.says("user set reprot --read-only", "--password-file or --no-password")
-			f.says("user set bob --no-password --keyspaces comerce --json", "keyspace comerce does not exist")
+			f.says("user set bob --no-password --keyspaces comerce --json", "database comerce does not exist")
 			f.says("doctor", "without a password: 1")
 			f.says("user set app --no-grants --password-file "+password, "user app created")
 			f.says("user grant app select,insert commerce.w", "GRANT SELECT, INSERT ON `commerce`.`w`")
