@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/security/access"
@@ -239,7 +240,7 @@ func (s ReshardService) movementWorkflow(ctx context.Context, id string) (*workf
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains([]string{reshard.Kind, movetables.Kind, materialize.Kind}, w.GetKind()) {
+	if !slices.Contains([]string{reshard.Kind, movetables.Kind, movedatabase.Kind, materialize.Kind}, w.GetKind()) {
 		return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
 			"its kind is "+w.GetKind()+", which does not move rows")
 	}

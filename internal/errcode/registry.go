@@ -32,6 +32,7 @@ func areas() []area {
 			ddlErrors(),
 			databaseErrors(),
 			fenceErrors(),
+			moveErrors(),
 			unshardedErrors(),
 		)},
 		{1900, "Internal errors", internalErrors()},

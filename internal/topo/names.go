@@ -202,6 +202,9 @@ func ShardLock(keyspace, shard string) string { return "shards/" + keyspace + "/
 // RowsClaim returns the exclusive claim that a workflow holds while it moves a shard's rows.
 func RowsClaim(keyspace, shard string) string { return "rows of " + keyspace + "/" + shard }
 
+// HomeClaim returns the exclusive claim that a workflow holds while it moves a database.
+func HomeClaim(database string) string { return "home of " + database }
+
 // RecoveryClaim returns the exclusive claim that a recovery workflow holds, so that a shard has
 // only one recovery at a time.
 func RecoveryClaim(keyspace, shard string) string {

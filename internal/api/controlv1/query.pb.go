@@ -944,6 +944,69 @@ func (x *TrafficPoint) GetP99() *durationpb.Duration {
 	return nil
 }
 
+// DatabaseLoad describes the statements of the sessions that have a database as their default,
+// averaged over the last 30 seconds.
+type DatabaseLoad struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Database         *string                `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	QueriesPerSecond *float64               `protobuf:"fixed64,2,opt,name=queries_per_second,json=queriesPerSecond" json:"queries_per_second,omitempty"`
+	// query_seconds_per_second is the mean number of statements that run at once.
+	QuerySecondsPerSecond *float64 `protobuf:"fixed64,3,opt,name=query_seconds_per_second,json=querySecondsPerSecond" json:"query_seconds_per_second,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
+}
+
+func (x *DatabaseLoad) Reset() {
+	*x = DatabaseLoad{}
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseLoad) ProtoMessage() {}
+
+func (x *DatabaseLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseLoad.ProtoReflect.Descriptor instead.
+func (*DatabaseLoad) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *DatabaseLoad) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *DatabaseLoad) GetQueriesPerSecond() float64 {
+	if x != nil && x.QueriesPerSecond != nil {
+		return *x.QueriesPerSecond
+	}
+	return 0
+}
+
+func (x *DatabaseLoad) GetQuerySecondsPerSecond() float64 {
+	if x != nil && x.QuerySecondsPerSecond != nil {
+		return *x.QuerySecondsPerSecond
+	}
+	return 0
+}
+
 // ShardLoad is the rate of client statements that used a shard, averaged over the last 30 seconds.
 type ShardLoad struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -956,7 +1019,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1031,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1044,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ShardLoad) GetKeyspace() string {
@@ -1019,7 +1082,7 @@ type ListSlowQueriesRequest struct {
 
 func (x *ListSlowQueriesRequest) Reset() {
 	*x = ListSlowQueriesRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1094,7 @@ func (x *ListSlowQueriesRequest) String() string {
 func (*ListSlowQueriesRequest) ProtoMessage() {}
 
 func (x *ListSlowQueriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1107,7 @@ func (x *ListSlowQueriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowQueriesRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowQueriesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListSlowQueriesRequest) GetDigest() string {
@@ -1086,7 +1149,7 @@ type ListSlowQueriesResponse struct {
 
 func (x *ListSlowQueriesResponse) Reset() {
 	*x = ListSlowQueriesResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1161,7 @@ func (x *ListSlowQueriesResponse) String() string {
 func (*ListSlowQueriesResponse) ProtoMessage() {}
 
 func (x *ListSlowQueriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1174,7 @@ func (x *ListSlowQueriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowQueriesResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowQueriesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSlowQueriesResponse) GetQueries() []*SlowQuery {
@@ -1155,7 +1218,7 @@ type SlowQuery struct {
 
 func (x *SlowQuery) Reset() {
 	*x = SlowQuery{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1230,7 @@ func (x *SlowQuery) String() string {
 func (*SlowQuery) ProtoMessage() {}
 
 func (x *SlowQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1243,7 @@ func (x *SlowQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowQuery.ProtoReflect.Descriptor instead.
 func (*SlowQuery) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SlowQuery) GetTime() *timestamppb.Timestamp {
@@ -1302,7 +1365,7 @@ type ExplainQueryRequest struct {
 
 func (x *ExplainQueryRequest) Reset() {
 	*x = ExplainQueryRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1377,7 @@ func (x *ExplainQueryRequest) String() string {
 func (*ExplainQueryRequest) ProtoMessage() {}
 
 func (x *ExplainQueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1390,7 @@ func (x *ExplainQueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueryRequest.ProtoReflect.Descriptor instead.
 func (*ExplainQueryRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExplainQueryRequest) GetDigest() string {
@@ -1360,7 +1423,7 @@ type ExplainQueryResponse struct {
 
 func (x *ExplainQueryResponse) Reset() {
 	*x = ExplainQueryResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1435,7 @@ func (x *ExplainQueryResponse) String() string {
 func (*ExplainQueryResponse) ProtoMessage() {}
 
 func (x *ExplainQueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1448,7 @@ func (x *ExplainQueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainQueryResponse.ProtoReflect.Descriptor instead.
 func (*ExplainQueryResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExplainQueryResponse) GetPlan() *QueryPlan {
@@ -1412,7 +1475,7 @@ type QueryPlan struct {
 
 func (x *QueryPlan) Reset() {
 	*x = QueryPlan{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1487,7 @@ func (x *QueryPlan) String() string {
 func (*QueryPlan) ProtoMessage() {}
 
 func (x *QueryPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1500,7 @@ func (x *QueryPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPlan.ProtoReflect.Descriptor instead.
 func (*QueryPlan) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *QueryPlan) GetPlanType() string {
@@ -1495,7 +1558,7 @@ type PlanNode struct {
 
 func (x *PlanNode) Reset() {
 	*x = PlanNode{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1570,7 @@ func (x *PlanNode) String() string {
 func (*PlanNode) ProtoMessage() {}
 
 func (x *PlanNode) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1583,7 @@ func (x *PlanNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNode.ProtoReflect.Descriptor instead.
 func (*PlanNode) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlanNode) GetOperator() string {
@@ -1566,7 +1629,7 @@ type ListQueryRulesRequest struct {
 
 func (x *ListQueryRulesRequest) Reset() {
 	*x = ListQueryRulesRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1578,7 +1641,7 @@ func (x *ListQueryRulesRequest) String() string {
 func (*ListQueryRulesRequest) ProtoMessage() {}
 
 func (x *ListQueryRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1591,7 +1654,7 @@ func (x *ListQueryRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueryRulesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueryRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{19}
 }
 
 type ListQueryRulesResponse struct {
@@ -1605,7 +1668,7 @@ type ListQueryRulesResponse struct {
 
 func (x *ListQueryRulesResponse) Reset() {
 	*x = ListQueryRulesResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1617,7 +1680,7 @@ func (x *ListQueryRulesResponse) String() string {
 func (*ListQueryRulesResponse) ProtoMessage() {}
 
 func (x *ListQueryRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1630,7 +1693,7 @@ func (x *ListQueryRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueryRulesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueryRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListQueryRulesResponse) GetRules() []*QueryRuleStatus {
@@ -1664,7 +1727,7 @@ type QueryRuleStatus struct {
 
 func (x *QueryRuleStatus) Reset() {
 	*x = QueryRuleStatus{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1739,7 @@ func (x *QueryRuleStatus) String() string {
 func (*QueryRuleStatus) ProtoMessage() {}
 
 func (x *QueryRuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1752,7 @@ func (x *QueryRuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRuleStatus.ProtoReflect.Descriptor instead.
 func (*QueryRuleStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueryRuleStatus) GetRule() *topov1.QueryRule {
@@ -1731,7 +1794,7 @@ type SetQueryRuleRequest struct {
 
 func (x *SetQueryRuleRequest) Reset() {
 	*x = SetQueryRuleRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1806,7 @@ func (x *SetQueryRuleRequest) String() string {
 func (*SetQueryRuleRequest) ProtoMessage() {}
 
 func (x *SetQueryRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1819,7 @@ func (x *SetQueryRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueryRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetQueryRuleRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetQueryRuleRequest) GetRule() *topov1.QueryRule {
@@ -1784,7 +1847,7 @@ type SetQueryRuleResponse struct {
 
 func (x *SetQueryRuleResponse) Reset() {
 	*x = SetQueryRuleResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1859,7 @@ func (x *SetQueryRuleResponse) String() string {
 func (*SetQueryRuleResponse) ProtoMessage() {}
 
 func (x *SetQueryRuleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1872,7 @@ func (x *SetQueryRuleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueryRuleResponse.ProtoReflect.Descriptor instead.
 func (*SetQueryRuleResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetQueryRuleResponse) GetRule() *topov1.QueryRule {
@@ -1835,7 +1898,7 @@ type DeleteQueryRuleRequest struct {
 
 func (x *DeleteQueryRuleRequest) Reset() {
 	*x = DeleteQueryRuleRequest{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1910,7 @@ func (x *DeleteQueryRuleRequest) String() string {
 func (*DeleteQueryRuleRequest) ProtoMessage() {}
 
 func (x *DeleteQueryRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1923,7 @@ func (x *DeleteQueryRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueryRuleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQueryRuleRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteQueryRuleRequest) GetName() string {
@@ -1880,7 +1943,7 @@ type DeleteQueryRuleResponse struct {
 
 func (x *DeleteQueryRuleResponse) Reset() {
 	*x = DeleteQueryRuleResponse{}
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1892,7 +1955,7 @@ func (x *DeleteQueryRuleResponse) String() string {
 func (*DeleteQueryRuleResponse) ProtoMessage() {}
 
 func (x *DeleteQueryRuleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_query_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_query_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1905,7 +1968,7 @@ func (x *DeleteQueryRuleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQueryRuleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQueryRuleResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_query_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteQueryRuleResponse) GetWarnings() []string {
@@ -1989,7 +2052,11 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"\x12queries_per_second\x18\x02 \x01(\x01R\x10queriesPerSecond\x12*\n" +
 	"\x11errors_per_second\x18\x03 \x01(\x01R\x0ferrorsPerSecond\x12+\n" +
 	"\x03p50\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
-	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\"k\n" +
+	"\x03p99\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03p99\"\x91\x01\n" +
+	"\fDatabaseLoad\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12,\n" +
+	"\x12queries_per_second\x18\x02 \x01(\x01R\x10queriesPerSecond\x127\n" +
+	"\x18query_seconds_per_second\x18\x03 \x01(\x01R\x15querySecondsPerSecond\"k\n" +
 	"\tShardLoad\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12,\n" +
@@ -2089,7 +2156,7 @@ func file_pelorus_control_v1_query_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_query_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_pelorus_control_v1_query_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_pelorus_control_v1_query_proto_goTypes = []any{
 	(DigestOrder)(0),                // 0: pelorus.control.v1.DigestOrder
 	(*GatewayCoverage)(nil),         // 1: pelorus.control.v1.GatewayCoverage
@@ -2102,77 +2169,78 @@ var file_pelorus_control_v1_query_proto_goTypes = []any{
 	(*GetTrafficRequest)(nil),       // 8: pelorus.control.v1.GetTrafficRequest
 	(*GetTrafficResponse)(nil),      // 9: pelorus.control.v1.GetTrafficResponse
 	(*TrafficPoint)(nil),            // 10: pelorus.control.v1.TrafficPoint
-	(*ShardLoad)(nil),               // 11: pelorus.control.v1.ShardLoad
-	(*ListSlowQueriesRequest)(nil),  // 12: pelorus.control.v1.ListSlowQueriesRequest
-	(*ListSlowQueriesResponse)(nil), // 13: pelorus.control.v1.ListSlowQueriesResponse
-	(*SlowQuery)(nil),               // 14: pelorus.control.v1.SlowQuery
-	(*ExplainQueryRequest)(nil),     // 15: pelorus.control.v1.ExplainQueryRequest
-	(*ExplainQueryResponse)(nil),    // 16: pelorus.control.v1.ExplainQueryResponse
-	(*QueryPlan)(nil),               // 17: pelorus.control.v1.QueryPlan
-	(*PlanNode)(nil),                // 18: pelorus.control.v1.PlanNode
-	(*ListQueryRulesRequest)(nil),   // 19: pelorus.control.v1.ListQueryRulesRequest
-	(*ListQueryRulesResponse)(nil),  // 20: pelorus.control.v1.ListQueryRulesResponse
-	(*QueryRuleStatus)(nil),         // 21: pelorus.control.v1.QueryRuleStatus
-	(*SetQueryRuleRequest)(nil),     // 22: pelorus.control.v1.SetQueryRuleRequest
-	(*SetQueryRuleResponse)(nil),    // 23: pelorus.control.v1.SetQueryRuleResponse
-	(*DeleteQueryRuleRequest)(nil),  // 24: pelorus.control.v1.DeleteQueryRuleRequest
-	(*DeleteQueryRuleResponse)(nil), // 25: pelorus.control.v1.DeleteQueryRuleResponse
-	(*durationpb.Duration)(nil),     // 26: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 27: google.protobuf.Timestamp
-	(*topov1.QueryRule)(nil),        // 28: pelorus.topo.v1.QueryRule
+	(*DatabaseLoad)(nil),            // 11: pelorus.control.v1.DatabaseLoad
+	(*ShardLoad)(nil),               // 12: pelorus.control.v1.ShardLoad
+	(*ListSlowQueriesRequest)(nil),  // 13: pelorus.control.v1.ListSlowQueriesRequest
+	(*ListSlowQueriesResponse)(nil), // 14: pelorus.control.v1.ListSlowQueriesResponse
+	(*SlowQuery)(nil),               // 15: pelorus.control.v1.SlowQuery
+	(*ExplainQueryRequest)(nil),     // 16: pelorus.control.v1.ExplainQueryRequest
+	(*ExplainQueryResponse)(nil),    // 17: pelorus.control.v1.ExplainQueryResponse
+	(*QueryPlan)(nil),               // 18: pelorus.control.v1.QueryPlan
+	(*PlanNode)(nil),                // 19: pelorus.control.v1.PlanNode
+	(*ListQueryRulesRequest)(nil),   // 20: pelorus.control.v1.ListQueryRulesRequest
+	(*ListQueryRulesResponse)(nil),  // 21: pelorus.control.v1.ListQueryRulesResponse
+	(*QueryRuleStatus)(nil),         // 22: pelorus.control.v1.QueryRuleStatus
+	(*SetQueryRuleRequest)(nil),     // 23: pelorus.control.v1.SetQueryRuleRequest
+	(*SetQueryRuleResponse)(nil),    // 24: pelorus.control.v1.SetQueryRuleResponse
+	(*DeleteQueryRuleRequest)(nil),  // 25: pelorus.control.v1.DeleteQueryRuleRequest
+	(*DeleteQueryRuleResponse)(nil), // 26: pelorus.control.v1.DeleteQueryRuleResponse
+	(*durationpb.Duration)(nil),     // 27: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 28: google.protobuf.Timestamp
+	(*topov1.QueryRule)(nil),        // 29: pelorus.topo.v1.QueryRule
 }
 var file_pelorus_control_v1_query_proto_depIdxs = []int32{
 	2,  // 0: pelorus.control.v1.GatewayCoverage.missing:type_name -> pelorus.control.v1.MissingGateway
 	0,  // 1: pelorus.control.v1.ListDigestsRequest.order:type_name -> pelorus.control.v1.DigestOrder
 	5,  // 2: pelorus.control.v1.ListDigestsResponse.digests:type_name -> pelorus.control.v1.QueryDigest
-	26, // 3: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
+	27, // 3: pelorus.control.v1.ListDigestsResponse.total_time:type_name -> google.protobuf.Duration
 	1,  // 4: pelorus.control.v1.ListDigestsResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	26, // 5: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
-	26, // 6: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
-	26, // 7: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
-	26, // 8: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
-	27, // 9: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
-	27, // 10: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
+	27, // 5: pelorus.control.v1.QueryDigest.total_time:type_name -> google.protobuf.Duration
+	27, // 6: pelorus.control.v1.QueryDigest.p50:type_name -> google.protobuf.Duration
+	27, // 7: pelorus.control.v1.QueryDigest.p99:type_name -> google.protobuf.Duration
+	27, // 8: pelorus.control.v1.QueryDigest.max:type_name -> google.protobuf.Duration
+	28, // 9: pelorus.control.v1.QueryDigest.first_seen:type_name -> google.protobuf.Timestamp
+	28, // 10: pelorus.control.v1.QueryDigest.last_seen:type_name -> google.protobuf.Timestamp
 	7,  // 11: pelorus.control.v1.QueryDigest.advice:type_name -> pelorus.control.v1.VindexAdvice
 	6,  // 12: pelorus.control.v1.QueryDigest.history:type_name -> pelorus.control.v1.DigestPoint
-	27, // 13: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
-	26, // 14: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
-	26, // 15: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
-	26, // 16: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
-	26, // 17: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
+	28, // 13: pelorus.control.v1.DigestPoint.time:type_name -> google.protobuf.Timestamp
+	27, // 14: pelorus.control.v1.DigestPoint.mean:type_name -> google.protobuf.Duration
+	27, // 15: pelorus.control.v1.DigestPoint.max:type_name -> google.protobuf.Duration
+	27, // 16: pelorus.control.v1.GetTrafficRequest.window:type_name -> google.protobuf.Duration
+	27, // 17: pelorus.control.v1.GetTrafficResponse.step:type_name -> google.protobuf.Duration
 	10, // 18: pelorus.control.v1.GetTrafficResponse.points:type_name -> pelorus.control.v1.TrafficPoint
-	11, // 19: pelorus.control.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
+	12, // 19: pelorus.control.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
 	1,  // 20: pelorus.control.v1.GetTrafficResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	27, // 21: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
-	26, // 22: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
-	26, // 23: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
-	14, // 24: pelorus.control.v1.ListSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
+	28, // 21: pelorus.control.v1.TrafficPoint.time:type_name -> google.protobuf.Timestamp
+	27, // 22: pelorus.control.v1.TrafficPoint.p50:type_name -> google.protobuf.Duration
+	27, // 23: pelorus.control.v1.TrafficPoint.p99:type_name -> google.protobuf.Duration
+	15, // 24: pelorus.control.v1.ListSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
 	1,  // 25: pelorus.control.v1.ListSlowQueriesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	27, // 26: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
-	26, // 27: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
-	17, // 28: pelorus.control.v1.ExplainQueryResponse.plan:type_name -> pelorus.control.v1.QueryPlan
-	18, // 29: pelorus.control.v1.QueryPlan.root:type_name -> pelorus.control.v1.PlanNode
+	28, // 26: pelorus.control.v1.SlowQuery.time:type_name -> google.protobuf.Timestamp
+	27, // 27: pelorus.control.v1.SlowQuery.duration:type_name -> google.protobuf.Duration
+	18, // 28: pelorus.control.v1.ExplainQueryResponse.plan:type_name -> pelorus.control.v1.QueryPlan
+	19, // 29: pelorus.control.v1.QueryPlan.root:type_name -> pelorus.control.v1.PlanNode
 	7,  // 30: pelorus.control.v1.QueryPlan.advice:type_name -> pelorus.control.v1.VindexAdvice
-	18, // 31: pelorus.control.v1.PlanNode.inputs:type_name -> pelorus.control.v1.PlanNode
-	21, // 32: pelorus.control.v1.ListQueryRulesResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
+	19, // 31: pelorus.control.v1.PlanNode.inputs:type_name -> pelorus.control.v1.PlanNode
+	22, // 32: pelorus.control.v1.ListQueryRulesResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
 	1,  // 33: pelorus.control.v1.ListQueryRulesResponse.gateways:type_name -> pelorus.control.v1.GatewayCoverage
-	28, // 34: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
-	28, // 35: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
-	28, // 36: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
+	29, // 34: pelorus.control.v1.QueryRuleStatus.rule:type_name -> pelorus.topo.v1.QueryRule
+	29, // 35: pelorus.control.v1.SetQueryRuleRequest.rule:type_name -> pelorus.topo.v1.QueryRule
+	29, // 36: pelorus.control.v1.SetQueryRuleResponse.rule:type_name -> pelorus.topo.v1.QueryRule
 	3,  // 37: pelorus.control.v1.QueryService.ListDigests:input_type -> pelorus.control.v1.ListDigestsRequest
 	8,  // 38: pelorus.control.v1.QueryService.GetTraffic:input_type -> pelorus.control.v1.GetTrafficRequest
-	12, // 39: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
-	15, // 40: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
-	19, // 41: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
-	22, // 42: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
-	24, // 43: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
+	13, // 39: pelorus.control.v1.QueryService.ListSlowQueries:input_type -> pelorus.control.v1.ListSlowQueriesRequest
+	16, // 40: pelorus.control.v1.QueryService.ExplainQuery:input_type -> pelorus.control.v1.ExplainQueryRequest
+	20, // 41: pelorus.control.v1.QueryService.ListQueryRules:input_type -> pelorus.control.v1.ListQueryRulesRequest
+	23, // 42: pelorus.control.v1.QueryService.SetQueryRule:input_type -> pelorus.control.v1.SetQueryRuleRequest
+	25, // 43: pelorus.control.v1.QueryService.DeleteQueryRule:input_type -> pelorus.control.v1.DeleteQueryRuleRequest
 	4,  // 44: pelorus.control.v1.QueryService.ListDigests:output_type -> pelorus.control.v1.ListDigestsResponse
 	9,  // 45: pelorus.control.v1.QueryService.GetTraffic:output_type -> pelorus.control.v1.GetTrafficResponse
-	13, // 46: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
-	16, // 47: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
-	20, // 48: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
-	23, // 49: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
-	25, // 50: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
+	14, // 46: pelorus.control.v1.QueryService.ListSlowQueries:output_type -> pelorus.control.v1.ListSlowQueriesResponse
+	17, // 47: pelorus.control.v1.QueryService.ExplainQuery:output_type -> pelorus.control.v1.ExplainQueryResponse
+	21, // 48: pelorus.control.v1.QueryService.ListQueryRules:output_type -> pelorus.control.v1.ListQueryRulesResponse
+	24, // 49: pelorus.control.v1.QueryService.SetQueryRule:output_type -> pelorus.control.v1.SetQueryRuleResponse
+	26, // 50: pelorus.control.v1.QueryService.DeleteQueryRule:output_type -> pelorus.control.v1.DeleteQueryRuleResponse
 	44, // [44:51] is the sub-list for method output_type
 	37, // [37:44] is the sub-list for method input_type
 	37, // [37:37] is the sub-list for extension type_name
@@ -2191,7 +2259,7 @@ func file_pelorus_control_v1_query_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_query_proto_rawDesc), len(file_pelorus_control_v1_query_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

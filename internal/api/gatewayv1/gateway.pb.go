@@ -433,6 +433,87 @@ func (x *Interval) GetLatency() []uint64 {
 	return nil
 }
 
+type GetDatabaseLoadsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetDatabaseLoadsRequest) Reset() {
+	*x = GetDatabaseLoadsRequest{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetDatabaseLoadsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetDatabaseLoadsRequest) ProtoMessage() {}
+
+func (x *GetDatabaseLoadsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetDatabaseLoadsRequest.ProtoReflect.Descriptor instead.
+func (*GetDatabaseLoadsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{7}
+}
+
+type GetDatabaseLoadsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// databases omits those that had no statements.
+	Databases     []*controlv1.DatabaseLoad `protobuf:"bytes,1,rep,name=databases" json:"databases,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetDatabaseLoadsResponse) Reset() {
+	*x = GetDatabaseLoadsResponse{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetDatabaseLoadsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetDatabaseLoadsResponse) ProtoMessage() {}
+
+func (x *GetDatabaseLoadsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetDatabaseLoadsResponse.ProtoReflect.Descriptor instead.
+func (*GetDatabaseLoadsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetDatabaseLoadsResponse) GetDatabases() []*controlv1.DatabaseLoad {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
 type GetSlowQueriesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -441,7 +522,7 @@ type GetSlowQueriesRequest struct {
 
 func (x *GetSlowQueriesRequest) Reset() {
 	*x = GetSlowQueriesRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -453,7 +534,7 @@ func (x *GetSlowQueriesRequest) String() string {
 func (*GetSlowQueriesRequest) ProtoMessage() {}
 
 func (x *GetSlowQueriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -466,7 +547,7 @@ func (x *GetSlowQueriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSlowQueriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSlowQueriesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{9}
 }
 
 type GetSlowQueriesResponse struct {
@@ -478,7 +559,7 @@ type GetSlowQueriesResponse struct {
 
 func (x *GetSlowQueriesResponse) Reset() {
 	*x = GetSlowQueriesResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -490,7 +571,7 @@ func (x *GetSlowQueriesResponse) String() string {
 func (*GetSlowQueriesResponse) ProtoMessage() {}
 
 func (x *GetSlowQueriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -503,7 +584,7 @@ func (x *GetSlowQueriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSlowQueriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSlowQueriesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetSlowQueriesResponse) GetQueries() []*controlv1.SlowQuery {
@@ -521,7 +602,7 @@ type GetRuleCountsRequest struct {
 
 func (x *GetRuleCountsRequest) Reset() {
 	*x = GetRuleCountsRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +614,7 @@ func (x *GetRuleCountsRequest) String() string {
 func (*GetRuleCountsRequest) ProtoMessage() {}
 
 func (x *GetRuleCountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +627,7 @@ func (x *GetRuleCountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRuleCountsRequest.ProtoReflect.Descriptor instead.
 func (*GetRuleCountsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{11}
 }
 
 type GetRuleCountsResponse struct {
@@ -559,7 +640,7 @@ type GetRuleCountsResponse struct {
 
 func (x *GetRuleCountsResponse) Reset() {
 	*x = GetRuleCountsResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +652,7 @@ func (x *GetRuleCountsResponse) String() string {
 func (*GetRuleCountsResponse) ProtoMessage() {}
 
 func (x *GetRuleCountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +665,7 @@ func (x *GetRuleCountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRuleCountsResponse.ProtoReflect.Descriptor instead.
 func (*GetRuleCountsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetRuleCountsResponse) GetRules() []*controlv1.QueryRuleStatus {
@@ -603,7 +684,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -615,7 +696,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -628,7 +709,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ExplainRequest) GetQuery() *controlv1.ExplainQueryRequest {
@@ -650,7 +731,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +743,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +756,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ExplainResponse) GetPlan() *controlv1.QueryPlan {
@@ -722,7 +803,10 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\bInterval\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x03R\x05start\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12\x18\n" +
-	"\alatency\x18\x03 \x03(\x04R\alatency\"\x17\n" +
+	"\alatency\x18\x03 \x03(\x04R\alatency\"\x19\n" +
+	"\x17GetDatabaseLoadsRequest\"Z\n" +
+	"\x18GetDatabaseLoadsResponse\x12>\n" +
+	"\tdatabases\x18\x01 \x03(\v2 .pelorus.control.v1.DatabaseLoadR\tdatabases\"\x17\n" +
 	"\x15GetSlowQueriesRequest\"Q\n" +
 	"\x16GetSlowQueriesResponse\x127\n" +
 	"\aqueries\x18\x01 \x03(\v2\x1d.pelorus.control.v1.SlowQueryR\aqueries\"\x16\n" +
@@ -733,12 +817,13 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\x05query\x18\x01 \x01(\v2'.pelorus.control.v1.ExplainQueryRequestR\x05query\"^\n" +
 	"\x0fExplainResponse\x121\n" +
 	"\x04plan\x18\x01 \x01(\v2\x1d.pelorus.control.v1.QueryPlanR\x04plan\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem2\xed\x03\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem2\xdc\x04\n" +
 	"\x0eInsightService\x12[\n" +
 	"\n" +
 	"GetDigests\x12%.pelorus.gateway.v1.GetDigestsRequest\x1a&.pelorus.gateway.v1.GetDigestsResponse\x12[\n" +
 	"\n" +
-	"GetTraffic\x12%.pelorus.gateway.v1.GetTrafficRequest\x1a&.pelorus.gateway.v1.GetTrafficResponse\x12g\n" +
+	"GetTraffic\x12%.pelorus.gateway.v1.GetTrafficRequest\x1a&.pelorus.gateway.v1.GetTrafficResponse\x12m\n" +
+	"\x10GetDatabaseLoads\x12+.pelorus.gateway.v1.GetDatabaseLoadsRequest\x1a,.pelorus.gateway.v1.GetDatabaseLoadsResponse\x12g\n" +
 	"\x0eGetSlowQueries\x12).pelorus.gateway.v1.GetSlowQueriesRequest\x1a*.pelorus.gateway.v1.GetSlowQueriesResponse\x12d\n" +
 	"\rGetRuleCounts\x12(.pelorus.gateway.v1.GetRuleCountsRequest\x1a).pelorus.gateway.v1.GetRuleCountsResponse\x12R\n" +
 	"\aExplain\x12\".pelorus.gateway.v1.ExplainRequest\x1a#.pelorus.gateway.v1.ExplainResponseB?Z=github.com/pelorusdb/pelorus/internal/api/gatewayv1;gatewayv1b\beditionsp\xe8\a"
@@ -755,7 +840,7 @@ func file_pelorus_gateway_v1_gateway_proto_rawDescGZIP() []byte {
 	return file_pelorus_gateway_v1_gateway_proto_rawDescData
 }
 
-var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_pelorus_gateway_v1_gateway_proto_goTypes = []any{
 	(*GetDigestsRequest)(nil),             // 0: pelorus.gateway.v1.GetDigestsRequest
 	(*GetDigestsResponse)(nil),            // 1: pelorus.gateway.v1.GetDigestsResponse
@@ -764,46 +849,52 @@ var file_pelorus_gateway_v1_gateway_proto_goTypes = []any{
 	(*GetTrafficRequest)(nil),             // 4: pelorus.gateway.v1.GetTrafficRequest
 	(*GetTrafficResponse)(nil),            // 5: pelorus.gateway.v1.GetTrafficResponse
 	(*Interval)(nil),                      // 6: pelorus.gateway.v1.Interval
-	(*GetSlowQueriesRequest)(nil),         // 7: pelorus.gateway.v1.GetSlowQueriesRequest
-	(*GetSlowQueriesResponse)(nil),        // 8: pelorus.gateway.v1.GetSlowQueriesResponse
-	(*GetRuleCountsRequest)(nil),          // 9: pelorus.gateway.v1.GetRuleCountsRequest
-	(*GetRuleCountsResponse)(nil),         // 10: pelorus.gateway.v1.GetRuleCountsResponse
-	(*ExplainRequest)(nil),                // 11: pelorus.gateway.v1.ExplainRequest
-	(*ExplainResponse)(nil),               // 12: pelorus.gateway.v1.ExplainResponse
-	(*controlv1.ListDigestsRequest)(nil),  // 13: pelorus.control.v1.ListDigestsRequest
-	(*controlv1.QueryDigest)(nil),         // 14: pelorus.control.v1.QueryDigest
-	(*controlv1.ShardLoad)(nil),           // 15: pelorus.control.v1.ShardLoad
-	(*controlv1.SlowQuery)(nil),           // 16: pelorus.control.v1.SlowQuery
-	(*controlv1.QueryRuleStatus)(nil),     // 17: pelorus.control.v1.QueryRuleStatus
-	(*controlv1.ExplainQueryRequest)(nil), // 18: pelorus.control.v1.ExplainQueryRequest
-	(*controlv1.QueryPlan)(nil),           // 19: pelorus.control.v1.QueryPlan
+	(*GetDatabaseLoadsRequest)(nil),       // 7: pelorus.gateway.v1.GetDatabaseLoadsRequest
+	(*GetDatabaseLoadsResponse)(nil),      // 8: pelorus.gateway.v1.GetDatabaseLoadsResponse
+	(*GetSlowQueriesRequest)(nil),         // 9: pelorus.gateway.v1.GetSlowQueriesRequest
+	(*GetSlowQueriesResponse)(nil),        // 10: pelorus.gateway.v1.GetSlowQueriesResponse
+	(*GetRuleCountsRequest)(nil),          // 11: pelorus.gateway.v1.GetRuleCountsRequest
+	(*GetRuleCountsResponse)(nil),         // 12: pelorus.gateway.v1.GetRuleCountsResponse
+	(*ExplainRequest)(nil),                // 13: pelorus.gateway.v1.ExplainRequest
+	(*ExplainResponse)(nil),               // 14: pelorus.gateway.v1.ExplainResponse
+	(*controlv1.ListDigestsRequest)(nil),  // 15: pelorus.control.v1.ListDigestsRequest
+	(*controlv1.QueryDigest)(nil),         // 16: pelorus.control.v1.QueryDigest
+	(*controlv1.ShardLoad)(nil),           // 17: pelorus.control.v1.ShardLoad
+	(*controlv1.DatabaseLoad)(nil),        // 18: pelorus.control.v1.DatabaseLoad
+	(*controlv1.SlowQuery)(nil),           // 19: pelorus.control.v1.SlowQuery
+	(*controlv1.QueryRuleStatus)(nil),     // 20: pelorus.control.v1.QueryRuleStatus
+	(*controlv1.ExplainQueryRequest)(nil), // 21: pelorus.control.v1.ExplainQueryRequest
+	(*controlv1.QueryPlan)(nil),           // 22: pelorus.control.v1.QueryPlan
 }
 var file_pelorus_gateway_v1_gateway_proto_depIdxs = []int32{
-	13, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
+	15, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
 	2,  // 1: pelorus.gateway.v1.GetDigestsResponse.digests:type_name -> pelorus.gateway.v1.Digest
-	14, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
+	16, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
 	3,  // 3: pelorus.gateway.v1.Digest.minutes:type_name -> pelorus.gateway.v1.Minute
 	6,  // 4: pelorus.gateway.v1.GetTrafficResponse.intervals:type_name -> pelorus.gateway.v1.Interval
-	15, // 5: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
-	16, // 6: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
-	17, // 7: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
-	18, // 8: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
-	19, // 9: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
-	0,  // 10: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
-	4,  // 11: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
-	7,  // 12: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
-	9,  // 13: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
-	11, // 14: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
-	1,  // 15: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
-	5,  // 16: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
-	8,  // 17: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
-	10, // 18: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
-	12, // 19: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
-	15, // [15:20] is the sub-list for method output_type
-	10, // [10:15] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	17, // 5: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
+	18, // 6: pelorus.gateway.v1.GetDatabaseLoadsResponse.databases:type_name -> pelorus.control.v1.DatabaseLoad
+	19, // 7: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
+	20, // 8: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
+	21, // 9: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
+	22, // 10: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
+	0,  // 11: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
+	4,  // 12: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
+	7,  // 13: pelorus.gateway.v1.InsightService.GetDatabaseLoads:input_type -> pelorus.gateway.v1.GetDatabaseLoadsRequest
+	9,  // 14: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
+	11, // 15: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
+	13, // 16: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
+	1,  // 17: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
+	5,  // 18: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
+	8,  // 19: pelorus.gateway.v1.InsightService.GetDatabaseLoads:output_type -> pelorus.gateway.v1.GetDatabaseLoadsResponse
+	10, // 20: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
+	12, // 21: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
+	14, // 22: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
+	17, // [17:23] is the sub-list for method output_type
+	11, // [11:17] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_gateway_v1_gateway_proto_init() }
@@ -817,7 +908,7 @@ func file_pelorus_gateway_v1_gateway_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_gateway_v1_gateway_proto_rawDesc), len(file_pelorus_gateway_v1_gateway_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -625,6 +625,162 @@ func (x *MoveTablesSpec) GetCopyFrom() []string {
 	return nil
 }
 
+// MoveDatabaseSpec is the spec of a workflow that gives a database another home.
+type MoveDatabaseSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database, keyspace and id are those of the database's record.
+	Database *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Keyspace *string `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
+	Id       *uint64 `protobuf:"fixed64,3,opt,name=id" json:"id,omitempty"`
+	// spread is true if every shard has the database, so that only rows move.
+	Spread *bool `protobuf:"varint,4,opt,name=spread" json:"spread,omitempty"`
+	// source_shard contains old_home, and target_shard new_home. If they are equal, no row moves.
+	SourceShard *string `protobuf:"bytes,5,opt,name=source_shard,json=sourceShard" json:"source_shard,omitempty"`
+	TargetShard *string `protobuf:"bytes,6,opt,name=target_shard,json=targetShard" json:"target_shard,omitempty"`
+	OldHome     []byte  `protobuf:"bytes,7,opt,name=old_home,json=oldHome" json:"old_home,omitempty"`
+	NewHome     []byte  `protobuf:"bytes,8,opt,name=new_home,json=newHome" json:"new_home,omitempty"`
+	// beside is the database from which new_home was taken, if any.
+	Beside *string `protobuf:"bytes,9,opt,name=beside" json:"beside,omitempty"`
+	// By default the workflow switches traffic when the copy is complete, and then removes the old
+	// copy. keep_old leaves the second to an operator, and no_switch both.
+	KeepOld  *bool `protobuf:"varint,10,opt,name=keep_old,json=keepOld" json:"keep_old,omitempty"`
+	NoSwitch *bool `protobuf:"varint,11,opt,name=no_switch,json=noSwitch" json:"no_switch,omitempty"`
+	// The remaining fields are described in ReshardSpec.
+	NoThrottle    *bool    `protobuf:"varint,12,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
+	Priority      *int32   `protobuf:"varint,13,opt,name=priority" json:"priority,omitempty"`
+	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveDatabaseSpec) Reset() {
+	*x = MoveDatabaseSpec{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveDatabaseSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveDatabaseSpec) ProtoMessage() {}
+
+func (x *MoveDatabaseSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveDatabaseSpec.ProtoReflect.Descriptor instead.
+func (*MoveDatabaseSpec) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MoveDatabaseSpec) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *MoveDatabaseSpec) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *MoveDatabaseSpec) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *MoveDatabaseSpec) GetSpread() bool {
+	if x != nil && x.Spread != nil {
+		return *x.Spread
+	}
+	return false
+}
+
+func (x *MoveDatabaseSpec) GetSourceShard() string {
+	if x != nil && x.SourceShard != nil {
+		return *x.SourceShard
+	}
+	return ""
+}
+
+func (x *MoveDatabaseSpec) GetTargetShard() string {
+	if x != nil && x.TargetShard != nil {
+		return *x.TargetShard
+	}
+	return ""
+}
+
+func (x *MoveDatabaseSpec) GetOldHome() []byte {
+	if x != nil {
+		return x.OldHome
+	}
+	return nil
+}
+
+func (x *MoveDatabaseSpec) GetNewHome() []byte {
+	if x != nil {
+		return x.NewHome
+	}
+	return nil
+}
+
+func (x *MoveDatabaseSpec) GetBeside() string {
+	if x != nil && x.Beside != nil {
+		return *x.Beside
+	}
+	return ""
+}
+
+func (x *MoveDatabaseSpec) GetKeepOld() bool {
+	if x != nil && x.KeepOld != nil {
+		return *x.KeepOld
+	}
+	return false
+}
+
+func (x *MoveDatabaseSpec) GetNoSwitch() bool {
+	if x != nil && x.NoSwitch != nil {
+		return *x.NoSwitch
+	}
+	return false
+}
+
+func (x *MoveDatabaseSpec) GetNoThrottle() bool {
+	if x != nil && x.NoThrottle != nil {
+		return *x.NoThrottle
+	}
+	return false
+}
+
+func (x *MoveDatabaseSpec) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
+func (x *MoveDatabaseSpec) GetCopyFrom() []string {
+	if x != nil {
+		return x.CopyFrom
+	}
+	return nil
+}
+
 // MaterializeSpec is the spec of a workflow that maintains a table as a full copy of a table in
 // another database, or as the result of a query on it.
 type MaterializeSpec struct {
@@ -647,7 +803,7 @@ type MaterializeSpec struct {
 
 func (x *MaterializeSpec) Reset() {
 	*x = MaterializeSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +815,7 @@ func (x *MaterializeSpec) String() string {
 func (*MaterializeSpec) ProtoMessage() {}
 
 func (x *MaterializeSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +828,7 @@ func (x *MaterializeSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaterializeSpec.ProtoReflect.Descriptor instead.
 func (*MaterializeSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MaterializeSpec) GetSource() string {
@@ -750,7 +906,7 @@ type BackfillSpec struct {
 
 func (x *BackfillSpec) Reset() {
 	*x = BackfillSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +918,7 @@ func (x *BackfillSpec) String() string {
 func (*BackfillSpec) ProtoMessage() {}
 
 func (x *BackfillSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +931,7 @@ func (x *BackfillSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackfillSpec.ProtoReflect.Descriptor instead.
 func (*BackfillSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackfillSpec) GetKeyspace() string {
@@ -811,7 +967,7 @@ type SwitchArgs struct {
 
 func (x *SwitchArgs) Reset() {
 	*x = SwitchArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +979,7 @@ func (x *SwitchArgs) String() string {
 func (*SwitchArgs) ProtoMessage() {}
 
 func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +992,7 @@ func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchArgs.ProtoReflect.Descriptor instead.
 func (*SwitchArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SwitchArgs) GetTypes() []string {
@@ -878,7 +1034,7 @@ type ResumeArgs struct {
 
 func (x *ResumeArgs) Reset() {
 	*x = ResumeArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +1046,7 @@ func (x *ResumeArgs) String() string {
 func (*ResumeArgs) ProtoMessage() {}
 
 func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +1059,7 @@ func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeArgs.ProtoReflect.Descriptor instead.
 func (*ResumeArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResumeArgs) GetOnDdl() OnDdl {
@@ -934,7 +1090,7 @@ type CompleteArgs struct {
 
 func (x *CompleteArgs) Reset() {
 	*x = CompleteArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1102,7 @@ func (x *CompleteArgs) String() string {
 func (*CompleteArgs) ProtoMessage() {}
 
 func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1115,7 @@ func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteArgs.ProtoReflect.Descriptor instead.
 func (*CompleteArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CompleteArgs) GetKeepData() bool {
@@ -1012,7 +1168,7 @@ type CancelArgs struct {
 
 func (x *CancelArgs) Reset() {
 	*x = CancelArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1024,7 +1180,7 @@ func (x *CancelArgs) String() string {
 func (*CancelArgs) ProtoMessage() {}
 
 func (x *CancelArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1037,7 +1193,7 @@ func (x *CancelArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelArgs.ProtoReflect.Descriptor instead.
 func (*CancelArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CancelArgs) GetKeepData() bool {
@@ -1114,7 +1270,7 @@ type Movement struct {
 
 func (x *Movement) Reset() {
 	*x = Movement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1282,7 @@ func (x *Movement) String() string {
 func (*Movement) ProtoMessage() {}
 
 func (x *Movement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1295,7 @@ func (x *Movement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Movement.ProtoReflect.Descriptor instead.
 func (*Movement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Movement) GetWorkflow() string {
@@ -1310,7 +1466,7 @@ type MovedDatabase struct {
 
 func (x *MovedDatabase) Reset() {
 	*x = MovedDatabase{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1478,7 @@ func (x *MovedDatabase) String() string {
 func (*MovedDatabase) ProtoMessage() {}
 
 func (x *MovedDatabase) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1491,7 @@ func (x *MovedDatabase) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedDatabase.ProtoReflect.Descriptor instead.
 func (*MovedDatabase) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovedDatabase) GetName() string {
@@ -1409,7 +1565,7 @@ type MovedObject struct {
 
 func (x *MovedObject) Reset() {
 	*x = MovedObject{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1577,7 @@ func (x *MovedObject) String() string {
 func (*MovedObject) ProtoMessage() {}
 
 func (x *MovedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1590,7 @@ func (x *MovedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
 func (*MovedObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MovedObject) GetKind() string {
@@ -1508,7 +1664,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1676,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1689,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1608,7 +1764,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1776,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1789,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1701,7 +1857,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1869,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1882,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1783,7 +1939,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1951,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1964,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1857,7 +2013,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +2025,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +2038,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1991,6 +2147,23 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
 	"\bpriority\x18\t \x01(\x05R\bpriority\x12\x1b\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x98\x03\n" +
+	"\x10MoveDatabaseSpec\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06spread\x18\x04 \x01(\bR\x06spread\x12!\n" +
+	"\fsource_shard\x18\x05 \x01(\tR\vsourceShard\x12!\n" +
+	"\ftarget_shard\x18\x06 \x01(\tR\vtargetShard\x12\x19\n" +
+	"\bold_home\x18\a \x01(\fR\aoldHome\x12\x19\n" +
+	"\bnew_home\x18\b \x01(\fR\anewHome\x12\x16\n" +
+	"\x06beside\x18\t \x01(\tR\x06beside\x12\x19\n" +
+	"\bkeep_old\x18\n" +
+	" \x01(\bR\akeepOld\x12\x1b\n" +
+	"\tno_switch\x18\v \x01(\bR\bnoSwitch\x12\x1f\n" +
+	"\vno_throttle\x18\f \x01(\bR\n" +
+	"noThrottle\x12\x1a\n" +
+	"\bpriority\x18\r \x01(\x05R\bpriority\x12\x1b\n" +
 	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x8f\x02\n" +
 	"\x0fMaterializeSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
@@ -2150,7 +2323,7 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
@@ -2159,50 +2332,51 @@ var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(*IndexSpec)(nil),             // 4: pelorus.reshard.v1.IndexSpec
 	(*ReshardSpec)(nil),           // 5: pelorus.reshard.v1.ReshardSpec
 	(*MoveTablesSpec)(nil),        // 6: pelorus.reshard.v1.MoveTablesSpec
-	(*MaterializeSpec)(nil),       // 7: pelorus.reshard.v1.MaterializeSpec
-	(*BackfillSpec)(nil),          // 8: pelorus.reshard.v1.BackfillSpec
-	(*SwitchArgs)(nil),            // 9: pelorus.reshard.v1.SwitchArgs
-	(*ResumeArgs)(nil),            // 10: pelorus.reshard.v1.ResumeArgs
-	(*CompleteArgs)(nil),          // 11: pelorus.reshard.v1.CompleteArgs
-	(*CancelArgs)(nil),            // 12: pelorus.reshard.v1.CancelArgs
-	(*Movement)(nil),              // 13: pelorus.reshard.v1.Movement
-	(*MovedDatabase)(nil),         // 14: pelorus.reshard.v1.MovedDatabase
-	(*MovedObject)(nil),           // 15: pelorus.reshard.v1.MovedObject
-	(*MovementEnd)(nil),           // 16: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 17: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 18: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 19: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 20: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 21: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 22: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 23: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
+	(*MoveDatabaseSpec)(nil),      // 7: pelorus.reshard.v1.MoveDatabaseSpec
+	(*MaterializeSpec)(nil),       // 8: pelorus.reshard.v1.MaterializeSpec
+	(*BackfillSpec)(nil),          // 9: pelorus.reshard.v1.BackfillSpec
+	(*SwitchArgs)(nil),            // 10: pelorus.reshard.v1.SwitchArgs
+	(*ResumeArgs)(nil),            // 11: pelorus.reshard.v1.ResumeArgs
+	(*CompleteArgs)(nil),          // 12: pelorus.reshard.v1.CompleteArgs
+	(*CancelArgs)(nil),            // 13: pelorus.reshard.v1.CancelArgs
+	(*Movement)(nil),              // 14: pelorus.reshard.v1.Movement
+	(*MovedDatabase)(nil),         // 15: pelorus.reshard.v1.MovedDatabase
+	(*MovedObject)(nil),           // 16: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 17: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 18: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 19: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 20: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 21: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 22: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 23: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 24: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	24, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	25, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	24, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	25, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	16, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	16, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	17, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	20, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	17, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	17, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	18, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	21, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	21, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	15, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	22, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	16, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
 	2,  // 13: pelorus.reshard.v1.Movement.kind:type_name -> pelorus.reshard.v1.MovementKind
-	14, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
-	17, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
-	15, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
-	19, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	19, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	18, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	22, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	23, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	25, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	15, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
+	18, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
+	16, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
+	20, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	20, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	19, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	23, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	24, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	26, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
 	23, // [23:23] is the sub-list for method output_type
 	23, // [23:23] is the sub-list for method input_type
 	23, // [23:23] is the sub-list for extension type_name
@@ -2221,7 +2395,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1210,7 +1210,9 @@ type Database struct {
 	// workflow moves or spreads it.
 	ExtraShards []string `protobuf:"bytes,20,rep,name=extra_shards,json=extraShards" json:"extra_shards,omitempty"`
 	// operation is absent unless one is running.
-	Operation     *DatabaseOperation `protobuf:"bytes,21,opt,name=operation" json:"operation,omitempty"`
+	Operation *DatabaseOperation `protobuf:"bytes,21,opt,name=operation" json:"operation,omitempty"`
+	// move is present while a workflow moves the database.
+	Move          *DatabaseMove `protobuf:"bytes,22,opt,name=move" json:"move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1329,6 +1331,67 @@ func (x *Database) GetOperation() *DatabaseOperation {
 	return nil
 }
 
+func (x *Database) GetMove() *DatabaseMove {
+	if x != nil {
+		return x.Move
+	}
+	return nil
+}
+
+// DatabaseMove tells gateways which DDL they may run. It counts only while its workflow is open.
+type DatabaseMove struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Workflow *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	// holds_ddl is true during a cutover.
+	HoldsDdl      *bool `protobuf:"varint,2,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseMove) Reset() {
+	*x = DatabaseMove{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseMove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseMove) ProtoMessage() {}
+
+func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseMove.ProtoReflect.Descriptor instead.
+func (*DatabaseMove) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *DatabaseMove) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *DatabaseMove) GetHoldsDdl() bool {
+	if x != nil && x.HoldsDdl != nil {
+		return *x.HoldsDdl
+	}
+	return false
+}
+
 // DatabaseOption is an option of CREATE DATABASE.
 type DatabaseOption struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1341,7 +1404,7 @@ type DatabaseOption struct {
 
 func (x *DatabaseOption) Reset() {
 	*x = DatabaseOption{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1416,7 @@ func (x *DatabaseOption) String() string {
 func (*DatabaseOption) ProtoMessage() {}
 
 func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1429,7 @@ func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
 func (*DatabaseOption) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DatabaseOption) GetName() string {
@@ -1402,7 +1465,7 @@ type DatabaseOperation struct {
 
 func (x *DatabaseOperation) Reset() {
 	*x = DatabaseOperation{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1477,7 @@ func (x *DatabaseOperation) String() string {
 func (*DatabaseOperation) ProtoMessage() {}
 
 func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1490,7 @@ func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
 func (*DatabaseOperation) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DatabaseOperation) GetId() uint64 {
@@ -1498,7 +1561,7 @@ type DatabaseReport struct {
 
 func (x *DatabaseReport) Reset() {
 	*x = DatabaseReport{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1573,7 @@ func (x *DatabaseReport) String() string {
 func (*DatabaseReport) ProtoMessage() {}
 
 func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1586,7 @@ func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
 func (*DatabaseReport) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DatabaseReport) GetDone() []string {
@@ -1575,7 +1638,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1650,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1663,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VSchema) GetJson() string {
@@ -1634,7 +1697,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1709,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1722,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -1681,7 +1744,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1756,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1769,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *User) GetName() string {
@@ -1750,7 +1813,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1825,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1838,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Account) GetHost() string {
@@ -1866,7 +1929,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +1941,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +1954,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -1937,7 +2000,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2012,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2025,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2010,7 +2073,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2085,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2098,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2103,7 +2166,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2115,7 +2178,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2128,7 +2191,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Lease) GetAlias() string {
@@ -2174,7 +2237,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2249,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2262,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -2295,7 +2358,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arelease\x18\x10 \x01(\tR\arelease\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xc7\x03\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xfa\x03\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
@@ -2310,7 +2373,11 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12!\n" +
 	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
-	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\":\n" +
+	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\x121\n" +
+	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"G\n" +
+	"\fDatabaseMove\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1b\n" +
+	"\tholds_ddl\x18\x02 \x01(\bR\bholdsDdl\":\n" +
 	"\x0eDatabaseOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\"\xd5\x02\n" +
@@ -2445,7 +2512,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -2464,58 +2531,60 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*Tablet)(nil),                // 14: pelorus.topo.v1.Tablet
 	(*TabletLocator)(nil),         // 15: pelorus.topo.v1.TabletLocator
 	(*Database)(nil),              // 16: pelorus.topo.v1.Database
-	(*DatabaseOption)(nil),        // 17: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 18: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 19: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 20: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 21: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 22: pelorus.topo.v1.User
-	(*Account)(nil),               // 23: pelorus.topo.v1.Account
-	(*Password)(nil),              // 24: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 25: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 26: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 27: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 28: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 31: pelorus.error.v1.Error
+	(*DatabaseMove)(nil),          // 17: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 18: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 19: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 20: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 21: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 22: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 23: pelorus.topo.v1.User
+	(*Account)(nil),               // 24: pelorus.topo.v1.Account
+	(*Password)(nil),              // 25: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 26: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 27: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 28: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 29: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 32: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	29, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	30, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
 	8,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	30, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	29, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	29, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	31, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	30, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	30, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	12, // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	11, // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	10, // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	13, // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	29, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	30, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	28, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	29, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
 	4,  // 14: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	3,  // 15: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	29, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	18, // 17: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	5,  // 18: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	6,  // 19: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	17, // 20: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	19, // 21: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	31, // 22: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	31, // 23: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	29, // 24: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	23, // 25: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	24, // 26: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	25, // 27: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	29, // 28: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 29: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	30, // [30:30] is the sub-list for method output_type
-	30, // [30:30] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	30, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	19, // 17: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	17, // 18: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	5,  // 19: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	6,  // 20: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	18, // 21: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	20, // 22: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	32, // 23: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	32, // 24: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	30, // 25: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	24, // 26: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	25, // 27: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	26, // 28: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	30, // 29: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 30: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	31, // [31:31] is the sub-list for method output_type
+	31, // [31:31] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -2529,7 +2598,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
@@ -99,6 +100,7 @@ func newOrchestrator(
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
+	o.movements.Workflows = o.workflows
 	o.indexes = indexes.Supervisor{
 		Deps: indexes.Deps{Deps: o.movements.Deps, DBA: n.accounts.DBA}, Workflows: o.workflows,
 		Name: n.name, Owns: o.member.Owns, Log: log,
@@ -141,6 +143,9 @@ func workflowKinds(
 		materialize.Kinds(movementDeps),
 		movetables.Kinds(movetables.Deps{
 			Deps: movementDeps, Trusted: trusted, VSchema: compiled,
+		}),
+		movedatabase.Kinds(movedatabase.Deps{
+			Deps: movementDeps, Trusted: trusted, Fence: schemas.Fence(), ReadCatalog: schemas.ReadCatalog,
 		}),
 		onlineddl.Kinds(onlineddl.Deps{
 			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckMigration,

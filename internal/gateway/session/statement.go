@@ -165,6 +165,9 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.awaitCutovers(st); err != nil {
 		return s.fail(err)
 	}
+	if err := s.awaitDatabaseMove(st); err != nil {
+		return s.fail(err)
+	}
 
 	// Run.
 	if st.local {

@@ -249,7 +249,7 @@ func (a TableAdapter) admit(
 }
 
 // checkUnclaimed rejects a new table that another workflow uses or whose name is taken on a target.
-// On a shard that is not serving, an empty table does not count.
+// On a shard that does not serve the table, an empty one does not count.
 func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshardv1.MovedTable) error {
 	m := s.Movement
 	all, err := a.Job.Topo.Movements(ctx)
@@ -267,7 +267,7 @@ func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshar
 	}
 	for at, e := range m.GetTargets() {
 		taken, err := applier.TableExists(ctx, s.Targets[at], e.GetDatabase(), t.GetName())
-		if taken && move.Reshards(m) {
+		if taken && movesWholeDatabases(m) {
 			var rows [][]client.Value
 			_, rows, err = s.Targets[at].QueryAll(ctx,
 				"SELECT 1 FROM "+value.Ident(e.GetDatabase())+"."+value.Ident(t.GetName())+" LIMIT 1")

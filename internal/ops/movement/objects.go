@@ -41,7 +41,7 @@ type objectPlan struct {
 	stored.Selection
 }
 
-func (j *Job) readObjects(
+func (j *Job) readAllObjects(
 	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd,
 ) (*tabletv1.ReadObjectsResponse, error) {
 	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
@@ -68,7 +68,7 @@ func (j *Job) planObjects(ctx context.Context, m *reshardv1.Movement) (*objectPl
 func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 	return stored.Scope{
 		From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[0].GetDatabase(), Tables: TableNames(m),
-		Everything: move.Reshards(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
+		Everything: movesWholeDatabases(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -52,6 +54,8 @@ type Supervisor struct {
 	Name string
 	Owns func(workflow string) bool
 	Log  *slog.Logger
+	// Workflows starts the operations of an Advancer.
+	Workflows *run.Runner
 }
 
 // Run supervises the movements until ctx is done.
@@ -114,6 +118,9 @@ func (s Supervisor) check(ctx context.Context, id string, allowance time.Duratio
 	if m == nil || err != nil {
 		return false, err
 	}
+	if started, err := s.advance(ctx, j, m); started || err != nil {
+		return false, err
+	}
 	// Operations wait for the lock, so take it only if there is work.
 	if len(m.GetObstacles()) == 0 && !j.hasSuspendedTables(ctx, m) {
 		if outdated, err := j.Adapter.Outdated(ctx, m); err != nil || !outdated {
@@ -132,6 +139,36 @@ func (s Supervisor) check(ctx context.Context, id string, allowance time.Duratio
 		return false, err
 	}
 	return len(m.GetObstacles()) > 0, j.Adapter.Adapt(ctx, []topo.Cmp{lock.Cmp()})
+}
+
+// Advancer is a TrafficSwitcher whose workflow goes on without an operator.
+type Advancer interface {
+	// NextOperation returns the operation that is due in an idle workflow, or "".
+	NextOperation(m *reshardv1.Movement) (name string, args proto.Message)
+}
+
+// advance starts the next operation of an Advancer.
+func (s Supervisor) advance(ctx context.Context, j *Job, m *reshardv1.Movement) (started bool, _ error) {
+	advancer, ok := j.Switcher.(Advancer)
+	if !ok {
+		return false, nil
+	}
+	name, args := advancer.NextOperation(m)
+	if name == "" || name == Switch && j.isCopying(ctx, m) {
+		return false, nil
+	}
+	_, err := s.Workflows.Operate(ctx, j.ID, name, args, s.Name, 0)
+	return err == nil, err
+}
+
+// isCopying reports whether a stream may still have rows to copy.
+func (j *Job) isCopying(ctx context.Context, m *reshardv1.Movement) bool {
+	statuses, _ := j.streamStatuses(ctx, m) // the errors are reported as the workflow's condition
+	// A suspended table may wait for an operator. The switch then fails, and says why.
+	isRunning := func(r *tabletv1.TableRecopy) bool { return !r.GetSuspended() }
+	return slices.ContainsFunc(statuses, func(s *tabletv1.StreamStatus) bool {
+		return !s.GetCopied() || s.GetError() != "" || slices.ContainsFunc(s.GetRecopies().GetList(), isRunning)
+	})
 }
 
 // idleJob returns a job for a workflow, or nil if it is not idle or its kind does not adapt.

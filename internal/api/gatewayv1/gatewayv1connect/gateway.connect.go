@@ -42,6 +42,9 @@ const (
 	// InsightServiceGetTrafficProcedure is the fully-qualified name of the InsightService's GetTraffic
 	// RPC.
 	InsightServiceGetTrafficProcedure = "/pelorus.gateway.v1.InsightService/GetTraffic"
+	// InsightServiceGetDatabaseLoadsProcedure is the fully-qualified name of the InsightService's
+	// GetDatabaseLoads RPC.
+	InsightServiceGetDatabaseLoadsProcedure = "/pelorus.gateway.v1.InsightService/GetDatabaseLoads"
 	// InsightServiceGetSlowQueriesProcedure is the fully-qualified name of the InsightService's
 	// GetSlowQueries RPC.
 	InsightServiceGetSlowQueriesProcedure = "/pelorus.gateway.v1.InsightService/GetSlowQueries"
@@ -56,6 +59,7 @@ const (
 type InsightServiceClient interface {
 	GetDigests(context.Context, *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error)
 	GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error)
+	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
 	GetRuleCounts(context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest]) (*connect.Response[gatewayv1.GetRuleCountsResponse], error)
 	Explain(context.Context, *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error)
@@ -84,6 +88,12 @@ func NewInsightServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(insightServiceMethods.ByName("GetTraffic")),
 			connect.WithClientOptions(opts...),
 		),
+		getDatabaseLoads: connect.NewClient[gatewayv1.GetDatabaseLoadsRequest, gatewayv1.GetDatabaseLoadsResponse](
+			httpClient,
+			baseURL+InsightServiceGetDatabaseLoadsProcedure,
+			connect.WithSchema(insightServiceMethods.ByName("GetDatabaseLoads")),
+			connect.WithClientOptions(opts...),
+		),
 		getSlowQueries: connect.NewClient[gatewayv1.GetSlowQueriesRequest, gatewayv1.GetSlowQueriesResponse](
 			httpClient,
 			baseURL+InsightServiceGetSlowQueriesProcedure,
@@ -107,11 +117,12 @@ func NewInsightServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 
 // insightServiceClient implements InsightServiceClient.
 type insightServiceClient struct {
-	getDigests     *connect.Client[gatewayv1.GetDigestsRequest, gatewayv1.GetDigestsResponse]
-	getTraffic     *connect.Client[gatewayv1.GetTrafficRequest, gatewayv1.GetTrafficResponse]
-	getSlowQueries *connect.Client[gatewayv1.GetSlowQueriesRequest, gatewayv1.GetSlowQueriesResponse]
-	getRuleCounts  *connect.Client[gatewayv1.GetRuleCountsRequest, gatewayv1.GetRuleCountsResponse]
-	explain        *connect.Client[gatewayv1.ExplainRequest, gatewayv1.ExplainResponse]
+	getDigests       *connect.Client[gatewayv1.GetDigestsRequest, gatewayv1.GetDigestsResponse]
+	getTraffic       *connect.Client[gatewayv1.GetTrafficRequest, gatewayv1.GetTrafficResponse]
+	getDatabaseLoads *connect.Client[gatewayv1.GetDatabaseLoadsRequest, gatewayv1.GetDatabaseLoadsResponse]
+	getSlowQueries   *connect.Client[gatewayv1.GetSlowQueriesRequest, gatewayv1.GetSlowQueriesResponse]
+	getRuleCounts    *connect.Client[gatewayv1.GetRuleCountsRequest, gatewayv1.GetRuleCountsResponse]
+	explain          *connect.Client[gatewayv1.ExplainRequest, gatewayv1.ExplainResponse]
 }
 
 // GetDigests calls pelorus.gateway.v1.InsightService.GetDigests.
@@ -122,6 +133,11 @@ func (c *insightServiceClient) GetDigests(ctx context.Context, req *connect.Requ
 // GetTraffic calls pelorus.gateway.v1.InsightService.GetTraffic.
 func (c *insightServiceClient) GetTraffic(ctx context.Context, req *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error) {
 	return c.getTraffic.CallUnary(ctx, req)
+}
+
+// GetDatabaseLoads calls pelorus.gateway.v1.InsightService.GetDatabaseLoads.
+func (c *insightServiceClient) GetDatabaseLoads(ctx context.Context, req *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error) {
+	return c.getDatabaseLoads.CallUnary(ctx, req)
 }
 
 // GetSlowQueries calls pelorus.gateway.v1.InsightService.GetSlowQueries.
@@ -143,6 +159,7 @@ func (c *insightServiceClient) Explain(ctx context.Context, req *connect.Request
 type InsightServiceHandler interface {
 	GetDigests(context.Context, *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error)
 	GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error)
+	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
 	GetRuleCounts(context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest]) (*connect.Response[gatewayv1.GetRuleCountsResponse], error)
 	Explain(context.Context, *connect.Request[gatewayv1.ExplainRequest]) (*connect.Response[gatewayv1.ExplainResponse], error)
@@ -165,6 +182,12 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 		InsightServiceGetTrafficProcedure,
 		svc.GetTraffic,
 		connect.WithSchema(insightServiceMethods.ByName("GetTraffic")),
+		connect.WithHandlerOptions(opts...),
+	)
+	insightServiceGetDatabaseLoadsHandler := connect.NewUnaryHandler(
+		InsightServiceGetDatabaseLoadsProcedure,
+		svc.GetDatabaseLoads,
+		connect.WithSchema(insightServiceMethods.ByName("GetDatabaseLoads")),
 		connect.WithHandlerOptions(opts...),
 	)
 	insightServiceGetSlowQueriesHandler := connect.NewUnaryHandler(
@@ -191,6 +214,8 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 			insightServiceGetDigestsHandler.ServeHTTP(w, r)
 		case InsightServiceGetTrafficProcedure:
 			insightServiceGetTrafficHandler.ServeHTTP(w, r)
+		case InsightServiceGetDatabaseLoadsProcedure:
+			insightServiceGetDatabaseLoadsHandler.ServeHTTP(w, r)
 		case InsightServiceGetSlowQueriesProcedure:
 			insightServiceGetSlowQueriesHandler.ServeHTTP(w, r)
 		case InsightServiceGetRuleCountsProcedure:
@@ -212,6 +237,10 @@ func (UnimplementedInsightServiceHandler) GetDigests(context.Context, *connect.R
 
 func (UnimplementedInsightServiceHandler) GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetTraffic is not implemented"))
+}
+
+func (UnimplementedInsightServiceHandler) GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetDatabaseLoads is not implemented"))
 }
 
 func (UnimplementedInsightServiceHandler) GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error) {

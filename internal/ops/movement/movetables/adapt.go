@@ -109,18 +109,7 @@ func (j *job) RouteToSources(ctx context.Context, m *reshardv1.Movement, dropped
 	})
 }
 
-// Protect implements movement.TableRules. After the first cutover, the tables that are not serving
-// have write blocks.
+// Protect implements movement.TableRules.
 func (j *job) Protect(ctx context.Context, m *reshardv1.Movement, target int, table string) error {
-	if m.GetGeneration() == 1 {
-		return nil
-	}
-	e := m.GetTargets()[target]
-	p, err := movement.FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
-	if err != nil {
-		return err
-	}
-	return j.eachTable(ctx, p, []string{table}, 1, func(ctx context.Context, conn *client.Conn, name string) error {
-		return j.blockTable(ctx, conn, e.GetDatabase(), name)
-	})
+	return j.blocker().Protect(ctx, m, target, table)
 }

@@ -6,40 +6,19 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/applier"
-	"github.com/pelorusdb/pelorus/internal/move/blockers"
-	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-)
-
-const (
-	// drainTimeout is how long an open transaction may run before its connection is killed.
-	drainTimeout = blockers.MinAge
-	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once.
-	// Concurrent DDL statements share disk flushes.
-	maxConcurrentTables = 16
-	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a
-	// table. resumeWritesTimeout limits the wait for unreachable sources, as in package movement.
-	perTableTimeout, resumeWritesTimeout = 80 * time.Millisecond, time.Second
-	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the
-	// tables are blocked.
-	crossShardCommitTimeout = 2 * time.Second
 )
 
 // tabletTypes maps tablet types to their names in routing rules.
@@ -189,11 +168,7 @@ func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil {
 		return err
 	}
-	err = j.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			return j.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), movement.TableNames(m), false)
-		})
-	if err != nil {
+	if err := j.blocker().UnblockTargets(ctx, w, m); err != nil {
 		return err
 	}
 	switch keep, cancels, err := j.keepsRules(w); {
@@ -302,22 +277,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	if err != nil {
 		return err
 	}
-	err = j.Each(ctx, w, m.GetSources(), "block writes to these tables",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			if err := j.blockTables(ctx, w, p, m.GetSources()[at].GetDatabase(), movement.TableNames(m)); err != nil {
-				return err
-			}
-			// The replay of a cross-shard commit bypasses the block, so it must precede the final
-			// position.
-			if err := applier.WaitForCrossShardCommits(ctx, conn, w.Stretch(crossShardCommitTimeout)); err != nil {
-				return err
-			}
-			position, err := tailer.Position(ctx, conn)
-			if err != nil {
-				return err
-			}
-			return movement.RecordFinalPosition(w, p.Shard.GetName(), position.String())
-		})
+	err = j.blocker().Block(ctx, w, m)
 	if err != nil || w.Dry() {
 		return err
 	}
@@ -325,132 +285,17 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	return j.advanceSequences(ctx, w, m, sequences, true)
 }
 
-// blockTables blocks writes to tables on one server.
-func (j *job) blockTables(
-	ctx context.Context, w *run.Work, p *movement.Primary, database string, names []string,
-) error {
-	// On an overloaded server the sessions slow each other down, and those of tables with a foreign
-	// key time out on each other's locks. Each further attempt therefore uses a quarter of them.
-	concurrency := max(1, maxConcurrentTables>>(2*(w.Attempt()-1)))
-	d := &drain{job: j, primary: p, database: database, tables: names, concurrency: concurrency}
-	return d.explain(ctx, d.run(ctx, func(ctx context.Context, conn *client.Conn, name string) error {
-		defer w.Progress()
-		return j.blockTable(ctx, conn, database, name)
-	}))
-}
-
-// eachTable calls fn for tables of a server concurrently, each in its own session.
-func (j *job) eachTable(
-	ctx context.Context, p *movement.Primary, names []string, concurrency int,
-	fn func(ctx context.Context, conn *client.Conn, name string) error,
-) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(concurrency)
-	for _, name := range names {
-		g.Go(func() error {
-			conn, err := movement.Dial(ctx, p.Tablet, j.Login)
-			if err != nil {
-				return err
-			}
-			defer conn.Close()
-			return fn(ctx, conn, name)
-		})
-	}
-	return g.Wait()
-}
-
-// lockTable locks a table exclusively until the session ends.
-func (j *job) lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
-	// If this host disappears, the server holds the lock until wait_timeout expires. The session is
-	// idle while its owner checks the workflow's lock.
-	idleSeconds := int(j.Topo.Allow(5*time.Second, 2).Seconds())
-	for _, sql := range []string{
-		fmt.Sprintf("SET SESSION lock_wait_timeout = 2, wait_timeout = %d", idleSeconds),
-		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE",
-	} {
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return fmt.Errorf("lock table %s: %w", name, err)
-		}
-	}
-	return nil
-}
-
-// blockTable blocks writes to one table. It takes the table lock once for all triggers.
-func (j *job) blockTable(ctx context.Context, conn *client.Conn, database, name string) error {
-	if err := j.lockTable(ctx, conn, database, name); err != nil {
-		return err
-	}
-	unblockSQL := move.UnblockWritesSQL(database, name)
-	for i, sql := range move.BlockWritesSQL(database, name, j.deps.Trusted...) {
-		_, err := conn.Exec(ctx, sql)
-		if errno.Is(err, errno.TriggerExists) {
-			// Recreate the trigger to reset its age, because agents remove old write blocks.
-			if _, err = conn.Exec(ctx, unblockSQL[i]); err == nil {
-				_, err = conn.Exec(ctx, sql)
-			}
-		}
-		if err != nil {
-			return fmt.Errorf("block writes to table %s: %w", name, err)
-		}
-	}
-	return nil
-}
-
-// ResumeWrites implements movement.TrafficSwitcher. Its timeout grows with the shards and tables.
+// ResumeWrites implements movement.TrafficSwitcher.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) +
-		time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables
-	ctx, cancel := j.Topo.WithTimeout(context.WithoutCancel(ctx), timeout,
-		movement.ResumeRequests+len(m.GetTables())/maxConcurrentTables)
-	defer cancel()
-	return j.unblockSources(ctx, w, m)
+	return j.blocker().Resume(ctx, w, m)
 }
 
 // WaitWritable implements movement.TrafficSwitcher. It removes write blocks that an earlier cutover
 // left on the newly serving tables.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.unblockSources(ctx, w, m)
+	return j.blocker().UnblockSources(ctx, w, m)
 }
 
-func (j *job) unblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			return movement.Await(ctx, func() error {
-				return j.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m), true)
-			})
-		})
-}
-
-// unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions
-// that delay it.
-func (j *job) unblockTables(
-	ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn, database string,
-	names []string, urgent bool,
-) error {
-	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
-	if err != nil {
-		return err
-	}
-	var blocked []string
-	for _, r := range rows {
-		if r[0].String() == database && slices.Contains(names, r[1].String()) {
-			blocked = append(blocked, r[1].String())
-		}
-	}
-	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
-		if err := j.lockTable(ctx, conn, database, name); err != nil {
-			return err
-		}
-		if err := j.CheckOwnership(ctx, w); err != nil { // a later owner must wait for this lock to block the table
-			return err
-		}
-		return applier.UnblockWrites(ctx, conn, database, name)
-	}
-	if !urgent {
-		return j.eachTable(ctx, p, blocked, maxConcurrentTables, unblock)
-	}
-	d := &drain{
-		job: j, primary: p, database: database, tables: blocked, concurrency: maxConcurrentTables, killSuspects: true,
-	}
-	return d.run(ctx, unblock)
+func (j *job) blocker() writeblock.Blocker {
+	return writeblock.Blocker{Job: j.Job, Trusted: j.deps.Trusted}
 }

@@ -224,15 +224,7 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 func (j *job) checkDependents(
 	ctx context.Context, p *movement.Primary, database string, names []string, skip func(object []string) bool,
 ) error {
-	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
-		"information_schema.views" +
-		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +
-		"information_schema.routines" +
-		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
-		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM " +
-		"information_schema.triggers WHERE trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%'"
-	rows, err := j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all +
-		") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') ORDER BY 1, 2, 3")
+	rows, err := j.ObjectsNaming(ctx, p, database)
 	if err != nil {
 		return err
 	}

@@ -5,15 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -42,7 +41,11 @@ func (j *job) advanceSequences(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, list []sequenceTable, execute bool,
 ) error {
 	if execute {
-		if err := j.advanceAutoIncrements(ctx, w, m, list); err != nil {
+		var names []string
+		for _, t := range list {
+			names = append(names, t.name)
+		}
+		if err := j.blocker().AdvanceAutoIncrements(ctx, w, m, names); err != nil {
 			return err
 		}
 	}
@@ -142,7 +145,7 @@ func (j *job) readMaxIDs(
 	return j.Each(ctx, w, m.GetSources(), "read the highest IDs",
 		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
 			database := m.GetSources()[at].GetDatabase()
-			last, err := lastAutoIncrements(ctx, conn, database, movement.TableNames(m))
+			last, err := writeblock.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {
 				return err
 			}
@@ -169,94 +172,5 @@ func (j *job) readMaxIDs(
 				mu.Unlock()
 			}
 			return nil
-		})
-}
-
-// lastAutoIncrements returns the last AUTO_INCREMENT value assigned in each of the given tables
-// that has one.
-func lastAutoIncrements(
-	ctx context.Context, conn *client.Conn, database string, names []string,
-) (map[string]uint64, error) {
-	if len(names) == 0 {
-		return map[string]uint64{}, nil
-	}
-	list := make([]string, len(names))
-	for i, n := range names {
-		list[i] = value.String(n)
-	}
-	// By default MySQL 8 caches these statistics for a day.
-	if _, err := conn.Exec(ctx,
-		"SET SESSION group_concat_max_len = 1024 /*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
-		return nil, err
-	}
-	_, rows, err := conn.QueryAll(ctx,
-		"SELECT table_name, auto_increment - 1 FROM information_schema.tables WHERE table_schema = "+
-			value.String(database)+" AND table_name IN ("+strings.Join(list, ", ")+") AND auto_increment > 0")
-	out := make(map[string]uint64, len(rows))
-	for _, r := range rows {
-		if out[r[0].String()], err = strconv.ParseUint(r[1].String(), 10, 64); err != nil {
-			return nil, fmt.Errorf("parse AUTO_INCREMENT of table %s: %w", r[0], err)
-		}
-	}
-	return out, err
-}
-
-// advanceAutoIncrements raises the AUTO_INCREMENT counters on the targets past those on the
-// sources. It alters only the tables that are behind. Most are not, because they have received
-// every row.
-func (j *job) advanceAutoIncrements(
-	ctx context.Context, w *run.Work, m *reshardv1.Movement, list []sequenceTable,
-) error {
-	var mu sync.Mutex
-	last := map[string]uint64{}
-	err := j.Each(ctx, w, m.GetSources(), "read AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
-			all, err := lastAutoIncrements(ctx, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m))
-			mu.Lock()
-			defer mu.Unlock()
-			for name, n := range all {
-				last[name] = max(last[name], n)
-			}
-			return err
-		})
-	if err != nil {
-		return err
-	}
-	for _, c := range list { // these use a sequence
-		delete(last, c.name)
-	}
-	return j.Each(ctx, w, m.GetTargets(), "advance AUTO_INCREMENT counters",
-		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			database := m.GetTargets()[at].GetDatabase()
-			// A gateway's counter has not seen the rows that the streams have written.
-			if err := autoinc.Restart(ctx, conn, database, last); err != nil {
-				return fmt.Errorf("restart the gateways' counters: %w", err)
-			}
-			current, err := lastAutoIncrements(ctx, conn, database, movement.TableNames(m))
-			if err != nil {
-				return err
-			}
-			behind := slices.DeleteFunc(movement.TableNames(m), func(name string) bool {
-				n, hasAutoInc := current[name]
-				return !hasAutoInc || n >= last[name]
-			})
-			if len(behind) == 0 {
-				return nil
-			}
-			return j.eachTable(ctx, p, behind, maxConcurrentTables,
-				func(ctx context.Context, conn *client.Conn, name string) error {
-					defer w.Progress()
-					// A session that waits for the metadata lock blocks all other users of the
-					// table, so keep the wait short.
-					for _, sql := range []string{
-						"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
-							value.Ident(database), value.Ident(name), last[name]+1),
-					} {
-						if _, err := conn.Exec(ctx, sql); err != nil {
-							return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", name, err)
-						}
-					}
-					return nil
-				})
 		})
 }

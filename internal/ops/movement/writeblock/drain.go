@@ -1,4 +1,4 @@
-package movetables
+package writeblock
 
 import (
 	"context"
@@ -21,7 +21,7 @@ const maxListedTables = 4
 // drain runs an action that needs exclusive locks on tables of one server. It kills the connections
 // that are known to hold one of the tables for longer than drainTimeout.
 type drain struct {
-	*job
+	Blocker
 	primary  *movement.Primary
 	database string
 	tables   []string
@@ -69,7 +69,7 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 	if d.killSuspects {
 		suspectDatabase = d.database
 	}
-	d.sessions = blockers.Kill(ctx, d.query, sessions, suspectDatabase, d.deps.Trusted)
+	d.sessions = blockers.Kill(ctx, d.query, sessions, suspectDatabase, d.Trusted)
 	if err := <-done; err != nil {
 		return errors.Join(err, findErr)
 	}

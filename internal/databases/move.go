@@ -1,0 +1,95 @@
+package databases
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// IsMoving reports whether the workflow in a record's move may be open. A restore keeps the record
+// but not the workflow.
+func IsMoving(ctx context.Context, t *topo.Topo, rec *topov1.Database) bool {
+	if rec.GetMove() == nil {
+		return false
+	}
+	var holder string
+	err := step(ctx, t, func(ctx context.Context) (err error) {
+		holder, err = t.ClaimHolder(ctx, topo.HomeClaim(rec.GetName()))
+		return err
+	})
+	return err != nil || holder != ""
+}
+
+// ChangedBy returns the databases whose definitions or rows a DDL statement changes. unqualified is
+// the database of names without one.
+func ChangedBy(x *parse.DDLStmt, unqualified string) (names []string) {
+	if x == nil || x.Temporary || slices.Contains([]string{"ANALYZE", "CHECK", "CHECKSUM"}, x.Verb) {
+		return nil
+	}
+	if x.Object == "DATABASE" {
+		if len(x.Tables) == 0 {
+			return []string{unqualified}
+		}
+		return []string{x.Tables[0].Name.Name}
+	}
+	for _, t := range append([]parse.TableName{x.Name}, x.Tables...) {
+		// The table of a trigger is in the trigger's database.
+		name := cmp.Or(t.Schema.Name, x.Name.Schema.Name, unqualified)
+		if t.Name.Name != "" && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// CheckDDLDuringMove returns errcode.DatabaseMoving if a statement cannot run until the move of a
+// database has ended, and errcode.DatabaseSwitching if it must wait for the cutover. The statement
+// must be one that changes the database.
+func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDLStmt) error {
+	move := rec.GetMove()
+	if move == nil || db == nil {
+		return nil
+	}
+	// The stream applies the DDL of a compact database, which only its home runs.
+	if db.Sharded {
+		if object := movedObject(db, x); object != "" {
+			return errcode.New(errcode.DatabaseMoving, object, db.Name, move.GetWorkflow())
+		}
+	}
+	if move.GetHoldsDdl() {
+		return errcode.New(errcode.DatabaseSwitching, db.Name, move.GetWorkflow())
+	}
+	return nil
+}
+
+// movedObject describes what a statement changes of the part of a spread database that moves, or
+// returns "".
+func movedObject(db *vschema.Database, x *parse.DDLStmt) string {
+	isNewTable := x.Verb == "CREATE" && x.Object == "TABLE" && !x.OrReplace
+	switch {
+	case x.Object == "TRIGGER" && x.Verb == "DROP": // it does not name its table
+		return "trigger " + x.Name.Name.Name
+	case isNewTable, !slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object):
+		return ""
+	}
+	for i, t := range x.Tables {
+		isNewName := x.Verb == "RENAME" && i%2 == 1 || x.Verb == "ALTER" && i > 0
+		isElsewhere := t.Schema.Name != "" && t.Schema.Name != db.Name
+		if !isNewName && !isElsewhere && FollowsHome(db.Document(), t.Name.Name) {
+			return "table " + t.Name.Name
+		}
+	}
+	return ""
+}
+
+// FollowsHome reports whether a table of a spread database has its rows on the home shard, wherever
+// that is.
+func FollowsHome(doc *vschema.Document, table string) bool {
+	return doc.Placement(table) == vschema.Unsharded && doc.Tables[table].Pinned == ""
+}

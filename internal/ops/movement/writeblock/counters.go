@@ -1,0 +1,107 @@
+package writeblock
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// currentStatisticsSQL is needed because MySQL 8 caches the statistics of tables for a day.
+const currentStatisticsSQL = "SET SESSION group_concat_max_len = 1024 /*!80003 , information_schema_stats_expiry = 0 */"
+
+// LastAutoIncrements returns the last AUTO_INCREMENT value assigned in each of the given tables
+// that has one.
+func LastAutoIncrements(
+	ctx context.Context, conn *client.Conn, database string, names []string,
+) (map[string]uint64, error) {
+	if len(names) == 0 {
+		return map[string]uint64{}, nil
+	}
+	list := make([]string, len(names))
+	for i, n := range names {
+		list[i] = value.String(n)
+	}
+	if _, err := conn.Exec(ctx, currentStatisticsSQL); err != nil {
+		return nil, err
+	}
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT table_name, auto_increment - 1 FROM information_schema.tables WHERE table_schema = "+
+			value.String(database)+" AND table_name IN ("+strings.Join(list, ", ")+") AND auto_increment > 0")
+	out := make(map[string]uint64, len(rows))
+	for _, r := range rows {
+		if out[r[0].String()], err = strconv.ParseUint(r[1].String(), 10, 64); err != nil {
+			return nil, fmt.Errorf("parse AUTO_INCREMENT of table %s: %w", r[0], err)
+		}
+	}
+	return out, err
+}
+
+// AdvanceAutoIncrements raises the AUTO_INCREMENT counters on the targets past those on the
+// sources. It alters only the tables that are behind. Most are not, because they have received
+// every row. It skips the tables in withSequence.
+func (b Blocker) AdvanceAutoIncrements(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, withSequence []string,
+) error {
+	var mu sync.Mutex
+	last := map[string]uint64{}
+	err := b.Each(ctx, w, m.GetSources(), "read AUTO_INCREMENT counters",
+		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
+			all, err := LastAutoIncrements(ctx, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m))
+			mu.Lock()
+			defer mu.Unlock()
+			for name, n := range all {
+				last[name] = max(last[name], n)
+			}
+			return err
+		})
+	if err != nil {
+		return err
+	}
+	for _, name := range withSequence {
+		delete(last, name)
+	}
+	return b.Each(ctx, w, m.GetTargets(), "advance AUTO_INCREMENT counters",
+		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
+			database := m.GetTargets()[at].GetDatabase()
+			// A gateway's counter has not seen the rows that the streams have written.
+			if err := autoinc.Restart(ctx, conn, database, last); err != nil {
+				return fmt.Errorf("restart the gateways' counters: %w", err)
+			}
+			current, err := LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
+			if err != nil {
+				return err
+			}
+			behind := slices.DeleteFunc(movement.TableNames(m), func(name string) bool {
+				n, hasAutoInc := current[name]
+				return !hasAutoInc || n >= last[name]
+			})
+			if len(behind) == 0 {
+				return nil
+			}
+			return b.eachTable(ctx, p, behind, maxConcurrentTables,
+				func(ctx context.Context, conn *client.Conn, name string) error {
+					defer w.Progress()
+					// A session that waits for the metadata lock blocks all other users of the
+					// table, so keep the wait short.
+					for _, sql := range []string{
+						"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
+							value.Ident(database), value.Ident(name), last[name]+1),
+					} {
+						if _, err := conn.Exec(ctx, sql); err != nil {
+							return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", name, err)
+						}
+					}
+					return nil
+				})
+		})
+}
