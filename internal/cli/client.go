@@ -11,6 +11,7 @@ import (
 type controlClient struct {
 	Cluster   controlv1connect.ClusterServiceClient
 	Keyspaces controlv1connect.KeyspaceServiceClient
+	Databases controlv1connect.DatabaseServiceClient
 	Shards    controlv1connect.ShardServiceClient
 	Fleet     controlv1connect.FleetServiceClient
 	Users     controlv1connect.UserServiceClient
@@ -44,6 +45,7 @@ func (a *app) control() *controlClient {
 	return &controlClient{
 		Cluster:      controlv1connect.NewClusterServiceClient(h, base, apierr.Typed()),
 		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base, apierr.Typed()),
+		Databases:    controlv1connect.NewDatabaseServiceClient(h, base, apierr.Typed()),
 		Shards:       controlv1connect.NewShardServiceClient(h, base, apierr.Typed()),
 		Fleet:        controlv1connect.NewFleetServiceClient(h, base, apierr.Typed()),
 		Users:        controlv1connect.NewUserServiceClient(h, base, apierr.Typed()),

@@ -45,6 +45,10 @@ func coveredElsewhere() map[string]string {
 		"ImportTopology": "../topo/rebuild:TestInterruptedImport",
 		"ResumeTopology": "../topo/rebuild:TestInterruptedImport", // both publish a plan in the same way
 		"RestoreBackup":  ".:TestRepeatedRestore",
+		// The agents do the work of these.
+		"CreateDatabase": "../../test/e2e/databases:TestOperations",
+		"AdoptDatabase":  "../../test/e2e/databases:TestOperations",
+		"DropDatabase":   "../../test/e2e/databases:TestOperations",
 	}
 }
 
@@ -177,6 +181,7 @@ func repeatCases() []repeatCase {
 			method: "CreateMaterialize", body: `{"id":"other.w","source":"shop","query":"SELECT * FROM t","into":"t"}`,
 			setup: with(other), withoutID: exists,
 		},
+		{method: "MoveDatabase", body: `{"name":"other","to_shard":"80-"}`, setup: with(other), needsID: true},
 		{method: "BackfillLookup", body: `{"keyspace":"shop","vindex":"v"}`, needsID: true},
 		{method: "PauseReshard", body: move, setup: with(idle("reshard")), needsID: true},
 		{method: "ResumeReshard", body: move, setup: with(idle("reshard")), needsID: true},

@@ -157,6 +157,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
+	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))
 	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{s, advisor.Advisor{
 		Client: s.schemas(), Definitions: s.Agents.Definitions, Gateways: gateways,
 	}}, opts...))

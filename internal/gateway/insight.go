@@ -94,6 +94,13 @@ func (s insightService) GetTraffic(
 	return rpc.NewResponse(s.g.digests.Traffic(req.Msg.GetIntervals())), nil
 }
 
+// GetDatabaseLoads implements InsightService.
+func (s insightService) GetDatabaseLoads(
+	context.Context, *rpc.Request[gatewayv1.GetDatabaseLoadsRequest],
+) (*rpc.Response[gatewayv1.GetDatabaseLoadsResponse], error) {
+	return rpc.NewResponse(s.g.digests.DatabaseLoads()), nil
+}
+
 // GetSlowQueries implements the API.
 func (s insightService) GetSlowQueries(
 	context.Context, *rpc.Request[gatewayv1.GetSlowQueriesRequest],

@@ -52,6 +52,29 @@ func (c *Cluster) Traffic(
 	}, nil
 }
 
+// DatabaseLoads returns the load of the databases that have any, by name.
+func (c *Cluster) DatabaseLoads(
+	ctx context.Context,
+) (map[string]*controlv1.DatabaseLoad, *controlv1.GatewayCoverage, error) {
+	s, err := c.survey(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	get := gatewayv1connect.InsightServiceClient.GetDatabaseLoads
+	sums := map[string]*controlv1.DatabaseLoad{}
+	for _, res := range ask(ctx, s, get, new(gatewayv1.GetDatabaseLoadsRequest)) {
+		for _, load := range res.GetDatabases() {
+			sum := sums[load.GetDatabase()]
+			sums[load.GetDatabase()] = &controlv1.DatabaseLoad{
+				Database:              load.Database,
+				QueriesPerSecond:      new(sum.GetQueriesPerSecond() + load.GetQueriesPerSecond()),
+				QuerySecondsPerSecond: new(sum.GetQuerySecondsPerSecond() + load.GetQuerySecondsPerSecond()),
+			}
+		}
+	}
+	return sums, s.coverage(), nil
+}
+
 func mergeIntervals(responses []*gatewayv1.GetTrafficResponse, lastStart time.Time) (out []*controlv1.TrafficPoint) {
 	byStart := map[int64][]*gatewayv1.Interval{}
 	for _, res := range responses {

@@ -256,9 +256,7 @@ func (x *DatabaseTable) GetRows() uint64 {
 type ListDatabasesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// keyspace limits the list; absent means all keyspaces.
-	Keyspace *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	// fresh measures the sizes now. Otherwise they can be 30 seconds old.
-	Fresh         *bool `protobuf:"varint,2,opt,name=fresh" json:"fresh,omitempty"`
+	Keyspace      *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -298,13 +296,6 @@ func (x *ListDatabasesRequest) GetKeyspace() string {
 		return *x.Keyspace
 	}
 	return ""
-}
-
-func (x *ListDatabasesRequest) GetFresh() bool {
-	if x != nil && x.Fresh != nil {
-		return *x.Fresh
-	}
-	return false
 }
 
 type ListDatabasesResponse struct {
@@ -1049,10 +1040,9 @@ const file_pelorus_control_v1_database_proto_rawDesc = "" +
 	"\tplacement\x18\x02 \x01(\tR\tplacement\x12\x18\n" +
 	"\acolumns\x18\x03 \x03(\tR\acolumns\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04rows\x18\x05 \x01(\x04R\x04rows\"H\n" +
+	"\x04rows\x18\x05 \x01(\x04R\x04rows\"2\n" +
 	"\x14ListDatabasesRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05fresh\x18\x02 \x01(\bR\x05fresh\"\x9b\x01\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\x9b\x01\n" +
 	"\x15ListDatabasesResponse\x12A\n" +
 	"\tdatabases\x18\x01 \x03(\v2#.pelorus.control.v1.DatabaseSummaryR\tdatabases\x12?\n" +
 	"\bgateways\x18\x02 \x01(\v2#.pelorus.control.v1.GatewayCoverageR\bgateways\"(\n" +

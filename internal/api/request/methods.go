@@ -28,7 +28,8 @@ const (
 // ClassOf returns the class of a method, given by its name without the service.
 func ClassOf(method string) Class {
 	switch method {
-	case "DiffSchema", "ExplainQuery", "ExportTopology", "FindOrphans", "FindTransactions", "GetClusterMap",
+	case "GetDatabase", "ListDatabases",
+		"DiffSchema", "ExplainQuery", "ExportTopology", "FindOrphans", "FindTransactions", "GetClusterMap",
 		"GetKeyspace", "GetLagHistory", "GetMigration", "GetPolicy", "GetRecovery", "GetReshard", "GetRoutingRules",
 		"GetSchema", "GetSession", "GetShard", "GetSizes", "GetStatus", "GetTablet", "GetTabletStatus", "GetTraffic",
 		"GetUpgradeStatus", "GetVSchema", "GetVersion", "GetWorkflow", "ListBackups", "ListConnections",
@@ -39,15 +40,17 @@ func ClassOf(method string) Class {
 	case "AcknowledgeRecovery", "ApplyRoutingRules", "ApplyVSchema", "ChangeGrants", "CreateKeyspace", "CreateShard",
 		"DeleteUser", "DiscardTransaction", "FinalizeUpgrade", "ImportTopology", "PauseMigration", "RenameUser",
 		"ResumeTopology", "RetryTransaction", "SetBackupSchedule", "SetMode", "SetQueryRule", "SetTabletType",
-		"SetUser", "StartTablet", "StopTablet", "UpdateKeyspace", "UpdateShard", "UpdateTablet":
+		"SetUser", "StartTablet", "StopTablet", "UpdateKeyspace", "UpdateShard", "UpdateTablet", "AdoptDatabase",
+		"CreateDatabase":
 		return Converges
-	case "DeleteKeyspace", "DeleteQueryRule", "DeleteShard", "DeleteTablet", "EndMaintenance", "KillConnections":
+	case "DeleteKeyspace", "DeleteQueryRule", "DeleteShard", "DeleteTablet", "EndMaintenance", "KillConnections",
+		"DropDatabase":
 		return Deletes
 	case "BackfillLookup", "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
 		"CompleteReshard", "CreateBackup", "CreateMaterialize", "CreateMigration", "CreateMoveTables",
 		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RebuildIndexes",
 		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic",
-		"RevertMigration", "SwitchTraffic",
+		"RevertMigration", "SwitchTraffic", "MoveDatabase",
 		"Verify", "VerifyBackup", "VerifyReshard":
 		return ChangesWorkflow
 	case "InitShard", "ReparentEmergency", "ReparentPlanned":

@@ -94,6 +94,8 @@ type stripe struct {
 	latency insight.Histogram
 	errors  uint64
 	shards  map[*discovery.Shard]uint64
+	// databases is keyed by the sessions' default databases.
+	databases map[string]databaseLoad
 }
 
 type key struct {
@@ -145,6 +147,7 @@ func New(cfg Config, reg prometheus.Registerer) *Recorder {
 	r.epoch.Store(r.started.UnixNano())
 	for i := range r.stripes {
 		r.stripes[i].entries, r.stripes[i].shards = map[key]*entry{}, map[*discovery.Shard]uint64{}
+		r.stripes[i].databases = map[string]databaseLoad{}
 	}
 	reg.MustRegister(r.durations, r.errors, r.loads, r.slow.count)
 	return r
@@ -163,6 +166,7 @@ func (r *Recorder) Record(s *Statement) {
 	e := st.entries[k]
 	if e == nil {
 		e = r.insert(st, k, at)
+		r.errors.WithLabelValues(s.label(), ByCluster.String()) // rate() needs the initial zero
 	}
 	if e.observer == nil || e.observed != s.Type {
 		e.observer, e.observed = r.durations.WithLabelValues(s.label(), s.Type.String()), s.Type
@@ -171,6 +175,7 @@ func (r *Recorder) Record(s *Statement) {
 	e.shape, e.mode = shape, s.Mode
 	e.add(s, took, at)
 	st.latency.Add(took)
+	st.databases[s.Database] = st.databases[s.Database].plus(databaseLoad{calls: 1, total: took})
 	for _, sh := range s.Shards {
 		st.shards[sh]++
 	}
@@ -206,7 +211,6 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 		delete(st.entries, victim)
 		st.evicted++
 	}
-	r.errors.WithLabelValues(validText(k.database), ByCluster.String()) // rate() needs the initial zero
 	e := &entry{first: at}
 	st.entries[k] = e
 	return e

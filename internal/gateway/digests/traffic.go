@@ -19,11 +19,22 @@ const (
 
 type shardName struct{ keyspace, shard string }
 
+// databaseLoad sums the statements of one database.
+type databaseLoad struct {
+	calls uint64
+	total time.Duration
+}
+
+func (l databaseLoad) plus(other databaseLoad) databaseLoad {
+	return databaseLoad{calls: l.calls + other.calls, total: l.total + other.total}
+}
+
 // traffic holds the completed intervals, oldest first. Its elements are immutable.
 type traffic struct {
 	mu        sync.Mutex
 	intervals []*gatewayv1.Interval
 	loads     []map[shardName]uint64
+	databases []map[string]databaseLoad
 }
 
 // Run completes a traffic interval at each multiple of insight.Step, until ctx is done.
@@ -44,6 +55,7 @@ func (r *Recorder) Run(ctx context.Context) {
 func (r *Recorder) completeInterval(start time.Time) {
 	var latency insight.Histogram
 	errs, load := uint64(0), map[shardName]uint64{}
+	databases := map[string]databaseLoad{}
 	for i := range r.stripes {
 		st := &r.stripes[i]
 		st.mu.Lock()
@@ -54,6 +66,10 @@ func (r *Recorder) completeInterval(start time.Time) {
 		}
 		st.latency, st.errors = insight.Histogram{}, 0
 		clear(st.shards)
+		for name, l := range st.databases {
+			databases[name] = databases[name].plus(l)
+		}
+		clear(st.databases)
 		st.mu.Unlock()
 	}
 	for name, n := range load {
@@ -64,6 +80,7 @@ func (r *Recorder) completeInterval(start time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.intervals, t.loads = last(append(t.intervals, in), maxIntervals), last(append(t.loads, load), loadIntervals)
+	t.databases = last(append(t.databases, databases), loadIntervals)
 }
 
 func last[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }
@@ -84,6 +101,29 @@ func (r *Recorder) Traffic(intervals uint32) *gatewayv1.GetTrafficResponse {
 		res.Shards = append(res.Shards, &controlv1.ShardLoad{
 			Keyspace: &name.keyspace, Shard: &name.shard,
 			QueriesPerSecond: new(float64(n) / (float64(len(loads)) * insight.Step.Seconds())),
+		})
+	}
+	return res
+}
+
+// DatabaseLoads implements InsightService.GetDatabaseLoads. The digests cannot supply these sums,
+// because thousands of databases have more digests than a gateway keeps.
+func (r *Recorder) DatabaseLoads() *gatewayv1.GetDatabaseLoadsResponse {
+	r.traffic.mu.Lock()
+	intervals := r.traffic.databases
+	r.traffic.mu.Unlock()
+	sums := map[string]databaseLoad{}
+	for _, interval := range intervals {
+		for name, l := range interval {
+			sums[name] = sums[name].plus(l)
+		}
+	}
+	seconds := float64(len(intervals)) * insight.Step.Seconds()
+	res := new(gatewayv1.GetDatabaseLoadsResponse)
+	for name, l := range sums {
+		res.Databases = append(res.Databases, &controlv1.DatabaseLoad{
+			Database: new(validText(name)), QueriesPerSecond: new(float64(l.calls) / seconds),
+			QuerySecondsPerSecond: new(l.total.Seconds() / seconds),
 		})
 	}
 	return res

@@ -65,6 +65,10 @@ func ControlRules() Rules {
 		operator: "Verify RebuildIndexes",
 		admin:    "CreateKeyspace UpdateKeyspace DeleteKeyspace ApplyVSchema ApplySchema",
 	}, {
+		service: "Database",
+		viewer:  "ListDatabases GetDatabase",
+		admin:   "CreateDatabase AdoptDatabase DropDatabase MoveDatabase",
+	}, {
 		service:  "Shard",
 		viewer:   "ListShards GetShard",
 		operator: "CreateShard InitShard ReparentPlanned ReparentEmergency RetryTransaction",
@@ -162,7 +166,7 @@ func AgentRules() Rules {
 func GatewayRules() Rules {
 	r := common()
 	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control, certs.Gateway),
-		"GetDigests GetTraffic GetSlowQueries GetRuleCounts Explain")
+		"GetDigests GetTraffic GetDatabaseLoads GetSlowQueries GetRuleCounts Explain")
 	r["/debug/pprof/"] = allow(certs.Admin)
 	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
 	return r

@@ -23,8 +23,8 @@ const factWasEmpty = "target_was_empty"
 func (j *job) createCopy(ctx context.Context, w *run.Work) error {
 	name, target := j.spec.GetDatabase(), []string{j.spec.GetTargetShard()}
 	return w.Act(ctx, j.spec.GetTargetShard(), "create database "+name, func(ctx context.Context) error {
-		// A restored record can list the shard although its servers lack the database. The check has
-		// shown that they do.
+		// A restored record can list the shard although its servers lack the database. The check
+		// has shown that they do.
 		if err := databases.RemoveShards(ctx, j.Topo, name, target); err != nil {
 			return err
 		}

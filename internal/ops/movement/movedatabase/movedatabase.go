@@ -32,8 +32,8 @@ const Kind = "movedatabase"
 const (
 	// maxStepAttempts limits the attempts of steps that can fail during a reparent.
 	maxStepAttempts = 6
-	// maxAutomaticSwitches limits the switches that start without an operator, because each one that
-	// fails stalls the database's writers. switchRetryDelay is the pause between them.
+	// maxAutomaticSwitches limits the switches that start without an operator, because each one
+	// that fails stalls the database's writers. switchRetryDelay is the pause between them.
 	maxAutomaticSwitches, switchRetryDelay = 3, 5 * time.Second
 )
 
@@ -156,6 +156,10 @@ func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
 	// Every shard of a spread database has the tables already, with all their indexes.
 	common := &movement.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: spec.GetSpread(), AllTables: true}
 	common.RequireNewTables = !spec.GetSpread()
+	// The common check of stored code would see only the moved tables. checkHome sees all.
+	if spec.GetSpread() {
+		common.Compile = nil
+	}
 	j := &job{Job: common, deps: k.Deps, record: w, spec: spec, homeEvents: map[string]map[string]bool{}}
 	j.Switcher = j
 	j.Adapter = movement.TableAdapter{Job: common, Rules: j}

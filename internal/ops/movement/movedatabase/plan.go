@@ -129,7 +129,8 @@ func (j *job) checkTarget(ctx context.Context, db *movement.Database, m *reshard
 			exists, err := applier.TableExists(ctx, conn, db.DBName, name)
 			var rows [][]client.Value
 			if exists {
-				_, rows, err = conn.QueryAll(ctx, "SELECT 1 FROM "+value.Ident(db.DBName)+"."+value.Ident(name)+" LIMIT 1")
+				_, rows, err = conn.QueryAll(ctx,
+					"SELECT 1 FROM "+value.Ident(db.DBName)+"."+value.Ident(name)+" LIMIT 1")
 			}
 			if err != nil {
 				return err
@@ -164,7 +165,8 @@ func (j *job) Objects(
 	if err != nil {
 		return nil, err
 	}
-	// Every shard keeps its views and routines. Triggers are listed because no stream may fire them.
+	// Every shard keeps its views and routines. Triggers are listed because no stream may fire
+	// them.
 	all.Tables = slices.DeleteFunc(all.Tables, func(table string) bool { return !moves(db, table) })
 	all.Objects = slices.DeleteFunc(all.Objects, func(o *stored.Object) bool {
 		switch o.GetKind() {
@@ -192,7 +194,7 @@ func (j *job) eventsAtHome(
 	if known := j.homeEvents[shard]; known != nil {
 		return known, nil
 	}
-	vschemas, err := j.Compile(ctx)
+	vschemas, err := j.deps.Compile(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -79,7 +78,7 @@ func (j *job) checkKeys(ctx context.Context, db *movement.Database, p *movement.
 			continue
 		}
 		// A stream does not see a cascade whose parent it does not copy.
-		if childMoves && !cascades(k.ForeignKey) {
+		if childMoves && !k.Cascades() {
 			everywhere, err := j.isReferenceTable(ctx, db, k.ParentDatabase, k.ParentTable)
 			if err != nil {
 				return err
@@ -91,11 +90,6 @@ func (j *job) checkKeys(ctx context.Context, db *movement.Database, p *movement.
 		errs = append(errs, keyObstacle(k.Name, cmp.Or(k.ChildDatabase, db.Name), k.ChildTable))
 	}
 	return errors.Join(errs...)
-}
-
-func cascades(k catalog.ForeignKey) bool {
-	changesRows := func(action string) bool { return action == "CASCADE" || strings.HasPrefix(action, "SET ") }
-	return changesRows(k.OnDelete) || changesRows(k.OnUpdate)
 }
 
 // isReferenceTable reports whether every shard has all rows of a table. dbName is the name of its
@@ -139,8 +133,8 @@ func (j *job) checkReaders(
 	return errors.Join(errs...)
 }
 
-// firstUse returns the first of the names that a definition qualifies with a database, or "". A bare
-// mention does not count, because tenants have the same tables.
+// firstUse returns the first of the names that a definition qualifies with a database, or "". A
+// bare mention does not count, because tenants have the same tables.
 func firstUse(definition, dbName string, names map[string]bool) string {
 	for t := parse.Lexemes([]byte(definition), parse.Mode{ANSIQuotes: true}); !t.Empty(); t.Next() {
 		if t.At(0).Name == dbName && t.At(1).Word == "." && names[t.At(2).Name] {
@@ -153,7 +147,7 @@ func firstUse(definition, dbName string, names map[string]bool) string {
 // checkHome reports what the vschemas would no longer allow with another home, such as code that
 // uses a pinned table together with an unsharded one.
 func (j *job) checkHome(ctx context.Context, home []byte) error {
-	vschemas, err := j.Compile(ctx)
+	vschemas, err := j.deps.Compile(ctx)
 	if err != nil {
 		return err
 	}

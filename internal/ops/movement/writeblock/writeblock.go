@@ -190,7 +190,8 @@ func (b Blocker) blockTable(ctx context.Context, conn *client.Conn, database, na
 	return nil
 }
 
-// Resume undoes Block, as movement.TrafficSwitcher.ResumeWrites must. Its timeout grows with the shards and tables.
+// Resume undoes Block, as movement.TrafficSwitcher.ResumeWrites must. Its timeout grows with the
+// shards and tables.
 func (b Blocker) Resume(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) +
 		time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables
