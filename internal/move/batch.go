@@ -194,6 +194,15 @@ type Batch struct {
 	// counts replaces rows in a table without a key. task is set only by NewTask.
 	counts map[string]*rowCount
 	task   func(Session) error
+	// transient is the row with the highest key that was inserted and then deleted, if the table
+	// keeps its counter.
+	transient transientRow
+}
+
+// transientRow is the last version of a row before its deletion.
+type transientRow struct {
+	state *rowState
+	text  string
 }
 
 // rowState is the net change to one row.
@@ -252,6 +261,9 @@ func (b *Batch) AddChange(before, after Row) {
 			s.shardKey = before.shardKey
 			s.unique = before.unique
 		}
+		if b.table.keepsCounter && after.IsZero() && s.inserted {
+			b.noteTransient(s)
+		}
 		s.latest = Row{}
 	}
 	if !after.IsZero() {
@@ -260,6 +272,39 @@ func (b *Batch) AddChange(before, after Row) {
 		s.latest = after
 	}
 }
+
+// noteTransient remembers a row that is about to be deleted, if its key is the highest so far.
+func (b *Batch) noteTransient(s *rowState) {
+	if s.latest.IsZero() || strings.HasPrefix(s.key[0], "-") {
+		return
+	}
+	if old := b.transient.state; old == nil || compareKeys(s, old) >= 0 {
+		b.transient = transientRow{s, s.latest.text}
+	}
+}
+
+// compareKeys orders rows so that adjacent ones are written together. For keys that are natural
+// numbers, this is numeric order.
+func compareKeys(a, b *rowState) int {
+	return cmp.Or(cmp.Compare(len(a.key[0]), len(b.key[0])), slices.Compare(a.key, b.key))
+}
+
+// counterStatements yields statements that show the transient row to the target's counter. In a
+// queue, the newest row is often gone before the batch is written, and the target would assign its
+// ID again after a cutover.
+func (b *Batch) counterStatements(yield func(string, *ConditionalWrite) bool) bool {
+	s := b.transient.state
+	if s == nil || !s.latest.IsZero() {
+		return true
+	}
+	t := b.table
+	// REPLACE could remove another row that now has one of the unique values.
+	return yield(t.InsertPrefix("INSERT IGNORE")+b.transient.text, nil) &&
+		yield("DELETE FROM "+t.String()+" WHERE "+t.quotedKey()[0]+" = "+s.key[0], nil)
+}
+
+// Table returns the table whose changes b holds.
+func (b *Batch) Table() *Table { return b.table }
 
 // AddCopied adds a row that was read from the source during the period that the batch's changes
 // cover. If a change touched the same row, the change wins and r is discarded.
@@ -319,11 +364,8 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	names := b.table.quotedKey()
 	multiSource := b.table.shardKey != nil
 	useInList := !multiSource && b.table.hasIntegerKey()
-	// Write adjacent rows together to save index traversals. For numeric keys this is numeric
-	// order.
-	slices.SortFunc(b.order, func(a, b *rowState) int {
-		return cmp.Or(cmp.Compare(len(a.key[0]), len(b.key[0])), slices.Compare(a.key, b.key))
-	})
+	// Write adjacent rows together to save index traversals.
+	slices.SortFunc(b.order, compareKeys)
 	for _, s := range b.order {
 		// Writing a row normally replaces its old version. In a MultiSource table it must not
 		// replace anything, so the version of this source is deleted first.
@@ -369,6 +411,7 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 			func() bool { return t.updates(edited, maxBytes, yield) },
 			func() bool { return t.conditionalInserts(inserted, true, maxBytes, yield) },
 			func() bool { return t.conditionalInserts(changed, false, maxBytes, yield) },
+			func() bool { return b.counterStatements(yield) },
 		} {
 			if !emit() {
 				return

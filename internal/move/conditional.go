@@ -96,7 +96,7 @@ func (c *ConditionalWrite) OverwriteSQL(maxBytes int) iter.Seq[string] {
 func (c *ConditionalWrite) ConflictKeys() []ConflictKey {
 	out := make([]ConflictKey, len(c.rows))
 	for i, r := range c.rows {
-		out[i] = ConflictKey{Table: c.table.Name, Key: r.key}
+		out[i] = ConflictKey{Table: c.table.ID(), Key: r.key}
 	}
 	return out
 }

@@ -81,3 +81,7 @@ func WritesToSource(m *reshardv1.Movement) bool {
 	return commonShard(&reshardv1.Movement{Sources: m.GetSources()},
 		&reshardv1.Movement{Targets: m.GetTargets()}) != nil
 }
+
+// IsHiddenFromFeeds reports whether change feeds omit the rows that a movement writes. They are
+// copies within one database, under the names that its feed reports.
+func IsHiddenFromFeeds(m *reshardv1.Movement) bool { return KindOf(m) == KindDatabase }

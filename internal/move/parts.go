@@ -179,3 +179,13 @@ func ShardOf(shards []*reshardv1.MovementEnd, id []byte) int {
 		return err == nil && keys.Contains(id)
 	})
 }
+
+// EndOn returns the one of a part's sources or targets that is on the same shard as e, or nil.
+func EndOn(ends []*reshardv1.MovementEnd, e *reshardv1.MovementEnd) *reshardv1.MovementEnd {
+	for _, other := range ends {
+		if other.GetShard() == e.GetShard() && other.GetKeyspace() == e.GetKeyspace() {
+			return other
+		}
+	}
+	return nil
+}

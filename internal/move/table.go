@@ -48,6 +48,10 @@ type Table struct {
 	Definition     *catalog.Table
 	// Columns corresponds to Definition.Columns.
 	Columns []Column
+	// id is the value of WithID.
+	id string
+	// keepsCounter is set by KeepingCounter.
+	keepsCounter bool
 	// index names the index that identifies rows, or is "". key holds the positions of its columns.
 	index string
 	key   []int
@@ -244,6 +248,27 @@ func (t *Table) singleSource() *Table {
 func (t *Table) WithName(database, name string) *Table {
 	out := *t
 	out.Database, out.Name = cmp.Or(database, t.Database), cmp.Or(name, t.Name)
+	return &out
+}
+
+// WithID returns a copy of t for which ID returns a result of TableID.
+func (t *Table) WithID(id string) *Table {
+	out := *t
+	out.id = ""
+	if id != t.Name {
+		out.id = id
+	}
+	return &out
+}
+
+// ID identifies the table among those of a stream. It is the name, unless WithID has set another.
+func (t *Table) ID() string { return cmp.Or(t.id, t.Name) }
+
+// KeepingCounter returns the table for a target whose own AUTO_INCREMENT counter takes over from
+// the source's. A Batch then also advances the counter for a row that it inserts and deletes.
+func (t *Table) KeepingCounter() *Table {
+	out := *t
+	out.keepsCounter = t.hasIntegerKey() && t.Columns[t.key[0]].AutoIncrement
 	return &out
 }
 

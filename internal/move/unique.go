@@ -142,7 +142,7 @@ func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
 func (b *Batch) DivideByDependency(earlier []*Batch) (independent, dependent *Batch) {
 	t := b.table
 	independent = t.NewBatch()
-	dependent = &Batch{table: t, copied: b.copied, counts: b.counts}
+	dependent = &Batch{table: t, copied: b.copied, counts: b.counts, transient: b.transient}
 	if t.shardKey != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.copied) > 0 }) {
 		dependent.order = slices.Clone(b.order)
 		return independent, dependent

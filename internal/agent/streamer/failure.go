@@ -30,8 +30,8 @@ const (
 
 // remedy returns the move.Remedy value for err, or "" if a retry may resolve it.
 func (s *stream) remedy(err error) string {
-	// checkDDLPolicy of package movement allows no other policy in these two cases.
-	if ddl, ok := errors.AsType[*copier.DDLError](err); ok && !s.mixedFlavors && !move.Materializes(s.movement) {
+	// checkDDLPolicy of package movement allows no other policy unless the stream can apply DDL.
+	if ddl, ok := errors.AsType[*copier.DDLError](err); ok && s.canApplyDDL() {
 		if ddl.CanApply && ddlPolicies[s.movement.GetOnDdl()] == copier.StopAtDDL {
 			return move.RemedyApplyDDL
 		}

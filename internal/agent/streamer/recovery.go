@@ -21,10 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// moves reports whether this stream carries a table. If every source has all rows, only the first
-// source does.
-func (s *stream) moves(t *reshardv1.MovedTable) bool { return t.GetOnSources() != nil || s.source == 0 }
-
 // skips reports whether a table's definition must not be loaded, because it may be missing. r may
 // be nil.
 func skips(r *copier.Recovery, table string) bool {
@@ -36,6 +32,7 @@ func skips(r *copier.Recovery, table string) bool {
 func (s *stream) recoverFrom(err error) bool {
 	if suspension, ok := errors.AsType[*copier.SuspendError](err); ok {
 		s.suspend = suspension.Tables
+		s.cache.forget(suspension.Tables)
 		return true
 	}
 	// A demoted primary may only seem to lack the transactions of its successor.
@@ -50,71 +47,83 @@ func (s *stream) recoverFrom(err error) bool {
 }
 
 // configureRecovery sets the Recovery and the default DDL policy. The targets must be connected.
-func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
-	m, from := s.movement, s.movement.GetSources()[s.source]
+func (s *stream) configureRecovery(ctx context.Context, cfg *copier.Config, source *client.Conn, parts []part) error {
+	m := s.movement
 	r := &copier.Recovery{
-		Database: from.GetDatabase(), Requests: map[string]copier.Request{}, Latest: m.GetRecopies(),
+		Requests: map[string]copier.Request{}, Latest: m.GetRecopies(),
 		Suspend: maps.Collect(maps.All(s.suspend)), SkipBinlog: s.skipBinlog,
-		StopAtAlter:   m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_STOP,
-		DefersIndexes: slices.ContainsFunc(m.GetTargets(), move.MayHaveCreatedTables),
+		StopAtAlter:    m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_STOP,
+		SuspendsInBulk: len(m.GetDatabases()) > 0,
 	}
 	cfg.Recovery, s.suspend, s.skipBinlog = r, nil, "" // if this run fails first, the cause recurs
-	for i, t := range m.GetTables() {
-		c := t.GetRecopy()
-		if s.moves(t) {
-			r.Requests[t.GetName()] = copier.Request{
-				Order: i, Number: c.GetNumber(), Preparing: c.GetPreparing(),
-				Definition: c.GetDefinitions()[from.GetShard()],
+	for _, p := range parts {
+		defersAny := slices.ContainsFunc(p.GetTargets(), move.MayHaveCreatedTables)
+		for _, t := range p.GetTables() {
+			if !p.moves(t) {
+				continue
+			}
+			c := t.GetRecopy()
+			r.Requests[p.id(t.GetName())] = copier.Request{
+				Database: p.database, Table: t.GetName(), Order: len(r.Requests), Number: c.GetNumber(),
+				Preparing: c.GetPreparing(), Definition: c.GetDefinitions()[s.cfg.Shard],
+				DefersIndexes: defersAny && (p.further == nil || t.GetKeys() != ""),
 			}
 		}
 	}
 	// By default the targets follow DDL, where they can. Otherwise an altered table is copied
 	// again.
-	if m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_UNSPECIFIED && !s.mixedFlavors && !move.Materializes(m) {
+	if m.GetOnDdl() == reshardv1.OnDdl_ON_DDL_UNSPECIFIED && s.canApplyDDL() {
 		cfg.OnDDL = copier.ApplyDDL
 	}
 	if cfg.OnDDL != copier.StopAtDDL {
 		return nil // the definitions come from the targets
 	}
-	return s.suspendChangedTables(ctx, cfg, source)
-}
-
-// suspendChangedTables suspends the tables whose current definitions on the source cannot be used
-// to write to the targets. The stream has yet to reach the statements that changed them.
-func (s *stream) suspendChangedTables(ctx context.Context, cfg *copier.Config, source *client.Conn) error {
-	r := cfg.Recovery
-	onSource, err := tabledef.Load(ctx, source, r.Database, nil)
-	if err != nil {
-		return err
-	}
-	onTarget, err := tabledef.Load(ctx, cfg.Targets[0].Conn, cfg.TargetDatabase, nil)
-	if err != nil {
-		return err
-	}
-	for _, spec := range s.movement.GetTables() {
-		name := spec.GetName()
-		if !s.moves(spec) || skips(r, name) {
-			continue
-		}
-		from := findTable(onSource, name)
-		to := findTable(onTarget, cmp.Or(spec.GetInto(), name))
-		switch {
-		case from == nil:
-			r.Suspend[name] = "it was dropped or renamed on the source"
-		case r.StopAtAlter && !catalog.IsIndexTable(name), to == nil:
-		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
-			return !slices.ContainsFunc(to.Columns,
-				func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })
-		}) || !canPlace(from, spec):
-			r.Suspend[name] = "its definition changed on the source"
+	for _, p := range parts {
+		if err := suspendChangedTables(ctx, cfg, source, p); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func findTable(list []*move.Table, name string) *move.Table {
-	if i := slices.IndexFunc(list, func(t *move.Table) bool { return t.Name == name }); i >= 0 {
-		return list[i]
+// canApplyDDL reports whether a statement from the source can run on the targets. It cannot on
+// another flavor, or on a staging or shadow table.
+func (s *stream) canApplyDDL() bool {
+	return !s.mixedFlavors && !move.Materializes(s.movement) && move.KindOf(s.movement) != move.KindPlacement
+}
+
+// suspendChangedTables suspends the tables whose current definitions on the source cannot be used
+// to write to the targets. The stream has yet to reach the statements that changed them.
+func suspendChangedTables(ctx context.Context, cfg *copier.Config, source *client.Conn, p part) error {
+	r := cfg.Recovery
+	onSource, err := tabledef.Load(ctx, source, p.database, nil)
+	if err != nil {
+		return err
+	}
+	target, targetDB := p.target(cfg)
+	onTarget, err := tabledef.Load(ctx, target, targetDB, nil)
+	if err != nil {
+		return err
+	}
+	sourceTables, targetTables := tablesByName(onSource), tablesByName(onTarget)
+	for _, spec := range p.GetTables() {
+		name := spec.GetName()
+		id := p.id(name)
+		if !p.moves(spec) || skips(r, id) {
+			continue
+		}
+		from := sourceTables[name]
+		to := targetTables[cmp.Or(spec.GetInto(), name)]
+		switch {
+		case from == nil:
+			r.Suspend[id] = "it was dropped or renamed on the source"
+		case r.StopAtAlter && !catalog.IsIndexTable(name), to == nil:
+		case from.Copyable() != to.Copyable() || slices.ContainsFunc(from.Columns, func(c move.Column) bool {
+			return !slices.ContainsFunc(to.Columns,
+				func(o move.Column) bool { return strings.EqualFold(c.Name, o.Name) })
+		}) || !canPlace(from, spec):
+			r.Suspend[id] = "its definition changed on the source"
+		}
 	}
 	return nil
 }
@@ -125,20 +134,29 @@ func canPlace(t *move.Table, spec *reshardv1.MovedTable) bool {
 	return err == nil
 }
 
-// recopies describes the stale tables of a stream.
+// maxReportedRecopies limits the tables in each half of a result of recopies.
+const maxReportedRecopies = 200
+
+// recopies describes the stale tables of a stream. Of very many, it omits some, but never all that
+// wait for the adapter.
 func recopies(m *reshardv1.Movement, p copier.Progress) (out []*tabletv1.TableRecopy) {
-	for _, t := range m.GetTables() {
-		state, stale := p.Stale[t.GetName()]
-		if !stale {
+	if len(p.Stale) == 0 && p.AllSuspended == nil {
+		return nil
+	}
+	reported := map[bool]int{}
+	for id, t := range move.AllTables(m) {
+		request := t.GetRecopy()
+		state, stale := p.Stale[id]
+		reason := p.Suspension(id, request.GetNumber())
+		// A table with a request that the stream has yet to accept no longer waits for the adapter.
+		suspended := reason != "" && request.GetNumber() <= p.Request
+		if !stale && reason == "" || reported[suspended] == maxReportedRecopies {
 			continue
 		}
-		request := t.GetRecopy()
-		r := &tabletv1.TableRecopy{Table: t.Name, Reason: new(request.GetReason()), Rows: &state.Rows}
-		// A table with a request that the stream has yet to accept no longer waits for the adapter.
-		r.Suspended = new(state.Suspended != "" && request.GetNumber() <= p.Request)
-		if r.GetSuspended() &&
-			!request.GetPreparing() {
-			r.Reason = &state.Suspended
+		reported[suspended]++
+		r := &tabletv1.TableRecopy{Table: &id, Reason: new(request.GetReason()), Rows: &state.Rows, Suspended: &suspended}
+		if suspended && !request.GetPreparing() {
+			r.Reason = &reason
 		}
 		out = append(out, r)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"runtime"
 	"slices"
 	"sync"
@@ -47,11 +46,16 @@ func (s *stream) runOnce(ctx context.Context) error {
 	defer source.Close()
 	cfg := copier.Config{
 		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
-		Acks:           s.cfg.Acks,
-		TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning,
-		OnProgress: s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
+		Acks: s.cfg.Acks, CheckAllowed: s.checkRunning, IgnoreTriggers: move.MovesObjects(s.movement),
+		LogsDDL: move.Reshards(s.movement), Hidden: move.IsHiddenFromFeeds(s.movement),
+		WritesToSource: move.WritesToSource(s.movement),
+		OnAlter:        func(t copier.Table) { s.cache.parts.Delete(t.Database) },
+		OnProgress:     s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
 		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
+	}
+	if !move.Reshards(s.movement) { // which keeps the name of each database
+		cfg.TargetDatabase = s.movement.GetTargets()[0].GetDatabase()
 	}
 	s.configureReplicas(&cfg)
 	throttler := &throttler{stream: s, conn: source}
@@ -90,25 +94,11 @@ func (s *stream) runOnce(ctx context.Context) error {
 		to := s.movement.GetTargets()[targetIndexes[i]]
 		return s.status.beginWrite(to.GetKeyspace() + "/" + to.GetShard())
 	}
-	if err := s.configureRecovery(ctx, &cfg, source); err != nil {
+	parts := s.parts(targetIndexes)
+	if err := s.configureRecovery(ctx, &cfg, source, parts); err != nil {
 		return err
 	}
-	// A stream that follows DDL needs the definitions at its own position. The targets have those,
-	// while the source may be ahead.
-	schemaConn := source
-	database := s.movement.GetSources()[s.source].GetDatabase()
-	if cfg.OnDDL != copier.StopAtDDL {
-		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
-	}
-	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database, cfg.Recovery); err != nil {
-		return err
-	}
-	for i := range cfg.Tables {
-		if useLoadData {
-			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
-		}
-	}
-	if err := s.relateTables(ctx, source, &cfg); err != nil {
+	if err := s.loadTables(ctx, source, &cfg, parts, useLoadData); err != nil {
 		return err
 	}
 	err = copier.Run(ctx, cfg)
@@ -160,8 +150,10 @@ func (s *stream) connectTarget(
 	}
 	// One epoch must supersede the owners on all targets.
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && 1+len(t.ExtraConns) < sessions/len(sources) {
-		// Sessions that update the same groups would contend.
+	// Sessions that update the same groups would contend. And a change feed recognizes a hidden
+	// transaction by the progress that it saves first, which further sessions do not.
+	needsOneSession := grouped || cfg.Hidden
+	for !needsOneSession && 1+len(t.ExtraConns) < sessions/len(sources) {
 		extraConn, err := s.dial(ctx, to)
 		if err != nil {
 			return false, err
@@ -180,8 +172,25 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	var sourceMu sync.Mutex
+	parts := move.Parts(s.movement)
 	for i, to := range s.movement.GetTargets() {
-		if !move.MayHaveCreatedTables(to) || len(into[i]) == 0 || into[i][0] != s.source {
+		isLocalSource := func(source int) bool { return source == s.source }
+		if !slices.ContainsFunc(into[i], isLocalSource) {
+			continue
+		}
+		// The source that builds the indexes of a database must have it.
+		var own []*reshardv1.Movement
+		for _, p := range parts {
+			end := move.EndOn(p.GetTargets(), to)
+			builder := s.movement.GetSources()[into[i][0]]
+			if len(p.GetSources()) == 1 {
+				builder = p.GetSources()[0]
+			}
+			if end != nil && move.MayHaveCreatedTables(end) && s.isLocalShard(builder) {
+				own = append(own, p)
+			}
+		}
+		if len(own) == 0 {
 			continue
 		}
 		g.Go(func() error {
@@ -191,16 +200,23 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 			}
 			defer conn.Close()
 			// An index that exists during a copy must be maintained for every row.
-			if err := s.waitForOtherSources(ctx, conn, into[i][1:]); err != nil {
+			if err := s.waitForOtherSources(ctx, conn, slices.DeleteFunc(slices.Clone(into[i]), isLocalSource)); err != nil {
 				return err
 			}
-			// The goroutines of all targets share the session on the source.
-			sourceMu.Lock()
-			clauses, err := tabledef.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
-				conn, to.GetDatabase(), move.CreatedTables(s.movement, to))
-			sourceMu.Unlock()
-			if err == nil {
-				err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
+			for _, p := range own {
+				end := move.EndOn(p.GetTargets(), to)
+				var clauses []string
+				// The goroutines of all targets share the session on the source.
+				sourceMu.Lock()
+				clauses, err = tabledef.PlanIndexesFromSource(ctx, source, p.GetSources()[0].GetDatabase(),
+					conn, end.GetDatabase(), move.CreatedTables(p, end))
+				sourceMu.Unlock()
+				if err == nil {
+					err = tabledef.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
+				}
+				if err != nil {
+					break
+				}
 			}
 			if ctx.Err() != nil {
 				s.killIndexBuilds(ctx, to)
@@ -263,58 +279,6 @@ func (s *stream) checkRunning(ctx context.Context) error {
 		return errStopped
 	}
 	return nil
-}
-
-// loadTables returns the tables that this source must move, as defined in database schemaDB on
-// schemaConn. It records their estimated sizes in the stream status.
-func (s *stream) loadTables(
-	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string, recovery *copier.Recovery,
-) ([]copier.Table, error) {
-	database := s.movement.GetSources()[s.source].GetDatabase()
-	var names []string
-	specs := map[string]*reshardv1.MovedTable{}
-	for _, t := range s.movement.GetTables() {
-		if s.moves(t) && !skips(recovery, t.GetName()) {
-			names = append(names, t.GetName())
-			specs[t.GetName()] = t
-		}
-	}
-	if len(names) == 0 {
-		return nil, nil
-	}
-	list, err := tabledef.Load(ctx, schemaConn, schemaDB, names)
-	// An operator can restore a table that a target lacks, but not one that the source has dropped.
-	if errors.Is(err, tabledef.ErrNoTable) && schemaConn == conn {
-		return nil, fmt.Errorf("%w: %w", errSourceTable, err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	sizes, err := tabledef.EstimateRows(ctx, conn, database)
-	if err != nil {
-		return nil, err
-	}
-	maps.DeleteFunc(sizes, func(name string, _ uint64) bool { return specs[name] == nil })
-	s.status.start(sizes)
-	out := make([]copier.Table, 0, len(list))
-	for _, t := range list {
-		// The definition may come from a target, but the stream reads the table on the source.
-		t = t.WithName(database, "")
-		placement, err := t.PlacementFromProto(specs[t.Name].GetOnTargets())
-		if err != nil {
-			return nil, err
-		}
-		// A row can move between sources, whose streams then race for it on the target.
-		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
-			t = t.MultiSource(own.GetColumns())
-		}
-		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
-		out = append(out, copier.Table{
-			Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed,
-			SingleSource: specs[t.Name].GetOnSources() == nil,
-		})
-	}
-	return out, nil
 }
 
 // primary returns the primary tablet of a shard.

@@ -98,6 +98,8 @@ type Streamer struct {
 
 	mu      sync.Mutex
 	streams map[string]*stream
+	// caches holds the partCache of each stream that may run again, by ID.
+	caches map[string]*partCache
 	// shadows holds the streams of online schema changes, by ID.
 	shadows map[string]*shadowStream
 	// rolledBack lists the rolled-back events that change feeds skip.
@@ -165,23 +167,38 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 			m.isLocalShard)
 	}))
 	wanted := map[string]*stream{}
-	if m.canStream() {
-		for _, mv := range list {
-			source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
-			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING &&
-				!move.PausesStreams(mv) {
-				wanted[move.StreamID(mv, source)] = &stream{Streamer: m, movement: mv, source: source}
-			}
-		}
+	caches := map[string]*partCache{}
+	// Another tablet may change the targets meanwhile, so the caches go too.
+	if !m.canStream() {
+		list = nil
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	for _, mv := range list {
+		source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
+		if source < 0 {
+			continue
+		}
+		id := move.StreamID(mv, source)
+		caches[id] = m.caches[id]
+		if caches[id] == nil || caches[id].resumes != mv.GetResumes() {
+			caches[id] = &partCache{resumes: mv.GetResumes()}
+		}
+		if mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && !move.PausesStreams(mv) {
+			wanted[id] = &stream{Streamer: m, movement: mv, source: source, cache: caches[id]}
+		}
+	}
+	m.caches = caches
 	for id, s := range m.streams {
-		if wanted[id] == nil || !sameMovement(wanted[id].movement, s.movement) ||
-			!s.status.acceptResume(wanted[id].movement.GetResumes()) {
+		next := wanted[id]
+		// A poll has the same record as the previous one, and a record can be large.
+		isSame := next != nil && (next.movement == s.compared || sameMovement(next.movement, s.movement))
+		if !isSame || !s.status.acceptResume(next.movement.GetResumes()) {
 			s.stop()
 			delete(m.streams, id)
+			continue
 		}
+		s.compared = next.movement
 	}
 	for id, s := range wanted {
 		if m.streams[id] != nil {
@@ -203,7 +220,7 @@ func sameMovement(a, b *reshardv1.Movement) bool {
 			OnDdl: m.OnDdl, Recopies: m.Recopies,
 		}
 	}
-	return proto.Equal(spec(a), spec(b))
+	return proto.Equal(spec(a), spec(b)) && slices.EqualFunc(a.GetDatabases(), b.GetDatabases(), sameTables)
 }
 
 // canStream reports whether streams should read from this tablet's server.
@@ -231,6 +248,9 @@ type stream struct {
 	*Streamer
 	movement *reshardv1.Movement
 	source   int
+	// compared is the last record that reconcile has found equivalent to movement.
+	compared *reshardv1.Movement
+	cache    *partCache
 	serverID uint32
 	stop     context.CancelFunc
 	// rolledBack lists the events that the stream skips because their source transaction rolled
@@ -281,7 +301,11 @@ func (s *stream) run(ctx context.Context) {
 			backoff.Min, failures = minRetryDelay, 0
 		}
 		remedy := s.remedy(err)
-		if changed, permanent := s.status.setError(err, remedy); changed {
+		changed, permanent := s.status.setError(err, remedy)
+		if permanent { // the operator may alter the targets
+			s.cache.parts.Clear()
+		}
+		if changed {
 			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", permanent),
 				obs.Err(err))
 		}

@@ -21,8 +21,8 @@ const (
 	serialFallbackPeriod = 100 * commitOrderTimeout
 )
 
-// TxnGroup is the net effect of consecutive complete source transactions. It has one batch per
-// table, and the position and progress after the last transaction.
+// TxnGroup is the net effect of consecutive complete source transactions. It has at most one
+// batch per table, and the position and progress after the last transaction.
 type TxnGroup struct {
 	Batches            []*move.Batch
 	Position, Progress string
@@ -118,12 +118,15 @@ func (w *Writer) writeIndependent(
 	if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err
 	}
-	others := make([]*move.Batch, len(earlier))
-	for table, b := range group.Batches {
-		for i, e := range earlier {
-			others[i] = e.Batches[table]
+	others := map[string][]*move.Batch{}
+	for _, e := range earlier {
+		for _, b := range e.Batches {
+			table := b.Table().String()
+			others[table] = append(others[table], b)
 		}
-		independent, dependent := b.DivideByDependency(others)
+	}
+	for _, b := range group.Batches {
+		independent, dependent := b.DivideByDependency(others[b.Table().String()])
 		for sql, write := range independent.Statements(maxStatementBytes) {
 			if _, err := execStatement(ctx, conn, sql, write); err != nil {
 				// Rows of MultiSource tables are never independent.

@@ -146,7 +146,7 @@ func (c *copier) halt(ctx context.Context, reason error) error {
 		return reason
 	}
 	a, applied := errors.AsType[*ddlEvent](reason)
-	if applied && c.progress.LastKey != nil && c.progress.Table == c.Tables[a.table].Name {
+	if applied && c.progress.LastKey != nil && c.progress.Table == c.Tables[a.table].ID() {
 		// The statement may change the scan order.
 		if err := c.send(ctx, c.newBatches(), c.progress.restartTable()); err != nil {
 			return err
@@ -155,6 +155,7 @@ func (c *copier) halt(ctx context.Context, reason error) error {
 	if err := c.waitWritten(ctx); err != nil || !applied {
 		return cmp.Or(err, reason)
 	}
+	defer c.OnAlter(c.Tables[a.table])
 	if err := c.alterTargets(ctx, a); err != nil {
 		return fmt.Errorf("%.200s: %w", a.text, err)
 	}
@@ -189,6 +190,10 @@ func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
 func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, after string) error {
 	t, table, progress := c.Targets[at], c.targetTables[a.table], c.progress
 	progress.DDLState = c.ddlStates[at]
+	// The next run starts at the position of the least advanced target, so all must pass the statement.
+	if !c.Tables[a.table].isOn(at) {
+		return c.saveProgress(ctx, at, after, progress)
+	}
 	conn, err := t.Dial(ctx)
 	if err != nil {
 		return err
@@ -204,7 +209,7 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 		rewritten := a.query
 		rewritten.Text = a.text
 		progress.Pending = &PendingDDL{
-			Table: table.Name, Position: digest(before),
+			Table: table.ID(), Position: digest(before),
 			Statement: digest(plainText(rewritten)), Before: digestBefore,
 		}
 		if err := c.saveProgress(ctx, at, before, progress); err != nil {
@@ -239,11 +244,14 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 			return err
 		}
 	}
-	// The copy keeps the map of c.ddlStates unchanged, and is never nil.
-	progress.Applied = maps.Collect(maps.All(progress.Applied))
-	progress.Applied[table.Name], progress.Pending = AppliedDDL{
-		progress.Applied[table.Name].Count + 1, progress.Pending.Statement,
-	}, nil
+	// Only the other sources of a table read the count. Without them it would just make the progress
+	// grow with each table of each database that is migrated.
+	if c.Tables[a.table].OnlyOn == nil {
+		// The copy keeps the map of c.ddlStates unchanged, and is never nil.
+		progress.Applied = maps.Collect(maps.All(progress.Applied))
+		progress.Applied[table.ID()] = AppliedDDL{progress.Applied[table.ID()].Count + 1, progress.Pending.Statement}
+	}
+	progress.Pending = nil
 	return c.saveProgress(ctx, at, after, progress)
 }
 
@@ -298,7 +306,7 @@ func (c *copier) waitAtBarrier(
 ) (done bool, err error) {
 	table := local.Pending.Table
 	shared := func(name string) bool {
-		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.SingleSource })
+		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.ID() == name && !t.SingleSource })
 	}
 	for began := time.Now(); len(others) > 0; {
 		other, err := ReadProgress(ctx, conn, others[0])

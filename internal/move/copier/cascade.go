@@ -24,6 +24,11 @@ const (
 // parent's change. See docs/design/whole-schemas.md. It is immutable, and nil means no cascades.
 type Cascades struct {
 	links []*link
+	// byParent indexes the links by the ID of the parent, and bySource by its database and name.
+	// children holds the IDs of their children.
+	byParent map[string][]*link
+	bySource map[[2]string][]*link
+	children map[string]bool
 	// keys and others are the arguments of NewCascades.
 	keys   []catalog.Reference
 	others []Table
@@ -32,7 +37,7 @@ type Cascades struct {
 // link is a foreign key with its tables resolved.
 type link struct {
 	catalog.Reference
-	parent *move.Table
+	parent Table
 	// child is the table on the source, and target the same table on the targets.
 	child  Table
 	target *move.Table
@@ -44,26 +49,30 @@ type link struct {
 	owner *Owner
 	// below lists the links whose parent is this link's child.
 	below []*link
-	// reach holds the names of all tables that a cascade through this link can change.
+	// reach holds the IDs of all tables that a cascade through this link can change.
 	reach map[string]bool
 }
 
-// NewCascades resolves foreign keys. tables are those that the stream copies. others are those that
+// NewCascades resolves foreign keys, which name their tables by ID. tables are those that the stream copies. others are those that
 // another source supplies, although this source has them too. Keys with any other table are
 // ignored.
 func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabase string) *Cascades {
 	all := slices.Concat(tables, others)
 	out := &Cascades{keys: keys, others: others}
-	find := func(name string) int {
-		return slices.IndexFunc(all, func(t Table) bool { return t.Name == name && t.TargetName == "" })
+	byID := make(map[string]int, len(all))
+	for i, t := range all {
+		if t.TargetName == "" {
+			byID[t.ID()] = i
+		}
 	}
 	for _, k := range keys {
-		parent, child := find(k.ParentTable), find(k.ChildTable)
-		if parent < 0 || child < 0 {
+		parent, hasParent := byID[k.ParentTable]
+		child, hasChild := byID[k.ChildTable]
+		if !hasParent || !hasChild {
 			continue
 		}
 		l := &link{
-			Reference: k, parent: all[parent].Table, child: all[child], foreign: child >= len(tables),
+			Reference: k, parent: all[parent], child: all[child], foreign: child >= len(tables),
 			target: all[child].WithName(targetDatabase, ""), reach: map[string]bool{},
 		}
 		// Each source has its own copy of such a parent, and applies its cascades only to its own
@@ -79,28 +88,48 @@ func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabas
 		}
 		out.links = append(out.links, l)
 	}
+	out.index()
 	for _, l := range out.links {
-		l.below = out.from(l.ChildTable)
+		l.below = out.byParent[l.ChildTable]
 	}
 	for _, l := range out.links {
 		l.addReach(l.reach)
 	}
 	// Looking through the tables of other streams is useful only on the way to one of this stream.
 	out.links = slices.DeleteFunc(out.links, func(l *link) bool {
-		return !slices.ContainsFunc(tables, func(t Table) bool { return l.reach[t.Name] })
+		for table := range l.reach {
+			if byID[table] < len(tables) {
+				return false
+			}
+		}
+		return true
 	})
+	out.index()
 	return out
+}
+
+// index builds the indexes of c.links.
+func (c *Cascades) index() {
+	c.byParent = map[string][]*link{}
+	c.bySource = map[[2]string][]*link{}
+	c.children = map[string]bool{}
+	for _, l := range c.links {
+		source := [2]string{l.parent.Database, l.parent.Name}
+		c.byParent[l.ParentTable] = append(c.byParent[l.ParentTable], l)
+		c.bySource[source] = append(c.bySource[source], l)
+		c.children[l.ChildTable] = true
+	}
 }
 
 // suspendDescendants suspends the tables that a cascade from a suspended table can reach, because
 // the stream no longer sees those cascades.
-func (c *Cascades) suspendDescendants(p Progress, moved map[string]Request) Progress {
+func (c *Cascades) suspendDescendants(p Progress, r *Recovery) Progress {
 	// A suspended child can be a parent too, so the loop runs until nothing changes.
 	for again := c != nil; again; {
 		again = false
 		for _, k := range c.keys {
-			_, isMoved := moved[k.ChildTable]
-			if isMoved && p.Stale[k.ParentTable].Suspended != "" && p.Stale[k.ChildTable].Suspended == "" {
+			_, isMoved := r.Requests[k.ChildTable]
+			if isMoved && r.isSuspended(p, k.ParentTable) && !r.isSuspended(p, k.ChildTable) {
 				p = p.withSuspended(k.ChildTable, "it has a cascading foreign key to table "+k.ParentTable)
 				again = true
 			}
@@ -126,19 +155,9 @@ func (l *link) addReach(reach map[string]bool) {
 	}
 }
 
-// from returns the links that a change to a table can set off.
-func (c *Cascades) from(parent string) (out []*link) {
-	for i := 0; c != nil && i < len(c.links); i++ {
-		if c.links[i].ParentTable == parent {
-			out = append(out, c.links[i])
-		}
-	}
-	return out
-}
-
 // changes reports whether a cascade can change a table.
 func (c *Cascades) changes(table string) bool {
-	return c != nil && slices.ContainsFunc(c.links, func(l *link) bool { return l.ChildTable == table })
+	return c != nil && c.children[table]
 }
 
 // cascade is a change to parent rows that a link passes on.
@@ -149,6 +168,8 @@ type cascade struct {
 	old    []move.Key
 	to     move.Key
 	recopy recopyRule
+	// onTarget is the index of the target to which the cascade is applied.
+	onTarget int
 	// fetched holds the rows that were copied again. prepared is true once it and recopy are set.
 	fetched  []Change
 	prepared bool
@@ -165,13 +186,16 @@ type cascadeDecoder struct {
 
 // decoder returns a decoder for an event, or nil if the event causes no cascade.
 func (c *Cascades) decoder(rows *event.Rows) *cascadeDecoder {
+	if c == nil {
+		return nil
+	}
 	// With foreign_key_checks = 0 the server does not cascade. If it logs the cascaded rows, they
 	// arrive as ordinary changes.
 	if rows.Change == event.Insert || rows.NoForeignKeyChecks || rows.LogsCascades {
 		return nil
 	}
-	links := c.from(rows.Table.Name)
-	if len(links) == 0 || links[0].parent.Database != rows.Table.Database {
+	links := c.bySource[[2]string{rows.Table.Database, rows.Table.Name}]
+	if len(links) == 0 {
 		return nil
 	}
 	return &cascadeDecoder{all: c, links: links, deleted: map[*link]*cascade{}}
@@ -336,16 +360,17 @@ func (x cascade) descend(s move.Session, t *move.Table, where string, visit func
 		if v != nil { // the rows are updated, which SET NULL also does for a deleted parent
 			cascades = catalog.ChangesChildren(l.OnUpdate) && l.referenced.Overlaps(x.columns)
 		}
-		if !cascades {
+		// The child can be in a database that this target does not have.
+		if !cascades || !l.child.isOn(x.onTarget) {
 			continue
 		}
 		err := eachPage(s, l.referenced, t, where, func(keys []move.Key) (err error) {
 			if v == nil {
-				return visit(cascade{link: l, old: keys})
+				return visit(cascade{link: l, old: keys, onTarget: x.onTarget})
 			}
 			for i := 0; err == nil && i < len(keys); i++ {
 				if to := l.referenced.After(keys[i], x.columns, v); !slices.Equal(to, keys[i]) {
-					err = visit(cascade{link: l, old: keys[i : i+1], to: to, recopy: x.recopy})
+					err = visit(cascade{link: l, old: keys[i : i+1], to: to, recopy: x.recopy, onTarget: x.onTarget})
 				}
 			}
 			return err

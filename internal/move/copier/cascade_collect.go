@@ -12,30 +12,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// A target's list of batches starts with one open batch per table. A cascade must see all earlier
-// changes, so it appends the open batches of its tables to the list, and then itself. The appended
-// batches are written first.
-
-// inWriteOrder returns the batches of one target in the order in which to write them.
-func (c *copier) inWriteOrder(batches []*move.Batch) []*move.Batch {
-	if n := len(c.targetTables); len(batches) > n {
-		return slices.Concat(batches[n:], batches[:n])
-	}
-	return batches
-}
-
 // addCopied adds the rows of a chunk batch. They may have been read before a cascade, so they
 // precede all cascades. The changes that follow then overwrite them.
-func (c *copier) addCopied(p *chunkBatch, batches [][]*move.Batch) {
-	n := len(c.targetTables)
-	if !slices.ContainsFunc(batches, func(b []*move.Batch) bool { return len(b) > n }) {
+func (c *copier) addCopied(p *chunkBatch, batches []*batchSet) {
+	if !slices.ContainsFunc(batches, func(s *batchSet) bool { return len(s.closed) > 0 }) {
 		p.addTo(batches)
 		return
 	}
 	first := c.newBatches()
 	p.addTo(first)
 	for i := range batches {
-		batches[i] = slices.Insert(batches[i], n, first[i]...)
+		batches[i].closed = append(first[i].inWriteOrder(), batches[i].closed...)
 	}
 }
 
@@ -44,26 +31,24 @@ func hasCascade(t tailer.Txn[[]Change]) bool {
 }
 
 // addCascade adds a cascade to the batches of one target.
-func (c *copier) addCascade(ctx context.Context, batches [][]*move.Batch, target int, x *cascade) error {
+func (c *copier) addCascade(ctx context.Context, batches []*batchSet, target int, x *cascade) error {
 	if err := c.prepareCascade(ctx, x); err != nil {
 		return fmt.Errorf("follow foreign key %s of table %s: %w", x.Name, x.ChildTable, err)
 	}
-	list := batches[target]
-	for i, t := range c.Tables {
-		// The cascade must see the earlier changes to this table, and not the later ones.
-		if x.reach[t.Name] && list[i].HasChanges() {
-			list = append(list, list[i])
-			list[i] = c.targetTables[i].NewBatch()
-		}
+	if !x.child.isOn(target) {
+		return nil
 	}
+	set := batches[target]
+	// The cascade must see the earlier changes to its tables, and not the later ones.
+	set.closeIf(func(table int) bool { return x.reach[c.Tables[table].ID()] })
 	step := *x
-	list = append(list, x.target.NewTask(func(s move.Session) error { return step.apply(s, 0) }))
+	step.onTarget = target
+	set.addTask(x.target.NewTask(func(s move.Session) error { return step.apply(s, 0) }))
 	for _, change := range x.fetched {
 		if change.To == target || change.To == allTargets {
-			list[change.Table].AddChange(move.Row{}, change.After)
+			set.of(change.Table).AddChange(move.Row{}, change.After)
 		}
 	}
-	batches[target] = list
 	return nil
 }
 
@@ -106,15 +91,27 @@ func (c *copier) prepareCascade(ctx context.Context, x *cascade) error {
 // descendants. Parents are copied first, so that happens only in a cycle of foreign keys, or if
 // another stream deletes the rows in between.
 func (l *link) mayMissRows(all *Cascades, copied bool) bool {
-	return slices.ContainsFunc(all.links, func(o *link) bool {
-		reached := o == l || l.reach[o.ParentTable]
-		deletesParents := o.OnDelete == catalog.Cascade && len(o.below) > 0
-		if !reached || !deletesParents {
+	return slices.ContainsFunc(all.reachedBy(l), func(o *link) bool {
+		if deletesParents := o.OnDelete == catalog.Cascade && len(o.below) > 0; !deletesParents {
 			return false
 		}
 		inCycle := o.reach[o.ParentTable]
-		return o.foreign || inCycle && !copied
+		// Databases are copied in the order of their names, whatever their keys are.
+		leavesDatabase := slices.ContainsFunc(o.below, func(next *link) bool {
+			return next.child.Database != o.child.Database
+		})
+		mayBeOutOfOrder := inCycle || leavesDatabase
+		return o.foreign || mayBeOutOfOrder && !copied
 	})
+}
+
+// reachedBy returns l and the links that a cascade through it can set off.
+func (c *Cascades) reachedBy(l *link) []*link {
+	links := []*link{l}
+	for table := range l.reach {
+		links = append(links, c.byParent[table]...)
+	}
+	return links
 }
 
 var errTooManyChildren = errors.New("the children do not fit in memory")
@@ -131,7 +128,7 @@ type fetcher struct {
 func (f *fetcher) fetch(l *link, key move.Key, changed move.ColumnSet, depth int) error {
 	t, where, scratch := l.child, l.columns.In(key), make([]byte, 64)
 	if f.rule.covers(l, changed) {
-		at := slices.IndexFunc(f.Tables, func(o Table) bool { return o.Name == t.Name })
+		at := slices.IndexFunc(f.Tables, func(o Table) bool { return o.ID() == t.ID() })
 		err := f.source.Query(t.SelectWhereSQL(t.Placement, where), func(values [][]byte) (err error) {
 			c := Change{Table: at, After: t.RowFromText(values[:len(t.WritableColumns())])}
 			f.bytes += c.size()
@@ -181,7 +178,8 @@ func (c *copier) removeOrphans(ctx context.Context) error {
 	for i := 0; c.Cascades != nil && i < len(c.Cascades.links); i++ {
 		l := c.Cascades.links[i]
 		for target := range c.Targets {
-			for more := catalog.ChangesChildren(l.OnDelete) && !l.foreign; more; {
+			hasBoth := l.child.isOn(target) && l.parent.isOn(target)
+			for more := hasBoth && catalog.ChangesChildren(l.OnDelete) && !l.foreign; more; {
 				if more, err = c.removeOrphansOf(ctx, applier.Session(ctx, conn), l, target); err != nil {
 					return fmt.Errorf("follow foreign key %s of table %s: %w", l.Name, l.ChildTable, err)
 				}
@@ -196,7 +194,7 @@ func (c *copier) removeOrphans(ctx context.Context) error {
 // recopying reports whether a table that is not suspended has yet to be copied again.
 func (c *copier) recopying() bool {
 	return slices.ContainsFunc(c.Tables, func(t Table) bool {
-		_, stale := c.progress.Stale[t.Name]
+		_, stale := c.progress.Stale[t.ID()]
 		return stale
 	})
 }
@@ -207,8 +205,8 @@ func (c *copier) removeOrphansOf(
 ) (more bool, err error) {
 	where := l.columns.WithoutParent(l.referenced, l.parent.WithName(c.TargetDatabase, ""))
 	batches := c.newBatches()
-	batches[target] = append(batches[target], l.target.NewTask(func(s move.Session) error {
-		x := cascade{link: l}
+	batches[target].addTask(l.target.NewTask(func(s move.Session) error {
+		x := cascade{link: l, onTarget: target}
 		if err := eachPage(s, l.columns, l.target, where, func(keys []move.Key) (err error) {
 			for i := 0; err == nil && i < len(keys) && len(x.old) < maxOwnedValues; i++ {
 				found := false

@@ -61,6 +61,13 @@ func SuccessorProgress(since int64) string {
 	return strings.TrimSuffix(CopiedProgress, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
 }
 
+// InitialProgress is the encoded progress of a stream that starts before its tables were created on
+// the targets. The source was at the given position when the last one had been. Whether a target
+// has the effect of an earlier statement is unknown, so the stream suspends that statement's tables.
+func InitialProgress(definedAt gtid.Position) (string, error) {
+	return Progress{DefinedAt: definedAt.String()}.encode()
+}
+
 // Target is a server that receives rows.
 type Target struct {
 	Conn *client.Conn
@@ -113,7 +120,7 @@ type Config struct {
 	// the copier turns to the source, it is called once with "" and the reasons.
 	OnRead  func(replica string, unusable []error)
 	Targets []Target
-	// TargetDatabase is the database name on the targets, if it differs from the source's.
+	// TargetDatabase is the database of all tables on the targets, if it differs from the source's.
 	TargetDatabase string
 	// Epoch must be greater than the epoch of any previous run.
 	Epoch uint64
@@ -142,11 +149,17 @@ type Config struct {
 	// Recovery, if set, makes the stream suspend the tables that it cannot follow instead of
 	// failing. It requires Target.Dial.
 	Recovery *Recovery
+	// OnAlter, if set, is called after the stream may have changed a table on the targets.
+	OnAlter func(Table)
+	// LogsDDL makes the stream maintain Progress.DDL. Hidden is the value for Progress.Hidden.
+	LogsDDL, Hidden bool
+	// WritesToSource is true if the source's binlog also has the commits of this movement's streams.
+	WritesToSource bool
 }
 
 // Progress describes the progress of a stream.
 type Progress struct {
-	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the
+	// Batches counts the copied chunk batches. Table is the ID of the table being copied, and LastKey is the
 	// key of its last copied row. Copied is true once all rows are copied. Done is true once
 	// Config.PostCopy has also finished.
 	Batches int      `json:"batches"`
@@ -172,6 +185,14 @@ type Progress struct {
 	// Recovery.Latest that the stream has accepted.
 	Stale   map[string]StaleTable `json:"stale,omitempty"`
 	Request uint32                `json:"request,omitempty"`
+	// AllSuspended, if set, suspends further tables. Use Suspension to consider both.
+	AllSuspended *AllSuspended `json:"all_suspended,omitempty"`
+	// DefinedAt is the position passed to InitialProgress, until the stream has passed it.
+	DefinedAt string `json:"defined_at,omitempty"`
+	// DDL is maintained only with Config.LogsDDL.
+	DDL DDLLog `json:"ddl,omitzero"`
+	// Hidden makes change feeds omit the transactions that save this progress.
+	Hidden bool `json:"hidden,omitempty"`
 	// Orphans is true if a cascade may have left rows on the targets. See removeOrphans.
 	Orphans bool `json:"orphans,omitempty"`
 	// DDLState is stored separately for each target.
@@ -204,6 +225,8 @@ type copier struct {
 	startPositions []gtid.Position
 	// startPendingXA is the union of the pending XA transactions saved with those positions.
 	startPendingXA tailer.PendingXA
+	// definedAt is the parsed Progress.DefinedAt, or unknown.
+	definedAt gtid.Position
 	// ddlStates holds the DDLState of each target.
 	ddlStates []DDLState
 	// sizer chooses the row count of the next chunk batch.
@@ -223,6 +246,9 @@ func Run(ctx context.Context, cfg Config) error {
 	if c.OnWrite == nil {
 		c.OnWrite = func(int) func() { return func() {} }
 	}
+	if c.OnAlter == nil {
+		c.OnAlter = func(Table) {}
+	}
 	for _, t := range cfg.Tables {
 		if !t.Streamable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)
@@ -237,6 +263,15 @@ func Run(ctx context.Context, cfg Config) error {
 	from, err := c.acquireStreams(ctx, source)
 	if err != nil {
 		return err
+	}
+	c.progress.Hidden = cfg.Hidden
+	if c.progress.DefinedAt != "" {
+		if c.definedAt, err = gtid.Parse(from.Flavor(), c.progress.DefinedAt); err != nil {
+			return fmt.Errorf("parse progress of stream %s: %w", c.Targets[0].Stream, err)
+		}
+		if from.Contains(c.definedAt).IsTrue() {
+			c.progress.DefinedAt = ""
+		}
 	}
 	// A workflow changes the topology before it fences a stream. Checking after the acquisition
 	// therefore sees every stop that the acquisition has overridden.
@@ -398,7 +433,7 @@ func (c *copier) currentTable() (int, error) {
 		return 0, nil
 	}
 	for i, t := range c.Tables {
-		if t.Name == c.progress.Table {
+		if t.ID() == c.progress.Table {
 			return i, nil
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/chunk"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 )
@@ -118,7 +117,7 @@ func (c *copier) copyAll(ctx context.Context, table int) error {
 
 // discard writes the collected changes without the rows of p, which cannot be written without all
 // changes since their read. The caller should read fewer rows the next time.
-func (c *copier) discard(ctx context.Context, p *chunkBatch, changes [][]*move.Batch) error {
+func (c *copier) discard(ctx context.Context, p *chunkBatch, changes []*batchSet) error {
 	// A smaller batch would wait just as long for a lagging replica, so none might ever fit.
 	if p.onReplica {
 		c.replicas.reject(errors.New("too many rows changed during a read"))
@@ -141,7 +140,7 @@ func (c *copier) waitIdle(ctx context.Context, reading *chunkBatch) {
 
 // collectConcurrentChanges collects the changes up to the current end of the binlog. It stops early
 // and returns false if they exceed maxBufferedChangeBytes.
-func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move.Batch) (all bool, err error) {
+func (c *copier) collectConcurrentChanges(ctx context.Context, batches []*batchSet) (all bool, err error) {
 	end, err := c.tailer.End(ctx)
 	for size := 0; err == nil && size <= maxBufferedChangeBytes; {
 		var more bool
@@ -171,7 +170,7 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 	rows, bytes := 0, 0
 	for _, ch := range p.chunks {
 		table, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
-		next.Table, next.LastKey, next.Descending = c.Tables[table].Name, ch.end(), c.Tables[table].Descending()
+		next.Table, next.LastKey, next.Descending = c.Tables[table].ID(), ch.end(), c.Tables[table].Descending()
 		next.Rows += uint64(len(ch.rows))
 		next.TableRows += uint64(len(ch.rows))
 		next.Bytes += uint64(ch.bytes)
@@ -183,7 +182,7 @@ func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progr
 			c.sizer.Observe(c.Tables[table].Table, chunk.Result{Rows: rows, Bytes: bytes, Elapsed: elapsed})
 		case table+1 < len(c.Tables):
 			table, rows, bytes = table+1, 0, 0
-			next.Table, next.TableRows = c.Tables[table].Name, 0
+			next.Table, next.TableRows = c.Tables[table].ID(), 0
 			c.sizer = newBatchSizer(c.Tables[table])
 		default:
 			next.Table, next.TableRows, next.Copied = "", 0, true

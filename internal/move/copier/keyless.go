@@ -34,13 +34,13 @@ const (
 // With unlogged cascades, a child row must be read after its parent.
 func (c *Config) startsBatch(table int) bool {
 	t := c.Tables[table]
-	return t.needsSerialRead() || c.Cascades.changes(t.Name)
+	return t.needsSerialRead() || c.Cascades.changes(t.ID())
 }
 
 // copyKeylessAndAdvance copies the current table, which has no key, and returns the next one.
 func (c *copier) copyKeylessAndAdvance(ctx context.Context, table int) (int, error) {
 	c.progress = c.progress.restartTable()
-	c.progress.Table = c.Tables[table].Name
+	c.progress.Table = c.Tables[table].ID()
 	if err := c.copyKeyless(ctx, table); err != nil {
 		return table, err
 	}
@@ -63,6 +63,9 @@ type replicaError struct{ error }
 
 // copyKeyless replaces this source's rows of a table on the targets.
 func (c *copier) copyKeyless(ctx context.Context, table int) error {
+	if c.Tables[table].NoRows {
+		return nil
+	}
 	for {
 		s, err := c.openSnapshot(ctx, c.Tables[table])
 		if err == nil {
@@ -167,7 +170,7 @@ func (c *copier) sendChunk(ctx context.Context, ch *chunkRead, onReplica bool) e
 // routeText returns the target index for a result row that ends with the columns of t.Placement.
 func (r *Router) routeText(t Table, values [][]byte, scratch []byte) (int, error) {
 	if t.Placement == nil {
-		return allTargets, nil
+		return t.fixedTarget(), nil
 	}
 	id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
 	if err != nil {
@@ -198,7 +201,7 @@ func (c *copier) openSnapshot(ctx context.Context, t Table) (s snapshot, err err
 			return s, fmt.Errorf("copy %s: %w", t, err)
 		}
 		if c.OnWait != nil {
-			c.OnWait("transactions that have written table " + t.Name + " to end")
+			c.OnWait("transactions that have written table " + t.ID() + " to end")
 		}
 		if err := retry.Sleep(ctx, lockRetryDelay); err != nil {
 			return s, err
@@ -294,7 +297,9 @@ func (c *copier) clearTable(ctx context.Context, table int) error {
 	for more := true; more; more = found.Swap(false) {
 		batches := c.newBatches()
 		for i := range batches {
-			batches[i] = append(batches[i], task)
+			if c.Tables[table].isOn(i) {
+				batches[i].addTask(task)
+			}
 		}
 		if err := c.send(ctx, batches, c.progress); err != nil {
 			return err

@@ -20,6 +20,9 @@ import (
 // up to 64 KB fit in maxBatchBytes.
 const minChunkRows = 256
 
+// maxBatchTables limits the small tables that share a chunk batch.
+const maxBatchTables = 64
+
 // chunkBatch is a set of chunks that are read concurrently and written in one transaction. The
 // chunks are contiguous and may span tables, so a single key describes the progress of the copy.
 type chunkBatch struct {
@@ -57,13 +60,15 @@ func (ch *chunkRead) end() move.Key {
 	return ch.Upto
 }
 
+func (ch *chunkRead) isTruncated() bool { return ch.truncated }
+
 // addTo adds the rows to the batches of their targets.
-func (p *chunkBatch) addTo(batches [][]*move.Batch) {
+func (p *chunkBatch) addTo(batches []*batchSet) {
 	for _, ch := range p.chunks {
 		for _, r := range ch.rows {
 			for i := range batches {
 				if r.to == allTargets || r.to == i {
-					batches[i][ch.table].AddCopied(r.row)
+					batches[i].of(ch.table).AddCopied(r.row)
 				}
 			}
 		}
@@ -157,9 +162,12 @@ func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n in
 			p.bytes.Store(0)
 			var g errgroup.Group
 			err := r.planChunks(ctx, p, &g, table, after, n)
-			return errors.Join(err, g.Wait())
+			if err := errors.Join(err, g.Wait()); err != nil {
+				return err
+			}
+			return r.addSmallTables(ctx, p)
 		})
-		if i := slices.IndexFunc(p.chunks, func(ch *chunkRead) bool { return ch.truncated }); i >= 0 {
+		if i := slices.IndexFunc(p.chunks, (*chunkRead).isTruncated); i >= 0 {
 			p.chunks = p.chunks[:i+1] // chunks after a gap are read again
 		}
 	}()
@@ -216,9 +224,42 @@ func (r *reader) planChunks(
 	}
 }
 
+// addSmallTables extends a batch that ends with the end of a table by the small tables that follow.
+// Each batch costs a commit on every target and a wait for the end of the binlog, which would
+// dominate the copy of thousands of tables.
+func (r *reader) addSmallTables(ctx context.Context, p *chunkBatch) error {
+	if len(r.tables) <= maxBatchTables || slices.ContainsFunc(p.chunks, (*chunkRead).isTruncated) {
+		return nil
+	}
+	for len(p.chunks) < maxBatchTables && p.bytes.Load() < targetBatchBytes {
+		last := p.chunks[len(p.chunks)-1]
+		next := last.table + 1
+		if last.end() != nil || next == len(r.tables) {
+			return nil
+		}
+		t := r.tables[next]
+		// See startsBatch. Large values are no reason here, because the chunk has few rows.
+		if !t.Seekable() || r.copier.Cascades.changes(t.ID()) {
+			return nil
+		}
+		if err := r.connect(ctx, 0); err != nil {
+			return fmt.Errorf("copy: %w", err)
+		}
+		ch := &chunkRead{table: next, limit: newBatchSizer(t).Rows()}
+		p.chunks = append(p.chunks, ch)
+		if err := r.readChunk(ctx, 0, p, ch); err != nil {
+			return fmt.Errorf("copy %s: %w", t, err)
+		}
+	}
+	return nil
+}
+
 // readChunk reads a chunk in the given session. It stops early if the batch exceeds maxBatchBytes.
 func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunkRead) (err error) {
 	t := r.tables[ch.table]
+	if t.NoRows {
+		return nil
+	}
 	query := t.SelectRangeSQL(ch.Range, ch.limit)
 	if t.Placement != nil {
 		query = t.Placement.SelectRangeSQL(ch.Range, ch.limit)
@@ -242,7 +283,7 @@ func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *
 	scratch, encoder := make([]byte, 64), t.NewRowEncoder()
 	for !full && rows.Next() {
 		values := rows.Values()
-		row := routedRow{row: encoder.Encode(values[:len(t.WritableColumns())]), to: allTargets}
+		row := routedRow{row: encoder.Encode(values[:len(t.WritableColumns())]), to: t.fixedTarget()}
 		if t.Placement != nil {
 			id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
 			if err == nil {

@@ -21,7 +21,7 @@ const prunePageRows = 4000
 // is emptied first.
 func (c *copier) recopyAll(ctx context.Context) error {
 	for at, t := range c.Tables {
-		state, stale := c.progress.Stale[t.Name]
+		state, stale := c.progress.Stale[t.ID()]
 		if !stale {
 			continue
 		}
@@ -32,7 +32,7 @@ func (c *copier) recopyAll(ctx context.Context) error {
 			if err := c.copyKeyless(ctx, at); err != nil {
 				return err
 			}
-			if err := c.send(ctx, c.newBatches(), c.progress.withStale(t.Name, nil)); err != nil {
+			if err := c.send(ctx, c.newBatches(), c.progress.withStale(t.ID(), nil)); err != nil {
 				return err
 			}
 			continue
@@ -42,6 +42,9 @@ func (c *copier) recopyAll(ctx context.Context) error {
 			state = StaleTable{KeyDigest: t.KeyDigest()}
 		}
 		for target := 0; target < len(c.Targets) && !state.Pruned; target++ {
+			if t.NoRows || !t.isOn(target) {
+				continue
+			}
 			if err := c.prune(ctx, at, target); err != nil {
 				return err
 			}
@@ -94,7 +97,7 @@ func (c *copier) pruneSome(ctx context.Context, table, target int, after move.Ke
 		}
 		batches, began := c.newBatches(), time.Now()
 		for _, row := range missing {
-			batches[target][table].AddChange(row, move.Row{})
+			batches[target].of(table).AddChange(row, move.Row{})
 		}
 		// Even if the batch ends early, the remaining changes to these rows end with a delete.
 		if _, err := c.collectConcurrentChanges(ctx, batches); err != nil {
@@ -212,11 +215,11 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 			c.progress.ReplicaRows += uint64(rows)
 		}
 		if state.LastKey == nil {
-			return c.send(ctx, batches, c.progress.withStale(t.Name, nil))
+			return c.send(ctx, batches, c.progress.withStale(t.ID(), nil))
 		}
 		elapsed := time.Since(began) - p.waited // see copyAll
 		sizer.Observe(t.Table, chunk.Result{Rows: rows, Bytes: int(p.bytes.Load()), Elapsed: elapsed})
-		if err := c.sendAndThrottle(ctx, batches, c.progress.withStale(t.Name, &state)); err != nil {
+		if err := c.sendAndThrottle(ctx, batches, c.progress.withStale(t.ID(), &state)); err != nil {
 			return err
 		}
 		if time.Since(began) > maxBatchAge {
@@ -226,7 +229,7 @@ func (c *copier) recopy(ctx context.Context, table int, state StaleTable) error 
 }
 
 // sendAndThrottle queues a job and lets Config.Throttle pause. It catches up after a long pause.
-func (c *copier) sendAndThrottle(ctx context.Context, batches [][]*move.Batch, next Progress) error {
+func (c *copier) sendAndThrottle(ctx context.Context, batches []*batchSet, next Progress) error {
 	if err := c.send(ctx, batches, next); err != nil || c.Throttle == nil || c.inTxn {
 		return err
 	}

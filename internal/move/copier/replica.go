@@ -266,21 +266,32 @@ func (r *replicaSession) binlogState(ctx context.Context, conn *client.Conn) ([]
 // a rolling schema change. With another collation of its key, for example, a chunk from each server
 // could leave a gap between them. Secondary indexes may differ.
 func (r *replicaSession) compareDefinitions(ctx context.Context, tables []Table) error {
-	names := make([]string, len(tables))
-	for i, t := range tables {
-		names[i] = t.Name
+	byDatabase := map[string][]string{}
+	for _, t := range tables {
+		byDatabase[t.Database] = append(byDatabase[t.Database], t.Name)
 	}
 	conn, err := r.dial(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	onReplica, err := tabledef.Load(ctx, conn, tables[0].Database, names)
+	for database, names := range byDatabase {
+		if err := r.compareDatabase(ctx, conn, database, names); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compareDatabase is compareDefinitions for the named tables of one database. conn is a session on
+// the replica.
+func (r *replicaSession) compareDatabase(ctx context.Context, conn *client.Conn, database string, names []string) error {
+	onReplica, err := tabledef.Load(ctx, conn, database, names)
 	if err != nil {
 		return err
 	}
 	// The definitions in tables will not do, because they may come from a target.
-	onSource, err := tabledef.Load(ctx, r.source, tables[0].Database, names)
+	onSource, err := tabledef.Load(ctx, r.source, database, names)
 	if err != nil {
 		return fmt.Errorf("read the primary's tables: %w", err)
 	}

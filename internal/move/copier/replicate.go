@@ -70,6 +70,20 @@ func (c *copier) reportCaughtUp(ctx context.Context) error {
 // transaction, at 200 small transactions per second, used 20% of two CPUs.
 const coalesceDelay = 20 * time.Millisecond
 
+// echoDelay replaces coalesceDelay while a stream may be reading only its own commits.
+const echoDelay = 100 * time.Millisecond
+
+// delayAfter returns the time between a small set of transactions and the next read.
+func (c *copier) delayAfter(txns []tailer.Txn[[]Change]) time.Duration {
+	hasRows := func(t tailer.Txn[[]Change]) bool { return len(t.Rows) > 0 }
+	// Each saved position is then another transaction to save. The stream cannot skip those, because
+	// a cutover waits until it has reached the source's position.
+	if c.WritesToSource && !slices.ContainsFunc(txns, hasRows) {
+		return echoDelay
+	}
+	return coalesceDelay
+}
+
 // replicate reads the available binlog transactions and queues them for the targets.
 func (c *copier) replicate(ctx context.Context) error {
 	if delay := time.Until(c.nextReadAt); delay > 0 {
@@ -83,7 +97,7 @@ func (c *copier) replicate(ctx context.Context) error {
 	}
 	backlog := !isSmall(txns)
 	if !backlog {
-		c.nextReadAt = time.Now().Add(coalesceDelay)
+		c.nextReadAt = time.Now().Add(c.delayAfter(txns))
 	} else if err := c.throttleBacklog(ctx, txns); err != nil {
 		return err
 	}
@@ -162,24 +176,11 @@ func (c *copier) divideIntoGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]
 
 // flushBeforeDDL queues the changes collected so far if cause is ErrAltered. It returns cause
 // unless queuing fails.
-func (c *copier) flushBeforeDDL(ctx context.Context, batches [][]*move.Batch, cause error) error {
+func (c *copier) flushBeforeDDL(ctx context.Context, batches []*batchSet, cause error) error {
 	if !errors.Is(cause, ErrAltered) {
 		return cause
 	}
 	return cmp.Or(c.send(ctx, batches, c.progress), cause)
-}
-
-// newBatches creates an empty batch for each table of each target.
-func (c *copier) newBatches() [][]*move.Batch {
-	out := make([][]*move.Batch, len(c.Targets))
-	for i := range out {
-		for _, t := range c.targetTables {
-			b := t.NewBatch()
-			b.Interleaved = len(c.Targets[i].OtherStreams) > 0
-			out[i] = append(out[i], b)
-		}
-	}
-	return out
 }
 
 // collect adds the changes of txns to the batches of the targets that have not applied them.
@@ -188,10 +189,13 @@ func (c *copier) newBatches() [][]*move.Batch {
 // hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows
 // that were modified on a target and change too often for a diff to compare.
 func (c *copier) collect(
-	ctx context.Context, txns []tailer.Txn[[]Change], batches [][]*move.Batch, allowEdits bool,
+	ctx context.Context, txns []tailer.Txn[[]Change], batches []*batchSet, allowEdits bool,
 ) error {
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
+			if c.LogsDDL {
+				c.progress.DDL = c.progress.DDL.with(q)
+			}
 			if err := c.checkStatement(q); err != nil {
 				if err = c.handleStatement(&txn, q, err); err != nil {
 					return err
@@ -221,7 +225,9 @@ func (c *copier) collect(
 				if !allowEdits {
 					after = after.WithoutEdit()
 				}
-				batches[i][change.Table].AddChange(before, after)
+				if !before.IsZero() || !after.IsZero() {
+					batches[i].of(change.Table).AddChange(before, after)
+				}
 			}
 		}
 		// The position must not include a transaction until its last part is in the batches.
@@ -237,37 +243,56 @@ func (c *copier) collect(
 
 // checkStatement returns ErrAltered for a statement that may affect a copied table.
 func (c *copier) checkStatement(q tailer.Statement) error {
-	if strings.HasPrefix(q.Text, move.RelatedComment) {
+	affected, unparsed := c.affectedTables(q)
+	switch {
+	case len(affected) == 0:
 		return nil
+	case unparsed: // it may be a write in statement format
+		return rowdata.Errorf("%w: %s", ErrAltered, rowdata.Statement(plainText(q), 200))
+	}
+	return fmt.Errorf("%w: %.200s", ErrAltered, plainText(q))
+}
+
+// affectedTables returns the indexes of the tables that a statement may affect. unparsed is true if
+// the first is merely mentioned in its text.
+func (c *copier) affectedTables(q tailer.Statement) (affected []int, unparsed bool) {
+	if strings.HasPrefix(q.Text, move.RelatedComment) {
+		return nil, false
 	}
 	scope := ddl.ScopeOf([]byte(q.Text), q.Mode())
 	if scope.Trigger && (c.IgnoreTriggers || move.IsWriteBlockStatement(q.Text)) {
-		return nil
+		return nil, false
 	}
-	text := q.Text
+	text := ""
 	if scope.Unknown {
 		text = plainText(q) // a comment may mention any table
 	}
-	for _, t := range c.Tables {
+	// The tables of a database are adjacent, so the text is searched once for each database.
+	database, inDatabase := "", false
+	for i, t := range c.Tables {
 		// Servers with lower_case_table_names accept any spelling of a name.
 		isNamed := slices.ContainsFunc(scope.Tables, func(n parse.TableName) bool {
 			return strings.EqualFold(n.Name.Name, t.Name) &&
 				strings.EqualFold(cmp.Or(n.Schema.Name, q.Database), t.Database)
 		})
 		if isNamed || strings.EqualFold(scope.Database, t.Database) {
-			return fmt.Errorf("%w: %.200s", ErrAltered, plainText(q))
+			affected = append(affected, i)
+			continue
 		}
 		// If the parser cannot tell what a statement changes, any mention of the table counts.
 		if !scope.Unknown {
 			continue
 		}
-		inDatabase := q.Database == t.Database || move.Mentions(text, t.Database)
+		if t.Database != database {
+			database = t.Database
+			inDatabase = q.Database == database || move.Mentions(text, database)
+		}
 		if inDatabase && move.Mentions(text, t.Name) {
-			// It may be a write in statement format.
-			return rowdata.Errorf("%w: %s", ErrAltered, rowdata.Statement(text, 200))
+			unparsed = unparsed || len(affected) == 0
+			affected = append(affected, i)
 		}
 	}
-	return nil
+	return affected, unparsed
 }
 
 // plainText returns a statement without comments and with single spaces between its tokens.

@@ -80,6 +80,9 @@ var errOtherPartitions = &DDLError{error: fmt.Errorf("%w: the target has differe
 func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, after string) error {
 	t, table, progress := c.Targets[at], c.targetTables[r.table], c.progress
 	progress.DDLState = c.ddlStates[at]
+	if !c.Tables[r.table].isOn(at) { // see alterTarget
+		return c.saveProgress(ctx, at, after, progress)
+	}
 	conn, err := t.Dial(ctx)
 	if err != nil {
 		return err
@@ -102,7 +105,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 		return &DDLError{error: fmt.Errorf("%w: the table has no key", ErrAltered)}
 	}
 	// See checkNoOwnRows: this source may have added rows to a partition that it had dropped.
-	if emptied := common(progress.Emptied[table.Name], have); len(emptied) > 0 && len(named) > 0 {
+	if emptied := common(progress.Emptied[table.ID()], have); len(emptied) > 0 && len(named) > 0 {
 		if err := c.checkNoOwnRows(ctx, conn, r.table, at, emptied); err != nil {
 			return err
 		}
@@ -120,7 +123,7 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 	if have, err = partitionsOf(ctx, conn, table); err != nil { // another stream may have changed them
 		return err
 	}
-	statement, emptied := r.ddlEvent, common(progress.Emptied[table.Name], have)
+	statement, emptied := r.ddlEvent, common(progress.Emptied[table.ID()], have)
 	switch {
 	case r.Kind == ddl.Layout && len(common(r.Created, emptied)) > 0:
 		return errOtherPartitions // the name was reused before the other sources dropped the partition
@@ -155,9 +158,9 @@ func (c *copier) rotateTarget(ctx context.Context, r *rotation, at int, before, 
 		}
 	}
 	progress.Emptied = maps.Collect(maps.All(progress.Emptied))
-	delete(progress.Emptied, table.Name)
+	delete(progress.Emptied, table.ID())
 	if len(emptied) > 0 {
-		progress.Emptied[table.Name] = emptied
+		progress.Emptied[table.ID()] = emptied
 	}
 	return c.saveProgress(ctx, at, after, progress)
 }
@@ -184,7 +187,7 @@ func (c *copier) deleteOwnRows(
 		return err
 	}
 	if c.OnWait != nil {
-		c.OnWait("the targets to delete the removed rows of table " + c.Tables[table].Name)
+		c.OnWait("the targets to delete the removed rows of table " + c.Tables[table].ID())
 	}
 	for after := move.Key(nil); ; {
 		rows, next, err := c.ownRows(ctx, conn, table, target, partitions, after)
@@ -252,7 +255,7 @@ func (c *copier) emptiedByOthers(
 		if err != nil {
 			return nil, err
 		}
-		partitions = common(partitions, other.Emptied[c.targetTables[table].Name])
+		partitions = common(partitions, other.Emptied[c.targetTables[table].ID()])
 	}
 	return partitions, nil
 }

@@ -13,7 +13,8 @@ import (
 // Table describes a table to copy.
 type Table struct {
 	*move.Table
-	// Placement maps rows to keyspace IDs. If it is nil, every row goes to every target.
+	// Placement maps rows to keyspace IDs. If it is nil, every row goes to every target that
+	// has the table.
 	Placement *move.Placement
 	// TargetName is the name of the table on the targets, if it differs.
 	TargetName string
@@ -25,6 +26,21 @@ type Table struct {
 	SingleSource bool
 	// Owner is set if the targets also get rows of the table from other sources.
 	Owner *Owner
+	// OnlyOn, if set, is the index of the one target that has the table. Placement is then nil.
+	OnlyOn *int
+	// NoRows is true if the table's rows are all on another shard. The stream follows only its DDL.
+	NoRows bool
+}
+
+// isOn reports whether a target has the table.
+func (t Table) isOn(target int) bool { return t.OnlyOn == nil || *t.OnlyOn == target }
+
+// fixedTarget returns the target of all rows of a table without a Placement.
+func (t Table) fixedTarget() int {
+	if t.OnlyOn != nil {
+		return *t.OnlyOn
+	}
+	return allTargets
 }
 
 // Change is an encoded row change. From and To are the indexes of the targets that own the row
@@ -53,7 +69,9 @@ var ErrUnroutable = errors.New("the row belongs to no target")
 // Router assigns rows to targets. Decode is not safe for concurrent use.
 type Router struct {
 	tables []Table
-	// encoders holds one encoder per table.
+	// byName maps the database and name of each table to its index.
+	byName map[[2]string]int
+	// encoders has a slot for each table, which is filled by its first change.
 	encoders []*move.RowEncoder
 	// ranges holds the key range of each target. A row outside all of them causes ErrUnroutable.
 	ranges       []vindex.KeyRange
@@ -67,8 +85,10 @@ type Router struct {
 // NewRouter creates a Router for targets with the given key ranges.
 func NewRouter(tables []Table, ranges []vindex.KeyRange) *Router {
 	r := &Router{tables: tables, ranges: ranges, tableIndexes: map[*event.Table]int{}}
-	for _, t := range tables {
-		r.encoders = append(r.encoders, t.NewRowEncoder())
+	r.encoders = make([]*move.RowEncoder, len(tables))
+	r.byName = make(map[[2]string]int, len(tables))
+	for i, t := range tables {
+		r.byName[[2]string{t.Database, t.Name}] = i
 	}
 	return r
 }
@@ -84,6 +104,9 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		return cascades.decodeOnly(decoded, rows)
 	}
 	t, changes := r.tables[at], r.changes[:0]
+	if r.encoders[at] == nil {
+		r.encoders[at] = t.NewRowEncoder()
+	}
 	defer func() {
 		clear(changes) // the scratch space must not keep rows alive
 		r.changes = changes
@@ -119,16 +142,13 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 	return append(decoded, changes...), size, rows.Err()
 }
 
-// findTable returns the index of a table, or -1. It adds column metadata from the table definition
+// findTable returns the index of a table whose rows are copied, or -1. It adds column metadata from the table definition
 // to t, so that keys from the binlog have the same literals as keys from queries.
 func (r *Router) findTable(t *event.Table) (int, error) {
 	at, ok := r.tableIndexes[t]
 	if !ok {
-		at = -1
-		for i, table := range r.tables {
-			if table.Database == t.Database && table.Name == t.Name {
-				at = i
-			}
+		if at, ok = r.byName[[2]string{t.Database, t.Name}]; !ok || r.tables[at].NoRows {
+			at = -1
 		}
 		if at >= 0 {
 			if err := r.tables[at].Define(t); err != nil {
@@ -143,13 +163,21 @@ func (r *Router) findTable(t *event.Table) (int, error) {
 	return at, nil
 }
 
+// idOf returns the ID of the table that a row event changes.
+func (r *Router) idOf(t *event.Table) string {
+	if at, ok := r.byName[[2]string{t.Database, t.Name}]; ok {
+		return r.tables[at].ID()
+	}
+	return t.Name
+}
+
 // routeRow returns the target index for a row, which may be nil.
 func (r *Router) routeRow(t Table, row *event.Row) (int, error) {
 	if row == nil {
 		return noTarget, nil
 	}
 	if t.Placement == nil {
-		return allTargets, nil
+		return t.fixedTarget(), nil
 	}
 	id, ok, err := t.Placement.KeyspaceIDFromEvent(row, r.buffer[:])
 	if err != nil {

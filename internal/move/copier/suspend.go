@@ -1,6 +1,7 @@
 package copier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,9 +36,7 @@ const (
 // tables, continues with the others, and copies a table again when that is requested. See
 // docs/design/recopy.md.
 type Recovery struct {
-	// Database is the database on the source.
-	Database string
-	// Requests has an entry for each table of the stream. Config.Tables may omit the tables that
+	// Requests has an entry for each table of the stream, by ID. Config.Tables may omit the tables that
 	// are in Suspend or are being prepared. Latest is the number of the movement's last request.
 	Requests map[string]Request
 	Latest   uint32
@@ -46,18 +45,23 @@ type Recovery struct {
 	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The
 	// stream suspends all tables and continues at the source's current position.
 	SkipBinlog string
+	// SuspendsInBulk makes SkipBinlog use Progress.AllSuspended, which release 0.3 does not know.
+	SuspendsInBulk bool
 	// StopAtAlter is true if the operator wants the stream to fail at an ALTER TABLE statement.
 	StopAtAlter bool
-	// DefersIndexes is true if the targets lack indexes until the copy phase is complete.
-	DefersIndexes bool
 }
 
 // Request is the latest request to copy a table again.
 type Request struct {
+	// Database and Table locate the table on the source.
+	Database, Table string
 	// Order increases with the table's place in the copy phase.
 	Order int
 	// Number increases with each request of a movement. It is zero if there was none.
 	Number uint32
+	// DefersIndexes is true if the table may lack indexes on the targets until the copy phase is
+	// complete.
+	DefersIndexes bool
 	// Preparing is true while the table must not be written on the targets.
 	Preparing bool
 	// Definition is the tabledef.Digest of the source table for which the targets were prepared.
@@ -76,10 +80,35 @@ type StaleTable struct {
 	Rows      uint64   `json:"rows,omitempty"`
 }
 
+// AllSuspended suspends every table that has had no request since. An entry in Progress.Stale for
+// each of many thousand tables would be written again with every commit.
+type AllSuspended struct {
+	Reason string `json:"reason"`
+	// Request is the last request that the stream had accepted.
+	Request uint32 `json:"request"`
+}
+
+// Suspension returns why the stream skips a table, or "". request is the number of the table's
+// latest request.
+func (p Progress) Suspension(table string, request uint32) string {
+	if state, stale := p.Stale[table]; stale {
+		return state.Suspended
+	}
+	if all := p.AllSuspended; all != nil && request <= all.Request {
+		return all.Reason
+	}
+	return ""
+}
+
+// isSuspended reports whether a table is suspended in p.
+func (r *Recovery) isSuspended(p Progress, table string) bool {
+	return p.Suspension(table, r.Requests[table].Number) != ""
+}
+
 // SuspendError indicates that the stream cannot follow some tables. The caller must call Run again
 // with Tables in Recovery.Suspend.
 type SuspendError struct {
-	// Tables maps table names to reasons.
+	// Tables maps table IDs to reasons.
 	Tables map[string]string
 }
 
@@ -91,7 +120,7 @@ func (e *SuspendError) Unwrap() error { return ErrAltered }
 func suspend(reason string, tables ...Table) *SuspendError {
 	e := &SuspendError{Tables: map[string]string{}}
 	for _, t := range tables {
-		e.Tables[t.Name] = reason
+		e.Tables[t.ID()] = reason
 	}
 	return e
 }
@@ -111,10 +140,53 @@ func (p Progress) withStale(table string, state *StaleTable) Progress {
 }
 
 func (p Progress) withSuspended(table, reason string) Progress {
+	return p.withStale(table, &StaleTable{Suspended: shortReason(reason)})
+}
+
+func shortReason(reason string) string {
 	if len(reason) > maxReasonBytes {
 		reason = reason[:maxReasonBytes] + "..."
 	}
-	return p.withStale(table, &StaleTable{Suspended: strings.ToValidUTF8(reason, "")})
+	return strings.ToValidUTF8(reason, "")
+}
+
+// withSuspensions returns p with the suspensions that r calls for, and without the tables that are
+// no longer moved. A change counts as a batch, as in withStale.
+func (p Progress) withSuspensions(r *Recovery) Progress {
+	p.Stale = maps.Collect(maps.All(p.Stale))
+	before := len(p.Stale)
+	maps.DeleteFunc(p.Stale, func(table string, _ StaleTable) bool {
+		_, isMoved := r.Requests[table]
+		return !isMoved
+	})
+	changed := len(p.Stale) != before
+	if r.SkipBinlog != "" && r.SuspendsInBulk {
+		clear(p.Stale)
+		p.AllSuspended = &AllSuspended{Reason: shortReason(r.SkipBinlog), Request: p.Request}
+		changed = true
+	}
+	bulkRemains := false
+	for table, request := range r.Requests {
+		bulkRemains = bulkRemains || p.AllSuspended != nil && request.Number <= p.AllSuspended.Request
+		reason := cmp.Or(r.Suspend[table], r.SkipBinlog)
+		// The binlog may still hold rows of the old definition, so the table is skipped until
+		// acceptRequests has caught up.
+		if request.Preparing || request.Number > p.Request {
+			reason = cmp.Or(reason, "a new copy was requested")
+		}
+		if reason != "" && !r.isSuspended(p, table) {
+			p.Stale[table] = StaleTable{Suspended: shortReason(reason)}
+			changed = true
+		}
+	}
+	if p.AllSuspended != nil && !bulkRemains {
+		p.AllSuspended = nil
+		changed = true
+	}
+	if changed {
+		p.Batches++
+	}
+	return p
 }
 
 // applyRecovery saves the new suspensions and removes the tables that this run skips. It returns
@@ -124,26 +196,7 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 	if r == nil {
 		return from, nil
 	}
-	// Forget the tables that are no longer moved.
-	for name := range next.Stale {
-		if _, ok := r.Requests[name]; !ok {
-			next = next.withStale(name, nil)
-		}
-	}
-	for name, request := range r.Requests {
-		switch {
-		case next.Stale[name].Suspended != "":
-		case r.Suspend[name] != "":
-			next = next.withSuspended(name, r.Suspend[name])
-		case r.SkipBinlog != "":
-			next = next.withSuspended(name, r.SkipBinlog)
-		// The binlog may still hold rows of the old definition, so the table is skipped until
-		// acceptRequests has caught up.
-		case request.Preparing || request.Number > next.Request:
-			next = next.withSuspended(name, "a new copy was requested")
-		}
-	}
-	next = c.skipSuspended(c.Cascades.suspendDescendants(next, r.Requests))
+	next = c.skipSuspended(c.Cascades.suspendDescendants(next.withSuspensions(r), r))
 	c.Cascades = c.Cascades.among(c.Tables, c.TargetDatabase)
 	if next.Batches != c.progress.Batches || r.SkipBinlog != "" {
 		// Batch counts must be comparable before they advance.
@@ -159,13 +212,16 @@ func (c *copier) applyRecovery(ctx context.Context, source *client.Conn, from gt
 			// needed.
 			c.startPositions = slices.Repeat([]gtid.Position{from}, len(c.writers))
 			next.PendingXA, c.startPendingXA = nil, nil
+			if c.LogsDDL {
+				next.DDL = next.DDL.withGap()
+			}
 		}
 		if err := c.saveAtStart(ctx, next); err != nil {
 			return from, err
 		}
 	}
 	c.progress = next
-	if len(next.Stale) == 0 || c.OnProgress == nil {
+	if isCurrent := len(next.Stale) == 0 && next.AllSuspended == nil; isCurrent || c.OnProgress == nil {
 		return from, nil
 	}
 	return from, c.OnProgress(next)
@@ -178,26 +234,26 @@ func (c *copier) skipSuspended(p Progress) Progress {
 	var tables []Table
 	var onTargets []*move.Table
 	for i, t := range c.Tables {
-		if p.Stale[t.Name].Suspended == "" {
+		if !c.Recovery.isSuspended(p, t.ID()) {
 			tables, onTargets = append(tables, t), append(onTargets, c.targetTables[i])
 		}
 	}
 	c.Tables, c.targetTables = tables, onTargets
 	// The recopy brings the new definition, so the other streams must not wait at this statement.
 	for i, s := range c.ddlStates {
-		if s.Pending != nil && p.Stale[s.Pending.Table].Suspended != "" {
+		if s.Pending != nil && c.Recovery.isSuspended(p, s.Pending.Table) {
 			c.ddlStates[i].Pending = nil
 		}
 	}
-	if p.Table == "" || slices.ContainsFunc(tables, func(t Table) bool { return t.Name == p.Table }) {
+	if p.Table == "" || slices.ContainsFunc(tables, func(t Table) bool { return t.ID() == p.Table }) {
 		return p
 	}
 	current, known := c.Recovery.Requests[p.Table]
 	at := slices.IndexFunc(tables,
-		func(t Table) bool { return !known || c.Recovery.Requests[t.Name].Order > current.Order })
+		func(t Table) bool { return !known || c.Recovery.Requests[t.ID()].Order > current.Order })
 	p.Batches, p.Table, p.LastKey, p.TableRows, p.Copied = p.Batches+1, "", nil, 0, at < 0
 	if at >= 0 {
-		p.Table = tables[at].Name
+		p.Table = tables[at].ID()
 	}
 	return p
 }
@@ -238,7 +294,7 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 		if request.Preparing || request.Number <= next.Request {
 			continue
 		}
-		definition, err := tabledef.Normalized(ctx, source, r.Database, name)
+		definition, err := tabledef.Normalized(ctx, source, request.Database, request.Table)
 		if err != nil {
 			return err
 		}
@@ -281,7 +337,7 @@ func (c *copier) decode(decoded []Change, rows *event.Rows) (all []Change, size 
 	followsAlter := !c.Recovery.StopAtAlter && c.OnDDL != IgnoreDDL || catalog.IsIndexTable(rows.Table.Name)
 	undecodable := errors.Is(err, move.ErrRowMismatch) || errors.Is(err, event.ErrUndefined)
 	if altered && followsAlter || undecodable {
-		err = &SuspendError{Tables: map[string]string{rows.Table.Name: err.Error()}}
+		err = &SuspendError{Tables: map[string]string{c.router.idOf(rows.Table): err.Error()}}
 	}
 	return nil, 0, err
 }
@@ -294,14 +350,14 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	}
 	var affected []Table
 	at := 0
-	for i, t := range c.Tables {
-		// A copier with one table tells whether the statement concerns that table.
-		if (&copier{Config: Config{Tables: []Table{t}}}).checkStatement(q) != nil {
-			affected = append(affected, t)
-			at = i
-		}
+	indexes, _ := c.affectedTables(q)
+	for _, at = range indexes {
+		affected = append(affected, c.Tables[at])
 	}
 	suspension := suspend(statementReason(q), affected...)
+	if c.definedAt.Known() && txn.ID.In(c.definedAt) { // see InitialProgress
+		return suspension
+	}
 	parsed, _ := parse.Parse([]byte(q.Text), q.Mode())
 	x, ok := parsed.(*parse.DDLStmt)
 	// Only DDL on one table can be repeated on the targets, and only without rows in its
@@ -334,9 +390,9 @@ func (c *copier) handleStatement(txn *tailer.Txn[[]Change], q tailer.Statement, 
 	err := c.applyDDLPolicy(txn, q, stopErr)
 	_, applies := errors.AsType[*ddlEvent](err)
 	_, isAlter := errors.AsType[*DDLError](err)
-	_, recopying := c.progress.Stale[affected[0].Name]
+	_, recopying := c.progress.Stale[affected[0].ID()]
 	// The statement could name an index that the targets do not have yet.
-	lacksIndexes := c.Recovery.DefersIndexes && !c.progress.Done
+	lacksIndexes := c.Recovery.Requests[affected[0].ID()].DefersIndexes && !c.progress.Done
 	switch {
 	// A table that is being copied again is suspended instead, which gets it the new definition.
 	case err == nil, applies && !recopying && !lacksIndexes:

@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
@@ -35,7 +34,7 @@ func (c *copier) newJob() *writeJob {
 }
 
 // send queues a job with a single group for all targets.
-func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progress) error {
+func (c *copier) send(ctx context.Context, batches []*batchSet, next Progress) error {
 	job := c.newJob()
 	if err := c.addGroup(job, batches, next); err != nil {
 		return err
@@ -44,7 +43,7 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 }
 
 // addGroup appends the collected batches to job, with the current position.
-func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress) error {
+func (c *copier) addGroup(job *writeJob, batches []*batchSet, next Progress) error {
 	current, err := c.tracker.Position()
 	if err != nil {
 		return err
@@ -67,7 +66,7 @@ func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress)
 			position = c.startPositions[i].String()
 		}
 		job.groups[i] = append(job.groups[i], applier.TxnGroup{
-			Batches: c.inWriteOrder(batches[i]), Position: position, Progress: progress[i],
+			Batches: batches[i].inWriteOrder(), Position: position, Progress: progress[i],
 		})
 	}
 	job.next, job.partial = next, c.inTxn

@@ -14,7 +14,7 @@ import (
 // comparisons between servers of the same version. It returns "" if the table does not exist.
 func Normalized(ctx context.Context, c Conn, database, table string) (string, error) {
 	text, err := rawDefinition(ctx, c, database, table)
-	if errno.Is(err, errno.NoSuchTable) {
+	if errno.IsMissingTable(err) {
 		return "", nil
 	}
 	return edit(text, (*ddl.Definition).Normalized), err

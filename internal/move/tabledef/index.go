@@ -123,7 +123,7 @@ func PlanIndexesFromSource(
 		want, err := rawDefinition(ctx, from, database, name)
 		// The source has dropped or renamed the table since it was copied. The stream finds that
 		// statement in the binlog and suspends only this table, so the others must go on.
-		if errno.Is(err, errno.NoSuchTable) {
+		if errno.IsMissingTable(err) {
 			continue
 		}
 		if err != nil {
@@ -140,7 +140,7 @@ func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(keys)) {
 		have, err := rawDefinition(ctx, to, targetDB, name)
-		if errno.Is(err, errno.NoSuchTable) {
+		if errno.IsMissingTable(err) {
 			continue
 		}
 		if err != nil {

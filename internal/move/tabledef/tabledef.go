@@ -110,11 +110,18 @@ func LoadOne(ctx context.Context, conn *client.Conn, database, name string) (*mo
 // CascadingKeys returns the foreign keys within a database that change child rows, sorted by table
 // and name.
 func CascadingKeys(ctx context.Context, conn *client.Conn, database string) ([]catalog.Reference, error) {
+	keys, err := CascadingKeysInto(ctx, conn, database)
+	return slices.DeleteFunc(keys, func(k catalog.Reference) bool { return k.ParentDatabase != "" }), err
+}
+
+// CascadingKeysInto is like CascadingKeys, but includes the keys whose parents are in other
+// databases.
+func CascadingKeysInto(ctx context.Context, conn *client.Conn, database string) ([]catalog.Reference, error) {
 	keys, err := Reader(ctx, conn, database).ForeignKeys()
 	if err != nil {
 		return nil, err
 	}
-	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool { return !k.Cascades() || k.ParentDatabase != "" })
+	keys = slices.DeleteFunc(keys, func(k catalog.Reference) bool { return !k.Cascades() })
 	for _, k := range keys {
 		if len(k.Columns) == 0 {
 			return nil, fmt.Errorf("foreign key %s of table %s was dropped while it was read", k.Name, k.ChildTable)
