@@ -24,6 +24,10 @@ func (s *service) ReadObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ReadObjectsRequest],
 ) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
 	resp, err := s.agent.storedObjects(req.Msg.GetDatabase()).Read(ctx)
+	// A client may drop its database at any time. A workflow learns that from the topology.
+	if errno.Is(err, errno.NoSuchDatabase) && req.Msg.GetDatabase() != s.agent.database() {
+		return connect.NewResponse(&tabletv1.ReadObjectsResponse{}), nil
+	}
 	if err != nil {
 		return nil, executeError(err)
 	}
@@ -60,8 +64,31 @@ func (s *service) ApplyObjects(
 		return nil, connect.NewError(connect.CodeAborted,
 			fmt.Errorf("the movement of %s has changed since the request was made", req.Msg.GetWorkflow()))
 	}
-	if err := a.storedObjects(req.Msg.GetDatabase()).Apply(ctx, req.Msg, a.log); err != nil {
+	if err := a.checkMayDrop(ctx, req.Msg); err != nil {
+		return nil, err
+	}
+	if err := a.storedObjects("").Apply(ctx, req.Msg, a.log); err != nil {
 		return nil, executeError(err)
 	}
 	return connect.NewResponse(&tabletv1.ApplyObjectsResponse{}), nil
+}
+
+// checkMayDrop refuses a request that would drop the first database, or any on a serving shard.
+func (a *Agent) checkMayDrop(ctx context.Context, req *tabletv1.ApplyObjectsRequest) error {
+	drops := slices.DeleteFunc(append([]*tabletv1.ApplyObjectsRequest{req}, req.GetOthers()...),
+		func(r *tabletv1.ApplyObjectsRequest) bool { return !r.GetDropDatabase() })
+	if len(drops) == 0 {
+		return nil
+	}
+	shard, _, err := a.topo.Shard(ctx, a.cfg.Keyspace, a.cfg.Shard)
+	if err != nil {
+		return toRPCError(err)
+	}
+	for _, r := range drops {
+		if name := cmp.Or(r.GetDatabase(), a.database()); shard.GetServing() || name == a.database() {
+			return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
+				"cannot drop database %s for a workflow: the shard is serving, or it is the keyspace's first", name))
+		}
+	}
+	return nil
 }

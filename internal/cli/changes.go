@@ -25,11 +25,11 @@ func (a *app) changesCommand() *cobra.Command {
 	var snapshot bool
 	var envelope debezium.Encoder
 	cmd := &cobra.Command{
-		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
+		Use: "changes DATABASE", Short: "Stream a database's row changes as JSON (change data capture)",
 		Example: "  pelorus changes commerce --table orders --table customer:id,email\n" +
 			"  pelorus changes commerce --snapshot --format debezium",
-		GroupID: groupCluster, Args: exactArgs("KEYSPACE"),
-		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
+		GroupID: groupCluster, Args: exactArgs("DATABASE"),
+		Long: "Stream a database's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
 			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +
 			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +
 			"delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",

@@ -42,3 +42,35 @@ func (t *Table) ParseKey(values [][]byte) (Key, error) {
 	}
 	return t.KeyOf(present), nil
 }
+
+// FeedNote is what a change feed reads from the progress column of StreamTable.
+type FeedNote struct {
+	// Since and Hidden are the fields of copier.Progress.
+	Since  int64 `json:"since,omitempty"`
+	Hidden bool  `json:"hidden,omitempty"`
+	// Marker is an encoded changev1.Marker.
+	Marker []byte `json:"marker,omitempty"`
+}
+
+// markerID is the ID of the row that carries a marker. It is not that of a stream.
+const markerID = "marker"
+
+// MarkerSQL returns statements that write a marker into the binlog and leave no row. Run them in one
+// transaction.
+func MarkerSQL(marker *changev1.Marker) ([]string, error) {
+	encoded, err := proto.Marshal(marker)
+	if err != nil {
+		return nil, err
+	}
+	note, err := json.Marshal(FeedNote{Marker: encoded})
+	return []string{
+		CreateStreamSQL(markerID, 0, "", string(note)),
+		"DELETE FROM " + StreamTable + " WHERE id = " + value.String(markerID),
+	}, err
+}
+
+// HideTransactionSQL returns a statement that makes change feeds omit the rest of its transaction.
+// id must be a stream of a movement that IsHiddenFromFeeds.
+func HideTransactionSQL(id string) string {
+	return "UPDATE " + StreamTable + " SET updated_at = CURRENT_TIMESTAMP(6) WHERE id = " + value.String(id)
+}

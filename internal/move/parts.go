@@ -155,6 +155,29 @@ func AllTables(m *reshardv1.Movement) iter.Seq2[string, *reshardv1.MovedTable] {
 	}
 }
 
+// TablesFrom is like AllTables for the tables that the stream of one source carries. If every source
+// has all rows of a table, only the first does.
+func TablesFrom(m *reshardv1.Movement, source int) iter.Seq2[string, *reshardv1.MovedTable] {
+	keys, _ := vindex.ParseShardName(m.GetSources()[source].GetShard()) // see newEndRanges
+	carries := func(t *reshardv1.MovedTable) bool { return t.GetOnSources() != nil || source == 0 }
+	return func(yield func(string, *reshardv1.MovedTable) bool) {
+		for _, t := range m.GetTables() {
+			if carries(t) && !yield(TableID(m, t.GetName()), t) {
+				return
+			}
+		}
+		for _, d := range m.GetDatabases() {
+			isCompactHere := !d.GetSpread() && keys.Contains(d.GetHome())
+			for _, t := range d.GetTables() {
+				isCarried := isCompactHere || d.GetSpread() && carries(t)
+				if isCarried && !yield(qualifiedID(d.GetName(), t.GetName()), t) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // CountTables returns the number of tables in all databases of a movement.
 func CountTables(m *reshardv1.Movement) int {
 	n := len(m.GetTables())

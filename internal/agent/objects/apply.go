@@ -21,14 +21,52 @@ const (
 	// statementTimeout limits a statement. A canceled request still waits for it, because the
 	// server would finish it after a later request.
 	statementTimeout = 30 * time.Second
+	// databaseTimeout limits a change of the database itself, which may delete large files.
+	databaseTimeout = 10 * time.Minute
 	// maxTriggerSessions is the number of sessions that create triggers, during which a cutover
 	// holds back writes. Concurrent DDL statements share disk flushes.
 	maxTriggerSessions = 4
 )
 
-// Apply makes the changes of a request. It is idempotent. It logs each trigger that it drops.
+// Apply makes the changes of a request and of its others. It is idempotent. It logs each trigger
+// that it drops. d is the database of a request that names none.
 func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, log *slog.Logger) error {
-	return d.session(ctx, func(c *dba.Conn) (err error) {
+	pending := append([]*tabletv1.ApplyObjectsRequest{req}, req.GetOthers()...)
+	// A view can use one in a database that comes later, so the rejected ones are tried again for as
+	// long as that creates any.
+	for previous := math.MaxInt; ; {
+		var again []*tabletv1.ApplyObjectsRequest
+		var rejected []error
+		for _, r := range pending {
+			views, err := Database{DB: d.DB, Name: cmp.Or(r.GetDatabase(), d.Name)}.applyOne(ctx, r, log)
+			if err != nil {
+				return err
+			}
+			if len(views) > 0 {
+				again = append(again, r)
+				rejected = append(rejected, views...)
+			}
+		}
+		if len(rejected) == 0 || len(rejected) >= previous {
+			return cmp.Or(rejected...)
+		}
+		pending = again
+		previous = len(rejected)
+	}
+}
+
+// applyOne is Apply without the others. rejectedViews has the error of each view that the server
+// did not create.
+func (d Database) applyOne(
+	ctx context.Context, req *tabletv1.ApplyObjectsRequest, log *slog.Logger,
+) (rejectedViews []error, _ error) {
+	if err := d.changeDatabase(ctx, req, log); err != nil {
+		return nil, err
+	}
+	if len(req.GetCreate())+len(req.GetDrop())+len(req.GetEventStatus())+len(req.GetTriggerTables()) == 0 {
+		return nil, nil
+	}
+	err := d.session(ctx, func(c *dba.Conn) (err error) {
 		w := &writer{Database: d, conn: c, log: log}
 		var triggers, others []*stored.Object
 		for _, o := range req.GetCreate() {
@@ -51,7 +89,10 @@ func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, 
 			do   func(context.Context, *stored.Object) error
 		}{{req.GetDrop(), w.drop}, {others, w.replace}, {req.GetEventStatus(), w.setStatus}} {
 			for _, o := range step.list {
-				if err := step.do(ctx, o); err != nil {
+				err := step.do(ctx, o)
+				if o.GetKind() == stored.View && errno.Of(err) != 0 {
+					rejectedViews = append(rejectedViews, err)
+				} else if err != nil {
 					return err
 				}
 			}
@@ -60,6 +101,36 @@ func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, 
 			return nil
 		}
 		return w.setTriggers(ctx, req.GetTriggerTables(), triggers)
+	})
+	return rejectedViews, err
+}
+
+// changeDatabase drops, creates or alters the database itself.
+func (d Database) changeDatabase(ctx context.Context, req *tabletv1.ApplyObjectsRequest, log *slog.Logger) error {
+	name := value.Ident(d.Name)
+	var statements []string
+	if req.GetDropDatabase() {
+		log.Info("database_copy_dropped", "database", d.Name)
+		// The tables of another database may refer to this one.
+		statements = append(statements, "SET foreign_key_checks = 0", "DROP DATABASE IF EXISTS "+name)
+	}
+	if req.CreateDatabase != nil {
+		statements = append(statements, "CREATE DATABASE IF NOT EXISTS "+name+" "+req.GetCreateDatabase())
+	}
+	if req.Collation != nil {
+		statements = append(statements, "ALTER DATABASE "+name+" COLLATE "+value.String(req.GetCollation()))
+	}
+	if len(statements) == 0 {
+		return nil
+	}
+	return d.DB.Session(ctx, func(c *dba.Conn) error {
+		if err := c.Exec(ctx, resetSQL); err != nil {
+			return err
+		}
+		// As with statementTimeout, the statements must end before a later request starts.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), databaseTimeout)
+		defer cancel()
+		return c.Exec(ctx, statements...)
 	})
 }
 
@@ -117,7 +188,11 @@ func (w *writer) create(ctx context.Context, o *stored.Object, sql string) error
 	}
 	err := w.exec(ctx, "SET collation_connection = "+value.String(o.GetCollationConnection()))
 	if err == nil || isUnknownCollation(err) {
-		err = w.exec(ctx, settings+", character_set_client = "+value.String(o.GetCharacterSetClient()), sql, resetSQL)
+		err = w.exec(ctx, settings+", character_set_client = "+value.String(o.GetCharacterSetClient()), sql)
+	}
+	// The session is also used after a view was rejected.
+	if resetErr := w.exec(ctx, resetSQL); err == nil {
+		err = resetErr
 	}
 	if err != nil {
 		return fmt.Errorf("create %s: %w", stored.Describe(o), err)

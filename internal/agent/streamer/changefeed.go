@@ -112,7 +112,7 @@ func (m *Streamer) readChanges(
 			return err
 		}
 	}
-	reader := &snapshotReader{Streamer: m, feedSender: s, tailer: f, database: req.GetDatabase()}
+	reader := &snapshotReader{Streamer: m, feedSender: s, tailer: f, database: req.GetDatabase(), skipsCopies: req.GetSkipsCopies()}
 	defer reader.close()
 	for err = s.sendTxns(nil); err == nil; heartbeat.Reset(feedHeartbeatInterval) {
 		if reader.isDue() {
@@ -187,18 +187,27 @@ type feedSender struct {
 	snapshot *cdc.Snapshot
 	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last
 	// response.
-	inTxn    bool
+	inTxn bool
+	// hides is true from the start of a hidden transaction to its last part.
+	hides    bool
 	lastSent time.Time
 }
 
 // sendTxns sends the changes that match the filter, and periodically the feed's position. A
-// transaction that names a successor shard ends the current response.
+// transaction that names a successor shard, or has a marker, ends the current response.
 func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 	out := &changev1.ReadChangesResponse{}
 	for _, t := range txns {
 		next := &changev1.Transaction{Committed: timestamppb.New(t.Time), Rows: t.Rows.Rows, More: proto.Bool(t.More)}
+		if s.hides || t.Rows.Hidden {
+			next.Rows = nil
+			s.hides = t.More
+		}
 		for _, q := range t.Statements {
 			if text := s.filter.Statement(q.Database, q.Text); text != "" {
+				if err := s.filter.CheckStatement(text, s.snapshot.Running()); err != nil {
+					return err
+				}
 				next.Statements = append(next.Statements, strings.ToValidUTF8(text, "\uFFFD"))
 				s.snapshot.Statement(q.Database, text)
 			}
@@ -216,7 +225,9 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 		if !t.More {
 			s.tracker.Add(t.ID)
 		}
-		if out.Successor = t.Rows.Successor; out.Successor != nil {
+		out.Successor = t.Rows.Successor
+		out.Marker = t.Rows.Marker
+		if out.Successor != nil || out.Marker != nil {
 			if err := s.flush(out); err != nil {
 				return err
 			}

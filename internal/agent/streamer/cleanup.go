@@ -279,7 +279,7 @@ func (m *Streamer) runPendingCleanups(ctx context.Context, conn *client.Conn, in
 			continue
 		}
 		for _, d := range mv.GetPendingCleanups() {
-			if !m.isLocalCleanup(d) || (len(d.GetIndex()) > 0) != indexes {
+			if !m.isLocalCleanup(d) || move.BuildsIndexes(d) != indexes {
 				continue
 			}
 			if err := m.runPendingCleanup(ctx, conn, list, mv, d); err != nil {
@@ -353,6 +353,11 @@ func (m *Streamer) runPendingCleanup(
 			return err
 		}
 	}
+	if reason == "" && d.GetDropDatabases() {
+		if err := m.dropFurtherDatabases(ctx, conn, mv); err != nil {
+			return err
+		}
+	}
 	if reason == "" && len(newer) > 0 {
 		return fmt.Errorf("tables %v were created or changed after the workflow ended; drop them, or keep them and "+
 			"run `pelorus workflow doctor --fix`", newer)
@@ -361,6 +366,13 @@ func (m *Streamer) runPendingCleanup(
 	plan, err := tabledef.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
 	if err != nil {
 		return err
+	}
+	if d.GetIndexDatabases() {
+		more, err := tabledef.PlanFurtherIndexes(ctx, conn, mv, m.localEnd())
+		if err != nil {
+			return err
+		}
+		plan = append(plan, more...)
 	}
 	if err := tabledef.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
 		// The server keeps building the index after this session has closed.
@@ -374,6 +386,35 @@ func (m *Streamer) runPendingCleanup(
 	}
 	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty,
 		"indexed", d.GetIndex(), "kept_reason", reason)
+	return nil
+}
+
+func (m *Streamer) localEnd() *reshardv1.MovementEnd {
+	return &reshardv1.MovementEnd{Keyspace: new(m.cfg.Keyspace), Shard: new(m.cfg.Shard)}
+}
+
+// dropFurtherDatabases drops this shard's copies of the further databases of a reshard.
+func (m *Streamer) dropFurtherDatabases(ctx context.Context, conn *client.Conn, mv *reshardv1.Movement) error {
+	// The account may have lost its privileges on a database that is gone, and a pass that timed out
+	// has dropped some already.
+	_, rows, err := conn.QueryAll(ctx, "SHOW DATABASES")
+	if err != nil {
+		return err
+	}
+	exists := map[string]bool{}
+	for _, r := range rows {
+		exists[r[0].String()] = true
+	}
+	for _, part := range move.Parts(mv)[1:] {
+		e := move.EndOn(part.GetTargets(), m.localEnd())
+		if e == nil || !exists[e.GetDatabase()] {
+			continue
+		}
+		if err := conn.ExecAll(ctx, "SET foreign_key_checks = 0",
+			"DROP DATABASE IF EXISTS "+value.Ident(e.GetDatabase())); err != nil {
+			return fmt.Errorf("drop database %s: %w", e.GetDatabase(), err)
+		}
+	}
 	return nil
 }
 

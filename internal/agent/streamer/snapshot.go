@@ -42,6 +42,8 @@ type snapshotReader struct {
 	*feedSender
 	tailer   *tailer.Tailer[cdc.Changes]
 	database string
+	// skipsCopies is the request's field of that name.
+	skipsCopies bool
 
 	conn      *client.Conn
 	tables    []*move.Table // nil if they must be loaded
@@ -114,7 +116,7 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 		}
 	}
 	current := r.snapshot.Table()
-	t := r.snapshot.Next(r.tables)
+	t := r.snapshot.Next(r.withoutCopies(r.tables))
 	if current != "" {
 		t = nil
 		if at := slices.IndexFunc(r.tables, func(t *move.Table) bool { return t.Name == current }); at >= 0 {
@@ -139,6 +141,27 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 		r.snapshot.Start(t)
 	}
 	return r.sendRows(nil, false)
+}
+
+// withoutCopies removes the tables that a move of the database is copying to this shard. The feed gets
+// their rows from the shard that serves them.
+func (r *snapshotReader) withoutCopies(tables []*move.Table) []*move.Table {
+	list := r.movements.Load()
+	if !r.skipsCopies || list == nil {
+		return tables
+	}
+	for _, m := range *list {
+		e := move.EndOn(m.GetTargets(), r.localEnd())
+		if !move.IsHiddenFromFeeds(m) || e.GetDatabase() != r.database {
+			continue
+		}
+		copied := map[string]bool{}
+		for _, t := range m.GetTables() {
+			copied[t.GetName()] = true
+		}
+		tables = slices.DeleteFunc(slices.Clone(tables), func(t *move.Table) bool { return copied[t.Name] })
+	}
+	return tables
 }
 
 // query passes the rows of a chunk's query to it. It calls full whenever the chunk has reached its

@@ -86,6 +86,8 @@ type Streamer struct {
 	// can block writes to its tables.
 	mayHaveWriteBlocks atomic.Bool
 
+	// movements holds the watched records. It is nil at first.
+	movements atomic.Pointer[[]*reshardv1.Movement]
 	// schemaChanges holds the watched records that include this shard. It is nil at first.
 	schemaChanges atomic.Pointer[[]*migrationv1.SchemaChange]
 
@@ -140,6 +142,7 @@ func (m *Streamer) Run(ctx context.Context) {
 				return
 			}
 			list, known = v, true
+			m.movements.Store(&v)
 		case <-pollIf(len(list) > 0):
 		case <-ctx.Done():
 			return

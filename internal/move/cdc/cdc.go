@@ -39,6 +39,10 @@ type Changes struct {
 	Rows []*changev1.Rows
 	// Successor is the value for ReadChangesResponse.Successor. It is usually nil.
 	Successor *changev1.ShardPosition
+	// Marker is the value for ReadChangesResponse.Marker.
+	Marker *changev1.Marker
+	// Hidden is true if the transaction only copies rows between the shards of their database.
+	Hidden bool
 }
 
 // Filter selects changes. Only MatchesStatement is safe for concurrent use.
@@ -89,11 +93,10 @@ func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, boo
 // Decode implements tailer.Config.Decode. Its errors wrap ErrFilter, an event decoding error or an
 // error from describe.
 func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
-	// A reshard's cutover inserts the row of a reverse stream here, which names the successor
-	// shard.
-	isNewStream := rows.Change == event.Insert && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
+	// Workflows tell feeds what they do through the rows of this table.
+	isNote := rows.Change != event.Delete && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
 	spec, wanted := f.tableFilter(rows.Table.Database, rows.Table.Name)
-	if !wanted && !isNewStream {
+	if !wanted && !isNote {
 		return changes, 0, nil
 	}
 	v, err := f.view(rows.Table, spec)
@@ -117,8 +120,8 @@ func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size in
 	}
 	switch {
 	case len(out.Changes) == 0:
-	case isNewStream:
-		changes.Successor = parseSuccessor(out)
+	case isNote:
+		f.readNote(&changes, out)
 	default:
 		changes.Rows = append(changes.Rows, out)
 	}
@@ -131,20 +134,30 @@ func equalRows(a, b *changev1.Row) bool {
 	})
 }
 
-// parseSuccessor extracts the successor shard from a row inserted into move.StreamTable. See
-// copier.SuccessorProgress.
-func parseSuccessor(rows *changev1.Rows) *changev1.ShardPosition {
-	row := map[string]string{}
+// readNote adds to changes what a row of move.StreamTable says. See move.FeedNote.
+func (f *Filter) readNote(changes *Changes, rows *changev1.Rows) {
+	change := rows.GetChanges()[0]
+	row := map[string][]byte{}
 	for i, c := range rows.GetColumns() {
-		row[c.GetName()] = string(rows.GetChanges()[0].GetAfter().GetValues()[i].GetText())
+		row[c.GetName()] = change.GetAfter().GetValues()[i].GetText()
 	}
-	var progress struct{ Since int64 }
-	if json.Unmarshal([]byte(row["progress"]), &progress) != nil || progress.Since == 0 {
-		return nil
+	var note move.FeedNote
+	if json.Unmarshal(row["progress"], &note) != nil {
+		return
 	}
-	_, shard, _ := strings.Cut(row["id"], "/")
-	position := row["position"]
-	return &changev1.ShardPosition{Shard: &shard, Position: &position, Since: &progress.Since}
+	marker := new(changev1.Marker)
+	switch isInsert := change.GetBefore() == nil; {
+	case !isInsert:
+		changes.Hidden = changes.Hidden || note.Hidden
+	// A reshard's cutover inserts the row of a reverse stream, which names the successor shard.
+	case note.Since != 0:
+		_, shard, _ := strings.Cut(string(row["id"]), "/")
+		changes.Successor = &changev1.ShardPosition{Shard: &shard, Position: new(string(row["position"])), Since: &note.Since}
+	case note.Marker != nil && proto.Unmarshal(note.Marker, marker) == nil:
+		if marker.GetDatabase() == f.req.GetDatabase() {
+			changes.Marker = marker
+		}
+	}
 }
 
 // row converts a binlog row and returns its size in memory. It returns nil if r is nil or outside

@@ -26,3 +26,19 @@ func (f *Filter) Statement(database, text string) string {
 	}
 	return text
 }
+
+// CheckStatement returns ErrFilter if a result of Statement ends the feed. A change of placement moves
+// rows between shards without changes. A snapshot could then miss them, and so could a feed that
+// reads only the shards of a key range.
+func (f *Filter) CheckStatement(text string, inSnapshot bool) error {
+	if !inSnapshot && f.keyRange.IsComplete() {
+		return nil
+	}
+	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
+	x, ok := parsed.(*parse.DDLStmt)
+	if !ok || x.Verb != "ALTER" || x.ShardBy == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: the placement of table %s has changed during a snapshot, or in a feed with a key range; "+
+		"restart the feed without a cursor", ErrFilter, x.Tables[0].Name.Name)
+}

@@ -68,6 +68,14 @@ func InitialProgress(definedAt gtid.Position) (string, error) {
 	return Progress{DefinedAt: definedAt.String()}.encode()
 }
 
+// BranchProgress is the encoded progress with which a running stream gets a further target. own is
+// its progress on a present target, and peer that of another stream into the new one. Streams into
+// one target must agree on the statements that they have applied there.
+func BranchProgress(own, peer Progress) (string, error) {
+	own.DDLState = DDLState{Applied: peer.Applied}
+	return own.encode()
+}
+
 // Target is a server that receives rows.
 type Target struct {
 	Conn *client.Conn
@@ -402,10 +410,11 @@ func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress
 	if err != nil || len(rows) != 1 {
 		return p, fmt.Errorf("read progress of stream %s: %w", id, cmp.Or(err, applier.ErrSuperseded))
 	}
-	return parseProgress(id, rows[0][1].String(), rows[0][2].String())
+	return ParseProgress(id, rows[0][1].String(), rows[0][2].String())
 }
 
-func parseProgress(id, position, text string) (p Progress, err error) {
+// ParseProgress decodes the position and the progress of a result of move.ReadStreamSQL.
+func ParseProgress(id, position, text string) (p Progress, err error) {
 	if text == "" {
 		return p, nil
 	}
@@ -458,7 +467,7 @@ func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from 
 		if err != nil {
 			return from, fmt.Errorf("parse position of stream %s: %w", t.Stream, err)
 		}
-		p, err := parseProgress(t.Stream, position, progress)
+		p, err := ParseProgress(t.Stream, position, progress)
 		if err != nil {
 			return from, err
 		}

@@ -94,7 +94,7 @@ func TestPeerState(t *testing.T) {
 			t.Errorf("%s: %d, want %d", name, got, tt.want)
 		}
 	}
-	if p, err := parseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil ||
+	if p, err := ParseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil ||
 		p.Pending != nil {
 		t.Errorf("a stream that has advanced still has pending DDL %v (%v)", p.Pending, err)
 	}

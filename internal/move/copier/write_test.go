@@ -33,7 +33,7 @@ func TestTargetAheadKeepsPosition(t *testing.T) {
 		pendingXA tailer.PendingXA
 	}{{"0-1-2", nil}, {"0-1-5", tailer.PendingXA{"x"}}} {
 		group := job.groups[i][0]
-		if p, err := parseProgress("s", group.Position, group.Progress); err != nil ||
+		if p, err := ParseProgress("s", group.Position, group.Progress); err != nil ||
 			group.Position != want.position || !slices.Equal(p.PendingXA, want.pendingXA) {
 			t.Errorf("target %d gets %s, %s (%v)", i, group.Position, group.Progress, err)
 		}

@@ -19,6 +19,8 @@ type Scope struct {
 	Everything bool
 	// Known holds the objects that moved earlier, which keep moving.
 	Known map[ID]*reshardv1.MovedObject
+	// MovesDatabase, if set, reports whether another database moves too, so that objects may use it.
+	MovesDatabase func(name string) bool
 }
 
 // Selection is the result of Select.
@@ -26,7 +28,9 @@ type Selection struct {
 	// Objects lists the objects to move. Each view follows those that it uses.
 	Objects []*Object
 	// Shared holds those that the source also keeps. They use no table.
-	Shared    map[ID]bool
+	Shared map[ID]bool
+	// Databases lists the other moved databases that an object uses, directly or through others.
+	Databases map[ID][]string
 	Obstacles []*reshardv1.Obstacle
 }
 
@@ -49,6 +53,17 @@ func (n *node) closure(seen map[*node]bool, out []*node) []*node {
 	return append(out, n)
 }
 
+// movedDatabases returns the value of Selection.Databases for n, sorted.
+func (n *node) movedDatabases(scope Scope) (names []string) {
+	for _, used := range n.closure(map[*node]bool{}, nil) {
+		names = append(names, used.qualifiers...)
+	}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !scope.moves(name) })
+}
+
+func (s Scope) moves(database string) bool { return s.MovesDatabase != nil && s.MovesDatabase(database) }
+
 // Select finds the objects that move with the tables. An object moves if it uses one of them,
 // directly or through other objects. It cannot move if it also uses a table that stays.
 func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
@@ -69,7 +84,7 @@ func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
 			}
 		}
 	}
-	s := Selection{Shared: map[ID]bool{}}
+	s := Selection{Shared: map[ID]bool{}, Databases: map[ID][]string{}}
 	tableFree, moving, staying := map[*node]bool{}, map[*node]bool{}, map[*node]bool{}
 	var order []*node
 	for _, n := range nodes {
@@ -99,6 +114,9 @@ func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
 		if s.check(n, source, scope) {
 			s.Objects = append(s.Objects, n.Object)
 		}
+		if used := n.movedDatabases(scope); len(used) > 0 {
+			s.Databases[IDOf(n)] = used
+		}
 		s.Shared[IDOf(n)] = tableFree[n] && (!scope.Everything || staying[n])
 		if known := scope.Known[IDOf(n)]; known != nil {
 			s.Shared[IDOf(n)] = tableFree[n] && known.GetShared()
@@ -114,7 +132,7 @@ func (s *Selection) refuse(o Named, problem, fix string) {
 // check reports whether an object can be created in another database, and otherwise refuses it.
 func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope Scope) bool {
 	foreign := slices.IndexFunc(n.qualifiers, func(name string) bool {
-		return slices.Contains(source.GetDatabases(), name)
+		return slices.Contains(source.GetDatabases(), name) && !scope.moves(name)
 	})
 	system := slices.IndexFunc(n.qualifiers, func(name string) bool {
 		return name == "mysql" || name == "performance_schema" || name == "sys"

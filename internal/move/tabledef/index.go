@@ -153,6 +153,26 @@ func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]
 	return out, nil
 }
 
+// PlanFurtherIndexes is PlanIndexes for the recorded indexes of a reshard's further databases. to is
+// a session on the given target.
+func PlanFurtherIndexes(
+	ctx context.Context, to Conn, m *reshardv1.Movement, target *reshardv1.MovementEnd,
+) (out []string, _ error) {
+	for _, part := range move.Parts(m)[1:] {
+		e := move.EndOn(part.GetTargets(), target)
+		if e == nil {
+			continue
+		}
+		keys, _ := move.RecordedIndexes(part, e.GetCreatedTables())
+		plan, err := PlanIndexes(ctx, to, e.GetDatabase(), keys)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, plan...)
+	}
+	return out, nil
+}
+
 // BuildIndexes runs the statements of a plan, which can take hours. Kill finds them by owner.
 func BuildIndexes(ctx context.Context, owner string, to Conn, plan []string) error {
 	for _, alter := range plan {

@@ -53,10 +53,49 @@ type TableAdapter struct {
 type tableChange struct {
 	spec   *reshardv1.MovedTable
 	reason string
+	// joins is true if the table is new in the movement. replaced is true if it is not, but spec has
+	// other placements than the movement.
+	joins, replaced bool
 	*Definition
 	// outdated lists the targets on which the table is dropped and, unless the sources no longer
 	// have it, created.
 	outdated []int
+}
+
+// partChanges is the work for one part of the movement.
+type partChanges struct {
+	part *reshardv1.Movement
+	// source and target place its rows.
+	source, target *Database
+	tables         []*tableChange
+}
+
+// adaptScope limits a pass of the adapter. The zero value has no limits.
+type adaptScope struct {
+	// further has the further databases that may have new tables.
+	further   databaseSet
+	skipsMain bool
+}
+
+// adaptPass is the result of a pass of the adapter.
+type adaptPass struct {
+	// obstacles is the value for Movement.Obstacles. deferred is true if work was left for a later pass.
+	obstacles map[string]string
+	deferred  bool
+	// hadNoDatabases is true if the movement neither has nor needs further databases.
+	hadNoDatabases bool
+}
+
+// unfinished returns why another pass is needed, or nil.
+func (p adaptPass) unfinished() error {
+	switch {
+	case len(p.obstacles) > 0:
+		id := sortedNames(p.obstacles)[0]
+		return errcode.Refused("%s cannot be moved yet: %s", id, p.obstacles[id])
+	case p.deferred:
+		return errcode.Refused("new databases or tables have yet to join; retry when they have")
+	}
+	return nil
 }
 
 // Outdated implements Adapter.
@@ -64,81 +103,211 @@ func (a TableAdapter) Outdated(ctx context.Context, m *reshardv1.Movement) (outd
 	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		return false, nil
 	}
+	// A table that is still preparing was left by an interrupted call, which Adapt continues.
+	if isPreparing(m) {
+		return true, nil
+	}
 	err = a.Job.OnPrimary(ctx, m.GetSources()[0], func(_ *Primary, conn *client.Conn) error {
-		joining, err := a.joiningTables(ctx, conn, m)
-		outdated = len(joining) > 0
+		changes, err := a.mainChanges(ctx, conn, m, nil)
+		outdated = len(changes.tables) > 0
 		return err
 	})
-	// A table that is still preparing was left by an interrupted call, which Adapt continues.
-	return outdated || slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool {
-		return t.GetRecopy().GetPreparing()
-	}), err
+	if outdated || err != nil {
+		return outdated, err
+	}
+	return a.databasesOutdated(ctx, m)
 }
 
-// joiningTables returns the tables of the first source that should join the movement.
-func (a TableAdapter) joiningTables(ctx context.Context, conn *client.Conn, m *reshardv1.Movement) ([]string, error) {
-	names, err := UnmovedTables(ctx, conn, m.GetSources()[0].GetDatabase(), m)
-	if err != nil || len(names) == 0 {
-		return nil, err
+// mainChanges lists the tables of the main part that need work. conn is a session on the first
+// source, and suspended is that of a Staleness.
+func (a TableAdapter) mainChanges(
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, suspended map[string]string,
+) (changes partChanges, _ error) {
+	joining, err := UnmovedTables(ctx, conn, m.GetSources()[0].GetDatabase(), m)
+	if err == nil && len(joining) > 0 {
+		joining, err = a.Rules.Joins(ctx, m, joining)
 	}
-	return a.Rules.Joins(ctx, m, names)
+	if err != nil {
+		return changes, err
+	}
+	changes.part = m
+	if changes.source, changes.target, err = a.Job.Databases(ctx, m); err != nil {
+		return changes, err
+	}
+	changes.list(suspended, joining)
+	return changes, nil
+}
+
+// list fills p.tables with the suspended, the joining and the otherwise placed tables.
+func (p *partChanges) list(suspended map[string]string, joining []string) {
+	for _, t := range p.part.GetTables() {
+		reason := suspended[move.TableID(p.part, t.GetName())]
+		replaced := p.followsPlacement(t, reason != "")
+		if replaced {
+			reason = cmp.Or(reason, "its placement has changed")
+		}
+		if reason != "" {
+			p.tables = append(p.tables, &tableChange{spec: proto.CloneOf(t), reason: reason, replaced: replaced})
+		}
+	}
+	for _, name := range joining {
+		spec := &reshardv1.MovedTable{Name: &name}
+		p.tables = append(p.tables, &tableChange{spec: spec, reason: "it is new on the source", joins: true})
+	}
+}
+
+// followsPlacement reports whether a table must be copied again because its placement has changed.
+func (p *partChanges) followsPlacement(t *reshardv1.MovedTable, suspended bool) bool {
+	// The other kinds exist to change a placement.
+	kind := move.KindOf(p.part)
+	if kind != move.KindReshard && kind != move.KindTables || replacedIn(t, p.source, p.target) == nil {
+		return false
+	}
+	// DDL changes the table first and then the vschema, so a table can join before it has its entry.
+	// Any other change has bypassed move.CheckVSchemaChange, and a cutover refuses it.
+	placements := []*reshardv1.Placement{
+		t.GetOnSources(), t.GetOnTargets(), p.source.PlacementOf(t.GetName()), p.target.PlacementOf(t.GetName()),
+	}
+	// A later DDL statement can also have replaced the table before the previous copy has ended.
+	wasReplaced := suspended || t.GetRecopy() != nil
+	return wasReplaced || move.IsFurtherPart(p.part) || slices.ContainsFunc(placements, move.IsPinned)
 }
 
 // Adapt implements Adapter.
 func (a TableAdapter) Adapt(ctx context.Context, fence []topo.Cmp) error {
+	_, err := a.adapt(ctx, fence, adaptScope{})
+	return err
+}
+
+// adapt is Adapt within a scope. It adds the databases that join to the scope.
+func (a TableAdapter) adapt(ctx context.Context, fence []topo.Cmp, scope adaptScope) (pass adaptPass, _ error) {
 	m, _, err := a.Job.Movement(ctx)
-	if err != nil || m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
-		return err
+	if m == nil || err != nil {
+		return pass, err
+	}
+	wanted, err := a.Job.FurtherDatabases(ctx, m)
+	if err != nil {
+		return pass, err
+	}
+	pass.hadNoDatabases = len(wanted)+len(m.GetDatabases()) == 0
+	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+		pass.deferred = true
+		return pass, nil
+	}
+	if scope.skipsMain && pass.hadNoDatabases {
+		return pass, nil
 	}
 	s, err := a.Job.openSessions(ctx, m, false)
 	if err != nil {
-		return err
+		return pass, err
 	}
 	defer s.Close()
 	stale, err := s.Staleness(ctx)
 	if err != nil {
-		return err
+		return pass, err
 	}
-	changes, obstacles, err := a.plan(ctx, s, stale)
+	pass.obstacles = map[string]string{}
+	work, err := a.adaptDatabases(ctx, fence, s, stale, wanted, scope.further, &pass)
 	if err != nil {
-		return err
+		return pass, err
+	}
+	if !scope.skipsMain {
+		main, err := a.mainChanges(ctx, s.Sources[0], s.Movement, stale.Suspended)
+		if err != nil {
+			return pass, err
+		}
+		work = append([]partChanges{main}, work...)
 	}
 	staleReason := ""
-	for _, name := range sortedNames(stale.Suspended) {
-		staleReason = cmp.Or(staleReason, "table "+name+" must be copied again")
+	for _, id := range sortedNames(stale.Suspended) {
+		staleReason = cmp.Or(staleReason, "table "+id+" must be copied again")
 	}
-	for _, c := range changes {
-		staleReason = cmp.Or(staleReason, "table "+c.spec.GetName()+" must be copied")
+	for i := range work {
+		p := &work[i]
+		if err := a.plan(ctx, s.forPart(p.part), p, stale.Copying, pass.obstacles); err != nil {
+			return pass, err
+		}
+		for _, c := range p.tables {
+			staleReason = cmp.Or(staleReason, "table "+move.TableID(p.part, c.spec.GetName())+" must be copied")
+		}
+	}
+	work = slices.DeleteFunc(work, func(p partChanges) bool { return len(p.tables) == 0 })
+	return pass, a.apply(ctx, fence, s, work, staleReason, func(m *reshardv1.Movement) {
+		all := pass.obstacles
+		// This pass has not looked at everything.
+		if scope.skipsMain {
+			all = maps.Collect(maps.All(m.GetObstacles()))
+			maps.Copy(all, pass.obstacles)
+		}
+		SetObstacles(m, all)
+	}, pass.obstacles)
+}
+
+// apply carries out the planned work. It adds the statements that a server rejects to obstacles, and
+// calls last in the final update of the movement.
+func (a TableAdapter) apply(
+	ctx context.Context, fence []topo.Cmp, s *Sessions, work []partChanges, staleReason string,
+	last func(*reshardv1.Movement), obstacles map[string]string,
+) (err error) {
+	m := s.Movement
+	forAll := func(m *reshardv1.Movement, change func(*tableChange, *reshardv1.Movement)) {
+		for _, p := range work {
+			editPart(m, move.SourceDatabase(p.part), func(part *reshardv1.Movement) {
+				for _, c := range p.tables {
+					change(c, part)
+				}
+			})
+		}
 	}
 	// First take the streams and the reads away from the tables, because prepare drops them.
 	if staleReason != "" {
-		if m, err = a.update(ctx, fence, staleReason, nil, func(m *reshardv1.Movement) {
-			for _, c := range changes {
-				c.begin(m)
-			}
-		}); err != nil {
+		begin := func(m *reshardv1.Movement) { forAll(m, (*tableChange).begin) }
+		if err := a.addStreams(ctx, fence, s, begin); err != nil {
+			return err
+		}
+		if m, err = a.update(ctx, fence, staleReason, nil, begin); err != nil {
 			return err
 		}
 	}
-	if err := a.prepare(ctx, m, fence, changes, obstacles); err != nil {
+	if err := a.createDatabases(ctx, work); err != nil {
 		return err
 	}
-	// A table whose DDL a target rejected stays preparing, so the streams keep skipping it.
-	changes = slices.DeleteFunc(changes, func(c *tableChange) bool { return obstacles[c.spec.GetName()] != "" })
 	var dropped []string
-	for _, c := range changes {
-		if c.Table == nil {
-			dropped = append(dropped, c.spec.GetName())
+	for i := range work {
+		p := &work[i]
+		part := m
+		if move.IsFurtherPart(p.part) {
+			part = move.PartOf(m, move.FindDatabase(m, move.SourceDatabase(p.part)))
+		}
+		if err := a.prepare(ctx, part, fence, p.tables, obstacles); err != nil {
+			return err
+		}
+		// A table whose DDL a target rejected stays preparing, so the streams keep skipping it.
+		p.tables = slices.DeleteFunc(p.tables, func(c *tableChange) bool {
+			return obstacles[move.TableID(part, c.spec.GetName())] != ""
+		})
+		for _, c := range p.tables {
+			if c.Table == nil && part == m {
+				dropped = append(dropped, c.spec.GetName())
+			}
 		}
 	}
 	// The tables are ready, so the streams may copy them.
 	_, err = a.update(ctx, fence, staleReason, dropped, func(m *reshardv1.Movement) {
-		SetObstacles(m, obstacles)
-		for _, c := range changes {
-			c.finish(m)
-		}
+		last(m)
+		forAll(m, (*tableChange).finish)
 	})
 	return err
+}
+
+// editPart applies edit to the part of m for one of its source databases.
+func editPart(m *reshardv1.Movement, database string, edit func(part *reshardv1.Movement)) {
+	part := m
+	if database != move.SourceDatabase(m) {
+		part = move.PartOf(m, move.FindDatabase(m, database))
+	}
+	edit(part)
+	move.StorePart(m, part)
 }
 
 // SetObstacles stores a limited number of obstacles in a movement.
@@ -151,69 +320,70 @@ func SetObstacles(m *reshardv1.Movement, obstacles map[string]string) {
 	}
 }
 
-// plan decides what to do with each suspended or new table. It maps the tables that must wait to
-// the reasons.
+// errDroppedWhileJoining is not permanent, because the next pass no longer lists the table.
+var errDroppedWhileJoining = errors.New("it was dropped while it was being added")
+
+// plan decides what to do with each table of p. It removes those that must wait, and adds the
+// reasons to obstacles. s has the sessions of the part.
 func (a TableAdapter) plan(
-	ctx context.Context, s *Sessions, stale Staleness,
-) (changes []*tableChange, obstacles map[string]string, err error) {
-	joining, err := a.joiningTables(ctx, s.Sources[0], s.Movement)
-	if err != nil {
-		return nil, nil, err
+	ctx context.Context, s *Sessions, p *partChanges, copying bool, obstacles map[string]string,
+) error {
+	if len(p.tables) == 0 {
+		return nil
 	}
-	reasons := maps.Clone(stale.Suspended)
 	future := proto.CloneOf(s.Movement)
-	for _, name := range joining {
-		reasons[name] = "it is new on the source"
-		future.Tables = append(future.Tables,
-			&reshardv1.MovedTable{Name: &name})
-	}
-	obstacles = map[string]string{}
-	for _, t := range future.GetTables() {
-		if reason := reasons[t.GetName()]; reason != "" {
-			changes = append(changes, &tableChange{spec: t, reason: reason})
-		}
+	for _, c := range p.tables {
+		future.Tables = append(withoutTable(future.GetTables(), c.spec.GetName()), c.spec)
 	}
 	// A foreign key can be checked only when both of its tables have their placements.
 	for _, stage := range []func(*tableChange) error{
-		func(c *tableChange) error { return a.describe(ctx, s, c, slices.Contains(joining, c.spec.GetName())) },
-		func(c *tableChange) error { return a.admit(ctx, s, future, c, stale.Copying) },
+		func(c *tableChange) error { return a.describe(ctx, s, p, c) },
+		func(c *tableChange) error { return a.admit(ctx, s, future, c, copying) },
 	} {
-		for _, c := range changes {
+		var remaining []*tableChange
+		for _, c := range p.tables {
+			reportProgress(ctx)
+			id := move.TableID(p.part, c.spec.GetName())
+			err := stage(c)
+			// A client can drop its database at any moment, and with it the stream account's privileges.
+			mayBeGone := move.IsFurtherPart(p.part) && (IsRejected(err) || errors.Is(err, errDroppedWhileJoining))
+			switch {
+			case err == nil:
+				remaining = append(remaining, c)
 			// A table that cannot be moved yet must not delay the others.
-			if err := stage(c); run.IsPermanent(err) {
-				obstacles[c.spec.GetName()] = Cause(err)
-			} else if err != nil {
-				return nil, nil, fmt.Errorf("table %s: %w", c.spec.GetName(), err)
+			case run.IsPermanent(err), mayBeGone:
+				obstacles[id] = Cause(err)
+				if c.joins {
+					future.Tables = withoutTable(future.GetTables(), c.spec.GetName())
+				}
+			default:
+				return fmt.Errorf("table %s: %w", id, err)
 			}
 		}
-		changes = slices.DeleteFunc(changes, func(c *tableChange) bool { return obstacles[c.spec.GetName()] != "" })
-		future.Tables = slices.DeleteFunc(future.Tables, func(t *reshardv1.MovedTable) bool {
-			return obstacles[t.GetName()] != "" && slices.Contains(joining, t.GetName())
-		})
+		p.tables = remaining
 	}
-	return changes, obstacles, nil
+	return nil
 }
 
-// describe reads the definition of a table and, if it joins the movement, sets its placements.
-func (a TableAdapter) describe(ctx context.Context, s *Sessions, c *tableChange, joins bool) (err error) {
+func withoutTable(tables []*reshardv1.MovedTable, name string) []*reshardv1.MovedTable {
+	return slices.DeleteFunc(tables, func(t *reshardv1.MovedTable) bool { return t.GetName() == name })
+}
+
+// describe reads the definition of a table and, if it joins or is placed anew, sets its placements.
+func (a TableAdapter) describe(ctx context.Context, s *Sessions, p *partChanges, c *tableChange) (err error) {
 	if c.Definition, err = a.Job.ReadDefinition(ctx, s, c.spec); err != nil || c.Table == nil {
-		// The error is not permanent, because the next pass no longer lists the table.
-		if err == nil && joins {
-			err = errors.New("it was dropped while it was being added")
+		if err == nil && c.joins {
+			err = errDroppedWhileJoining
 		}
 		return err
 	}
-	source, target, err := a.Job.Databases(ctx, s.Movement)
-	if err != nil {
-		return err
-	}
-	onSources, sourceErr := source.Placement(c.Table)
-	onTargets, targetErr := target.Placement(c.Table)
+	onSources, sourceErr := p.source.Placement(c.Table)
+	onTargets, targetErr := p.target.Placement(c.Table)
 	if err := cmp.Or(sourceErr, targetErr); err != nil {
 		return run.Permanent(err)
 	}
-	// The rows of a table that is already moved were placed by its recorded vindex.
-	if joins {
+	// The rows of any other table were placed by its recorded vindex.
+	if c.joins || c.replaced {
 		c.spec.OnSources = onSources
 		c.spec.OnTargets = onTargets
 	}
@@ -226,14 +396,16 @@ func (a TableAdapter) admit(
 	ctx context.Context, s *Sessions, future *reshardv1.Movement, c *tableChange, copying bool,
 ) (err error) {
 	name, from := c.spec.GetName(), future.GetSources()[0]
+	var everyTarget []int
+	for at := range s.Targets {
+		everyTarget = append(everyTarget, at)
+	}
 	if c.Table == nil {
-		for at := range s.Targets {
-			c.outdated = append(c.outdated, at)
-		}
+		c.outdated = everyTarget
 		return nil
 	}
-	joins := !slices.Contains(TableNames(s.Movement), name)
-	if joins {
+	// The workflow owns the further databases on the targets.
+	if c.joins && !move.IsFurtherPart(s.Movement) {
 		if err := a.checkUnclaimed(ctx, s, c.spec); err != nil {
 			return err
 		}
@@ -241,10 +413,16 @@ func (a TableAdapter) admit(
 	if err := preflight.CheckTables(ctx, s.Sources[0], from.GetDatabase(), []string{name}); err != nil {
 		return err
 	}
-	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, joins); err != nil {
+	if err := a.Rules.Admit(ctx, future, s.Sources[0], c.spec, c.joins); err != nil {
 		return err
 	}
 	c.outdated, err = s.OutdatedTargets(ctx, c.spec, c.Definition, copying)
+	// A stream prunes only the rows that the present placement gives to its source. And a call that was
+	// interrupted after it had recorded a new placement may not have dropped the table yet.
+	if c.replaced || c.spec.GetRecopy().GetEmpties() {
+		c.outdated = everyTarget
+		c.replaced = true
+	}
 	return err
 }
 
@@ -296,6 +474,11 @@ func (c *tableChange) begin(m *reshardv1.Movement) {
 	}
 	t := m.GetTables()[at]
 	t.Recopy = &reshardv1.Recopy{Number: new(t.GetRecopy().GetNumber()), Reason: &c.reason, Preparing: new(true)}
+	if c.replaced {
+		t.OnSources = c.spec.GetOnSources()
+		t.OnTargets = c.spec.GetOnTargets()
+		t.Recopy.Empties = new(true)
+	}
 	for _, at := range c.outdated { // the table gets its indexes at once
 		move.ForgetCreatedTable(m, m.Targets[at], name)
 		t.Keys = new("")
@@ -325,6 +508,7 @@ func RequestRecopy(m *reshardv1.Movement, t *reshardv1.MovedTable, d *Definition
 	m.Recopies = new(m.GetRecopies() + 1)
 	t.Recopy.Number = new(m.GetRecopies())
 	t.Recopy.Preparing = nil
+	t.Recopy.Empties = nil
 	// A stream compares its source's digest with these, to notice DDL that ran after the check.
 	t.Recopy.Definitions = d.Digests
 }
@@ -373,7 +557,7 @@ func (a TableAdapter) update(
 	return m, err
 }
 
-// prepare drops and creates the outdated tables on the targets. It adds the statements that a
+// prepare drops and creates the outdated tables of a part on its targets. It adds the statements that a
 // server rejects to obstacles.
 func (a TableAdapter) prepare(
 	ctx context.Context, m *reshardv1.Movement, fence []topo.Cmp, changes []*tableChange, obstacles map[string]string,
@@ -385,7 +569,8 @@ func (a TableAdapter) prepare(
 	})
 	for _, ofTarget := range rejected {
 		for name, cause := range ofTarget {
-			obstacles[name] = cmp.Or(obstacles[name], cause)
+			id := move.TableID(m, name)
+			obstacles[id] = cmp.Or(obstacles[id], cause)
 		}
 	}
 	return cmp.Or(errs...)
@@ -422,7 +607,11 @@ func (a TableAdapter) prepareTarget(
 				}
 			}
 			return nil
-		}); err != nil {
+		}); IsRejected(err) && move.IsFurtherPart(m) { // the agent may have yet to grant the database
+			for _, c := range drops {
+				rejected[c.spec.GetName()] = shardPath(e.GetKeyspace(), e.GetShard()) + ": " + err.Error()
+			}
+		} else if err != nil {
 			return rejected, err
 		}
 	}

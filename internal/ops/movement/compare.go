@@ -94,6 +94,8 @@ type checkpoint struct {
 	Operation int64    `json:"operation"`
 	Recopies  uint32   `json:"recopies,omitempty"`
 	Tables    []string `json:"tables"`
+	// Through is the last of the further databases that are fully compared, in the order of names.
+	Through string `json:"through,omitempty"`
 	outcome
 }
 
@@ -116,9 +118,11 @@ type comparison struct {
 	// mu guards the findings and counts while several groups of shards compare a table.
 	mu sync.Mutex
 	outcome
-	// done lists the fully compared tables. final is the outcome of those tables only.
-	done  []string
-	final outcome
+	// done lists the fully compared tables of the main part, and through is checkpoint.Through. A table
+	// with a request after recopies does not count. final is the outcome of those tables only.
+	done    []string
+	through string
+	final   outcome
 }
 
 // verify compares all tables. It fails if rows differ, which prevents a cutover.
@@ -151,70 +155,41 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	if standalone {
 		incomplete = j.checkCopyComplete(ctx, w, m)
 	}
-	s, err := j.openSessions(ctx, m, true)
-	if err != nil {
+	pass := &comparisonPass{Job: j, comparison: c}
+	defer pass.close()
+	if err := pass.open(ctx, m); err != nil {
 		return err
 	}
-	defer s.Close()
-	if len(c.done) == 0 { // otherwise an earlier attempt has already marked them
-		if err := s.MarkConflicts(ctx); err != nil {
+	if len(c.done) == 0 && c.through == "" { // otherwise an earlier attempt has already marked them
+		if err := pass.sessions.MarkConflicts(ctx); err != nil {
 			return err
 		}
 	}
-	var tables []*move.Table
-	if len(m.GetTables()) > 0 {
-		if tables, err = tabledef.Load(ctx, s.Sources[0], m.GetSources()[0].GetDatabase(), TableNames(m)); err != nil {
-			return err
+	err = pass.compareAll(ctx)
+	// The comparison can take hours, in which databases come and go. The second pass has only those.
+	if err == nil && len(m.GetDatabases()) > 0 && c.Wrong == 0 {
+		c.recopies = m.GetRecopies()
+		if err = j.awaitRecopies(ctx, w); err == nil {
+			m, err = j.movementOrPlan(ctx, w)
+		}
+		if err == nil {
+			err = pass.open(ctx, m)
+		}
+		if err == nil {
+			err = pass.compareAll(ctx)
 		}
 	}
-	specs := tablesByName(m)
-	done := move.NameSet(c.done)
-	for _, t := range tables {
-		if done[t.Name] {
-			continue
-		}
-		spec := specs[t.Name]
-		groups, err := s.forTable(spec)
-		if err != nil {
-			return err
-		}
-		err = c.compareTable(ctx, groups, t, spec)
-		for round := 0; round < maxRecopyRounds && err == nil && recopy; round++ {
-			rows := c.rowsToRecopy(round)
-			if len(rows) == 0 {
-				break
-			}
-			// The table is compared again, so its counts start over.
-			c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
-			err = cmp.Or(ForEach(ctx, len(groups), func(i int) error {
-				if !c.suspects[groups[i]] {
-					return nil
-				}
-				return groups[i].Recopy(ctx, t, spec, rows)
-			})...)
-			if err == nil {
-				err = c.compareTable(ctx, groups, t, spec)
-			}
-		}
-		// Without a key, the differing rows are unknown and the whole table must be copied again.
-		// That is tried once for each table.
-		needsWholeCopy := err == nil && !t.HasKey() && len(c.differences) > 0
-		if recopy && needsWholeCopy && !slices.Contains(j.recopiedKeyless, t.Name) {
-			s.Close()
-			if err := j.recopyKeyless(ctx, w, t.Name); err != nil {
-				return err
-			}
-			// Starting over waits for the new copy, which also invalidates the checkpoint.
-			return j.verify(ctx, w, !standalone)
-		}
-		c.differences, c.unverifiedRows = nil, nil
-		if err != nil {
-			// The next attempt restarts this table, so its partial counts must not be kept.
-			c.outcome = c.final
-			return errors.Join(err, c.setFacts())
-		}
-		c.done, c.final = append(c.done, t.Name), c.outcome
+	if errors.Is(err, errRecopiesKeyless) {
+		pass.close()
+		// Starting over waits for the new copy.
+		return j.verify(ctx, w, !standalone)
 	}
+	if err != nil {
+		// The next attempt restarts the current table, so its partial counts must not be kept.
+		c.outcome = c.final
+		return errors.Join(err, c.setFacts())
+	}
+	s := pass.sessions
 	// A table that was suspended during the diff is out of date even if it compared equal.
 	if err := cmp.Or(c.setFacts(), s.checkCurrent(ctx)); err != nil {
 		return err
@@ -265,11 +240,15 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	if attempt == 1 || json.Unmarshal(data, &saved) != nil {
 		return false
 	}
-	// A table that was copied again since the checkpoint must be compared again.
-	if saved.Operation != c.operation || saved.Recopies != c.recopies {
+	// A table that was copied again since the checkpoint must be compared again. Among many databases
+	// there always is one, so the others stay done, unless a finding may concern that table.
+	keepsOthers := saved.Through != "" && saved.Wrong+saved.Unverified == 0
+	if saved.Operation != c.operation || saved.Recopies != c.recopies && !keepsOthers {
 		return false
 	}
+	c.recopies = saved.Recopies
 	c.done = saved.Tables
+	c.through = saved.Through
 	c.outcome = saved.outcome
 	c.final = saved.outcome
 	return true
@@ -366,7 +345,7 @@ func (c *comparison) record(ctx context.Context, s *Sessions, t *move.Table, p d
 			if !t.HasKey() {
 				text = "has no key, and some of its rows differ; a switch copies it again"
 			}
-			c.Found = append(c.Found, finding{t.Name, text})
+			c.Found = append(c.Found, finding{move.TableID(s.Movement, t.Name), text})
 		}
 	}
 	if time.Since(c.saved) < checkpointInterval {
@@ -377,7 +356,7 @@ func (c *comparison) record(ctx context.Context, s *Sessions, t *move.Table, p d
 }
 
 func (c *comparison) checkpoint() (*workflowv1.Value, error) {
-	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.final})
+	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.through, c.final})
 	return workflow.Data(data), err
 }
 

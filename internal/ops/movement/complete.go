@@ -79,6 +79,9 @@ func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
 	if err := j.dropObjects(ctx, w, leftBehind); err != nil {
 		return err
 	}
+	if err := j.dropFurtherDatabases(ctx, w); err != nil {
+		return err
+	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved",
 		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
 			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
@@ -96,22 +99,36 @@ func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			for _, table := range TableNames(m) {
-				name := move.RetiredName(table)
-				if utf8.RuneCountInString(name) > maxTableNameLength {
-					return run.Permanent(errcode.New(errcode.RefusedByState,
-						name+" is too long for a table name; use --keep-data instead"))
-				}
-				exists, err := applier.TableExists(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
-				if err != nil {
-					return err
-				}
-				if exists {
-					return TableExistsError(p, name)
+			for part, e := range partsOn(m, at) {
+				w.Progress()
+				for _, table := range TableNames(part) {
+					name := move.RetiredName(table)
+					if utf8.RuneCountInString(name) > maxTableNameLength {
+						return run.Permanent(errcode.New(errcode.RefusedByState,
+							name+" is too long for a table name; use --keep-data instead"))
+					}
+					exists, err := applier.TableExists(ctx, conn, e.GetDatabase(), name)
+					if err != nil {
+						return err
+					}
+					if exists {
+						return TableExistsError(p, name)
+					}
 				}
 			}
 			return nil
 		})
+}
+
+// partsOn returns the parts of m that a target has, each with its end on that shard.
+func partsOn(m *reshardv1.Movement, target int) iter.Seq2[*reshardv1.Movement, *reshardv1.MovementEnd] {
+	return func(yield func(*reshardv1.Movement, *reshardv1.MovementEnd) bool) {
+		for _, part := range move.Parts(m) {
+			if e := move.EndOn(part.GetTargets(), m.GetTargets()[target]); e != nil && !yield(part, e) {
+				return
+			}
+		}
+	}
 }
 
 // renameOldTables renames the moved tables on the shards that no longer serve them. Tables on
@@ -126,7 +143,13 @@ func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved",
 		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
-			return applier.RetireTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
+			for part, e := range partsOn(m, at) {
+				w.Progress()
+				if err := applier.RetireTables(ctx, conn, e.GetDatabase(), TableNames(part)); err != nil {
+					return err
+				}
+			}
+			return nil
 		})
 }
 
@@ -237,7 +260,11 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 				}
 				plan = append(plan, more...)
 			}
-			for _, alter := range plan {
+			more, err := tabledef.PlanFurtherIndexes(ctx, conn, m, m.GetTargets()[at])
+			if err != nil {
+				return err
+			}
+			for _, alter := range append(plan, more...) {
 				w.Progress()
 				err := tabledef.BuildIndexes(ctx, j.ID, conn, []string{alter})
 				_, refused := errors.AsType[*wire.MySQLError](err)
@@ -292,6 +319,10 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 	}
 	m.State = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum()
 	m.PendingCleanups = nil
+	var ifFurther *bool
+	if len(m.GetDatabases()) > 0 {
+		ifFurther = new(true)
+	}
 	for _, e := range m.GetTargets() {
 		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
 			continue
@@ -302,11 +333,14 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		switch {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)
+			d.DropDatabases = ifFurther
 		case j.Completing == nil && !cancel.GetKeepData():
 			d.Drop = createdTables(facts, m, e.GetShard())
 			d.Empty = tableList(facts, m, factPreexisting+e.GetShard())
+			d.DropDatabases = ifFurther
 		case j.Completing == nil && !j.EarlyIndexes:
 			d.Index = tableList(facts, m, factCreated+e.GetShard())
+			d.IndexDatabases = ifFurther
 		}
 		if j.ExtraCleanupTables != nil {
 			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, m, e.GetShard(), cancel.GetKeepData())...)

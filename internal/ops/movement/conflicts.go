@@ -188,14 +188,16 @@ func (s *Sessions) resolvePage(
 func (s *Sessions) matchingConflicts(
 	ctx context.Context, at int, page []move.ConflictKey,
 ) (out []move.ConflictKey, err error) {
-	for _, spec := range s.Movement.GetTables() {
-		conflicts := slices.DeleteFunc(slices.Clone(page), func(d move.ConflictKey) bool {
-			return d.Table != cmp.Or(spec.GetInto(), spec.GetName())
-		})
+	byTable := map[string][]move.ConflictKey{}
+	for _, d := range page {
+		byTable[d.Table] = append(byTable[d.Table], d)
+	}
+	for part, spec := range sharedTables(s.Movement) {
+		conflicts := byTable[conflictID(part, spec)]
 		if len(conflicts) == 0 {
 			continue
 		}
-		t, err := s.loadTablePair(ctx, spec, at)
+		t, err := s.loadTablePair(ctx, part, spec, at)
 		if err != nil {
 			return nil, err
 		}
@@ -232,6 +234,31 @@ func (s *Sessions) matchingConflicts(
 		}
 	}
 	return out, nil
+}
+
+// sharedTables returns the tables that several sources can write on one target, with their parts.
+// Those have the same sources and targets as m.
+func sharedTables(m *reshardv1.Movement) iter.Seq2[*reshardv1.Movement, *reshardv1.MovedTable] {
+	return func(yield func(*reshardv1.Movement, *reshardv1.MovedTable) bool) {
+		parts := []*reshardv1.Movement{m}
+		for _, d := range m.GetDatabases() {
+			if d.GetSpread() {
+				parts = append(parts, move.PartOf(m, d))
+			}
+		}
+		for _, part := range parts {
+			for _, t := range part.GetTables() {
+				if !yield(part, t) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// conflictID returns the move.ConflictKey.Table of a table's rows.
+func conflictID(part *reshardv1.Movement, t *reshardv1.MovedTable) string {
+	return move.TableID(part, cmp.Or(t.GetInto(), t.GetName()))
 }
 
 // rowTextsByKey maps row keys to encoded rows.
@@ -276,25 +303,26 @@ func resolveConflicts(
 	return s.recopyKeys(ctx, 0, keys, "INSERT")
 }
 
-// recopyKeys recopies rows to one target. keys is indexed by target table name. See
+// recopyKeys recopies rows to one target. keys is indexed by conflictID. See
 // move.Table.RecopySQL for verb.
 func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]move.Key, verb string) error {
-	for _, spec := range s.Movement.GetTables() {
-		conflicts := keys[cmp.Or(spec.GetInto(), spec.GetName())]
+	for part, spec := range sharedTables(s.Movement) {
+		conflicts := keys[conflictID(part, spec)]
 		if len(conflicts) == 0 {
 			continue
 		}
-		if err := s.recopyTableKeys(ctx, spec, at, conflicts, verb); err != nil {
-			return fmt.Errorf("recopy %s of %s: %w", prose.Count(len(conflicts), "row"), spec.GetName(), err)
+		if err := s.recopyTableKeys(ctx, part, spec, at, conflicts, verb); err != nil {
+			return fmt.Errorf("recopy %s of %s: %w", prose.Count(len(conflicts), "row"), move.TableID(part, spec.GetName()), err)
 		}
 	}
 	return nil
 }
 
 func (s *Sessions) recopyTableKeys(
-	ctx context.Context, spec *reshardv1.MovedTable, at int, conflicts []move.Key, verb string,
+	ctx context.Context, part *reshardv1.Movement, spec *reshardv1.MovedTable, at int, conflicts []move.Key,
+verb string,
 ) error {
-	t, err := s.loadTablePair(ctx, spec, at)
+	t, err := s.loadTablePair(ctx, part, spec, at)
 	if err != nil {
 		return err
 	}
@@ -348,16 +376,18 @@ type tablePair struct {
 	keyRange  vindex.KeyRange
 }
 
-func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable, at int) (*tablePair, error) {
-	key := targetTableKey{at, spec.GetName()}
+func (s *Sessions) loadTablePair(
+ctx context.Context, part *reshardv1.Movement, spec *reshardv1.MovedTable, at int,
+) (*tablePair, error) {
+	key := targetTableKey{at, move.TableID(part, spec.GetName())}
 	if t := s.tables[key]; t != nil {
 		return t, nil
 	}
-	t, err := tabledef.LoadOne(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), spec.GetName())
+	t, err := tabledef.LoadOne(ctx, s.Sources[0], part.GetSources()[0].GetDatabase(), spec.GetName())
 	if err != nil {
 		return nil, err
 	}
-	to := s.Movement.GetTargets()[at]
+	to := part.GetTargets()[at]
 	out := &tablePair{Table: t, target: t.WithName(to.GetDatabase(), spec.GetInto())}
 	if out.placement, err = out.PlacementFromProto(spec.GetOnTargets()); err != nil {
 		return nil, err

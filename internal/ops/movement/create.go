@@ -105,7 +105,7 @@ func (j *Job) createMovement(ctx context.Context, w *run.Work, m *reshardv1.Move
 				other.GetWorkflow(), conflict)
 		}
 		for _, d := range other.GetPendingCleanups() {
-			if len(d.GetIndex()) > 0 && !sameName {
+			if move.BuildsIndexes(d) && !sameName {
 				continue // a pending index build drops no tables
 			}
 			// The cleanup could drop the tables of the new movement, or occupies its record.
@@ -471,6 +471,9 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	if err := j.dropObjects(ctx, w, createdByWorkflow); err != nil {
 		return err
 	}
+	if err := j.dropFurtherDatabases(ctx, w); err != nil {
+		return err
+	}
 	facts := w.Facts()
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
@@ -481,14 +484,37 @@ func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 }
 
 // createStreams creates the streams on each target. They start at the sources' current positions,
-// since no rows have been copied yet.
+// since no rows have been copied yet, or at those of recordFirstPositions.
 func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
 	}
+	positions, err := j.readPositions(ctx, w, m)
+	if err != nil {
+		return err
+	}
+	progress := make([]string, len(positions))
+	facts := w.Facts()
+	for i, e := range m.GetSources() {
+		begin, known := facts.Text(factBegin + e.GetShard())
+		if !known {
+			continue
+		}
+		if progress[i], err = copier.InitialProgress(positions[i]); err != nil {
+			return err
+		}
+		if positions[i], err = gtid.Parse(positions[i].Flavor(), begin); err != nil {
+			return err
+		}
+	}
+	return j.insertStreams(ctx, w, m, positions, progress)
+}
+
+// readPositions returns the current position of each source.
+func (j *Job) readPositions(ctx context.Context, w *run.Work, m *reshardv1.Movement) ([]gtid.Position, error) {
 	positions := make([]gtid.Position, len(m.GetSources()))
-	err = j.Each(ctx, w, m.GetSources(), "read the GTID position",
+	return positions, j.Each(ctx, w, m.GetSources(), "read the GTID position",
 		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
 			// This fails unless the server is writable, and thus still the primary.
 			if _, err = ExecutedPosition(ctx, conn, true); err == nil {
@@ -496,15 +522,12 @@ func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
 			}
 			return err
 		})
-	if err != nil {
-		return err
-	}
-	return j.insertStreams(ctx, w, m, positions, "")
 }
 
-// insertStreams inserts the stream rows of a movement. Existing rows are unchanged.
+// insertStreams inserts the stream rows of a movement, with a position and a progress for each
+// source. Existing rows are unchanged.
 func (j *Job) insertStreams(
-	ctx context.Context, w *run.Work, m *reshardv1.Movement, positions []gtid.Position, progress string,
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, positions []gtid.Position, progress []string,
 ) error {
 	into, err := move.StreamsInto(m)
 	if err != nil {
@@ -515,7 +538,7 @@ func (j *Job) insertStreams(
 			for _, source := range into[at] {
 				if _, err := conn.Exec(ctx,
 					move.CreateStreamSQL(move.StreamID(m, source), 0, positions[source].String(),
-						progress)); err != nil {
+						progress[source])); err != nil {
 					return err
 				}
 			}

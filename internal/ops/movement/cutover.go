@@ -142,7 +142,12 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	if err := j.restartStreams(ctx, w); err != nil { // an earlier attempt may have stopped them
 		return err
 	}
-	if !w.Dry() { // an agent that removes a write block changes the revision
+	if !w.Dry() {
+		// DDL that is under way could not finish without writes.
+		if err := j.checkNoOpenDDL(ctx, m, w.Stretch(openDDLTimeout)); err != nil {
+			return err
+		}
+		// An agent that removes a write block changes the revision.
 		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
 			return err
 		}
@@ -252,10 +257,6 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	if err != nil || w.Dry() {
 		return err
 	}
-	into, err := move.StreamsInto(m)
-	if err != nil {
-		return err
-	}
 	ends := make([]gtid.Position, len(m.GetSources()))
 	facts := w.Facts()
 	for i, e := range m.GetSources() {
@@ -267,7 +268,25 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	return j.catchUpAndInstall(ctx, w, m, func() error { return j.applyRemaining(ctx, w, m, into, ends) })
+	if err := j.checkNoOpenDDL(ctx, m, 0); err != nil {
+		return err
+	}
+	m, changed, err := j.settleDatabases(ctx, w, m, ends)
+	if err != nil {
+		return err
+	}
+	// The vschema changes with DDL, such as a table that was renamed since the precheck. In another
+	// kind of movement, the streams stop at that DDL.
+	if move.Reshards(m) {
+		if err := j.checkPlacementsUnchanged(ctx, m); err != nil {
+			return err
+		}
+	}
+	into, err := move.StreamsInto(m)
+	if err != nil {
+		return err
+	}
+	return j.catchUpAndInstall(ctx, w, m, changed, func() error { return j.applyRemaining(ctx, w, m, into, ends) })
 }
 
 // applyRemaining is the part of catchUp that concerns rows. into is the result of move.StreamsInto.
@@ -289,6 +308,9 @@ func (j *Job) applyRemaining(
 			if err := resolveConflicts(ctx, conn, contested, func(ctx context.Context) (*Sessions, error) {
 				return j.openSessions(ctx, contested, false)
 			}); err != nil {
+				return err
+			}
+			if err := MarkCutover(ctx, conn, m, ends); err != nil {
 				return err
 			}
 			// This follows the recopy of conflicts, so that reverse replication does not send those
@@ -415,10 +437,13 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		}
 		progress = copier.SuccessorProgress(j.Topo.Epoch() + revision)
 	}
+	if err := j.announceNewHome(ctx, w, m, starts); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
+	}
 	if err := j.dropTargetIndexes(ctx, w); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
-	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
+	if err := j.insertStreams(ctx, w, m, starts, slices.Repeat([]string{progress}, len(starts))); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)
 	}
 	if err := j.startStreams(ctx, w); err != nil {

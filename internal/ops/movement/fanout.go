@@ -46,10 +46,28 @@ func reportProgress(ctx context.Context) {
 // ForEach calls fn for the indexes of n shards, several at a time, and returns the error of each.
 // If fn panics, ForEach does so in the caller's goroutine, after all calls have ended.
 func ForEach(ctx context.Context, n int, fn func(i int) error) []error {
+	return forEach(ctx, n, maxConcurrentShards, fn)
+}
+
+// maxConcurrentParts limits the databases on which ForEachPart works at once. Unlike shards, they
+// share their servers, which are serving.
+const maxConcurrentParts = 8
+
+// ForEachPart is like ForEach for parts of a movement. The errors of a further database name it.
+func ForEachPart(ctx context.Context, parts []*reshardv1.Movement, fn func(i int) error) []error {
+	return forEach(ctx, len(parts), maxConcurrentParts, func(i int) error {
+		if !move.IsFurtherPart(parts[i]) {
+			return fn(i)
+		}
+		return preflight.In(move.SourceDatabase(parts[i]), fn(i))
+	})
+}
+
+func forEach(ctx context.Context, n, limit int, fn func(i int) error) []error {
 	errs := make([]error, n)
 	panics := make([]string, n)
 	var g errgroup.Group
-	g.SetLimit(maxConcurrentShards)
+	g.SetLimit(limit)
 	for i := range n {
 		g.Go(func() error {
 			// A workflow recovers only in the goroutine of its step. A panic here would crash this

@@ -98,6 +98,7 @@ func (s *Sessions) forTable(spec *reshardv1.MovedTable) ([]*Sessions, error) {
 		// With a table that every target holds in full, the group's first source would count as
 		// streaming to all of its targets.
 		m.Tables = []*reshardv1.MovedTable{spec}
+		m.Databases = nil
 		into, err := move.StreamsInto(m)
 		if err != nil {
 			return nil, err

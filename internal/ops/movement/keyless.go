@@ -98,13 +98,13 @@ func execOnAll(ctx context.Context, conns []*client.Conn, statements ...string) 
 
 // recopyKeyless asks for a new copy of a table without a key, whose differing rows cannot be
 // identified. The adapter completes the request.
-func (j *Job) recopyKeyless(ctx context.Context, w *run.Work, table string) error {
+func (j *Job) recopyKeyless(ctx context.Context, w *run.Work, part *reshardv1.Movement, table string) error {
 	m, revision, err := j.Movement(ctx)
 	if err != nil {
 		return err
 	}
-	j.recopiedKeyless = append(j.recopiedKeyless, table)
-	(&tableChange{spec: &reshardv1.MovedTable{Name: &table}, reason: "its rows differ"}).begin(m)
+	j.recopiedKeyless = append(j.recopiedKeyless, move.TableID(part, table))
+	editPart(m, move.SourceDatabase(part), (&tableChange{spec: &reshardv1.MovedTable{Name: &table}, reason: "its rows differ"}).begin)
 	_, err = j.Topo.PutMovement(ctx, m, revision, w.Fence()...)
 	return err
 }

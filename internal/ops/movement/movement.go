@@ -126,9 +126,11 @@ type Job struct {
 	// primaries of those shards, by KEYSPACE/SHARD; see pinPrimaries.
 	stopFence []topo.Cmp
 	pinned    map[string]*Primary
-	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects last copied.
+	// dryPlan caches the plan of a dry run. copiedObjects is what copyObjects has copied.
 	dryPlan       *reshardv1.Movement
-	copiedObjects *objectPlan
+	copiedObjects objectPlans
+	// checked is the state of the streams' DDL logs before the last check of all further databases.
+	checked ddlCounts
 	// recopiedKeyless lists the tables for which this operation has called recopyKeyless.
 	recopiedKeyless []string
 }

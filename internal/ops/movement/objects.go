@@ -32,13 +32,40 @@ import (
 // side gets copies when the workflow is created and before each switch. The movement records only
 // names. See docs/design/whole-schemas.md.
 
-// maxObjects limits the objects of a workflow, which the movement record lists.
-const maxObjects = 2000
+const (
+	// maxObjects limits the objects of a database, which the movement record lists. It also limits the
+	// triggers of one target, which are created while writes are stopped.
+	maxObjects = 2000
+	// databasesPerRequest limits the databases of one ApplyObjects request.
+	databasesPerRequest = 16
+)
 
 // objectPlan holds the objects of the serving side that move.
 type objectPlan struct {
 	source *tabletv1.ReadObjectsResponse
 	stored.Selection
+	// database is the part's entry in the movement when the plan was made, or nil for the main part.
+	database *reshardv1.MovedDatabase
+}
+
+// objectPlans maps the source database of each part to its plan.
+type objectPlans map[string]*objectPlan
+
+// review plans and checks the objects of the parts of one movement. It is safe for concurrent use on
+// different parts.
+type review struct {
+	*Job
+	whole *reshardv1.Movement
+	// compile calls Deps.Compile once. It is nil if that is.
+	compile func() (*vschema.Cluster, error)
+}
+
+func (j *Job) newReview(ctx context.Context, m *reshardv1.Movement) *review {
+	r := &review{Job: j, whole: m}
+	if j.Compile != nil {
+		r.compile = sync.OnceValues(func() (*vschema.Cluster, error) { return j.Compile(ctx) })
+	}
+	return r
 }
 
 func (j *Job) readAllObjects(
@@ -56,13 +83,55 @@ func (j *Job) readAllObjects(
 	return resp.Msg, nil
 }
 
-// planObjects selects the objects of the first source. The result may have obstacles.
-func (j *Job) planObjects(ctx context.Context, m *reshardv1.Movement) (*objectPlan, error) {
-	source, err := j.readObjects(ctx, j.Primary, m.GetSources()[0])
+// homeOf returns the index of the one of a part's sources or targets that has the home of its
+// database, or -1 if a reshard does not involve the home.
+func (j *Job) homeOf(ctx context.Context, part *reshardv1.Movement, ends []*reshardv1.MovementEnd) (int, error) {
+	switch {
+	case move.Reshards(part):
+		return move.ShardOf(ends, move.Home(part)), nil
+	case len(ends) == 1:
+		return 0, nil
+	}
+	db, err := j.Topo.Database(ctx, move.DatabaseOf(ends[0]))
+	if err != nil {
+		return 0, err
+	}
+	return move.ShardOf(ends, db.Home()), nil
+}
+
+// objectSource returns the index of the source whose objects count. Only the home has them all.
+func (j *Job) objectSource(ctx context.Context, part *reshardv1.Movement) (int, error) {
+	at, err := j.homeOf(ctx, part, part.GetSources())
+	return max(at, 0), err
+}
+
+// planObjects selects the objects of a part. The result may have obstacles.
+func (r *review) planObjects(ctx context.Context, part *reshardv1.Movement) (*objectPlan, error) {
+	at, err := r.objectSource(ctx, part)
 	if err != nil {
 		return nil, err
 	}
-	return &objectPlan{source, stored.Select(source, j.objectScope(m))}, nil
+	source, err := r.readObjects(ctx, r.Primary, part.GetSources()[at])
+	if err != nil {
+		return nil, err
+	}
+	plan := r.emptyPlan(part)
+	plan.source = source
+	plan.Selection = stored.Select(source, r.scope(part))
+	return plan, nil
+}
+
+// emptyPlan returns the plan of a part without objects.
+func (r *review) emptyPlan(part *reshardv1.Movement) *objectPlan {
+	return &objectPlan{database: move.FindDatabase(r.whole, move.SourceDatabase(part))}
+}
+
+func (r *review) scope(part *reshardv1.Movement) stored.Scope {
+	scope := r.objectScope(part)
+	if move.Reshards(part) {
+		scope.MovesDatabase = func(dbName string) bool { return FindOnServers(r.whole, dbName) != nil }
+	}
+	return scope
 }
 
 func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
@@ -73,11 +142,11 @@ func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 }
 
 // checkObjects returns the obstacles of a plan, including those on the other shards. It adds the
-// objects to m.
-func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *objectPlan) error {
-	errs := []error{preflight.Join(plan.Obstacles)}
+// objects to part.
+func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, plan *objectPlan) error {
+	errs := []error{preflight.Join(plan.Obstacles), r.checkStayTogether(part, plan)}
 	if len(plan.Objects) > maxObjects {
-		errs = append(errs, preflight.Obstacle("workflow "+j.ID,
+		errs = append(errs, preflight.Obstacle("workflow "+r.ID,
 			fmt.Sprintf("it would move %d views, routines, triggers and events, and the limit is %d",
 				len(plan.Objects), maxObjects), "move fewer tables at once"))
 	}
@@ -88,31 +157,19 @@ func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *obj
 			"it cannot drop or restore the objects of definers that have SYSTEM_USER, such as root",
 			"run GRANT SYSTEM_USER ON *.* TO the dba account of the credentials file on the source server"))
 	}
-	sources := m.GetSources()[1:]
-	obstacles := make([]error, len(sources))
-	scope := j.objectScope(m)
-	find := j.Finder(shardCount(m))
-	if err := cmp.Or(ForEach(ctx, len(sources), func(i int) error {
-		other, err := j.readObjects(ctx, find, sources[i])
-		if err == nil {
-			selected := stored.Select(other, scope).Objects
-			obstacles[i] = checkSameObjects(plan.Objects, selected, m.GetSources()[0], sources[i])
-		}
-		return err
-	})...); err != nil {
-		return err
-	}
-	errs = append(errs, obstacles...)
+	find := r.Finder(shardCount(part))
 	existing := map[stored.ID]bool{}
-	if len(plan.Objects) > 0 || move.Reshards(m) {
+	// The workflow has created everything that a further database has on the targets.
+	mayMeetObjects := !move.IsFurtherPart(part) && (len(plan.Objects) > 0 || move.Reshards(part))
+	if mayMeetObjects {
 		var existingMu sync.Mutex
-		obstacles := make([]error, len(m.GetTargets()))
+		obstacles := make([]error, len(part.GetTargets()))
 		if err := cmp.Or(ForEach(ctx, len(obstacles), func(i int) error {
-			target, err := j.readObjects(ctx, find, m.GetTargets()[i])
+			target, err := r.readObjects(ctx, find, part.GetTargets()[i])
 			if err == nil {
 				existingMu.Lock()
 				defer existingMu.Unlock()
-				obstacles[i] = checkNamesFree(m, plan, m.GetTargets()[i], target, existing)
+				obstacles[i] = checkNamesFree(part, plan, part.GetTargets()[i], target, existing)
 			}
 			return err
 		})...); err != nil {
@@ -120,8 +177,38 @@ func (j *Job) checkObjects(ctx context.Context, m *reshardv1.Movement, plan *obj
 		}
 		errs = append(errs, obstacles...)
 	}
-	recordObjects(m, plan, existing)
-	return errors.Join(errs...)
+	scope := r.scope(part)
+	recordObjects(part, plan, existing)
+	if err := r.markHomeOnly(ctx, part, plan); err != nil {
+		return err
+	}
+
+	first, err := r.objectSource(ctx, part)
+	if err != nil {
+		return err
+	}
+	recorded := stored.Index(part.GetObjects())
+	onEveryShard := func(list []*stored.Object) []*stored.Object {
+		return slices.DeleteFunc(slices.Clone(list), func(o *stored.Object) bool {
+			return recorded[stored.IDOf(o)].GetHomeOnly()
+		})
+	}
+	sources := part.GetSources()
+	obstacles := make([]error, len(sources))
+	if err := cmp.Or(ForEach(ctx, len(sources), func(i int) error {
+		if i == first {
+			return nil
+		}
+		other, err := r.readObjects(ctx, find, sources[i])
+		if err == nil {
+			selected := stored.Select(other, scope).Objects
+			obstacles[i] = checkSameObjects(onEveryShard(plan.Objects), onEveryShard(selected), sources[first], sources[i])
+		}
+		return err
+	})...); err != nil {
+		return err
+	}
+	return errors.Join(append(errs, obstacles...)...)
 }
 
 // checkSameObjects reports the objects in which two sources differ. Each shard has its own start
@@ -250,49 +337,102 @@ func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stor
 	}, nil
 }
 
-// objectWriter returns an Action that gives a target the objects of a plan for which want is true.
-// m must be the movement at the given revision. If want accepts triggers, the streams must be
-// stopped.
+// objectWriter returns an Action that gives a target the planned objects for which want is true. m
+// must be the movement at the given revision. If want accepts triggers, the streams must be stopped.
 func (j *Job) objectWriter(
-	ctx context.Context, m *reshardv1.Movement, revision int64, plan *objectPlan, want func(kind string) bool,
+	ctx context.Context, m *reshardv1.Movement, revision int64, plans objectPlans,
+	want func(part *reshardv1.Movement, kind string) bool,
 ) (Action, error) {
-	definer, err := j.definerMap(ctx, m)
-	if err != nil {
-		return nil, err
+	var writers []*partWriter
+	for _, part := range move.Parts(m) {
+		plan := plans[move.SourceDatabase(part)]
+		if plan == nil || len(part.GetObjects()) == 0 {
+			continue
+		}
+		writer := &partWriter{part: part, plan: plan, want: func(kind string) bool { return want(part, kind) }}
+		var err error
+		if writer.definer, err = j.definerMap(ctx, part); err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(part.GetObjects(), (*reshardv1.MovedObject).GetHomeOnly) {
+			if writer.home, err = j.homeOf(ctx, part, part.GetTargets()); err != nil {
+				return nil, err
+			}
+		}
+		writers = append(writers, writer)
 	}
-	known := stored.Index(m.GetObjects())
-	names := stored.Names(plan.source)
 	return func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
 		fl, _, err := flavor.Detect(conn.ServerVersion())
 		if err != nil {
 			return err
 		}
-		to := stored.Destination{
-			From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[at].GetDatabase(), Names: names,
-			MySQL8: fl.Has(flavor.StrictSQLModes),
-		}
-		req := &tabletv1.ApplyObjectsRequest{}
-		for _, o := range plan.Objects {
-			// The original source keeps using a shared object, as does a keyspace that had it
-			// before.
-			r := known[stored.IDOf(o)]
-			hadItBefore := r.GetPreexisting()
-			if isReverse(m) {
-				hadItBefore = r.GetOriginalDefiner() != ""
-			}
-			own := !move.Reshards(m) && r.GetShared() && hadItBefore
-			if want(o.GetKind()) && !own {
-				req.Create = append(req.Create, to.Translate(o, definer(o)))
+		var plain, linked []*tabletv1.ApplyObjectsRequest
+		for _, writer := range writers {
+			switch req := writer.request(m.GetTargets()[at], fl); {
+			case req == nil:
+			case len(writer.plan.Databases) > 0:
+				linked = append(linked, req)
+			default:
+				plain = append(plain, req)
 			}
 		}
-		req.Drop = recorded(m, func(r *reshardv1.MovedObject) bool {
-			return r.GetGone() && !r.GetShared() && want(r.GetKind())
-		})
-		if want(stored.Trigger) {
-			req.TriggerTables = TableNames(m)
+		if err := j.applyObjects(ctx, p, revision, plain); err != nil {
+			return err
 		}
-		return j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
+		// The agent finds an order for the views that use each other, if it gets them together.
+		return j.applyTogether(ctx, p, revision, linked)
 	}, nil
+}
+
+// partWriter builds the requests of objectWriter for one part.
+type partWriter struct {
+	part    *reshardv1.Movement
+	plan    *objectPlan
+	want    func(kind string) bool
+	definer func(*stored.Object) string
+	// home is the index of the target that gets the objects with MovedObject.home_only.
+	home int
+}
+
+// request returns the request for the shard of a target, or nil if there is nothing to do.
+func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *tabletv1.ApplyObjectsRequest {
+	m := pw.part
+	e := move.EndOn(m.GetTargets(), shard)
+	if e == nil {
+		return nil
+	}
+	isHome := pw.home >= 0 && m.GetTargets()[pw.home] == e
+	known := stored.Index(m.GetObjects())
+	to := stored.Destination{
+		From: m.GetSources()[0].GetDatabase(), To: e.GetDatabase(), Names: stored.Names(pw.plan.source),
+		MySQL8: fl.Has(flavor.StrictSQLModes),
+	}
+	req := &tabletv1.ApplyObjectsRequest{}
+	for _, o := range pw.plan.Objects {
+		// The original source keeps using a shared object, as does a database that had it before.
+		r := known[stored.IDOf(o)]
+		hadItBefore := r.GetPreexisting()
+		if isReverse(m) {
+			hadItBefore = r.GetOriginalDefiner() != ""
+		}
+		own := !move.Reshards(m) && r.GetShared() && hadItBefore
+		belongsHere := isHome || !r.GetHomeOnly()
+		if pw.want(o.GetKind()) && belongsHere && !own {
+			req.Create = append(req.Create, to.Translate(o, pw.definer(o)))
+		}
+	}
+	req.Drop = recorded(m, func(r *reshardv1.MovedObject) bool {
+		isSurplus := r.GetGone() || r.GetHomeOnly() && !isHome
+		return isSurplus && !r.GetShared() && pw.want(r.GetKind())
+	})
+	if pw.want(stored.Trigger) {
+		req.TriggerTables = TableNames(m)
+	}
+	if proto.Size(req) == 0 {
+		return nil
+	}
+	req.Database = e.Database
+	return req
 }
 
 // recorded returns the recorded objects that match, except for triggers.
@@ -305,34 +445,89 @@ func recorded(m *reshardv1.Movement, match func(*reshardv1.MovedObject) bool) (o
 	return out
 }
 
+// requestsFor returns the requests that build makes for the parts of which a shard is a source or
+// target. build may return nil.
+func requestsFor(
+	parts []*reshardv1.Movement, ends func(*reshardv1.Movement) []*reshardv1.MovementEnd, shard *reshardv1.MovementEnd,
+	build func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest,
+) (requests []*tabletv1.ApplyObjectsRequest) {
+	for _, part := range parts {
+		e := move.EndOn(ends(part), shard)
+		if e == nil {
+			continue
+		}
+		if req := build(part); proto.Size(req) > 0 {
+			req.Database = e.Database
+			requests = append(requests, req)
+		}
+	}
+	return requests
+}
+
+// applyObjects sends the requests for several databases to the agent of a primary, some at a time.
 func (j *Job) applyObjects(
-	ctx context.Context, p *Primary, e *reshardv1.MovementEnd, revision int64, req *tabletv1.ApplyObjectsRequest,
+	ctx context.Context, p *Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
 ) error {
-	if proto.Size(req) == 0 {
+	for batch := range slices.Chunk(requests, databasesPerRequest) {
+		if err := j.applyTogether(ctx, p, revision, batch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyTogether is like applyObjects with a single RPC.
+func (j *Job) applyTogether(
+	ctx context.Context, p *Primary, revision int64, requests []*tabletv1.ApplyObjectsRequest,
+) error {
+	if len(requests) == 0 {
 		return nil
 	}
-	// Callers share one request among the goroutines of all shards.
-	req = proto.CloneOf(req)
-	req.Workflow, req.Revision, req.Database = &j.ID, &revision, e.Database
+	defer reportProgress(ctx)
+	req := proto.CloneOf(requests[0])
+	req.Workflow = &j.ID
+	req.Revision = &revision
+	req.Others = requests[1:]
 	_, err := j.Agents.Agent(p.Tablet).ApplyObjects(ctx, connect.NewRequest(req))
 	return err
 }
 
-func isNotTrigger(kind string) bool { return kind != stored.Trigger }
 
-// copyObjects gives the targets the current views, routines and events of the sources. The events
-// are disabled.
-func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
+// copyObjects gives the targets the current views, routines and events of the main part and of the
+// further databases in scope. The events are disabled. unsettled, if not nil, is called after the
+// objects were read. The databases that it returns may have changed meanwhile, and are left out.
+func (j *Job) copyObjects(
+	ctx context.Context, w *run.Work, scope databaseSet, unsettled func() (databaseSet, error),
+) error {
 	m, revision, err := j.Movement(ctx)
 	if m == nil || !move.MovesObjects(m) || err != nil {
 		return err
 	}
-	plan, err := j.planObjects(ctx, m)
+	ctx = withProgress(ctx, w.Progress)
+	before := proto.CloneOf(m)
+	parts := append([]*reshardv1.Movement{m}, scope.furtherParts(m)...)
+	plans, errs, err := j.newReview(ctx, m).all(ctx, parts, nil)
 	if err != nil {
 		return err
 	}
-	before := proto.CloneOf(m)
-	if err := preflight.Report(j.checkObjects(ctx, m, plan)); err != nil || w.Dry() {
+	var skipped databaseSet
+	if unsettled != nil && len(parts) > 1 {
+		if skipped, err = unsettled(); err != nil {
+			return err
+		}
+	}
+	if j.copiedObjects == nil {
+		j.copiedObjects = objectPlans{}
+	}
+	for i, part := range parts {
+		name := move.SourceDatabase(part)
+		delete(j.copiedObjects, name)
+		if i > 0 && skipped != nil && skipped.has(part) {
+			delete(plans, name)
+			errs[i] = nil
+		}
+	}
+	if err := preflight.Report(append(errs, checkTriggerCount(m))...); err != nil || w.Dry() {
 		return err
 	}
 	// The names are recorded before the objects are created, so that a cancel can find them.
@@ -341,16 +536,24 @@ func (j *Job) copyObjects(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	j.copiedObjects = plan
-	if len(m.GetObjects()) == 0 {
-		return nil
-	}
-	write, err := j.objectWriter(ctx, m, revision, plan, isNotTrigger)
-	if err != nil {
+	if err := j.syncDatabases(ctx, m, revision, parts[1:]); err != nil {
 		return err
 	}
-	return j.Each(ctx, w, m.GetTargets(), "create views, routines and events", write)
+	if slices.ContainsFunc(parts, hasObjects) {
+		write, err := j.objectWriter(ctx, m, revision, plans,
+			func(_ *reshardv1.Movement, kind string) bool { return kind != stored.Trigger })
+		if err != nil {
+			return err
+		}
+		if err := j.Each(ctx, w, m.GetTargets(), "create views, routines and events", write); err != nil {
+			return err
+		}
+	}
+	maps.Copy(j.copiedObjects, plans)
+	return nil
 }
+
+func hasObjects(part *reshardv1.Movement) bool { return len(part.GetObjects()) > 0 }
 
 // saveObjects writes m, if the record still has the given revision, and returns the new revision.
 // Calls of new objects are routed to the sources from the same moment.
@@ -368,16 +571,18 @@ func (j *Job) saveObjects(ctx context.Context, w *run.Work, m *reshardv1.Movemen
 	return j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
 }
 
-// dropObjects drops the recorded objects that match on the shards that do not serve them.
+// dropObjects drops the recorded objects that match on the shards that do not serve them. Those of
+// further databases go with their databases.
 func (j *Job) dropObjects(ctx context.Context, w *run.Work, match func(*reshardv1.MovedObject) bool) error {
 	m, revision, err := j.Movement(ctx)
-	req := &tabletv1.ApplyObjectsRequest{Drop: recorded(m, match)}
-	if len(req.GetDrop()) == 0 || err != nil {
+	drop := recorded(m, match)
+	if len(drop) == 0 || err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop views, routines and events",
 		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
-			return j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
+			req := &tabletv1.ApplyObjectsRequest{Database: m.GetTargets()[at].Database, Drop: drop}
+return j.applyTogether(ctx, p, revision, []*tabletv1.ApplyObjectsRequest{req})
 		})
 }
 
@@ -391,6 +596,9 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	if err := j.recordFirstPositions(ctx, w, m); err != nil {
+		return err
+	}
 	// This comes first because the collation is copied only into a database without tables.
 	if move.MovesObjects(m) && j.objectScope(m).Everything && !w.Dry() {
 		if err := j.copyDefaultCollation(ctx, w, m); err != nil {
@@ -400,8 +608,15 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 	if err := j.createTables(ctx, w); err != nil {
 		return err
 	}
+	if err := j.createFurtherDatabases(ctx, w); err != nil {
+		return err
+	}
 	if !w.Dry() {
-		return errors.Join(j.copyObjects(ctx, w), j.dropTargetTriggers(ctx, w)) // empty tables may have had some
+		return j.copyFirstObjects(ctx, w, m)
+	}
+	if n := len(m.GetDatabases()); n > 0 {
+		w.Note(j.ID, fmt.Sprintf("move %s with %s", prose.Count(n, "further database"),
+			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
 	}
 	for _, kind := range []string{stored.View, stored.Function, stored.Procedure, stored.Event, stored.Trigger} {
 		var names []string
@@ -415,6 +630,21 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 		}
 	}
 	return nil
+}
+
+// copyFirstObjects is copyObjects for a new workflow.
+func (j *Job) copyFirstObjects(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	// Empty tables may have had triggers.
+	err := errors.Join(j.copyObjects(ctx, w, databaseSet{}, nil), j.dropTargetTriggers(ctx, w))
+	if err != nil || len(m.GetDatabases()) == 0 {
+		return err
+	}
+	// No stream runs yet that could tell which databases are changing, and a view may use a table
+	// that has yet to join. A switch copies the objects again and reports what still fails.
+	if err := j.copyObjects(ctx, w, nil, nil); err != nil {
+		w.Note(j.ID, "some views, routines or events are copied later: "+prose.Clip(Cause(err), maxObstacleBytes))
+	}
+	return context.Cause(ctx)
 }
 
 // copyDefaultCollation gives the targets' databases the default collation of the source, if they

@@ -187,7 +187,7 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 				return err
 			}
 			if toTargets && move.MovesObjects(m) {
-				if err := j.copyObjects(ctx, w); err != nil {
+				if err := j.refreshTargets(ctx, w); err != nil {
 					return err
 				}
 				if m, rev, err = j.Movement(ctx); m == nil || err != nil {

@@ -39,6 +39,23 @@ func (d Deps) Resolve(ctx context.Context, name string) (*Database, error) {
 	if err != nil {
 		return nil, err
 	}
+	return d.withVersion(ctx, resolved)
+}
+
+// ResolveForReshard reads a database in any state, without its Shards. A first database counts as
+// spread, which it is once the targets of the reshard serve.
+func (d Deps) ResolveForReshard(ctx context.Context, name string) (*Database, error) {
+	db, err := d.Topo.Database(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	resolved := db.Resolve(nil)
+	resolved.Spread = resolved.Spread || db.IsFirst()
+	return d.withVersion(ctx, resolved)
+}
+
+// withVersion is NewDatabase with the rules of the cluster version.
+func (d Deps) withVersion(ctx context.Context, resolved *topo.ResolvedDatabase) (*Database, error) {
 	version, err := d.Topo.ClusterVersion(ctx)
 	if err != nil {
 		return nil, err
@@ -199,6 +216,10 @@ type Placer interface {
 func (j *Job) Databases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error) {
 	if placer, ok := j.Switcher.(Placer); ok {
 		return placer.Databases(ctx, m)
+	}
+	if move.Reshards(m) {
+		source, err = j.ResolveForReshard(ctx, move.SourceDatabase(m))
+		return source, source, err
 	}
 	if source, err = j.Resolve(ctx, move.SourceDatabase(m)); err != nil {
 		return nil, nil, err

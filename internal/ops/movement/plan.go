@@ -65,6 +65,24 @@ func movementEnds(primaries []*Primary, dbName string) []*reshardv1.MovementEnd 
 // CheckTablets checks that the primaries respond and that the targets have disk space for the
 // tables (all tables if the list is empty) of the database that has the name dbName on the sources.
 func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, dbName string, tables []string) error {
+	return d.checkTablets(ctx, sources, targets, tables, func(int) []string { return []string{dbName} })
+}
+
+// CheckReshardTablets is CheckTablets for all databases of a reshard.
+func (d Deps) CheckReshardTablets(ctx context.Context, m *reshardv1.Movement, sources, targets []*Primary) error {
+	dbNames := map[string][]string{}
+	for _, part := range move.Parts(m) {
+		for _, e := range part.GetSources() {
+			dbNames[e.GetShard()] = append(dbNames[e.GetShard()], e.GetDatabase())
+		}
+	}
+	return d.checkTablets(ctx, sources, targets, nil, func(at int) []string { return dbNames[sources[at].Shard.GetName()] })
+}
+
+// checkTablets is CheckTablets for the databases that dbNames returns for each source.
+func (d Deps) checkTablets(
+	ctx context.Context, sources, targets []*Primary, tables []string, dbNames func(source int) []string,
+) error {
 	var used atomic.Uint64
 	free := make([]*uint64, len(targets))
 	all := slices.Concat(sources, targets)
@@ -78,13 +96,16 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, dbN
 			free[i-len(sources)] = freeBytes(resp.Msg.GetStatus())
 			return nil
 		}
-		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
-			connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &dbName, Tables: tables, SizesOnly: new(true)}))
-		if err != nil {
-			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
-		}
-		for _, t := range schema.Msg.GetTables() {
-			used.Add(t.GetDataBytes())
+		for _, dbName := range dbNames(i) {
+			schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
+				connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &dbName, Tables: tables, SizesOnly: new(true)}))
+			if err != nil {
+				return fmt.Errorf("read schema of %s: %w", p.Path(), err)
+			}
+			for _, t := range schema.Msg.GetTables() {
+				used.Add(t.GetDataBytes())
+			}
+			reportProgress(ctx)
 		}
 		return nil
 	})...); err != nil {

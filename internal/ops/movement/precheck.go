@@ -70,14 +70,24 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := j.checkNewObjects(ctx, m); err != nil {
 		return err
 	}
+	if err := preflight.Report(j.checkRowsAtHome(withProgress(ctx, w.Progress), m)); err != nil {
+		return err
+	}
+	// This finds the obstacles of further databases before the verification takes its time.
+	if err := j.awaitDatabases(ctx, w, nil, j.whileServing()); err != nil {
+		return err
+	}
 	return j.waitCaughtUp(ctx, w, j.maxLag())
 }
 
 // reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
 // only briefly.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
+	if err := j.raiseServerCounters(ctx, w); err != nil {
+		return err
+	}
 	// Objects that are copied now need no DDL while writes are stopped.
-	if err := j.copyObjects(ctx, w); err != nil {
+	if err := j.refreshTargets(ctx, w); err != nil {
 		return err
 	}
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
@@ -88,7 +98,7 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	}
 	// Catching up may have suspended a table. That must be known before writes are stopped.
 	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
-		stale, err := s.Staleness(ctx)
+		stale, err := s.pressingStaleness(ctx)
 		if unfinished := stale.err(s.Movement); err == nil && unfinished != nil {
 			return run.Permanent(unfinished) // the table must also be verified again
 		}

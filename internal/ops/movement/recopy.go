@@ -136,8 +136,11 @@ func (s *Sessions) recopyRow(
 	}
 	for i, c := range s.Targets {
 		// A row that wrongly holds the same unique value also differs and is recopied separately.
-		if err := execInTxn(ctx, c,
-			into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes)); err != nil {
+		statements := slices.Collect(into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes))
+		if move.IsHiddenFromFeeds(s.Movement) {
+			statements = slices.Insert(statements, 0, move.HideTransactionSQL(move.StreamID(s.Movement, 0)))
+		}
+		if err := execInTxn(ctx, c, slices.Values(statements)); err != nil {
 			return err
 		}
 	}

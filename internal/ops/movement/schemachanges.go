@@ -12,6 +12,11 @@ import (
 // checkSchemaChanges refuses to move a table that is being altered online.
 func (j *Job) checkSchemaChanges(ctx context.Context, m *reshardv1.Movement) error {
 	changes, err := j.Topo.SchemaChanges(ctx)
+	return cmp.Or(err, checkNotAltered(m, changes))
+}
+
+// checkNotAltered is checkSchemaChanges for the given changes.
+func checkNotAltered(m *reshardv1.Movement, changes []*migrationv1.SchemaChange) error {
 	for _, c := range changes {
 		if move.WritesTable(m, cmp.Or(c.GetDatabaseName(), c.GetKeyspace()), c.GetTable()) {
 			return run.Refused("migration %s is altering table %s; "+
@@ -19,5 +24,5 @@ func (j *Job) checkSchemaChanges(ctx context.Context, m *reshardv1.Movement) err
 				c.GetTable())
 		}
 	}
-	return err
+	return nil
 }

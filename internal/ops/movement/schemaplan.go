@@ -38,42 +38,75 @@ func (j *Job) Planned(ctx context.Context, w *run.Work) (m *reshardv1.Movement, 
 // PlanSchema completes a movement that has its tables. It puts them in the order of their foreign
 // keys, and adds the views, routines, triggers and events. Pass the result to Report.
 func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
-	source := m.GetSources()[0]
-	return j.OnPrimary(ctx, source, func(p *Primary, conn *client.Conn) error {
+	r := j.newReview(ctx, m)
+	_, errs, err := r.all(ctx, move.Parts(m), func(part *reshardv1.Movement, plan *objectPlan) error {
+		cascades, err := j.sortTables(ctx, part)
+		if err != nil {
+			return err
+		}
+		// All rows of a compact database stay together, so its cascades work on any shard.
+		if len(plan.Objects) > 0 || cascades && !isCompact(m, part) {
+			return r.checkOnTargets(ctx, part)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(append(errs, checkTriggerCount(m), j.checkConnections(ctx, m), j.checkRowsAtHome(ctx, m))...)
+}
+
+// sortTables puts the parents of cascades before their children, and reports whether there are any.
+// Streams copy in this order, and a cascade finds children only through parents that are copied.
+func (j *Job) sortTables(ctx context.Context, part *reshardv1.Movement) (cascades bool, _ error) {
+	source := part.GetSources()[0]
+	err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
 		keys, err := tabledef.CascadingKeys(ctx, conn, source.GetDatabase())
 		if err != nil {
 			return err
 		}
-		// Streams copy in this order, and a cascade finds children only through parents that are
-		// copied.
-		specs := tablesByName(m)
-		for i, name := range move.ParentsFirst(TableNames(m), keys) {
-			m.Tables[i] = specs[name]
+		cascades = len(keys) > 0
+		specs := tablesByName(part)
+		for i, name := range move.ParentsFirst(TableNames(part), keys) {
+			part.Tables[i] = specs[name]
 		}
-		plan, err := j.planObjects(ctx, m)
-		if err != nil {
-			return err
-		}
-		errs := []error{j.checkObjects(ctx, m, plan), j.checkConnections(ctx, m)}
-		if len(plan.Objects)+len(keys) > 0 {
-			errs = append(errs, j.checkOnTargets(ctx, m, p))
-		}
-		return errors.Join(errs...)
+		return nil
 	})
+	return cascades, err
+}
+
+// targetSchema returns the moved part of a source's schema under the vschemas of the targets.
+func (r *review) targetSchema(
+	ctx context.Context, part *reshardv1.Movement,
+) (constraint.Schema, *catalog.Shard, error) {
+	vschemas, err := r.compile()
+	if err != nil {
+		return constraint.Schema{}, nil, err
+	}
+	at, err := r.objectSource(ctx, part)
+	if err != nil {
+		return constraint.Schema{}, nil, err
+	}
+	source, err := r.Primary(ctx, part.GetSources()[at].GetKeyspace(), part.GetSources()[at].GetShard())
+	if err != nil {
+		return constraint.Schema{}, nil, err
+	}
+	shard, err := r.movedSchema(ctx, part, source)
+	if err != nil {
+		return constraint.Schema{}, nil, err
+	}
+	merged := catalog.New(0, catalog.Merge(move.TargetDatabase(part), shard))
+	return constraint.Schema{VSchema: vschemas, Catalog: merged}, shard, nil
 }
 
 // checkOnTargets reports invalid views, which cannot be created. It also reports the cascades and
 // stored code that would not work under the vschema of the targets, and that gateways would refuse.
-func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source *Primary) error {
-	if j.Compile == nil {
+func (r *review) checkOnTargets(ctx context.Context, m *reshardv1.Movement) error {
+	if r.compile == nil {
 		return nil
 	}
-	vschemas, err := j.Compile(ctx)
 	database := move.TargetDatabase(m)
-	if err != nil {
-		return err
-	}
-	shard, err := j.movedSchema(ctx, m, source)
+	schema, shard, err := r.targetSchema(ctx, m)
 	if err != nil {
 		return err
 	}
@@ -84,7 +117,10 @@ func (j *Job) checkOnTargets(ctx context.Context, m *reshardv1.Movement, source 
 				preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
 		}
 	}
-	schema := constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, catalog.Merge(database, shard))}
+	// A database that is still being created has no compiled vschema.
+	if schema.VSchema.Database(database) == nil {
+		return errors.Join(errs...)
+	}
 	for _, f := range schema.Faults(database) {
 		// Other checks report missing vschema entries, and keys that link different shards.
 		lacksEntry := f.Deferred && !strings.Contains(f.Reason, "may need")
@@ -132,20 +168,19 @@ func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error 
 	if !move.MovesObjects(m) {
 		return nil
 	}
-	plan, err := j.planObjects(ctx, m)
-	if err != nil {
-		return err
-	}
-	// checkObjects adds the objects to the movement, and a check must leave it unchanged.
+	// The review adds the objects to the movement, and a check must leave it unchanged.
 	m = proto.CloneOf(m)
-	if err := j.checkObjects(ctx, m, plan); len(plan.Objects) == 0 || isReverse(m) || err != nil {
-		return preflight.Report(err)
-	}
-	source, err := FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
-	if err != nil {
-		return err
-	}
-	return preflight.Report(j.checkOnTargets(ctx, m, source))
+	r := j.newReview(ctx, m)
+	// Objects in a compact database work on any shard. copyObjects finds their other obstacles, and
+	// can tell those of a database that is changing.
+	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return isCompact(m, part) })
+	_, errs, err := r.all(ctx, parts, func(part *reshardv1.Movement, plan *objectPlan) error {
+		if len(plan.Objects) == 0 || isReverse(m) {
+			return nil
+		}
+		return r.checkOnTargets(ctx, part)
+	})
+	return preflight.Report(append(errs, err)...)
 }
 
 // maxUncheckedStreams is the number of streams into one server for which any has room.

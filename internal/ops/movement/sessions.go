@@ -106,6 +106,27 @@ func OpenSessions(
 	return s, nil
 }
 
+// forPart returns the sessions on the sources and targets of a part of s.Movement. They share the
+// connections of s and must not be closed.
+func (s *Sessions) forPart(part *reshardv1.Movement) *Sessions {
+	if part == s.Movement {
+		return s
+	}
+	out := &Sessions{
+		Movement: part, Sources: s.Sources, Targets: s.Targets, sourcesOf: s.sourcesOf, reopen: s.reopen,
+	}
+	if isCompact(s.Movement, part) {
+		home := part.GetHome()
+		out.Sources = []*client.Conn{s.Sources[move.ShardOf(s.Movement.GetSources(), home)]}
+		out.Targets = []*client.Conn{s.Targets[move.ShardOf(s.Movement.GetTargets(), home)]}
+		out.sourcesOf = [][]int{{0}}
+	}
+	if s.Second != nil {
+		out.Second = s.Second.forPart(part)
+	}
+	return out
+}
+
 // Comparable adapts a source table so that equal rows have equal digests on all servers.
 func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
 	for _, c := range slices.Concat(s.Sources, s.Targets) {

@@ -26,7 +26,7 @@ const recopyPollInterval = 500 * time.Millisecond
 // Staleness describes the tables whose rows on the targets are out of date.
 type Staleness struct {
 	// Suspended lists the tables that need a request to be copied again, and Recopying those that
-	// have one. Both map table names to reasons.
+	// have one. Both map table IDs to reasons.
 	Suspended, Recopying map[string]string
 	// Copying is true if the copy phase is incomplete.
 	Copying bool
@@ -44,16 +44,22 @@ func (s *Staleness) add(ctx context.Context, conn *client.Conn, m *reshardv1.Mov
 			return err
 		}
 		s.Copying = s.Copying || !p.Done
-		for _, t := range m.GetTables() {
-			name, request := t.GetName(), t.GetRecopy()
-			switch state, stale := p.Stale[name]; {
+		// Most of the time nothing is stale, and a movement can have tens of thousands of tables.
+		isCurrent := len(p.Stale) == 0 && p.AllSuspended == nil && p.Request >= m.GetRecopies()
+		if isCurrent && !isPreparing(m) {
+			continue
+		}
+		for id, t := range move.TablesFrom(m, source) {
+			request := t.GetRecopy()
+			_, stale := p.Stale[id]
+			switch suspension := p.Suspension(id, request.GetNumber()); {
 			case request.GetPreparing():
-				s.Suspended[name] = request.GetReason()
+				s.Suspended[id] = request.GetReason()
 			// The stream has either not seen the request yet or is working on it.
-			case request.GetNumber() > p.Request, stale && state.Suspended == "":
-				s.Recopying[name] = request.GetReason()
-			case stale:
-				s.Suspended[name] = state.Suspended
+			case request.GetNumber() > p.Request, stale && suspension == "":
+				s.Recopying[id] = request.GetReason()
+			case suspension != "":
+				s.Suspended[id] = suspension
 			}
 		}
 	}
@@ -70,22 +76,34 @@ func (s *Sessions) Staleness(ctx context.Context) (out Staleness, err error) {
 	return out, nil
 }
 
+func isPreparing(m *reshardv1.Movement) bool {
+	prepares := func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetPreparing() }
+	return slices.ContainsFunc(m.GetTables(), prepares) ||
+		slices.ContainsFunc(m.GetDatabases(), func(d *reshardv1.MovedDatabase) bool {
+			return slices.ContainsFunc(d.GetTables(), prepares)
+		})
+}
+
+// reason returns why a table is stale, or "".
+func (s Staleness) reason(id string) string { return cmp.Or(s.Suspended[id], s.Recopying[id]) }
+
 // err returns an error that names one stale table, or nil if there is none. The error is permanent
 // if the table cannot be copied again.
 func (s Staleness) err(m *reshardv1.Movement) error {
+	rebuilds := func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetRebuilds() }
+	if len(s.Suspended)+len(s.Recopying) == 0 && !slices.ContainsFunc(m.GetTables(), rebuilds) {
+		return nil
+	}
 	// Obstacles come first, so that a table that is merely being copied does not hide one.
-	for _, t := range m.GetTables() {
-		name := t.GetName()
-		if obstacle := m.GetObstacles()[name]; obstacle != "" && s.Suspended[name] != "" {
-			return run.Permanent(errcode.New(errcode.RefusedByState,
-				describeObstacle(name, s.Suspended[name], obstacle)))
+	for id := range move.AllTables(m) {
+		if obstacle := m.GetObstacles()[id]; obstacle != "" && s.Suspended[id] != "" {
+			return run.Permanent(errcode.New(errcode.RefusedByState, describeObstacle(id, s.Suspended[id], obstacle)))
 		}
 	}
-	for _, t := range m.GetTables() {
-		if reason := cmp.Or(s.Suspended[t.GetName()], s.Recopying[t.GetName()]); reason != "" ||
-			t.GetRecopy().GetRebuilds() {
+	for id, t := range move.AllTables(m) {
+		if reason := s.reason(id); reason != "" || rebuilds(t) {
 			return errcode.Refused("table %s is being copied again (%s); check the progress with %s and retry",
-				t.GetName(), cmp.Or(reason, t.GetRecopy().GetReason()), command(m, "show"))
+				id, cmp.Or(reason, t.GetRecopy().GetReason()), command(m, "show"))
 		}
 	}
 	return nil
@@ -127,9 +145,10 @@ func checkCurrent(ctx context.Context, conn *client.Conn, m *reshardv1.Movement,
 	return s.err(m)
 }
 
-// checkCurrent is like the function of the same name for all targets.
+// checkCurrent is like the function of the same name for all targets, but allows the tables that
+// pressingStaleness omits.
 func (s *Sessions) checkCurrent(ctx context.Context) error {
-	stale, err := s.Staleness(ctx)
+	stale, err := s.pressingStaleness(ctx)
 	return cmp.Or(err, stale.err(s.Movement))
 }
 
@@ -140,13 +159,13 @@ func (j *Job) awaitRecopies(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for began := time.Now(); !w.Dry(); w.Progress() {
-		if err := j.Adapter.Adapt(ctx, w.Fence()); err != nil {
+		if err := j.Adapter.Adapt(withProgress(ctx, w.Progress), w.Fence()); err != nil {
 			return err
 		}
 		var stale Staleness
 		var unfinished error
 		err := j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) (err error) {
-			if stale, err = s.Staleness(ctx); err != nil || stale.Copying {
+			if stale, err = s.pressingStaleness(ctx); err != nil || stale.Copying {
 				return err
 			}
 			if unfinished = stale.err(s.Movement); run.IsPermanent(unfinished) {

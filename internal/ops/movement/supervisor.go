@@ -83,7 +83,7 @@ func (s Supervisor) Run(ctx context.Context) {
 // sizeAllowance returns the time that a check may need because it asks every source of a movement
 // and lists all tables.
 func sizeAllowance(m *reshardv1.Movement) time.Duration {
-	return FanOutTime(shardCount(m)) + time.Duration(len(m.GetTables()))*100*time.Microsecond
+	return FanOutTime(shardCount(m)) + time.Duration(move.CountTables(m))*100*time.Microsecond
 }
 
 // supervise checks one workflow until ctx is done. allowance is the result of sizeAllowance.

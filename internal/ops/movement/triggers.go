@@ -36,10 +36,15 @@ const (
 	writablePolls = 20
 )
 
+// hasTriggers reports whether any database of a movement has had a trigger.
 func hasTriggers(m *reshardv1.Movement) bool {
-	return slices.ContainsFunc(m.GetObjects(), func(r *reshardv1.MovedObject) bool {
-		return r.GetKind() == stored.Trigger
+	return hasTrigger(m.GetObjects()) || slices.ContainsFunc(m.GetDatabases(), func(d *reshardv1.MovedDatabase) bool {
+		return hasTrigger(d.GetObjects())
 	})
+}
+
+func hasTrigger(objects []*reshardv1.MovedObject) bool {
+	return slices.ContainsFunc(objects, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Trigger })
 }
 
 // mayHaveTargetTriggers reports whether a movement's targets may have the triggers of its tables.
@@ -49,8 +54,9 @@ func mayHaveTargetTriggers(m *reshardv1.Movement) bool {
 
 // catchUpAndInstall runs catchUp, and reads the objects of the sources meanwhile. It then installs
 // them. Reverse replication ignores the statements that this adds to the targets' binlogs.
+// Of the further databases, it reads only those in changed.
 func (j *Job) catchUpAndInstall(
-	ctx context.Context, w *run.Work, m *reshardv1.Movement, catchUp func() error,
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, changed databaseSet, catchUp func() error,
 ) error {
 	if !move.MovesObjects(m) {
 		return catchUp()
@@ -58,30 +64,47 @@ func (j *Job) catchUpAndInstall(
 	var plan *objectPlan
 	var g errgroup.Group
 	g.Go(func() (err error) {
-		plan, err = j.planObjects(ctx, m)
+		plan, err = j.newReview(ctx, m).planObjects(ctx, m)
 		return err
 	})
 	if err := errors.Join(catchUp(), g.Wait()); err != nil {
 		return err
 	}
-	return j.installTriggers(ctx, w, m, plan)
+	return j.installTriggers(withProgress(ctx, w.Progress), w, m, plan, changed)
 }
 
 // installTriggers prepares the targets for application writes. Writes on the sources must be
 // stopped, and the streams must have caught up. It also copies the other objects, if they have
 // changed since copyObjects.
-func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Movement, plan *objectPlan) error {
-	unchanged := j.copiedObjects != nil && slices.EqualFunc(j.copiedObjects.Objects, plan.Objects,
-		func(a, b *stored.Object) bool { return proto.Equal(a, b) }) && len(plan.Obstacles) == 0
-	if unchanged && !hasTriggers(m) {
+func (j *Job) installTriggers(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, plan *objectPlan, changed databaseSet,
+) error {
+	main := move.SourceDatabase(m)
+	copied := j.copiedObjects[main]
+	sameObjects := copied != nil &&
+		slices.EqualFunc(copied.Objects, plan.Objects, func(a, b *stored.Object) bool { return proto.Equal(a, b) })
+	unchanged := sameObjects && len(plan.Obstacles) == 0
+	changed = j.withUncopied(m, changed)
+	if unchanged && changed.isEmpty() && !hasTriggers(m) {
 		return nil
 	}
 	m = proto.CloneOf(m)
-	if !unchanged {
-		if err := preflight.Report(j.checkObjects(ctx, m, plan)); err != nil {
-			return err
-		}
+	r := j.newReview(ctx, m)
+	further := changed.furtherParts(m)
+	reviewed, errs, err := r.all(ctx, further, nil)
+	if err != nil {
+		return err
 	}
+	if !unchanged {
+		errs = append(errs, r.checkObjects(ctx, m, plan))
+		reviewed[main] = plan
+	}
+	if err := preflight.Report(errs...); err != nil {
+		return err
+	}
+	plans := objectPlans{}
+	maps.Copy(plans, j.copiedObjects)
+	maps.Copy(plans, reviewed)
 	if hasTriggers(m) {
 		// A stream would fire the triggers for rows that already include their effects.
 		m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
@@ -94,11 +117,14 @@ func (j *Job) installTriggers(ctx context.Context, w *run.Work, m *reshardv1.Mov
 		return err
 	}
 	j.stopRevision = revision
-	write, err := j.objectWriter(ctx, m, revision, plan, func(kind string) bool {
+	if err := j.syncDatabases(ctx, m, revision, further); err != nil {
+		return err
+	}
+	write, err := j.objectWriter(ctx, m, revision, plans, func(part *reshardv1.Movement, kind string) bool {
 		if kind == stored.Trigger {
-			return hasTriggers(m)
+			return hasTrigger(part.GetObjects())
 		}
-		return !unchanged
+		return reviewed[move.SourceDatabase(part)] != nil
 	})
 	if err != nil {
 		return err
@@ -130,17 +156,25 @@ func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
 	if revision, err = j.Topo.PutMovement(ctx, m, revision, w.Fence()...); err != nil {
 		return err
 	}
-	req := &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(m)}
-	return j.Each(ctx, w, m.GetTargets(), "drop the triggers on the shards that receive the streams",
+	parts := partsWithTriggers(m)
+	dropAll := func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
+		return &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(part)}
+	}
+	return j.Each(withProgress(ctx, w.Progress), w, m.GetTargets(), "drop the triggers on the shards that receive the streams",
 		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+			requests := requestsFor(parts, (*reshardv1.Movement).GetTargets, m.GetTargets()[at], dropAll)
 			for attempt := 1; ; attempt++ { // a reshard's old primary is about to become writable
-				err := j.applyObjects(ctx, p, m.GetTargets()[at], revision, req)
+				err := j.applyObjects(ctx, p, revision, requests)
 				if connect.CodeOf(err) != connect.CodeUnavailable || attempt == writablePolls ||
 					retry.Sleep(ctx, 10*pollInterval) != nil {
 					return err
 				}
 			}
 		})
+}
+
+func partsWithTriggers(m *reshardv1.Movement) []*reshardv1.Movement {
+	return slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return !hasTrigger(part.GetObjects()) })
 }
 
 // restartStreams undoes installTriggers, if it has stopped the streams.
@@ -170,11 +204,17 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 	if !mayHaveTargetTriggers(m) || err != nil {
 		return err
 	}
-	plan, err := j.planObjects(ctx, m)
-	if err != nil {
-		return err
+	ctx = withProgress(ctx, w.Progress)
+	r := j.newReview(ctx, m)
+	plans := objectPlans{}
+	for _, part := range partsWithTriggers(m) {
+		if plans[move.SourceDatabase(part)], err = r.planObjects(ctx, part); err != nil {
+			return err
+		}
+		w.Progress()
 	}
-	write, err := j.objectWriter(ctx, m, revision, plan, func(kind string) bool { return kind == stored.Trigger })
+	write, err := j.objectWriter(ctx, m, revision, plans,
+		func(_ *reshardv1.Movement, kind string) bool { return kind == stored.Trigger })
 	if err != nil {
 		return err
 	}
@@ -186,31 +226,41 @@ func (j *Job) restoreTriggers(ctx context.Context, w *run.Work) error {
 // up, because its tables reject writes.
 func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
-	events := recorded(m, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Event && !r.GetGone() })
-	if len(events) == 0 || err != nil || w.Dry() {
+	if m == nil || err != nil || w.Dry() {
 		return errors.Join(err, j.reverseStreams(ctx, w))
 	}
-	setStatus := func(shards []*reshardv1.MovementEnd, detail string, list []*stored.Object) error {
+	eventsOf := func(part *reshardv1.Movement) []*stored.Object {
+		return recorded(part, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Event && !r.GetGone() })
+	}
+	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
+	if len(parts) == 0 {
+		return j.reverseStreams(ctx, w)
+	}
+	setStatus := func(side func(*reshardv1.Movement) []*reshardv1.MovementEnd, detail string, mayRun bool) error {
 		_, revision, err := j.Movement(ctx)
 		if err != nil {
 			return err
 		}
-		return j.Each(ctx, w, shards, detail, func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
-			return j.applyObjects(ctx, p, shards[at], revision, &tabletv1.ApplyObjectsRequest{EventStatus: list})
-		})
-	}
-	var disabled []*stored.Object
-	for _, e := range events {
-		disabled = append(disabled, &stored.Object{Kind: e.Kind, Name: e.Name, Enabled: new(false)})
+		build := func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
+			events := eventsOf(part)
+			for _, e := range events {
+				e.Enabled = new(mayRun && e.GetEnabled())
+			}
+			return &tabletv1.ApplyObjectsRequest{EventStatus: events}
+		}
+		return j.Each(withProgress(ctx, w.Progress), w, side(m), detail,
+			func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+				return j.applyObjects(ctx, p, revision, requestsFor(parts, side, side(m)[at], build))
+			})
 	}
 	streamsErr := j.reverseStreams(ctx, w)
 	// Errors are returned only at the end, so that the events run on the new side in any case.
-	disableErr := setStatus(m.GetTargets(), "disable the events", disabled)
+	disableErr := setStatus((*reshardv1.Movement).GetTargets, "disable the events", false)
 	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
 		disableErr = nil
 	}
 	if err := retry.Sleep(ctx, eventPause); err != nil {
 		return err
 	}
-	return errors.Join(streamsErr, disableErr, setStatus(m.GetSources(), "enable the events", events))
+	return errors.Join(streamsErr, disableErr, setStatus((*reshardv1.Movement).GetSources, "enable the events", true))
 }

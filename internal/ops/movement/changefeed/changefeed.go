@@ -1,6 +1,6 @@
-// Package changefeed merges the shards of a keyspace into one change feed. It reads each shard
+// Package changefeed merges the shards of a database into one change feed. It reads each shard
 // through the agent of its primary. It continues on the new primary after a failover and on the
-// successor shards after a reshard. Each change is delivered once, and the changes to a row are in
+// successor shards after a reshard, a move or a spread. Each change is delivered once, and the changes to a row are in
 // order.
 //
 // The client holds the cursor, which includes the progress of an initial snapshot. The package
@@ -80,16 +80,18 @@ func (d Deps) Watch(
 	if err != nil {
 		return fmt.Errorf("%w: parse key range: %w", topo.ErrInvalid, err)
 	}
-	if w.agentReq, err = d.agentRequest(ctx, req, keys); err != nil {
+	db, err := d.Movement.Resolve(ctx, req.GetKeyspace())
+	if err != nil {
 		return err
 	}
-	if w.sharding.doc, err = d.Movement.VSchemaDocument(ctx, req.GetKeyspace()); err != nil {
+	if w.agentReq, err = d.agentRequest(ctx, db, req, keys); err != nil {
 		return err
 	}
+	w.sharding.doc = db.Doc
 	if req.Cursor == nil {
-		err = w.startAtCurrent(ctx, req.GetKeyspace(), keys, req.GetSnapshot())
+		err = w.startAtCurrent(ctx, db, keys, req.GetSnapshot())
 	} else {
-		err = w.resume(req, keys)
+		err = w.resume(db, req, keys)
 	}
 	if err == nil {
 		// The client gets a cursor at once, so that it can resume even if nothing ever changes.
@@ -106,21 +108,35 @@ func (d Deps) Watch(
 }
 
 // resume positions the feed at the request's cursor.
-func (w *watch) resume(req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (err error) {
+func (w *watch) resume(db *movement.Database, req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (err error) {
 	if w.cursor, err = parseCursor(req.GetCursor()); err != nil {
 		return fmt.Errorf("%w: malformed cursor: %w", topo.ErrInvalid, err)
 	}
-	if w.cursor.GetKeyspace() != req.GetKeyspace() || !w.cursor.keys.Equal(keys) {
-		return fmt.Errorf("%w: the cursor belongs to keyspace %s and key range %s",
-			topo.ErrInvalid, w.cursor.GetKeyspace(), w.cursor.keys.Name())
+	if w.cursor.database() != db.Name || !w.cursor.keys.Equal(keys) {
+		return fmt.Errorf("%w: the cursor belongs to database %s and key range %s",
+			topo.ErrInvalid, w.cursor.database(), w.cursor.keys.Name())
+	}
+	// A caller may read only this database, and other keyspaces can have the same name on their servers.
+	isSame := w.cursor.GetKeyspace() == db.Keyspace && (db.IsFirst() || w.cursor.GetDatabaseId() == db.Record.GetId())
+	if !isSame {
+		return fmt.Errorf("%w: the cursor belongs to an earlier database %s, which was dropped", topo.ErrInvalid, db.Name)
 	}
 	return nil
 }
 
 // startAtCurrent positions the feed at the current position of each serving shard.
-func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex.KeyRange, snapshot bool) error {
-	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, KeyRange: proto.String(keys.Name())}, keys: keys}
-	names, err := w.servingShards(ctx, keyspace, keys)
+func (w *watch) startAtCurrent(ctx context.Context, db *movement.Database, keys vindex.KeyRange, snapshot bool) error {
+	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: new(db.Keyspace), KeyRange: new(keys.Name())}, keys: keys}
+	if !bytes.Equal(db.Home(), vschema.DefaultHome()) {
+		w.cursor.Home = db.Home()
+	}
+	// A reshard spreads a first database without a marker.
+	if !db.IsFirst() {
+		w.cursor.Database = new(db.Name)
+		w.cursor.DatabaseId = new(db.Record.GetId())
+		w.cursor.Compact = new(!db.Spread)
+	}
+	names, err := servingShards(db, keys)
 	if err != nil {
 		return err
 	}
@@ -136,7 +152,8 @@ func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex
 	}
 	// Successors are written to a shard's binlog only after the topology changes. If the serving
 	// shards are unchanged, the positions precede any such record.
-	if still, err := w.servingShards(ctx, keyspace, keys); err != nil || !slices.Equal(still, names) {
+	still, err := w.Movement.Resolve(ctx, db.Name)
+	if err != nil || !slices.Equal(still.Shards, db.Shards) || !bytes.Equal(still.Home(), db.Home()) {
 		return cmp.Or(err, fmt.Errorf("%w: the serving shards changed while the feed was starting; retry",
 			topo.ErrConflict))
 	}
@@ -152,19 +169,17 @@ func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.Sh
 	}, nil)
 }
 
-// servingShards returns the serving shards that overlap a key range. It fails if there are none.
-func (d Deps) servingShards(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
-	list, err := d.Movement.Topo.Shards(ctx, keyspace)
-	for _, s := range list {
-		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() &&
-			shardRange.Intersects(keys) {
-			names = append(names, s.GetName())
+// servingShards returns the shards of a database that overlap a key range. It fails if there are none.
+func servingShards(db *movement.Database, keys vindex.KeyRange) (names []string, _ error) {
+	for _, name := range db.Shards {
+		if shardRange, err := vindex.ParseShardName(name); err == nil && shardRange.Intersects(keys) {
+			names = append(names, name)
 		}
 	}
-	if err == nil && len(names) == 0 {
-		err = errcode.New(errcode.RefusedByState, "no shard of "+keyspace+" serves this key range")
+	if len(names) == 0 {
+		return nil, errcode.New(errcode.RefusedByState, "no shard of "+db.Name+" serves this key range")
 	}
-	return names, err
+	return names, nil
 }
 
 // startReaders starts a reader for each readable shard that has none. The caller must hold w.mu.
@@ -172,6 +187,7 @@ func (w *watch) startReaders(ctx context.Context) {
 	for _, s := range w.cursor.readable() {
 		if !w.reading[s] {
 			w.reading[s] = true
+			s.Awaits = nil
 			w.wg.Go(func() { w.streamShard(ctx, s) })
 		}
 	}
@@ -188,6 +204,9 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 					w.cursor.GetKeyspace()+"/"+s.GetShard()+" did not report the progress of the snapshot")
 			}
 			if err := check.check(ctx, s.GetPosition()); err != nil {
+				return false, err
+			}
+			if err := w.noticeSpread(ctx, s, r); err != nil {
 				return false, err
 			}
 			w.mu.Lock()
@@ -209,8 +228,20 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 		snapshotEnded := len(s.GetSnapshot()) > 0 && len(r.GetSnapshot().GetRemaining()) == 0
 		s.Position, s.Snapshot = r.Position, r.GetSnapshot().GetRemaining()
 		done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor())
+		if marker := r.GetMarker(); marker != nil {
+			if done, err = w.cursor.applyMarker(s, marker); err != nil {
+				return false, errcode.New(errcode.RefusedByState, err.Error())
+			}
+			if !done {
+				s.Awaits = nil
+			}
+			check.limit = gtid.Position{}
+		}
 		if done {
 			delete(w.reading, s)
+		}
+		// This shard may have been replaced, or reached a position for which another waits.
+		if done || r.Marker != nil || w.cursor.hasAwaits() {
 			w.startReaders(ctx)
 		}
 		hasNews := len(out.Transactions) > 0 || done || snapshotEnded
@@ -227,6 +258,23 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 	if inTxn {
 		w.mu.Unlock()
 	}
+}
+
+// noticeSpread follows a compact database that was spread while its keyspace had a single shard,
+// which needs no marker. That matters once the shard has successors.
+func (w *watch) noticeSpread(ctx context.Context, s *changev1.ShardPosition, r *changev1.ReadChangesResponse) error {
+	if r.Successor == nil || !w.cursor.GetCompact() || !keyRangeOf(s).IsComplete() {
+		return nil
+	}
+	db, err := w.Movement.Topo.Database(ctx, w.cursor.database())
+	if err != nil {
+		return err
+	}
+	// If it was spread only later, the feed reads shards that have none of its rows until then.
+	if db.Resolve(nil).Spread {
+		w.cursor.Compact = nil // a compact database has only this reader
+	}
+	return nil
 }
 
 // sendWithCursor sends a response with the current cursor.
@@ -293,8 +341,8 @@ func (w *watch) readOnce(
 	}
 	req := proto.CloneOf(w.agentReq)
 	req.Position, req.Snapshot = s.Position, s.GetSnapshot()
-	if len(req.Snapshot) > 0 { // a table may have been declared since the feed started
-		if _, err := w.addPlacements(ctx, w.cursor.GetKeyspace(), req); err != nil {
+	if len(req.Snapshot) > 0 {
+		if err := w.prepareSnapshot(ctx, p, req); err != nil {
 			return err
 		}
 	}

@@ -37,7 +37,7 @@ func parseCursor(text string) (*cursor, error) {
 		return nil, errors.New("no shards")
 	}
 	for _, s := range c.GetShards() {
-		for _, one := range append([]*changev1.ShardPosition{s}, s.GetSuccessors()...) {
+		for _, one := range slices.Concat([]*changev1.ShardPosition{s}, s.GetSuccessors(), s.GetAwaits()) {
 			if _, err := vindex.ParseShardName(one.GetShard()); err != nil || one.Position == nil {
 				return nil, fmt.Errorf("no position for shard %q", one.GetShard())
 			}
@@ -70,10 +70,102 @@ func keyRangeOf(s *changev1.ShardPosition) vindex.KeyRange {
 // any of its keys earlier are fully read, to keep the changes to each row in order.
 func (c *cursor) readable() []*changev1.ShardPosition {
 	return slices.DeleteFunc(slices.Clone(c.GetShards()), func(s *changev1.ShardPosition) bool {
-		return slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
+		return c.waits(s) || slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
 			return o.GetSince() < s.GetSince() && keyRangeOf(o).Intersects(keyRangeOf(s))
 		})
 	})
+}
+
+// waits reports whether the feed has yet to read another shard as far as a marker of s demands.
+func (c *cursor) waits(s *changev1.ShardPosition) bool {
+	for _, awaited := range s.GetAwaits() {
+		for _, o := range c.GetShards() {
+			// The awaited shard is not in the cursor yet while the feed reads its predecessor.
+			precedes := o.GetSince() < s.GetSince() && keyRangeOf(o).Intersects(keyRangeOf(awaited))
+			if o.GetShard() == awaited.GetShard() && !hasReached(o, awaited) {
+				return true
+			}
+			if o.GetShard() != awaited.GetShard() && precedes {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// hasReached reports whether s is at or after another position of its shard. An invalid position
+// counts as reached, so that its shard's agent gets to refuse it.
+func hasReached(s, other *changev1.ShardPosition) bool {
+	want, err := movement.ParsePosition(other.GetPosition())
+	if err != nil {
+		return true
+	}
+	at, err := gtid.Parse(want.Flavor(), s.GetPosition())
+	return err != nil || !at.Contains(want).IsFalse()
+}
+
+// hasAwaits reports whether any shard has stopped at a marker.
+func (c *cursor) hasAwaits() bool {
+	return slices.ContainsFunc(c.GetShards(), func(s *changev1.ShardPosition) bool { return len(s.GetAwaits()) > 0 })
+}
+
+// database returns the name by which clients know the feed's database.
+func (c *cursor) database() string { return cmp.Or(c.GetDatabase(), c.GetKeyspace()) }
+
+func (c *cursor) home() []byte {
+	if len(c.GetHome()) == 0 {
+		return vschema.DefaultHome()
+	}
+	return c.GetHome()
+}
+
+// errMovedInSnapshot ends a feed whose snapshot could miss rows, or deliver old versions of them.
+var errMovedInSnapshot = errors.New("rows have moved to another shard during the snapshot; restart the feed " +
+	"without a cursor")
+
+// applyMarker takes note of a marker that s has just passed. It reports whether s must not be read
+// further, now or ever.
+func (c *cursor) applyMarker(s *changev1.ShardPosition, marker *changev1.Marker) (stops bool, _ error) {
+	isValid := func(o *changev1.ShardPosition) bool {
+		_, err := vindex.ParseShardName(o.GetShard())
+		return err == nil
+	}
+	for _, o := range slices.Concat(marker.GetAfter(), marker.GetSpreadTo()) {
+		if !isValid(o) {
+			return false, fmt.Errorf("a marker names the invalid shard %q", o.GetShard())
+		}
+	}
+	switch moved := marker.GetMovedTo(); {
+	case len(marker.GetSpreadTo()) > 0:
+		// The marker is written twice. The other shards have no rows yet, and so need no snapshot.
+		if !c.GetCompact() {
+			return false, nil
+		}
+		c.Compact = nil
+		for _, o := range marker.GetSpreadTo() {
+			c.Shards = append(c.Shards, &changev1.ShardPosition{Shard: o.Shard, Position: o.Position, Since: s.Since})
+		}
+		return false, nil
+	case c.GetCompact() && moved != nil && isValid(moved):
+		c.Home = marker.GetHome()
+		c.handOver(s, &changev1.ShardPosition{Shard: moved.Shard, Position: moved.Position, Since: s.Since})
+		return true, nil
+	case c.GetCompact():
+		return false, nil
+	case len(s.GetSnapshot()) > 0:
+		return false, errMovedInSnapshot
+	case moved != nil:
+		c.Home = marker.GetHome()
+		return false, nil
+	}
+	s.Awaits = marker.GetAfter()
+	return c.waits(s), nil
+}
+
+// handOver replaces the one shard of a compact database with another that has all the same rows.
+func (c *cursor) handOver(s, next *changev1.ShardPosition) {
+	next.Snapshot = s.GetSnapshot()
+	c.Shards = []*changev1.ShardPosition{next}
 }
 
 // addSuccessor records a successor of s. Once the successors cover the key range of s, it is fully
@@ -83,6 +175,13 @@ func (c *cursor) addSuccessor(s, successor *changev1.ShardPosition) bool {
 		!keyRangeOf(successor).Intersects(keyRangeOf(s)) {
 		// That stream carries only reference tables.
 		return false
+	}
+	if c.GetCompact() {
+		hasHome := keyRangeOf(successor).Contains(c.home())
+		if hasHome {
+			c.handOver(s, successor)
+		}
+		return hasHome
 	}
 	s.Successors = append(slices.DeleteFunc(s.Successors, func(o *changev1.ShardPosition) bool {
 		return o.GetShard() == successor.GetShard()

@@ -25,14 +25,10 @@ import (
 
 // agentRequest builds the request for the agents, without a position.
 func (d Deps) agentRequest(
-	ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange,
+	ctx context.Context, db *movement.Database, req *controlv1.WatchChangesRequest, keys vindex.KeyRange,
 ) (*changev1.ReadChangesRequest, error) {
-	database, err := d.Movement.Database(ctx, req.GetKeyspace())
-	if err != nil {
-		return nil, fmt.Errorf("keyspace %s: %w", req.GetKeyspace(), err)
-	}
 	out := &changev1.ReadChangesRequest{
-		Database: &database, AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name()),
+		Database: new(db.DBName), AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name()),
 	}
 	for _, t := range req.GetTables() {
 		if slices.ContainsFunc(out.Tables, func(o *changev1.TableFilter) bool { return o.GetName() == t.GetName() }) {
@@ -42,59 +38,88 @@ func (d Deps) agentRequest(
 	}
 	requireKeys := req.GetRequireKeys() || req.GetSnapshot()
 	if requireKeys || !keys.IsComplete() {
-		sharded, err := d.addPlacements(ctx, req.GetKeyspace(), out)
-		if err != nil {
-			return nil, err
-		}
-		if !sharded && !keys.IsComplete() {
-			return nil, fmt.Errorf("%w: keyspace %s is not sharded; omit the key range", topo.ErrInvalid,
-				req.GetKeyspace())
+		addPlacements(db.Doc, db.Home(), nil, out)
+		if !db.Spread && !keys.IsComplete() {
+			return nil, fmt.Errorf("%w: database %s is not sharded; omit the key range", topo.ErrInvalid, db.Name)
 		}
 	}
 	if req.Cursor == nil && !out.GetAllTables() { // a cursor may cover tables and columns that were since dropped
-		return out, d.checkTablesExist(ctx, req.GetKeyspace(), out, requireKeys)
+		return out, d.checkTablesExist(ctx, db, out, requireKeys)
 	}
 	return out, nil
 }
 
-// addPlacements tells the agents where the rows of the requested tables belong.
-func (d Deps) addPlacements(
-	ctx context.Context, keyspace string, req *changev1.ReadChangesRequest,
-) (sharded bool, _ error) {
-	doc, err := d.Movement.VSchemaDocument(ctx, keyspace)
-	if err != nil {
-		return false, err
-	}
+// addPlacements tells the agents where the rows of the requested tables belong. For a request of all
+// tables, it adds those that the vschema declares and those in existing.
+func addPlacements(doc *vschema.Document, home []byte, existing []string, req *changev1.ReadChangesRequest) {
 	if req.GetAllTables() {
 		req.Tables = nil
-		for name := range doc.Tables {
+		names := slices.AppendSeq(slices.Clone(existing), maps.Keys(doc.Tables))
+		slices.Sort(names)
+		for _, name := range slices.Compact(names) {
 			req.Tables = append(req.Tables, &changev1.TableFilter{Name: &name})
 		}
 	}
 	for _, t := range req.Tables {
 		t.Placement = movement.PrimaryVindex(doc, t.GetName())
-		if id := doc.Tables[t.GetName()].Pinned; id != "" {
-			t.Pinned, _ = hex.DecodeString(id) // validated with the vschema
+		t.Pinned = doc.KeyspaceID(t.GetName(), home)
+	}
+}
+
+// prepareSnapshot completes a request that has a snapshot, for the primary of one shard.
+func (w *watch) prepareSnapshot(ctx context.Context, p *movement.Primary, req *changev1.ReadChangesRequest) error {
+	w.mu.Lock()
+	home := w.cursor.home()
+	req.SkipsCopies = new(!w.cursor.GetCompact())
+	w.mu.Unlock()
+	// Undeclared tables need their keyspace ID only if the snapshot is limited to some.
+	isLimited := func(progress *changev1.SnapshotProgress) bool { return progress.KeyRange != nil }
+	var existing []string
+	if req.GetAllTables() && (!w.cursor.keys.IsComplete() || slices.ContainsFunc(req.GetSnapshot(), isLimited)) {
+		conn, err := movement.Dial(ctx, p.Tablet, w.Movement.Login)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		if existing, err = movement.UnmovedTables(ctx, conn, req.GetDatabase(), nil); err != nil {
+			return err
 		}
 	}
-	return doc.Sharded, nil
+	// A table may have been declared since the feed started. The vschema is read last, so that a new
+	// sharded table is not taken for an undeclared one.
+	doc, err := w.Movement.VSchemaDocument(ctx, w.cursor.database())
+	if err != nil {
+		return err
+	}
+	addPlacements(doc, home, existing, req)
+	return nil
 }
 
 // shardingColumns caches the vschema for marking the sharding columns of rows.
 type shardingColumns struct {
 	doc      *vschema.Document
 	loadedAt time.Time
+	// statementAt is when the feed last sent a statement.
+	statementAt time.Time
 }
 
+// vschemaDelay is how long after a statement its change of the vschema is expected.
+const vschemaDelay = time.Minute
+
 // markShardingColumns sets Column.sharding. It reads the vschema again, at most once a second, when
-// a sharded keyspace has a table that it lacks. The caller must hold w.mu.
+// a sharded database has a table that it lacks, or a statement may have changed it. The caller must hold w.mu.
 func (w *watch) markShardingColumns(ctx context.Context, list []*changev1.Transaction) {
 	cache := &w.sharding
 	for _, t := range list {
+		if len(t.GetStatements()) > 0 {
+			cache.statementAt = time.Now()
+			cache.loadedAt = time.Time{}
+		}
 		for _, rows := range t.GetRows() {
-			if cache.lacks(rows.GetTable()) && time.Since(cache.loadedAt) > time.Second {
+			mayBeOld := cache.lacks(rows.GetTable()) || time.Since(cache.statementAt) < vschemaDelay
+			if mayBeOld && time.Since(cache.loadedAt) > time.Second {
 				limited, cancel := context.WithTimeout(ctx, idleTimeout)
-				if doc, err := w.Movement.VSchemaDocument(limited, w.cursor.GetKeyspace()); err == nil {
+				if doc, err := w.Movement.VSchemaDocument(limited, w.cursor.database()); err == nil {
 					cache.doc = doc // a feed continues while etcd is down
 				}
 				cancel()
@@ -115,16 +140,16 @@ func (c *shardingColumns) lacks(table string) bool {
 	return c.doc.Sharded && !declared
 }
 
-// checkTablesExist rejects tables and columns that the keyspace does not have, since they would
+// checkTablesExist rejects tables and columns that the database does not have, since they would
 // never produce changes.
 func (d Deps) checkTablesExist(
-	ctx context.Context, keyspace string, req *changev1.ReadChangesRequest, requireKeys bool,
+	ctx context.Context, db *movement.Database, req *changev1.ReadChangesRequest, requireKeys bool,
 ) error {
-	names, err := d.servingShards(ctx, keyspace, vindex.KeyRange{})
+	names, err := servingShards(db, vindex.KeyRange{})
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, d.Movement.Topo, keyspace, names[0])
+	p, err := movement.FindPrimary(ctx, d.Movement.Topo, db.Keyspace, names[0])
 	if err != nil {
 		return err
 	}
@@ -140,7 +165,7 @@ func (d Deps) checkTablesExist(
 		}
 		at := slices.IndexFunc(list, func(o *move.Table) bool { return o.Name == t.GetName() })
 		if at < 0 || catalog.IsIndexTable(t.GetName()) {
-			return fmt.Errorf("%w: keyspace %s has no table %s", topo.ErrInvalid, keyspace, t.GetName())
+			return fmt.Errorf("%w: database %s has no table %s", topo.ErrInvalid, db.Name, t.GetName())
 		}
 		if _, err := list[at].Project(t.GetColumns()); err != nil {
 			return fmt.Errorf("%w: %w", topo.ErrInvalid, err)

@@ -22,6 +22,8 @@ type successorCheck struct {
 	// limit is a position by which the shard has recorded any successors. It is unknown while the
 	// shard may still be serving.
 	limit gtid.Position
+	// reason says why the feed cannot stay on the shard.
+	reason string
 }
 
 // check returns an error if the feed should have seen the successors by the given position.
@@ -31,7 +33,7 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 	}
 	e.lastCheck = time.Now()
 	if !e.limit.Known() {
-		if !e.stoppedServing(ctx) {
+		if e.reason = e.reasonToLeave(ctx); e.reason == "" {
 			return nil
 		}
 		// The cutover has finished, so any record of a successor precedes the current position.
@@ -46,28 +48,61 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 	if at, err := gtid.Parse(e.limit.Flavor(), position); err != nil || !at.Contains(e.limit).IsTrue() {
 		return err
 	}
-	return errcode.New(errcode.RefusedByState,
-		"shard "+e.cursor.GetKeyspace()+"/"+e.shard+
-			" is no longer serving and did not record its successors; restart the feed without a cursor")
+	return errcode.New(errcode.RefusedByState, e.reason+"; restart the feed without a cursor")
 }
 
-// stoppedServing reports whether the shard is known to be non-serving and its cutover has finished.
-// It returns false on errors, so the next check tries again.
-func (e *successorCheck) stoppedServing(ctx context.Context) bool {
-	ctx, cancel := e.Movement.Topo.WithTimeout(ctx, time.Second, 6)
+// reasonToLeave returns why the shard is known not to serve all that the feed expects of it, once any
+// cutover has finished. It returns "" otherwise and on errors, so the next check tries again.
+func (e *successorCheck) reasonToLeave(ctx context.Context) string {
+	ctx, cancel := e.Movement.Topo.WithTimeout(ctx, time.Second, 12)
 	defer cancel()
-	if rec, _, err := e.Movement.Topo.Shard(ctx, e.cursor.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
-		return false
+	keyspace := e.cursor.GetKeyspace()
+	rec, _, err := e.Movement.Topo.Shard(ctx, keyspace, e.shard)
+	if err != nil {
+		return ""
+	}
+	reason := "shard " + keyspace + "/" + e.shard + " is no longer serving and did not record its successors"
+	if rec.GetServing() {
+		reason = e.databaseLeft(ctx)
+	}
+	if reason == "" {
+		return ""
 	}
 	all, err := e.Movement.Topo.Movements(ctx)
+	if err != nil {
+		return ""
+	}
 	for _, m := range all {
-		if !move.IsReshardTarget([]*reshardv1.Movement{m}, e.cursor.GetKeyspace(), e.shard) {
+		movesHome := move.KindOf(m) == move.KindDatabase && move.UsesDatabase(m, e.cursor.database())
+		if !movesHome && !move.IsReshardTarget([]*reshardv1.Movement{m}, keyspace, e.shard) {
 			continue
 		}
 		if w, _, err := e.Movement.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) &&
 			(err != nil || w.GetOperation().GetEndedAt() == nil) {
-			return false
+			return ""
 		}
 	}
-	return err == nil
+	return reason
+}
+
+// databaseLeft is reasonToLeave for a shard that serves.
+func (e *successorCheck) databaseLeft(ctx context.Context) string {
+	name := e.cursor.database()
+	if name == e.cursor.GetKeyspace() { // a first database is on every shard, for as long as the keyspace exists
+		return ""
+	}
+	db, err := e.Movement.Topo.Database(ctx, name)
+	if errors.Is(err, topo.ErrNotFound) || err == nil && db.Record.GetId() != e.cursor.GetDatabaseId() {
+		return "database " + name + " was dropped"
+	}
+	if err != nil || !e.cursor.GetCompact() {
+		return ""
+	}
+	// See noticeSpread for a keyspace with one shard.
+	keys, _ := vindex.ParseShardName(e.shard) // validated with the cursor
+	hasOtherShards := db.Resolve(nil).Spread && !keys.IsComplete()
+	if hasOtherShards || !db.IsHome(e.shard) {
+		return "database " + name + " is now on other shards, and its previous home did not record that"
+	}
+	return ""
 }

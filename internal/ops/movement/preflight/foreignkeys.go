@@ -30,6 +30,22 @@ func CheckForeignKeysOf(
 	if err != nil {
 		return err
 	}
+	return CheckKeys(keys, table, schema.DBName, moved, target)
+}
+
+// UnmovedKeyObstacle returns the Obstacle for a foreign key of which only one table moves. database
+// stands in for the names that the key omits.
+func UnmovedKeyObstacle(k catalog.Reference, database string) error {
+	return Obstacle("foreign key "+k.Name,
+		fmt.Sprintf("it links table %s.%s to %s.%s", cmp.Or(k.ChildDatabase, database), k.ChildTable,
+			cmp.Or(k.ParentDatabase, database), k.ParentTable),
+		"move both tables or drop the key")
+}
+
+// CheckKeys is like CheckForeignKeysOf for the given keys of a database.
+func CheckKeys(
+	keys []catalog.Reference, table, database string, moved []*reshardv1.MovedTable, target *vschema.Document,
+) error {
 	byName := make(map[string]*reshardv1.MovedTable, len(moved))
 	for _, t := range moved {
 		byName[t.GetName()] = t
@@ -53,10 +69,7 @@ func CheckForeignKeysOf(
 		parent := find(k.ParentDatabase, k.ParentTable)
 		switch {
 		case (child == nil) != (parent == nil):
-			errs = append(errs, Obstacle("foreign key "+k.Name,
-				fmt.Sprintf("it links table %s.%s to %s.%s", cmp.Or(k.ChildDatabase, schema.DBName), k.ChildTable,
-					cmp.Or(k.ParentDatabase, schema.DBName), k.ParentTable),
-				"move both tables or drop the key"))
+			errs = append(errs, UnmovedKeyObstacle(k, database))
 		case child == nil, target == nil: // both stay, or both move to one shard
 		case !placed(child), !placed(parent): // the caller reports what the vschema lacks
 		case target.IsShardLocal(k.ChildTable, vschema.ForeignKeys):

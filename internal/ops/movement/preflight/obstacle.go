@@ -43,6 +43,33 @@ func Join(list []*reshardv1.Obstacle) error {
 	return errors.Join(errs...)
 }
 
+// In names a database in the obstacles of err that concern its tables or objects. It adds the name
+// to the text of any other error.
+func In(database string, err error) error {
+	switch e := err.(type) { //nolint:errorlint // as in Report
+	case nil:
+		return nil
+	case *obstacleError:
+		// The others are about a server or an account, and thus the same for all databases.
+		if strings.HasPrefix(e.GetObject(), "the ") {
+			return e
+		}
+		return Obstacle(e.GetObject()+" in database "+database, e.GetProblem(), e.GetFix())
+	case *ReportError:
+		return In(database, Join(e.Report.GetObstacles()))
+	case interface{ Unwrap() []error }:
+		var parts []error
+		for _, part := range e.Unwrap() {
+			parts = append(parts, In(database, part))
+		}
+		return errors.Join(parts...)
+	}
+	return fmt.Errorf("database %s: %w", database, err)
+}
+
+// maxReported limits the obstacles of a report. Thousands of tenants can have the same ones.
+const maxReported = 1000
+
 // ReportError lists everything that prevents a workflow. It is permanent.
 type ReportError struct {
 	error
@@ -82,12 +109,17 @@ func Report(results ...error) error {
 	if failed != nil || len(report.GetObstacles()) == 0 {
 		return failed
 	}
+	total := len(report.GetObstacles())
+	report.Obstacles = report.Obstacles[:min(total, maxReported)]
 	var text strings.Builder
-	text.WriteString(english.Plural(len(report.GetObstacles()), "obstacle prevents", "obstacles prevent"))
+	text.WriteString(english.Plural(total, "obstacle prevents", "obstacles prevent"))
 	text.WriteString(" the move:\n")
 	for i, o := range report.GetObstacles() {
 		fmt.Fprintf(&text, "\n%d. %s: %s.\n   Fix: %s.", i+1, o.GetObject(), o.GetProblem(),
 			strings.TrimSuffix(o.GetFix(), "."))
+	}
+	if total > maxReported {
+		fmt.Fprintf(&text, "\n... and %d more.", total-maxReported)
 	}
 	return &ReportError{run.Permanent(errcode.New(errcode.RefusedByState, text.String())), report}
 }

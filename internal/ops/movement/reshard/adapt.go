@@ -34,25 +34,18 @@ func (*job) Joins(_ context.Context, _ *reshardv1.Movement, tables []string) ([]
 func (j *job) Admit(
 	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, t *reshardv1.MovedTable, _ bool,
 ) error {
-	from := m.GetSources()[0]
-	p, err := movement.FindPrimary(ctx, j.Topo, from.GetKeyspace(), from.GetShard())
+	// One target gets all rows of such a table and of its parents, as in every compact database.
+	if move.IsFurtherPart(m) && t.GetOnSources() == nil && len(m.GetTargets()) == 1 {
+		return nil
+	}
+	db, err := j.ResolveForReshard(ctx, move.SourceDatabase(m))
 	if err != nil {
 		return err
 	}
-	doc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
-	if err != nil {
+	if err := checkOwnKeys(ctx, conn, db, t.GetName(), m.GetTables(), len(m.GetTargets())); err != nil {
 		return err
 	}
-	targetVSchema := doc
-	// A single target holds all rows, so no foreign key can link different shards.
-	if len(m.GetTargets()) == 1 {
-		targetVSchema = nil
-	}
-	schema := j.AdminSchema(ctx, p, from.GetDatabase())
-	if err := preflight.CheckForeignKeysOf(t.GetName(), schema, m.GetTables(), targetVSchema); err != nil {
-		return err
-	}
-	return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), []*reshardv1.MovedTable{t}, doc)
+	return j.checkAutoIncrement(ctx, conn, db.DBName, []*reshardv1.MovedTable{t}, db.Doc)
 }
 
 // RouteToSources implements movement.TableRules.

@@ -49,7 +49,7 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
-	if err := preflight.Report(j.recheckCounters(ctx, m)); err != nil {
+	if err := preflight.Report(j.recheckCounters(ctx, m), j.checkKeysAcrossDatabases(ctx, m)); err != nil {
 		return err
 	}
 	if err := materialize.AwaitFollowers(ctx, j.Deps, m.GetTargets()); err != nil {
@@ -63,20 +63,29 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
 }
 
-// recheckCounters repeats checkAutoIncrement before a forward switch, because the vschema or a key
+// recheckCounters repeats checkAutoIncrement before a forward switch, because a vschema or a key
 // may have changed.
 func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error {
-	from := m.GetSources()[0]
-	if !slices.Contains(j.spec.GetSourceShards(), from.GetShard()) {
+	if !slices.Contains(j.spec.GetSourceShards(), m.GetSources()[0].GetShard()) {
 		return nil
 	}
-	doc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
-	if err != nil {
-		return err
+	parts := []*reshardv1.Movement{m}
+	for _, d := range m.GetDatabases() {
+		if d.GetSpread() {
+			parts = append(parts, move.PartOf(m, d))
+		}
 	}
-	return j.OnPrimary(ctx, from, func(_ *movement.Primary, conn *client.Conn) error {
-		return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), m.GetTables(), doc)
-	})
+	return errors.Join(movement.ForEachPart(ctx, parts, func(i int) error {
+		part := parts[i]
+		doc, err := j.VSchemaDocument(ctx, move.SourceDatabase(part))
+		if err != nil {
+			return err
+		}
+		from := part.GetSources()[0]
+		return j.OnPrimary(ctx, from, func(_ *movement.Primary, conn *client.Conn) error {
+			return j.checkAutoIncrement(ctx, conn, from.GetDatabase(), part.GetTables(), doc)
+		})
+	})...)
 }
 
 // checkNoNewTables rejects a cutover that would leave behind tables that are not part of the
@@ -221,6 +230,13 @@ func (j *job) RoutingChange(
 	}
 	if err := g.Wait(); err != nil {
 		return topo.Change{}, err
+	}
+	if targets {
+		spread, err := j.spreadChange(ctx)
+		if err != nil {
+			return topo.Change{}, err
+		}
+		changes = append(changes, spread)
 	}
 	var out topo.Change
 	for _, c := range changes {

@@ -42,25 +42,56 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(),
 	}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
-	db, err := j.Resolve(ctx, j.spec.GetKeyspace())
+	first, err := j.ResolveForReshard(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
-	m.Sources = db.Ends(j.spec.GetSourceShards())
-	m.Targets = db.Ends(j.spec.GetTargetShards())
+	m.Sources = first.Ends(j.spec.GetSourceShards())
+	m.Targets = first.Ends(j.spec.GetTargetShards())
+	if !bytes.Equal(first.Home(), vschema.DefaultHome()) {
+		m.Home = first.Home()
+	}
 	// Obstacles are collected and not returned, so that the operator sees all of them in one
 	// report.
-	found := []error{j.CheckTablets(ctx, sources, targets, db.DBName, nil)}
-	if !db.Doc.Sharded {
-		found = append(found, preflight.Obstacle("the vschema of "+j.spec.GetKeyspace(), "it is not sharded",
-			"set `sharded` and a vindex for each table with `pelorus vschema apply`"))
+	found := []error{j.checkSpread(ctx, first), materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace())}
+	wanted, err := j.FurtherDatabases(ctx, m)
+	if err != nil {
+		return nil, err
 	}
-	found = append(found, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace()))
-	m.Tables, err = movement.SourceTables(ctx, sources, func(at int) ([]*reshardv1.MovedTable, error) {
-		return j.tables(ctx, sources[at], m.GetSources()[at].GetDatabase(), db)
-	})
-	found = append(found, err)
-	return m, preflight.Report(append(found, j.PlanSchema(ctx, m))...)
+	var obstacles map[string]error
+	if m.Databases, obstacles, err = j.NewDatabases(ctx, m, wanted); err != nil {
+		return nil, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(obstacles)) {
+		found = append(found, obstacles[name])
+	}
+	found = append(found, j.CheckReshardTablets(ctx, m, sources, targets))
+
+	byShard := map[string]*movement.Primary{}
+	for _, p := range sources {
+		byShard[p.Shard.GetName()] = p
+	}
+	parts := move.Parts(m)
+	found = append(found, movement.ForEachPart(ctx, parts, func(i int) (err error) {
+		part, db := parts[i], first
+		if i > 0 {
+			if db, err = movement.NewDatabase(wanted[move.SourceDatabase(part)]); err != nil {
+				return err
+			}
+		}
+		var holders []*movement.Primary
+		for _, e := range part.GetSources() {
+			holders = append(holders, byShard[e.GetShard()])
+		}
+		part.Tables, err = movement.SourceTables(ctx, holders, func(at int) ([]*reshardv1.MovedTable, error) {
+			return j.tables(ctx, holders[at], db)
+		})
+		return err
+	})...)
+	for _, part := range parts {
+		move.StorePart(m, part)
+	}
+	return m, preflight.Report(append(found, j.checkKeysAcrossDatabases(ctx, m), j.PlanSchema(ctx, m))...)
 }
 
 // Check verifies that the source and target shards cover the same key range without gaps or
@@ -112,22 +143,19 @@ func combinedRange(names []string) (vindex.KeyRange, error) {
 	return vindex.KeyRange{Start: list[0].Start, End: list[len(list)-1].End}, nil
 }
 
-// tables returns the tables of a source with their primary vindexes.
-func (j *job) tables(
-	ctx context.Context, p *movement.Primary, database string, db *movement.Database,
-) ([]*reshardv1.MovedTable, error) {
-	doc := db.Doc
+// tables returns the tables that a database has on a source, with their placements.
+func (j *job) tables(ctx context.Context, p *movement.Primary, db *movement.Database) ([]*reshardv1.MovedTable, error) {
 	conn, err := movement.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	list, err := tabledef.Load(ctx, conn, database, nil)
+	list, err := tabledef.Load(ctx, conn, db.DBName, nil)
 	if err != nil {
 		return nil, err
 	}
 	var out []*reshardv1.MovedTable
-	errs := []error{preflight.CheckTables(ctx, conn, database, nil)}
+	errs := []error{preflight.CheckTables(ctx, conn, db.DBName, nil)}
 	for _, t := range list {
 		if move.IsHelperTable(t.Name) {
 			continue
@@ -136,13 +164,12 @@ func (j *job) tables(
 		out = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement})
 		errs = append(errs, err)
 	}
-	targetVSchema := doc
-	if len(j.spec.GetTargetShards()) == 1 {
-		targetVSchema = nil
+	// All rows of a compact database stay together.
+	if db.Spread {
+		errs = append(errs, checkOwnKeys(ctx, conn, db, "", out, len(j.spec.GetTargetShards())),
+			j.checkAutoIncrement(ctx, conn, db.DBName, out, db.Doc))
 	}
-	return out, errors.Join(append(errs,
-		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, targetVSchema),
-		j.checkAutoIncrement(ctx, conn, database, out, doc))...)
+	return out, errors.Join(errs...)
 }
 
 // checkAutoIncrement rejects tables for which several shards would generate the same keys, because
@@ -155,6 +182,13 @@ func (j *job) checkAutoIncrement(
 	if len(j.spec.GetSourceShards()) == 1 && len(j.spec.GetTargetShards()) == 1 {
 		return nil
 	}
+	// Only one shard generates the keys of any other table.
+	list = slices.DeleteFunc(slices.Clone(list), func(t *reshardv1.MovedTable) bool {
+		return t.GetOnSources() == nil || move.IsPinned(t.GetOnSources())
+	})
+	if len(list) == 0 {
+		return nil
+	}
 	definitions, err := movement.AutoIncrementTables(ctx, conn, database, list)
 	if err != nil {
 		return err
@@ -162,8 +196,7 @@ func (j *job) checkAutoIncrement(
 	var errs []error
 	for _, t := range list {
 		definition := definitions[t.GetName()]
-		onSeveralShards := t.GetOnSources() != nil && !move.IsPinned(t.GetOnSources())
-		if definition == nil || !onSeveralShards {
+		if definition == nil {
 			continue
 		}
 		sharding := t.GetOnSources().GetColumns()

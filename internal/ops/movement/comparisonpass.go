@@ -1,0 +1,177 @@
+package movement
+
+// maxPartAttempts limits how often the comparison of a further database continues after DDL may have
+// disturbed it.
+const maxPartAttempts = 5
+
+var (
+	// errRecopiesKeyless ends a pass that has requested a new copy of a table without a key.
+	errRecopiesKeyless = errors.New("a table is being copied again")
+	// errMayHaveChanged indicates that a table differs, possibly because it has just been replaced.
+	errMayHaveChanged = errors.New("the table may have been replaced")
+)
+
+// comparisonPass compares the tables of one version of a movement.
+type comparisonPass struct {
+	*Job
+	*comparison
+	sessions *Sessions
+	// stale has the tables of further databases that the pass skips. Its caller decides about them.
+	stale Staleness
+}
+
+// open connects the pass, or connects it again.
+func (p *comparisonPass) open(ctx context.Context, m *reshardv1.Movement) (err error) {
+	p.close()
+	if p.sessions, err = p.openSessions(ctx, m, true); err != nil || len(m.GetDatabases()) == 0 {
+		return err
+	}
+	// The streams must have seen the DDL that has disturbed the comparison.
+	if err := p.sessions.waitCaughtUpWithin(ctx, CatchUpTimeout); err != nil {
+		return err
+	}
+	p.stale, err = p.sessions.Staleness(ctx)
+	return err
+}
+
+func (p *comparisonPass) close() {
+	if p.sessions != nil {
+		p.sessions.Close()
+		p.sessions = nil
+	}
+}
+
+// compareAll compares the tables that are not done.
+func (p *comparisonPass) compareAll(ctx context.Context) error {
+	m := p.sessions.Movement
+	isRecopied := func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetNumber() > p.recopies }
+	done := move.NameSet(p.done)
+	var names []string
+	for _, t := range m.GetTables() {
+		if !done[t.GetName()] || isRecopied(t) {
+			names = append(names, t.GetName())
+		}
+	}
+	if err := p.compareTables(ctx, m, names, false, func(name string) {
+		if !done[name] {
+			p.done = append(p.done, name)
+		}
+	}); err != nil {
+		return err
+	}
+	for _, part := range move.Parts(m)[1:] {
+		database := move.SourceDatabase(part)
+		pending := map[string]bool{}
+		for _, t := range part.GetTables() {
+			if database > p.through || isRecopied(t) {
+				pending[t.GetName()] = true
+			}
+		}
+		// The checkpoint has whole databases, and so must its counts.
+		before := p.final
+		if err := p.compareFurther(ctx, part, pending); err != nil {
+			p.final = before
+			return fmt.Errorf("database %s: %w", database, err)
+		}
+		p.through = max(p.through, database)
+		p.work.Progress()
+	}
+	return nil
+}
+
+// compareFurther compares the pending tables of a further database, which a client may be dropping
+// or changing.
+func (p *comparisonPass) compareFurther(ctx context.Context, part *reshardv1.Movement, pending map[string]bool) error {
+	for attempt := 1; ; attempt++ {
+		maps.DeleteFunc(pending, func(name string, _ bool) bool { return p.stale.reason(move.TableID(part, name)) != "" })
+		names, err := p.withRows(ctx, part, sortedNames(pending))
+		if err == nil {
+			err = p.compareTables(ctx, part, names, attempt == 1, func(name string) { delete(pending, name) })
+		}
+		mayBeDDL := IsRejected(err) || errors.Is(err, tabledef.ErrNoTable) || errors.Is(err, errMayHaveChanged)
+		if !mayBeDDL || attempt == maxPartAttempts {
+			return err
+		}
+		p.outcome = p.final
+		if err := p.open(ctx, p.sessions.Movement); err != nil {
+			return err
+		}
+	}
+}
+
+// withRows returns those of the named tables that have rows on any server. Most tables of most
+// tenants are empty, and comparing one takes several round trips.
+func (p *comparisonPass) withRows(ctx context.Context, part *reshardv1.Movement, names []string) ([]string, error) {
+	s := p.sessions.forPart(part)
+	conns := slices.Concat(s.Sources, s.Targets)
+	found := make([][]string, len(conns))
+	err := cmp.Or(ForEach(ctx, len(conns), func(i int) (err error) {
+		found[i], err = TablesWithRows(ctx, conns[i], part.GetSources()[0].GetDatabase(), names)
+		return err
+	})...)
+	all := slices.Concat(found...)
+	slices.Sort(all)
+	return slices.Compact(all), err
+}
+
+// compareTables compares the named tables of a part, and calls finished after each. If doubts is
+// true, it stops at a table that differs and returns errMayHaveChanged.
+func (p *comparisonPass) compareTables(
+	ctx context.Context, part *reshardv1.Movement, names []string, doubts bool, finished func(name string),
+) error {
+	if len(names) == 0 {
+		return nil
+	}
+	s := p.sessions.forPart(part)
+	tables, err := tabledef.Load(ctx, s.Sources[0], part.GetSources()[0].GetDatabase(), names)
+	if err != nil {
+		return err
+	}
+	specs := tablesByName(part)
+	for _, t := range tables {
+		err := p.compareAndRecopy(ctx, s, t, specs[t.Name])
+		differs := len(p.differences) > 0
+		p.differences, p.unverifiedRows = nil, nil
+		// Without a key, the differing rows are unknown and the whole table must be copied again. That
+		// is tried once for each table.
+		needsWholeCopy := differs && p.recopy && !t.HasKey()
+		switch {
+		case err != nil:
+			return err
+		case differs && doubts:
+			return errMayHaveChanged
+		case needsWholeCopy && !slices.Contains(p.recopiedKeyless, move.TableID(part, t.Name)):
+			return cmp.Or(p.recopyKeyless(ctx, p.work, part, t.Name), errRecopiesKeyless)
+		}
+		finished(t.Name)
+		p.final = p.outcome
+	}
+	return nil
+}
+
+// compareAndRecopy compares a table, and recopies the rows that differ if the comparison does that.
+func (c *comparison) compareAndRecopy(ctx context.Context, s *Sessions, t *move.Table, spec *reshardv1.MovedTable) error {
+	groups, err := s.forTable(spec)
+	if err != nil {
+		return err
+	}
+	err = c.compareTable(ctx, groups, t, spec)
+	for round := 0; round < maxRecopyRounds && err == nil && c.recopy; round++ {
+		rows := c.rowsToRecopy(round)
+		if len(rows) == 0 {
+			break
+		}
+		// The table is compared again, so its counts start over.
+		c.outcome, c.differences, c.unverifiedRows = c.final, nil, nil
+		err = cmp.Or(ForEach(ctx, len(groups), func(i int) error {
+			if !c.suspects[groups[i]] {
+				return nil
+			}
+			return groups[i].Recopy(ctx, t, spec, rows)
+		})...)
+		if err == nil {
+			err = c.compareTable(ctx, groups, t, spec)
+		}
+	}
+	return err
+}

@@ -1,0 +1,311 @@
+package movement
+
+// This file has what a reshard does to whole databases other than the keyspace's first. It creates
+// them on the targets, and so may drop them there. See docs/design/reshard-databases.md.
+
+// databaseSet holds names of databases on the servers. They are in lower case, as in a
+// copier.DDLLog. The nil set stands for all databases.
+type databaseSet map[string]bool
+
+func (s databaseSet) add(dbName string) {
+	if s != nil {
+		s[strings.ToLower(dbName)] = true
+	}
+}
+
+func (s databaseSet) hasName(dbName string) bool { return s == nil || s[strings.ToLower(dbName)] }
+
+func (s databaseSet) has(part *reshardv1.Movement) bool {
+	return s.hasName(part.GetSources()[0].GetDatabase())
+}
+
+func (s databaseSet) isEmpty() bool { return s != nil && len(s) == 0 }
+
+// furtherParts returns the parts of those further databases of m that are in the set.
+func (s databaseSet) furtherParts(m *reshardv1.Movement) []*reshardv1.Movement {
+	if s == nil {
+		return move.Parts(m)[1:]
+	}
+	var parts []*reshardv1.Movement
+	for _, d := range m.GetDatabases() {
+		if s.hasName(d.GetDbName()) {
+			parts = append(parts, move.PartOf(m, d))
+		}
+	}
+	return parts
+}
+
+// isCompact reports whether a part of m is a compact database.
+func isCompact(m, part *reshardv1.Movement) bool {
+	d := move.FindDatabase(m, move.SourceDatabase(part))
+	return d != nil && !d.GetSpread()
+}
+
+// FurtherDatabases returns the databases that a reshard must move besides the first, by name. They
+// are all spread ones, and the compact ones whose homes it involves. One that is still being created
+// may not be on the servers yet.
+func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[string]*topo.ResolvedDatabase, error) {
+	if !move.Reshards(m) {
+		return nil, nil
+	}
+	all, err := d.Topo.Databases(ctx, m.GetSources()[0].GetKeyspace())
+	if err != nil {
+		return nil, err
+	}
+	ranges, err := move.KeyRanges(m.GetSources())
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]*topo.ResolvedDatabase{}
+	for _, db := range all {
+		if db.IsFirst() || db.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_DROPPING {
+			continue
+		}
+		resolved := db.Resolve(nil)
+		hasHome := func(keys vindex.KeyRange) bool { return keys.Contains(db.Home()) }
+		if resolved.Spread || slices.ContainsFunc(ranges, hasHome) {
+			found[db.Name] = resolved
+		}
+	}
+	return found, nil
+}
+
+// newMovedDatabase returns the entry for a database in a movement, without tables.
+func newMovedDatabase(db *topo.ResolvedDatabase) *reshardv1.MovedDatabase {
+	return &reshardv1.MovedDatabase{
+		Name: new(db.Name), DbName: new(db.DBName), Id: new(db.Record.GetId()), Home: db.Home(), Spread: new(db.Spread),
+	}
+}
+
+// sameDatabase reports whether two entries describe the same database on the same shards.
+func sameDatabase(a, b *reshardv1.MovedDatabase) bool {
+	sameShards := a.GetSpread() == b.GetSpread() && bytes.Equal(a.GetHome(), b.GetHome())
+	return a.GetId() == b.GetId() && sameShards
+}
+
+// NewDatabases returns entries for those results of FurtherDatabases that m lacks, sorted by name.
+// It omits the ones that their sources do not have. obstacles has the ones that cannot join, by
+// name.
+func (j *Job) NewDatabases(
+	ctx context.Context, m *reshardv1.Movement, wanted map[string]*topo.ResolvedDatabase,
+) (list []*reshardv1.MovedDatabase, obstacles map[string]error, _ error) {
+	var parts []*reshardv1.Movement
+	var candidates []*reshardv1.MovedDatabase
+	for _, name := range sortedNames(wanted) {
+		if move.FindDatabase(m, name) == nil {
+			d := newMovedDatabase(wanted[name])
+			candidates = append(candidates, d)
+			parts = append(parts, move.PartOf(m, d))
+		}
+	}
+	if len(parts) == 0 {
+		return nil, nil, nil
+	}
+	present, err := j.readCollations(ctx, m, parts)
+	if err != nil {
+		return nil, nil, err
+	}
+	changes, err := j.Topo.SchemaChanges(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	obstacles = map[string]error{}
+	for i, part := range parts {
+		name := candidates[i].GetName()
+		if !slices.ContainsFunc(part.GetSources(), present.has) {
+			continue
+		}
+		var obstacle error
+		if err := checkNotAltered(part, changes); err != nil {
+			obstacle = preflight.Obstacle("database "+name, "it has an online schema change", Cause(err))
+		}
+		for _, e := range part.GetTargets() {
+			if obstacle == nil && present.has(e) {
+				obstacle = j.checkNoTables(ctx, e)
+			}
+		}
+		switch {
+		case obstacle == nil:
+			list = append(list, candidates[i])
+		case run.IsPermanent(obstacle):
+			obstacles[name] = obstacle
+		default:
+			return nil, nil, obstacle
+		}
+	}
+	return list, obstacles, nil
+}
+
+// checkNoTables returns an Obstacle if a target's database has tables, which the workflow would
+// later take for its own.
+func (j *Job) checkNoTables(ctx context.Context, e *reshardv1.MovementEnd) error {
+	rows, err := j.queryEach(ctx, []*reshardv1.MovementEnd{e},
+		"SELECT table_name FROM information_schema.tables WHERE table_schema = "+value.String(e.GetDatabase())+
+			" ORDER BY 1")
+	if err != nil || len(rows[0]) == 0 {
+		return err
+	}
+	return preflight.Obstacle("database "+move.DatabaseOf(e),
+		shardPath(e.GetKeyspace(), e.GetShard())+" already has tables in it", "drop the database there")
+}
+
+// queryEach runs a query through the agent of each shard's primary, and returns the rows by shard.
+// The stream account sees only the databases that it has been granted. See PagedAdminQuery.
+func (j *Job) queryEach(ctx context.Context, shards []*reshardv1.MovementEnd, sql string) ([][][]string, error) {
+	rows := make([][][]string, len(shards))
+	find := j.Finder(len(shards))
+	return rows, cmp.Or(ForEach(ctx, len(shards), func(i int) error {
+		p, err := find(ctx, shards[i].GetKeyspace(), shards[i].GetShard())
+		if err != nil {
+			return err
+		}
+		if rows[i], err = j.pagedAdminQuery(ctx, p, schemaPageRows)(sql); err != nil {
+			return fmt.Errorf("read the schema of %s: %w", p.Path(), err)
+		}
+		return nil
+	})...)
+}
+
+// collations maps a shard and the name of a database on it to the database's default collation.
+type collations map[[2]string]string
+
+func (c collations) of(e *reshardv1.MovementEnd) string { return c[[2]string{e.GetShard(), e.GetDatabase()}] }
+
+// has reports whether the shard of e has its database.
+func (c collations) has(e *reshardv1.MovementEnd) bool { return c.of(e) != "" }
+
+// readCollations lists the databases on the sources and targets of some parts of m.
+func (j *Job) readCollations(
+	ctx context.Context, m *reshardv1.Movement, parts []*reshardv1.Movement,
+) (collations, error) {
+	involved := map[string]bool{}
+	for _, part := range parts {
+		for _, e := range slices.Concat(part.GetSources(), part.GetTargets()) {
+			involved[e.GetShard()] = true
+		}
+	}
+	shards := slices.DeleteFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
+		return !involved[e.GetShard()]
+	})
+	sql := "SELECT schema_name, default_collation_name FROM information_schema.schemata"
+	// MariaDB reads a file for each database that the condition admits.
+	if len(parts) <= maxPartsReadSingly {
+		names := make([]string, len(parts))
+		for i, part := range parts {
+			names[i] = value.String(part.GetSources()[0].GetDatabase())
+		}
+		sql += " WHERE schema_name IN (" + strings.Join(names, ", ") + ")"
+	}
+	found, err := j.queryEach(ctx, shards, sql+" ORDER BY 1")
+	out := collations{}
+	for i, rows := range found {
+		for _, row := range rows {
+			out[[2]string{shards[i].GetShard(), row[0]}] = row[1]
+		}
+	}
+	return out, err
+}
+
+// syncDatabases creates the databases of some further parts on their targets, or gives them the
+// default collation of the source. It skips one that the source has dropped. m must be the movement
+// at the given revision.
+func (j *Job) syncDatabases(
+	ctx context.Context, m *reshardv1.Movement, revision int64, parts []*reshardv1.Movement,
+) error {
+	if len(parts) == 0 {
+		return nil
+	}
+	present, err := j.readCollations(ctx, m, parts)
+	if err != nil {
+		return err
+	}
+	options := make([]*string, len(parts))
+	lacks := func(e *reshardv1.MovementEnd) bool { return !present.has(e) }
+	if err := cmp.Or(ForEachPart(ctx, parts, func(i int) (err error) {
+		source := parts[i].GetSources()[0]
+		if present.has(source) && slices.ContainsFunc(parts[i].GetTargets(), lacks) {
+			options[i], err = j.databaseOptions(ctx, source)
+		}
+		return err
+	})...); err != nil {
+		return err
+	}
+	find := j.Finder(len(m.GetTargets()))
+	return cmp.Or(ForEach(ctx, len(m.GetTargets()), func(at int) error {
+		var requests []*tabletv1.ApplyObjectsRequest
+		for i, part := range parts {
+			e := move.EndOn(part.GetTargets(), m.GetTargets()[at])
+			switch want := present.of(part.GetSources()[0]); {
+			case e == nil, want == "", want == present.of(e):
+			case present.has(e):
+				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database, Collation: &want})
+			case options[i] != nil:
+				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database, CreateDatabase: options[i]})
+			}
+		}
+		return j.applyOn(ctx, find, m.GetTargets()[at], revision, requests)
+	})...)
+}
+
+// applyOn is applyObjects for the primary of a shard.
+func (j *Job) applyOn(
+	ctx context.Context, find PrimaryFinder, e *reshardv1.MovementEnd, revision int64,
+	requests []*tabletv1.ApplyObjectsRequest,
+) error {
+	if len(requests) == 0 {
+		return nil
+	}
+	p, err := find(ctx, e.GetKeyspace(), e.GetShard())
+	if err != nil {
+		return err
+	}
+	if err := j.applyObjects(ctx, p, revision, requests); err != nil {
+		return fmt.Errorf("change the databases of %s: %w", p.Path(), err)
+	}
+	return nil
+}
+
+// databaseOptions returns ApplyObjectsRequest.create_database for the database of a source, or nil
+// if that has been dropped.
+func (j *Job) databaseOptions(ctx context.Context, source *reshardv1.MovementEnd) (*string, error) {
+	p, err := j.Primary(ctx, source.GetKeyspace(), source.GetShard())
+	if err != nil {
+		return nil, err
+	}
+	name := value.Ident(source.GetDatabase())
+	rows, err := j.AdminQuery(ctx, p, "SHOW CREATE DATABASE "+name)
+	if errno.Is(err, errno.NoSuchDatabase) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	// Without sql_quote_show_create, the server quotes only the names that need it.
+	for _, printed := range []string{name, source.GetDatabase()} {
+		if options, ok := strings.CutPrefix(rows[0][1], "CREATE DATABASE "+printed); ok {
+			return &options, nil
+		}
+	}
+	return nil, fmt.Errorf("read the options of database %s: unexpected definition %.100q", name, rows[0][1])
+}
+
+// dropRequests returns the requests that drop the databases of some parts on one target.
+func dropRequests(parts []*reshardv1.Movement, target *reshardv1.MovementEnd) []*tabletv1.ApplyObjectsRequest {
+	return requestsFor(parts, (*reshardv1.Movement).GetTargets, target,
+		func(*reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
+			return &tabletv1.ApplyObjectsRequest{DropDatabase: new(true)}
+		})
+}
+
+// dropFurtherDatabases drops all further databases on the shards that do not serve them.
+func (j *Job) dropFurtherDatabases(ctx context.Context, w *run.Work) error {
+	m, revision, err := j.Movement(ctx)
+	if len(m.GetDatabases()) == 0 || err != nil {
+		return err
+	}
+	parts := move.Parts(m)[1:]
+	return j.Cleanup(withProgress(ctx, w.Progress), w, m.GetTargets(), "drop the further databases",
+		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
+			return j.applyObjects(ctx, p, revision, dropRequests(parts, m.GetTargets()[at]))
+		})
+}
