@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // storedObjects returns the database with the given name on the server, or the first for "".

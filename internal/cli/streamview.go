@@ -12,7 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -93,11 +93,15 @@ func adaptationLines(m *reshardv1.Movement) (out []string) {
 			out = append(out, fmt.Sprintf("a new copy of table %s was needed: %s", t.GetName(), r.GetReason()))
 		}
 	}
+	if n := len(m.GetDatabases()); n > 0 {
+		out = append(out, fmt.Sprintf("also moves %s with %s", prose.Count(n, "further database"),
+			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
+	}
 	if dropped := m.GetDroppedTables(); len(dropped) > 0 {
 		out = append(out, "dropped on the source and no longer moved: "+strings.Join(dropped, ", "))
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.GetObstacles())) {
-		out = append(out, fmt.Sprintf("table %s cannot be copied yet: %s", name, m.GetObstacles()[name]))
+		out = append(out, fmt.Sprintf("%s cannot be copied yet: %s", move.DescribeID(name), m.GetObstacles()[name]))
 	}
 	if m.GetReadsRestored() != "" {
 		out = append(out,

@@ -63,7 +63,7 @@ func (a *app) tokenCommand() *cobra.Command {
 	}
 	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator, admin or feed")
 	create.Flags().StringSliceVar(&keyspaces, "keyspace", nil,
-		"keyspace whose change feed a token of the role feed may read (repeatable)")
+		"database whose change feed a token of the role feed may read (repeatable)")
 	create.Flags().DurationVar(&validity, "valid-for", 0, "lifetime of the token (default: unlimited)")
 	create.Flags().BoolVar(&loopbackHTTP, "loopback-http", false,
 		"also accept the token without TLS from the control node's own machine, for the web console")
@@ -106,7 +106,12 @@ func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
 		existing = append(existing, k.GetName())
 	}
 	for _, name := range names {
-		if !slices.Contains(existing, name) {
+		if slices.Contains(existing, name) {
+			continue
+		}
+		// Any database has a vschema, and a keyspace is the name of its first.
+		if _, err := call(ctx, a, a.control().Keyspaces.GetVSchema,
+			&controlv1.GetVSchemaRequest{Keyspace: &name}); err != nil {
 			fmt.Fprintf(a.Err, "pelorus: warning: keyspace %q does not exist; the cluster has %s\n",
 				name, cmp.Or(prose.List(existing, 10), "none"))
 		}

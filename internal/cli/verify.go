@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -22,7 +22,7 @@ func (a *app) verifyCommand() *cobra.Command {
 	var wait, repair bool
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use:     "verify KEYSPACE[/SHARD]|KEYSPACE.NAME",
+		Use:     "verify KEYSPACE[/SHARD]|DATABASE|KEYSPACE.NAME",
 		Short:   "Check that replicas match their primary and rows are on the correct shard",
 		Example: "  pelorus verify commerce --wait",
 		GroupID: groupCluster,
@@ -30,7 +30,8 @@ func (a *app) verifyCommand() *cobra.Command {
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
 			"where the checksums differ. It also finds the rows that a global\nindex lacks, and unique values that " +
-			"two shards have.\n\nWithout --wait the command returns once the check has started. " +
+			"two shards have.\n\nA keyspace stands for all its databases, or with --tables for its first." +
+			"\n\nWithout --wait the command returns once the check has started. " +
 			"It runs as a " +
 			"background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a " +
 			"workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. " +
@@ -111,9 +112,9 @@ func (a *app) printVerified(w *workflowv1.Workflow) error {
 func (a *app) backfillCommand() *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "backfill KEYSPACE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
+		Use: "backfill DATABASE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
 		Example: "  pelorus backfill commerce.customer_email --wait",
-		GroupID: groupCluster, Args: exactArgs("KEYSPACE.VINDEX"),
+		GroupID: groupCluster, Args: exactArgs("DATABASE.VINDEX"),
 		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to " +
 			"the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for " +
 			"new writes. This command then adds the\nexisting rows while the application keeps running. When it " +
@@ -121,7 +122,7 @@ func (a *app) backfillCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, vindex, ok := strings.Cut(args[0], ".")
 			if !ok {
-				return usagef("specify the vindex as KEYSPACE.VINDEX")
+				return usagef("specify the vindex as DATABASE.VINDEX")
 			}
 			req := &controlv1.BackfillLookupRequest{
 				Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(currentUser()),

@@ -18,10 +18,11 @@ import (
 func (s keyspaceService) Verify(
 	ctx context.Context, req *connect.Request[controlv1.VerifyRequest],
 ) (*connect.Response[controlv1.VerifyResponse], error) {
-	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
+	db, err := s.database(ctx, req.Msg.GetKeyspace())
+	if err != nil {
 		return nil, err
 	}
-	res, err := startVerify(ctx, s.Topo, s.Workflows, req.Msg)
+	res, err := startVerify(ctx, s.Topo, s.Workflows, db, req.Msg)
 	if err != nil {
 		return nil, err
 	}
@@ -29,21 +30,25 @@ func (s keyspaceService) Verify(
 }
 
 // startVerify starts a workflow that compares the tables of a keyspace's replicas with their
-// primaries.
+// primaries. A first database stands for the whole keyspace.
 func startVerify(
-	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
+	ctx context.Context, t *topo.Topo, workflows *run.Runner, db *topo.Database, m *controlv1.VerifyRequest,
 ) (*controlv1.VerifyResponse, error) {
-	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery(), Repair: m.Repair}
+	spec := &reshardv1.VerifySpec{Keyspace: new(db.Keyspace), Tables: m.GetTables(), Every: m.GetEvery(),
+		Repair: m.Repair}
+	if !db.IsFirst() {
+		spec.Database = new(db.Name)
+	}
 	path := m.GetKeyspace()
 	if m.GetShard() != "" {
-		if _, _, err := t.Shard(ctx, m.GetKeyspace(), m.GetShard()); err != nil {
-			return nil, fmt.Errorf("shard %s/%s: %w", m.GetKeyspace(), m.GetShard(), err)
+		if _, _, err := t.Shard(ctx, db.Keyspace, m.GetShard()); err != nil {
+			return nil, fmt.Errorf("shard %s/%s: %w", db.Keyspace, m.GetShard(), err)
 		}
 		spec.Shards = []string{m.GetShard()}
 		path += "/" + m.GetShard()
 	}
 	w, err := workflows.Begin(ctx, run.Request{
-		ID: run.NewID(m.GetKeyspace(), verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
+		ID: run.NewID(db.Keyspace, verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
 		Claims: []string{"comparison of " + path}, By: m.GetBy(),
 	})
 	if err != nil {

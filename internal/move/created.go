@@ -53,4 +53,6 @@ func ForgetCreatedTable(m *reshardv1.Movement, target *reshardv1.MovementEnd, ta
 }
 
 // BuildsIndexes reports whether a pending cleanup keeps the tables, and builds their indexes.
-func BuildsIndexes(d *reshardv1.PendingCleanup) bool { return len(d.GetIndex()) > 0 || d.GetIndexDatabases() }
+func BuildsIndexes(d *reshardv1.PendingCleanup) bool {
+	return len(d.GetIndex()) > 0 || d.GetIndexDatabases()
+}

@@ -1,10 +1,14 @@
 package move
 
 import (
+	"encoding/json"
 	"fmt"
 	"regexp"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 )
@@ -55,8 +59,8 @@ type FeedNote struct {
 // markerID is the ID of the row that carries a marker. It is not that of a stream.
 const markerID = "marker"
 
-// MarkerSQL returns statements that write a marker into the binlog and leave no row. Run them in one
-// transaction.
+// MarkerSQL returns statements that write a marker into the binlog and leave no row. Run them in
+// one transaction.
 func MarkerSQL(marker *changev1.Marker) ([]string, error) {
 	encoded, err := proto.Marshal(marker)
 	if err != nil {

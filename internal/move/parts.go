@@ -127,15 +127,25 @@ func TableID(part *reshardv1.Movement, table string) string {
 	if !IsFurtherPart(part) {
 		return table
 	}
-	return qualifiedID(SourceDatabase(part), table)
+	return QualifiedID(SourceDatabase(part), table)
 }
 
-func qualifiedID(database, table string) string {
+// QualifiedID returns the TableID of a table in a further database.
+func QualifiedID(database, table string) string {
 	return DatabaseID(database) + "." + value.Ident(table)
 }
 
 // DatabaseID returns the name of a further database in obstacles.
 func DatabaseID(database string) string { return value.Ident(database) }
+
+// DescribeID returns "table" or "database", followed by a result of TableID or DatabaseID.
+func DescribeID(id string) string {
+	// The name of a database has no dot.
+	if strings.HasPrefix(id, "`") && !strings.Contains(id, ".") {
+		return "database " + id
+	}
+	return "table " + id
+}
 
 // AllTables returns the tables of all databases of a movement in order, with their TableIDs.
 func AllTables(m *reshardv1.Movement) iter.Seq2[string, *reshardv1.MovedTable] {
@@ -147,7 +157,7 @@ func AllTables(m *reshardv1.Movement) iter.Seq2[string, *reshardv1.MovedTable] {
 		}
 		for _, d := range m.GetDatabases() {
 			for _, t := range d.GetTables() {
-				if !yield(qualifiedID(d.GetName(), t.GetName()), t) {
+				if !yield(QualifiedID(d.GetName(), t.GetName()), t) {
 					return
 				}
 			}
@@ -155,8 +165,8 @@ func AllTables(m *reshardv1.Movement) iter.Seq2[string, *reshardv1.MovedTable] {
 	}
 }
 
-// TablesFrom is like AllTables for the tables that the stream of one source carries. If every source
-// has all rows of a table, only the first does.
+// TablesFrom is like AllTables for the tables that the stream of one source carries. If every
+// source has all rows of a table, only the first does.
 func TablesFrom(m *reshardv1.Movement, source int) iter.Seq2[string, *reshardv1.MovedTable] {
 	keys, _ := vindex.ParseShardName(m.GetSources()[source].GetShard()) // see newEndRanges
 	carries := func(t *reshardv1.MovedTable) bool { return t.GetOnSources() != nil || source == 0 }
@@ -170,7 +180,7 @@ func TablesFrom(m *reshardv1.Movement, source int) iter.Seq2[string, *reshardv1.
 			isCompactHere := !d.GetSpread() && keys.Contains(d.GetHome())
 			for _, t := range d.GetTables() {
 				isCarried := isCompactHere || d.GetSpread() && carries(t)
-				if isCarried && !yield(qualifiedID(d.GetName(), t.GetName()), t) {
+				if isCarried && !yield(QualifiedID(d.GetName(), t.GetName()), t) {
 					return
 				}
 			}

@@ -1,10 +1,12 @@
 package objects
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
@@ -32,8 +34,8 @@ const (
 // that it drops. d is the database of a request that names none.
 func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, log *slog.Logger) error {
 	pending := append([]*tabletv1.ApplyObjectsRequest{req}, req.GetOthers()...)
-	// A view can use one in a database that comes later, so the rejected ones are tried again for as
-	// long as that creates any.
+	// A view can use one in a database that comes later, so the rejected ones are tried again for
+	// as long as that creates any.
 	for previous := math.MaxInt; ; {
 		var again []*tabletv1.ApplyObjectsRequest
 		var rejected []error

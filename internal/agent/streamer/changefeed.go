@@ -112,7 +112,8 @@ func (m *Streamer) readChanges(
 			return err
 		}
 	}
-	reader := &snapshotReader{Streamer: m, feedSender: s, tailer: f, database: req.GetDatabase(), skipsCopies: req.GetSkipsCopies()}
+	reader := &snapshotReader{Streamer: m, feedSender: s, tailer: f, database: req.GetDatabase(),
+		skipsCopies: req.GetSkipsCopies()}
 	defer reader.close()
 	for err = s.sendTxns(nil); err == nil; heartbeat.Reset(feedHeartbeatInterval) {
 		if reader.isDue() {

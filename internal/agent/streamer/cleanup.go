@@ -395,8 +395,8 @@ func (m *Streamer) localEnd() *reshardv1.MovementEnd {
 
 // dropFurtherDatabases drops this shard's copies of the further databases of a reshard.
 func (m *Streamer) dropFurtherDatabases(ctx context.Context, conn *client.Conn, mv *reshardv1.Movement) error {
-	// The account may have lost its privileges on a database that is gone, and a pass that timed out
-	// has dropped some already.
+	// The account may have lost its privileges on a database that is gone, and a pass that timed
+	// out has dropped some already.
 	_, rows, err := conn.QueryAll(ctx, "SHOW DATABASES")
 	if err != nil {
 		return err

@@ -154,7 +154,8 @@ func recopies(m *reshardv1.Movement, p copier.Progress) (out []*tabletv1.TableRe
 			continue
 		}
 		reported[suspended]++
-		r := &tabletv1.TableRecopy{Table: &id, Reason: new(request.GetReason()), Rows: &state.Rows, Suspended: &suspended}
+		r := &tabletv1.TableRecopy{Table: &id, Reason: new(request.GetReason()), Rows: &state.Rows,
+			Suspended: &suspended}
 		if suspended && !request.GetPreparing() {
 			r.Reason = &reason
 		}

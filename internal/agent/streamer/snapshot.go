@@ -143,8 +143,8 @@ func (r *snapshotReader) tryStep(ctx context.Context) (err error) {
 	return r.sendRows(nil, false)
 }
 
-// withoutCopies removes the tables that a move of the database is copying to this shard. The feed gets
-// their rows from the shard that serves them.
+// withoutCopies removes the tables that a move of the database is copying to this shard. The feed
+// gets their rows from the shard that serves them.
 func (r *snapshotReader) withoutCopies(tables []*move.Table) []*move.Table {
 	list := r.movements.Load()
 	if !r.skipsCopies || list == nil {

@@ -200,7 +200,8 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 			}
 			defer conn.Close()
 			// An index that exists during a copy must be maintained for every row.
-			if err := s.waitForOtherSources(ctx, conn, slices.DeleteFunc(slices.Clone(into[i]), isLocalSource)); err != nil {
+			if err := s.waitForOtherSources(ctx, conn,
+				slices.DeleteFunc(slices.Clone(into[i]), isLocalSource)); err != nil {
 				return err
 			}
 			for _, p := range own {

@@ -73,9 +73,9 @@ func (p part) target(cfg *copier.Config) (*client.Conn, string) {
 // loadedPart is what a stream reads from the servers about a part. It is immutable.
 type loadedPart struct {
 	spec *reshardv1.MovedDatabase
-	// tables has those that the stream copies, in the order of the movement. referenceParents has the
-	// parents that the first source supplies, if this is another one. Its own copies of them cascade
-	// into its own rows.
+	// tables has those that the stream copies, in the order of the movement. referenceParents has
+	// the parents that the first source supplies, if this is another one. Its own copies of them
+	// cascade into its own rows.
 	tables, referenceParents []copier.Table
 	keys                     []catalog.Reference
 	// sizes holds the estimated row counts, by table ID.
@@ -86,7 +86,8 @@ type loadedPart struct {
 // DDL statement and whenever a table joins, and reading thousands of databases takes far longer
 // than applications leave between those.
 type partCache struct {
-	// resumes is the movement's count of that name. An operator may alter the targets before a resume.
+	// resumes is the movement's count of that name. An operator may alter the targets before a
+	// resume.
 	resumes uint32
 	// parts maps the name of a database on the source to a *loadedPart.
 	parts sync.Map
@@ -270,7 +271,8 @@ func (s *stream) describeMoved(p part, spec *reshardv1.MovedTable, t *move.Table
 	onSources, onTargets := spec.GetOnSources(), spec.GetOnTargets()
 	// The definition may come from a target, but the stream reads the table on the source.
 	t = t.WithName(p.database, spec.GetName()).WithID(p.id(spec.GetName()))
-	// The gateways assign the IDs of other tables, and a cutover to another database reads the counters.
+	// The gateways assign the IDs of other tables, and a cutover to another database reads the
+	// counters.
 	isUnsharded := p.onlyOn != nil || move.IsPinned(onTargets)
 	if isUnsharded && move.Reshards(p.Movement) {
 		t = t.KeepingCounter()

@@ -40,7 +40,10 @@ type ReadChangesRequest struct {
 	// If absent, all rows are streamed.
 	KeyRange *string `protobuf:"bytes,5,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
 	// snapshot lists the existing rows that the reader has yet to receive.
-	Snapshot      []*SnapshotProgress `protobuf:"bytes,6,rep,name=snapshot" json:"snapshot,omitempty"`
+	Snapshot []*SnapshotProgress `protobuf:"bytes,6,rep,name=snapshot" json:"snapshot,omitempty"`
+	// skips_copies leaves out of the snapshot the unsharded tables that are being moved to this shard. It
+	// is set if the reader also reads the shard that they come from.
+	SkipsCopies   *bool `protobuf:"varint,7,opt,name=skips_copies,json=skipsCopies" json:"skips_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -117,6 +120,13 @@ func (x *ReadChangesRequest) GetSnapshot() []*SnapshotProgress {
 	return nil
 }
 
+func (x *ReadChangesRequest) GetSkipsCopies() bool {
+	if x != nil && x.SkipsCopies != nil {
+		return *x.SkipsCopies
+	}
+	return false
+}
+
 type ReadChangesResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Transactions []*Transaction         `protobuf:"bytes,1,rep,name=transactions" json:"transactions,omitempty"`
@@ -128,7 +138,9 @@ type ReadChangesResponse struct {
 	Successor *ShardPosition `protobuf:"bytes,3,opt,name=successor" json:"successor,omitempty"`
 	// snapshot is the progress at position. It is present in every response if the request has a
 	// snapshot.
-	Snapshot      *Snapshot `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
+	Snapshot *Snapshot `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
+	// marker is set if a workflow has written one for the database just before position.
+	Marker        *Marker `protobuf:"bytes,5,opt,name=marker" json:"marker,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +203,95 @@ func (x *ReadChangesResponse) GetSnapshot() *Snapshot {
 	return nil
 }
 
+func (x *ReadChangesResponse) GetMarker() *Marker {
+	if x != nil {
+		return x.Marker
+	}
+	return nil
+}
+
+// Marker tells the feeds of a database that its rows change shards. A workflow writes it into the
+// binlog of a shard. See docs/design/reshard-databases.md.
+type Marker struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is the name on the servers.
+	Database *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	// after has positions of other shards. Their changes up to those precede what follows the marker.
+	After []*ShardPosition `protobuf:"bytes,2,rep,name=after" json:"after,omitempty"`
+	// spread_to has the other shards of a compact database that becomes spread, from where to read them.
+	SpreadTo []*ShardPosition `protobuf:"bytes,3,rep,name=spread_to,json=spreadTo" json:"spread_to,omitempty"`
+	// moved_to is the shard that has taken over the unsharded tables, and home their keyspace ID.
+	MovedTo       *ShardPosition `protobuf:"bytes,4,opt,name=moved_to,json=movedTo" json:"moved_to,omitempty"`
+	Home          []byte         `protobuf:"bytes,5,opt,name=home" json:"home,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Marker) Reset() {
+	*x = Marker{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Marker) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Marker) ProtoMessage() {}
+
+func (x *Marker) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Marker.ProtoReflect.Descriptor instead.
+func (*Marker) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Marker) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *Marker) GetAfter() []*ShardPosition {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *Marker) GetSpreadTo() []*ShardPosition {
+	if x != nil {
+		return x.SpreadTo
+	}
+	return nil
+}
+
+func (x *Marker) GetMovedTo() *ShardPosition {
+	if x != nil {
+		return x.MovedTo
+	}
+	return nil
+}
+
+func (x *Marker) GetHome() []byte {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
 // Snapshot has the parts of a snapshot that are not complete.
 type Snapshot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -201,7 +302,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -213,7 +314,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -226,7 +327,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Snapshot) GetRemaining() []*SnapshotProgress {
@@ -258,7 +359,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +371,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +384,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SnapshotProgress) GetKeyRange() string {
@@ -350,7 +451,7 @@ type TableFilter struct {
 
 func (x *TableFilter) Reset() {
 	*x = TableFilter{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +463,7 @@ func (x *TableFilter) String() string {
 func (*TableFilter) ProtoMessage() {}
 
 func (x *TableFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +476,7 @@ func (x *TableFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableFilter.ProtoReflect.Descriptor instead.
 func (*TableFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TableFilter) GetName() string {
@@ -426,7 +527,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +539,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +552,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Transaction) GetCommitted() *timestamppb.Timestamp {
@@ -501,7 +602,7 @@ type Rows struct {
 
 func (x *Rows) Reset() {
 	*x = Rows{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +614,7 @@ func (x *Rows) String() string {
 func (*Rows) ProtoMessage() {}
 
 func (x *Rows) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +627,7 @@ func (x *Rows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rows.ProtoReflect.Descriptor instead.
 func (*Rows) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Rows) GetTable() string {
@@ -572,7 +673,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +685,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +698,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Column) GetName() string {
@@ -654,7 +755,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +767,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +780,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Change) GetBefore() *Row {
@@ -706,7 +807,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -718,7 +819,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -731,7 +832,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -752,7 +853,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +865,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +878,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Value) GetText() []byte {
@@ -787,20 +888,27 @@ func (x *Value) GetText() []byte {
 	return nil
 }
 
-// Cursor is a feed's position in a keyspace. Consumers receive it as an opaque string.
+// Cursor is a feed's position in a database. Consumers receive it as an opaque string.
 type Cursor struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	// key_range is the key range requested for the feed.
-	KeyRange      *string          `protobuf:"bytes,2,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
-	Shards        []*ShardPosition `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
+	KeyRange *string          `protobuf:"bytes,2,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	Shards   []*ShardPosition `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
+	// database and database_id are absent for the keyspace's first database.
+	Database   *string `protobuf:"bytes,4,opt,name=database" json:"database,omitempty"`
+	DatabaseId *uint64 `protobuf:"fixed64,5,opt,name=database_id,json=databaseId" json:"database_id,omitempty"`
+	// home is the database's home at this position. Absent means the default.
+	Home []byte `protobuf:"bytes,6,opt,name=home" json:"home,omitempty"`
+	// compact is true while only the shard with the home has the database.
+	Compact       *bool `protobuf:"varint,7,opt,name=compact" json:"compact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -812,7 +920,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -825,7 +933,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Cursor) GetKeyspace() string {
@@ -849,6 +957,34 @@ func (x *Cursor) GetShards() []*ShardPosition {
 	return nil
 }
 
+func (x *Cursor) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *Cursor) GetDatabaseId() uint64 {
+	if x != nil && x.DatabaseId != nil {
+		return *x.DatabaseId
+	}
+	return 0
+}
+
+func (x *Cursor) GetHome() []byte {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
+func (x *Cursor) GetCompact() bool {
+	if x != nil && x.Compact != nil {
+		return *x.Compact
+	}
+	return false
+}
+
 // ShardPosition is a feed's position in one shard.
 type ShardPosition struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -860,14 +996,16 @@ type ShardPosition struct {
 	// successors are the replacement shards announced so far.
 	Successors []*ShardPosition `protobuf:"bytes,4,rep,name=successors" json:"successors,omitempty"`
 	// snapshot is empty once all existing rows of the shard have been delivered.
-	Snapshot      []*SnapshotProgress `protobuf:"bytes,5,rep,name=snapshot" json:"snapshot,omitempty"`
+	Snapshot []*SnapshotProgress `protobuf:"bytes,5,rep,name=snapshot" json:"snapshot,omitempty"`
+	// awaits is Marker.after, until the feed has read the other shards that far.
+	Awaits        []*ShardPosition `protobuf:"bytes,6,rep,name=awaits" json:"awaits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardPosition) Reset() {
 	*x = ShardPosition{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1017,7 @@ func (x *ShardPosition) String() string {
 func (*ShardPosition) ProtoMessage() {}
 
 func (x *ShardPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +1030,7 @@ func (x *ShardPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardPosition.ProtoReflect.Descriptor instead.
 func (*ShardPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ShardPosition) GetShard() string {
@@ -930,11 +1068,18 @@ func (x *ShardPosition) GetSnapshot() []*SnapshotProgress {
 	return nil
 }
 
+func (x *ShardPosition) GetAwaits() []*ShardPosition {
+	if x != nil {
+		return x.Awaits
+	}
+	return nil
+}
+
 var File_pelorus_change_v1_change_proto protoreflect.FileDescriptor
 
 const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\x81\x02\n" +
+	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xa4\x02\n" +
 	"\x12ReadChangesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x126\n" +
@@ -942,12 +1087,20 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
 	"all_tables\x18\x04 \x01(\bR\tallTables\x12\x1b\n" +
 	"\tkey_range\x18\x05 \x01(\tR\bkeyRange\x12?\n" +
-	"\bsnapshot\x18\x06 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\"\xee\x01\n" +
+	"\bsnapshot\x18\x06 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\x12!\n" +
+	"\fskips_copies\x18\a \x01(\bR\vskipsCopies\"\xa1\x02\n" +
 	"\x13ReadChangesResponse\x12B\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12>\n" +
 	"\tsuccessor\x18\x03 \x01(\v2 .pelorus.change.v1.ShardPositionR\tsuccessor\x127\n" +
-	"\bsnapshot\x18\x04 \x01(\v2\x1b.pelorus.change.v1.SnapshotR\bsnapshot\"M\n" +
+	"\bsnapshot\x18\x04 \x01(\v2\x1b.pelorus.change.v1.SnapshotR\bsnapshot\x121\n" +
+	"\x06marker\x18\x05 \x01(\v2\x19.pelorus.change.v1.MarkerR\x06marker\"\xec\x01\n" +
+	"\x06Marker\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x126\n" +
+	"\x05after\x18\x02 \x03(\v2 .pelorus.change.v1.ShardPositionR\x05after\x12=\n" +
+	"\tspread_to\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\bspreadTo\x12;\n" +
+	"\bmoved_to\x18\x04 \x01(\v2 .pelorus.change.v1.ShardPositionR\amovedTo\x12\x12\n" +
+	"\x04home\x18\x05 \x01(\fR\x04home\"M\n" +
 	"\bSnapshot\x12A\n" +
 	"\tremaining\x18\x01 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\tremaining\"\xbc\x01\n" +
 	"\x10SnapshotProgress\x12\x1b\n" +
@@ -989,11 +1142,16 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\x03Row\x120\n" +
 	"\x06values\x18\x01 \x03(\v2\x18.pelorus.change.v1.ValueR\x06values\"\x1b\n" +
 	"\x05Value\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"{\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"\xe6\x01\n" +
 	"\x06Cursor\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1b\n" +
 	"\tkey_range\x18\x02 \x01(\tR\bkeyRange\x128\n" +
-	"\x06shards\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\x06shards\"\xda\x01\n" +
+	"\x06shards\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\x06shards\x12\x1a\n" +
+	"\bdatabase\x18\x04 \x01(\tR\bdatabase\x12\x1f\n" +
+	"\vdatabase_id\x18\x05 \x01(\x06R\n" +
+	"databaseId\x12\x12\n" +
+	"\x04home\x18\x06 \x01(\fR\x04home\x12\x18\n" +
+	"\acompact\x18\a \x01(\bR\acompact\"\x94\x02\n" +
 	"\rShardPosition\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12\x14\n" +
@@ -1001,7 +1159,8 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
 	"successors\x18\x04 \x03(\v2 .pelorus.change.v1.ShardPositionR\n" +
 	"successors\x12?\n" +
-	"\bsnapshot\x18\x05 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot2o\n" +
+	"\bsnapshot\x18\x05 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\x128\n" +
+	"\x06awaits\x18\x06 \x03(\v2 .pelorus.change.v1.ShardPositionR\x06awaits2o\n" +
 	"\rChangeService\x12^\n" +
 	"\vReadChanges\x12%.pelorus.change.v1.ReadChangesRequest\x1a&.pelorus.change.v1.ReadChangesResponse0\x01B=Z;github.com/pelorusdb/pelorus/internal/api/changev1;changev1b\beditionsp\xe8\a"
 
@@ -1017,49 +1176,55 @@ func file_pelorus_change_v1_change_proto_rawDescGZIP() []byte {
 	return file_pelorus_change_v1_change_proto_rawDescData
 }
 
-var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_pelorus_change_v1_change_proto_goTypes = []any{
 	(*ReadChangesRequest)(nil),    // 0: pelorus.change.v1.ReadChangesRequest
 	(*ReadChangesResponse)(nil),   // 1: pelorus.change.v1.ReadChangesResponse
-	(*Snapshot)(nil),              // 2: pelorus.change.v1.Snapshot
-	(*SnapshotProgress)(nil),      // 3: pelorus.change.v1.SnapshotProgress
-	(*TableFilter)(nil),           // 4: pelorus.change.v1.TableFilter
-	(*Transaction)(nil),           // 5: pelorus.change.v1.Transaction
-	(*Rows)(nil),                  // 6: pelorus.change.v1.Rows
-	(*Column)(nil),                // 7: pelorus.change.v1.Column
-	(*Change)(nil),                // 8: pelorus.change.v1.Change
-	(*Row)(nil),                   // 9: pelorus.change.v1.Row
-	(*Value)(nil),                 // 10: pelorus.change.v1.Value
-	(*Cursor)(nil),                // 11: pelorus.change.v1.Cursor
-	(*ShardPosition)(nil),         // 12: pelorus.change.v1.ShardPosition
-	(*reshardv1.Placement)(nil),   // 13: pelorus.reshard.v1.Placement
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*Marker)(nil),                // 2: pelorus.change.v1.Marker
+	(*Snapshot)(nil),              // 3: pelorus.change.v1.Snapshot
+	(*SnapshotProgress)(nil),      // 4: pelorus.change.v1.SnapshotProgress
+	(*TableFilter)(nil),           // 5: pelorus.change.v1.TableFilter
+	(*Transaction)(nil),           // 6: pelorus.change.v1.Transaction
+	(*Rows)(nil),                  // 7: pelorus.change.v1.Rows
+	(*Column)(nil),                // 8: pelorus.change.v1.Column
+	(*Change)(nil),                // 9: pelorus.change.v1.Change
+	(*Row)(nil),                   // 10: pelorus.change.v1.Row
+	(*Value)(nil),                 // 11: pelorus.change.v1.Value
+	(*Cursor)(nil),                // 12: pelorus.change.v1.Cursor
+	(*ShardPosition)(nil),         // 13: pelorus.change.v1.ShardPosition
+	(*reshardv1.Placement)(nil),   // 14: pelorus.reshard.v1.Placement
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 }
 var file_pelorus_change_v1_change_proto_depIdxs = []int32{
-	4,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
-	3,  // 1: pelorus.change.v1.ReadChangesRequest.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
-	5,  // 2: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
-	12, // 3: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
-	2,  // 4: pelorus.change.v1.ReadChangesResponse.snapshot:type_name -> pelorus.change.v1.Snapshot
-	3,  // 5: pelorus.change.v1.Snapshot.remaining:type_name -> pelorus.change.v1.SnapshotProgress
-	13, // 6: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
-	14, // 7: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
-	6,  // 8: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
-	7,  // 9: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
-	8,  // 10: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
-	9,  // 11: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
-	9,  // 12: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
-	10, // 13: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
-	12, // 14: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
-	12, // 15: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
-	3,  // 16: pelorus.change.v1.ShardPosition.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
-	0,  // 17: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
-	1,  // 18: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
-	18, // [18:19] is the sub-list for method output_type
-	17, // [17:18] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	5,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
+	4,  // 1: pelorus.change.v1.ReadChangesRequest.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	6,  // 2: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
+	13, // 3: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
+	3,  // 4: pelorus.change.v1.ReadChangesResponse.snapshot:type_name -> pelorus.change.v1.Snapshot
+	2,  // 5: pelorus.change.v1.ReadChangesResponse.marker:type_name -> pelorus.change.v1.Marker
+	13, // 6: pelorus.change.v1.Marker.after:type_name -> pelorus.change.v1.ShardPosition
+	13, // 7: pelorus.change.v1.Marker.spread_to:type_name -> pelorus.change.v1.ShardPosition
+	13, // 8: pelorus.change.v1.Marker.moved_to:type_name -> pelorus.change.v1.ShardPosition
+	4,  // 9: pelorus.change.v1.Snapshot.remaining:type_name -> pelorus.change.v1.SnapshotProgress
+	14, // 10: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
+	15, // 11: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	7,  // 12: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
+	8,  // 13: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
+	9,  // 14: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
+	10, // 15: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
+	10, // 16: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
+	11, // 17: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
+	13, // 18: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
+	13, // 19: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
+	4,  // 20: pelorus.change.v1.ShardPosition.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	13, // 21: pelorus.change.v1.ShardPosition.awaits:type_name -> pelorus.change.v1.ShardPosition
+	0,  // 22: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
+	1,  // 23: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
+	23, // [23:24] is the sub-list for method output_type
+	22, // [22:23] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_change_v1_change_proto_init() }
@@ -1073,7 +1238,7 @@ func file_pelorus_change_v1_change_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_change_v1_change_proto_rawDesc), len(file_pelorus_change_v1_change_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,8 +29,9 @@ const (
 )
 
 type WatchChangesRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// keyspace names any database.
+	Keyspace *string `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	// cursor comes from an earlier response. If absent, the feed starts at the current position.
 	Cursor *string `protobuf:"bytes,2,opt,name=cursor" json:"cursor,omitempty"`
 	// tables selects the tables; empty means all. Their placements come from the vschema.

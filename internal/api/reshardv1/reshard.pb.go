@@ -1558,7 +1558,10 @@ type MovedObject struct {
 	// original_definer is the object's definer on the original source, as USER@HOST.
 	OriginalDefiner *string `protobuf:"bytes,6,opt,name=original_definer,json=originalDefiner" json:"original_definer,omitempty"`
 	// enabled is true for an event that runs on the serving side.
-	Enabled       *bool `protobuf:"varint,7,opt,name=enabled" json:"enabled,omitempty"`
+	Enabled *bool `protobuf:"varint,7,opt,name=enabled" json:"enabled,omitempty"`
+	// home_only is true if only the shard with the database's home has the object. That holds for an
+	// event that uses no sharded table, and for a view that uses a compact database.
+	HomeOnly      *bool `protobuf:"varint,8,opt,name=home_only,json=homeOnly" json:"home_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1638,6 +1641,13 @@ func (x *MovedObject) GetOriginalDefiner() string {
 func (x *MovedObject) GetEnabled() bool {
 	if x != nil && x.Enabled != nil {
 		return *x.Enabled
+	}
+	return false
+}
+
+func (x *MovedObject) GetHomeOnly() bool {
+	if x != nil && x.HomeOnly != nil {
+		return *x.HomeOnly
 	}
 	return false
 }
@@ -1850,7 +1860,9 @@ type Recopy struct {
 	// replaces the result when the copy is complete.
 	Rebuilds *bool `protobuf:"varint,5,opt,name=rebuilds" json:"rebuilds,omitempty"`
 	// replacing is true while the second table replaces the result. No streams run.
-	Replacing     *bool `protobuf:"varint,6,opt,name=replacing" json:"replacing,omitempty"`
+	Replacing *bool `protobuf:"varint,6,opt,name=replacing" json:"replacing,omitempty"`
+	// empties is true while the table is preparing and the targets may have rows of another placement.
+	Empties       *bool `protobuf:"varint,7,opt,name=empties" json:"empties,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1923,6 +1935,13 @@ func (x *Recopy) GetRebuilds() bool {
 func (x *Recopy) GetReplacing() bool {
 	if x != nil && x.Replacing != nil {
 		return *x.Replacing
+	}
+	return false
+}
+
+func (x *Recopy) GetEmpties() bool {
+	if x != nil && x.Empties != nil {
+		return *x.Empties
 	}
 	return false
 }
@@ -2237,7 +2256,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x04home\x18\x04 \x01(\fR\x04home\x12\x16\n" +
 	"\x06spread\x18\x05 \x01(\bR\x06spread\x126\n" +
 	"\x06tables\x18\x06 \x03(\v2\x1e.pelorus.reshard.v1.MovedTableR\x06tables\x129\n" +
-	"\aobjects\x18\a \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\"\xc8\x01\n" +
+	"\aobjects\x18\a \x03(\v2\x1f.pelorus.reshard.v1.MovedObjectR\aobjects\"\xe5\x01\n" +
 	"\vMovedObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -2245,7 +2264,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vpreexisting\x18\x04 \x01(\bR\vpreexisting\x12\x12\n" +
 	"\x04gone\x18\x05 \x01(\bR\x04gone\x12)\n" +
 	"\x10original_definer\x18\x06 \x01(\tR\x0foriginalDefiner\x12\x18\n" +
-	"\aenabled\x18\a \x01(\bR\aenabled\"\xfc\x01\n" +
+	"\aenabled\x18\a \x01(\bR\aenabled\x12\x1b\n" +
+	"\thome_only\x18\b \x01(\bR\bhomeOnly\"\xfc\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -2264,14 +2284,15 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"on_targets\x18\x03 \x01(\v2\x1d.pelorus.reshard.v1.PlacementR\tonTargets\x12\x12\n" +
 	"\x04into\x18\x04 \x01(\tR\x04into\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\tR\x04keys\x122\n" +
-	"\x06recopy\x18\x14 \x01(\v2\x1a.pelorus.reshard.v1.RecopyR\x06recopy\"\x9f\x02\n" +
+	"\x06recopy\x18\x14 \x01(\v2\x1a.pelorus.reshard.v1.RecopyR\x06recopy\"\xb9\x02\n" +
 	"\x06Recopy\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
 	"\tpreparing\x18\x03 \x01(\bR\tpreparing\x12M\n" +
 	"\vdefinitions\x18\x04 \x03(\v2+.pelorus.reshard.v1.Recopy.DefinitionsEntryR\vdefinitions\x12\x1a\n" +
 	"\brebuilds\x18\x05 \x01(\bR\brebuilds\x12\x1c\n" +
-	"\treplacing\x18\x06 \x01(\bR\treplacing\x1a>\n" +
+	"\treplacing\x18\x06 \x01(\bR\treplacing\x12\x18\n" +
+	"\aempties\x18\a \x01(\bR\aempties\x1a>\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x01\n" +

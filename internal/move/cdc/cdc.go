@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -152,7 +154,8 @@ func (f *Filter) readNote(changes *Changes, rows *changev1.Rows) {
 	// A reshard's cutover inserts the row of a reverse stream, which names the successor shard.
 	case note.Since != 0:
 		_, shard, _ := strings.Cut(string(row["id"]), "/")
-		changes.Successor = &changev1.ShardPosition{Shard: &shard, Position: new(string(row["position"])), Since: &note.Since}
+		changes.Successor = &changev1.ShardPosition{Shard: &shard, Position: new(string(row["position"])),
+			Since: &note.Since}
 	case note.Marker != nil && proto.Unmarshal(note.Marker, marker) == nil:
 		if marker.GetDatabase() == f.req.GetDatabase() {
 			changes.Marker = marker

@@ -2,7 +2,10 @@ package cdc
 
 import (
 	"encoding/hex"
+	"fmt"
 	"regexp"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // An online schema change starts each of its statements with changeComment. The statement that
@@ -27,9 +30,9 @@ func (f *Filter) Statement(database, text string) string {
 	return text
 }
 
-// CheckStatement returns ErrFilter if a result of Statement ends the feed. A change of placement moves
-// rows between shards without changes. A snapshot could then miss them, and so could a feed that
-// reads only the shards of a key range.
+// CheckStatement returns ErrFilter if a result of Statement ends the feed. A change of placement
+// moves rows between shards without changes. A snapshot could then miss them, and so could a feed
+// that reads only the shards of a key range.
 func (f *Filter) CheckStatement(text string, inSnapshot bool) error {
 	if !inSnapshot && f.keyRange.IsComplete() {
 		return nil

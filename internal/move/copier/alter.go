@@ -190,7 +190,8 @@ func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
 func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, after string) error {
 	t, table, progress := c.Targets[at], c.targetTables[a.table], c.progress
 	progress.DDLState = c.ddlStates[at]
-	// The next run starts at the position of the least advanced target, so all must pass the statement.
+	// The next run starts at the position of the least advanced target, so all must pass the
+	// statement.
 	if !c.Tables[a.table].isOn(at) {
 		return c.saveProgress(ctx, at, after, progress)
 	}
@@ -244,8 +245,8 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 			return err
 		}
 	}
-	// Only the other sources of a table read the count. Without them it would just make the progress
-	// grow with each table of each database that is migrated.
+	// Only the other sources of a table read the count. Without them it would just make the
+	// progress grow with each table of each database that is migrated.
 	if c.Tables[a.table].OnlyOn == nil {
 		// The copy keeps the map of c.ddlStates unchanged, and is never nil.
 		progress.Applied = maps.Collect(maps.All(progress.Applied))

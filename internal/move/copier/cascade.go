@@ -53,9 +53,9 @@ type link struct {
 	reach map[string]bool
 }
 
-// NewCascades resolves foreign keys, which name their tables by ID. tables are those that the stream copies. others are those that
-// another source supplies, although this source has them too. Keys with any other table are
-// ignored.
+// NewCascades resolves foreign keys, which name their tables by ID. tables are those that the
+// stream copies. others are those that another source supplies, although this source has them too.
+// Keys with any other table are ignored.
 func NewCascades(keys []catalog.Reference, tables, others []Table, targetDatabase string) *Cascades {
 	all := slices.Concat(tables, others)
 	out := &Cascades{keys: keys, others: others}

@@ -63,7 +63,8 @@ func SuccessorProgress(since int64) string {
 
 // InitialProgress is the encoded progress of a stream that starts before its tables were created on
 // the targets. The source was at the given position when the last one had been. Whether a target
-// has the effect of an earlier statement is unknown, so the stream suspends that statement's tables.
+// has the effect of an earlier statement is unknown, so the stream suspends that statement's
+// tables.
 func InitialProgress(definedAt gtid.Position) (string, error) {
 	return Progress{DefinedAt: definedAt.String()}.encode()
 }
@@ -161,15 +162,16 @@ type Config struct {
 	OnAlter func(Table)
 	// LogsDDL makes the stream maintain Progress.DDL. Hidden is the value for Progress.Hidden.
 	LogsDDL, Hidden bool
-	// WritesToSource is true if the source's binlog also has the commits of this movement's streams.
+	// WritesToSource is true if the source's binlog also has the commits of this movement's
+	// streams.
 	WritesToSource bool
 }
 
 // Progress describes the progress of a stream.
 type Progress struct {
-	// Batches counts the copied chunk batches. Table is the ID of the table being copied, and LastKey is the
-	// key of its last copied row. Copied is true once all rows are copied. Done is true once
-	// Config.PostCopy has also finished.
+	// Batches counts the copied chunk batches. Table is the ID of the table being copied, and
+	// LastKey is the key of its last copied row. Copied is true once all rows are copied. Done is
+	// true once Config.PostCopy has also finished.
 	Batches int      `json:"batches"`
 	Table   string   `json:"table"`
 	LastKey move.Key `json:"last_key,omitempty"`

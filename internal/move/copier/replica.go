@@ -285,7 +285,9 @@ func (r *replicaSession) compareDefinitions(ctx context.Context, tables []Table)
 
 // compareDatabase is compareDefinitions for the named tables of one database. conn is a session on
 // the replica.
-func (r *replicaSession) compareDatabase(ctx context.Context, conn *client.Conn, database string, names []string) error {
+func (r *replicaSession) compareDatabase(
+	ctx context.Context, conn *client.Conn, database string, names []string,
+) error {
 	onReplica, err := tabledef.Load(ctx, conn, database, names)
 	if err != nil {
 		return err

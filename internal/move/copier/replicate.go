@@ -76,8 +76,8 @@ const echoDelay = 100 * time.Millisecond
 // delayAfter returns the time between a small set of transactions and the next read.
 func (c *copier) delayAfter(txns []tailer.Txn[[]Change]) time.Duration {
 	hasRows := func(t tailer.Txn[[]Change]) bool { return len(t.Rows) > 0 }
-	// Each saved position is then another transaction to save. The stream cannot skip those, because
-	// a cutover waits until it has reached the source's position.
+	// Each saved position is then another transaction to save. The stream cannot skip those,
+	// because a cutover waits until it has reached the source's position.
 	if c.WritesToSource && !slices.ContainsFunc(txns, hasRows) {
 		return echoDelay
 	}

@@ -142,8 +142,9 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 	return append(decoded, changes...), size, rows.Err()
 }
 
-// findTable returns the index of a table whose rows are copied, or -1. It adds column metadata from the table definition
-// to t, so that keys from the binlog have the same literals as keys from queries.
+// findTable returns the index of a table whose rows are copied, or -1. It adds column metadata from
+// the table definition to t, so that keys from the binlog have the same literals as keys from
+// queries.
 func (r *Router) findTable(t *event.Table) (int, error) {
 	at, ok := r.tableIndexes[t]
 	if !ok {

@@ -36,8 +36,9 @@ const (
 // tables, continues with the others, and copies a table again when that is requested. See
 // docs/design/recopy.md.
 type Recovery struct {
-	// Requests has an entry for each table of the stream, by ID. Config.Tables may omit the tables that
-	// are in Suspend or are being prepared. Latest is the number of the movement's last request.
+	// Requests has an entry for each table of the stream, by ID. Config.Tables may omit the tables
+	// that are in Suspend or are being prepared. Latest is the number of the movement's last
+	// request.
 	Requests map[string]Request
 	Latest   uint32
 	// Suspend lists tables to suspend, with the reasons. See SuspendError.

@@ -19,7 +19,8 @@ type Scope struct {
 	Everything bool
 	// Known holds the objects that moved earlier, which keep moving.
 	Known map[ID]*reshardv1.MovedObject
-	// MovesDatabase, if set, reports whether another database moves too, so that objects may use it.
+	// MovesDatabase, if set, reports whether another database moves too, so that objects may use
+	// it.
 	MovesDatabase func(name string) bool
 }
 
@@ -62,7 +63,9 @@ func (n *node) movedDatabases(scope Scope) (names []string) {
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return !scope.moves(name) })
 }
 
-func (s Scope) moves(database string) bool { return s.MovesDatabase != nil && s.MovesDatabase(database) }
+func (s Scope) moves(database string) bool {
+	return s.MovesDatabase != nil && s.MovesDatabase(database)
+}
 
 // Select finds the objects that move with the tables. An object moves if it uses one of them,
 // directly or through other objects. It cannot move if it also uses a table that stays.

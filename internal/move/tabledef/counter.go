@@ -1,5 +1,15 @@
 package tabledef
 
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
 // LastAutoIncrements returns the last AUTO_INCREMENT value assigned in each of the given tables
 // that has one.
 func LastAutoIncrements(
@@ -12,10 +22,11 @@ func LastAutoIncrements(
 	for i, n := range names {
 		list[i] = value.String(n)
 	}
-	// By default MySQL 8 caches these statistics for a day. See EstimateRows for the first assignment.
+	// By default MySQL 8 caches these statistics for a day. See EstimateRows for the first
+	// assignment.
 	if _, err := conn.Exec(ctx,
 		"SET SESSION group_concat_max_len = @@SESSION.group_concat_max_len "+
-"/*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
+			"/*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
 		return nil, err
 	}
 	_, rows, err := conn.QueryAll(ctx,
@@ -32,8 +43,8 @@ func LastAutoIncrements(
 
 // RaiseAutoIncrement makes a table assign its next AUTO_INCREMENT value after last.
 func RaiseAutoIncrement(ctx context.Context, conn *client.Conn, database, table string, last uint64) error {
-	// A session that waits for the metadata lock blocks all other users of the table, so keep the wait
-	// short.
+	// A session that waits for the metadata lock blocks all other users of the table, so keep the
+	// wait short.
 	err := conn.ExecAll(ctx, "SET SESSION lock_wait_timeout = 1",
 		fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d", value.Ident(database), value.Ident(table), last+1))
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -153,8 +155,8 @@ func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]
 	return out, nil
 }
 
-// PlanFurtherIndexes is PlanIndexes for the recorded indexes of a reshard's further databases. to is
-// a session on the given target.
+// PlanFurtherIndexes is PlanIndexes for the recorded indexes of a reshard's further databases. to
+// is a session on the given target.
 func PlanFurtherIndexes(
 	ctx context.Context, to Conn, m *reshardv1.Movement, target *reshardv1.MovementEnd,
 ) (out []string, _ error) {

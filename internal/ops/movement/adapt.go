@@ -53,8 +53,8 @@ type TableAdapter struct {
 type tableChange struct {
 	spec   *reshardv1.MovedTable
 	reason string
-	// joins is true if the table is new in the movement. replaced is true if it is not, but spec has
-	// other placements than the movement.
+	// joins is true if the table is new in the movement. replaced is true if it is not, but spec
+	// has other placements than the movement.
 	joins, replaced bool
 	*Definition
 	// outdated lists the targets on which the table is dropped and, unless the sources no longer
@@ -79,7 +79,8 @@ type adaptScope struct {
 
 // adaptPass is the result of a pass of the adapter.
 type adaptPass struct {
-	// obstacles is the value for Movement.Obstacles. deferred is true if work was left for a later pass.
+	// obstacles is the value for Movement.Obstacles. deferred is true if work was left for a later
+	// pass.
 	obstacles map[string]string
 	deferred  bool
 	// hadNoDatabases is true if the movement neither has nor needs further databases.
@@ -91,7 +92,7 @@ func (p adaptPass) unfinished() error {
 	switch {
 	case len(p.obstacles) > 0:
 		id := sortedNames(p.obstacles)[0]
-		return errcode.Refused("%s cannot be moved yet: %s", id, p.obstacles[id])
+		return errcode.Refused("%s cannot be moved yet: %s", move.DescribeID(id), p.obstacles[id])
 	case p.deferred:
 		return errcode.Refused("new databases or tables have yet to join; retry when they have")
 	}
@@ -163,8 +164,8 @@ func (p *partChanges) followsPlacement(t *reshardv1.MovedTable, suspended bool) 
 	if kind != move.KindReshard && kind != move.KindTables || replacedIn(t, p.source, p.target) == nil {
 		return false
 	}
-	// DDL changes the table first and then the vschema, so a table can join before it has its entry.
-	// Any other change has bypassed move.CheckVSchemaChange, and a cutover refuses it.
+	// DDL changes the table first and then the vschema, so a table can join before it has its
+	// entry. Any other change has bypassed move.CheckVSchemaChange, and a cutover refuses it.
 	placements := []*reshardv1.Placement{
 		t.GetOnSources(), t.GetOnTargets(), p.source.PlacementOf(t.GetName()), p.target.PlacementOf(t.GetName()),
 	}
@@ -243,8 +244,8 @@ func (a TableAdapter) adapt(ctx context.Context, fence []topo.Cmp, scope adaptSc
 	}, pass.obstacles)
 }
 
-// apply carries out the planned work. It adds the statements that a server rejects to obstacles, and
-// calls last in the final update of the movement.
+// apply carries out the planned work. It adds the statements that a server rejects to obstacles,
+// and calls last in the final update of the movement.
 func (a TableAdapter) apply(
 	ctx context.Context, fence []topo.Cmp, s *Sessions, work []partChanges, staleReason string,
 	last func(*reshardv1.Movement), obstacles map[string]string,
@@ -345,7 +346,8 @@ func (a TableAdapter) plan(
 			reportProgress(ctx)
 			id := move.TableID(p.part, c.spec.GetName())
 			err := stage(c)
-			// A client can drop its database at any moment, and with it the stream account's privileges.
+			// A client can drop its database at any moment, and with it the stream account's
+			// privileges.
 			mayBeGone := move.IsFurtherPart(p.part) && (IsRejected(err) || errors.Is(err, errDroppedWhileJoining))
 			switch {
 			case err == nil:
@@ -417,8 +419,8 @@ func (a TableAdapter) admit(
 		return err
 	}
 	c.outdated, err = s.OutdatedTargets(ctx, c.spec, c.Definition, copying)
-	// A stream prunes only the rows that the present placement gives to its source. And a call that was
-	// interrupted after it had recorded a new placement may not have dropped the table yet.
+	// A stream prunes only the rows that the present placement gives to its source. And a call that
+	// was interrupted after it had recorded a new placement may not have dropped the table yet.
 	if c.replaced || c.spec.GetRecopy().GetEmpties() {
 		c.outdated = everyTarget
 		c.replaced = true
@@ -557,8 +559,8 @@ func (a TableAdapter) update(
 	return m, err
 }
 
-// prepare drops and creates the outdated tables of a part on its targets. It adds the statements that a
-// server rejects to obstacles.
+// prepare drops and creates the outdated tables of a part on its targets. It adds the statements
+// that a server rejects to obstacles.
 func (a TableAdapter) prepare(
 	ctx context.Context, m *reshardv1.Movement, fence []topo.Cmp, changes []*tableChange, obstacles map[string]string,
 ) error {

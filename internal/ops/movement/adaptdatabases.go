@@ -1,5 +1,23 @@
 package movement
 
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
 // This file has the part of TableAdapter that concerns the further databases of a reshard.
 
 // maxStaleTables is about the number of tables of further databases that are copied again at once.
@@ -57,8 +75,8 @@ func (a TableAdapter) adaptDatabases(
 			return nil, err
 		}
 	}
-	// Each change restarts the streams, which aborts an index build that may take hours. Most scratch
-	// databases will be gone by then anyway.
+	// Each change restarts the streams, which aborts an index build that may take hours. Most
+	// scratch databases will be gone by then anyway.
 	if stale.Copying {
 		pass.deferred = true
 		return nil, nil
@@ -123,8 +141,8 @@ func (a TableAdapter) removeDatabases(
 			staleReason = "database " + name + " must be copied again"
 		}
 	}
-	// The entries stay until their copies are gone, so that a cancel finds those. Without its ID, an
-	// entry matches no database, and so leaves in the next pass if this one is interrupted.
+	// The entries stay until their copies are gone, so that a cancel finds those. Without its ID,
+	// an entry matches no database, and so leaves in the next pass if this one is interrupted.
 	if _, err := a.update(ctx, fence, staleReason, nil, func(m *reshardv1.Movement) {
 		for _, name := range names {
 			d := move.FindDatabase(m, name)
@@ -208,6 +226,10 @@ func (a TableAdapter) furtherChanges(
 	return work, nil
 }
 
+// baseTablesSQL is a query for forEachDatabaseSQL.
+const baseTablesSQL = "SELECT table_schema, table_name FROM information_schema.tables " +
+	"WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND table_schema = "
+
 // unmovedFurtherTables is UnmovedTables for some further parts on all their sources, by database.
 func (j *Job) unmovedFurtherTables(
 	ctx context.Context, m *reshardv1.Movement, parts []*reshardv1.Movement,
@@ -229,24 +251,19 @@ func (j *Job) unmovedFurtherTables(
 		for batch := range slices.Chunk(suspects, maxPartsReadSingly) {
 			known := map[string]map[string]bool{}
 			names := map[string]string{}
-			var list []string
 			for _, part := range batch {
 				dbName := part.GetSources()[0].GetDatabase()
 				known[dbName] = move.NameSet(TableNames(part))
 				names[dbName] = move.SourceDatabase(part)
-				list = append(list, value.String(dbName))
 			}
-			rows, err := j.queryEach(ctx, source, "SELECT table_schema, table_name FROM information_schema.tables "+
-				"WHERE table_schema IN ("+strings.Join(list, ", ")+") AND table_type IN ('BASE TABLE', "+
-				"'SYSTEM VERSIONED') ORDER BY 1, 2")
+			rows, err := j.queryEach(ctx, source, forEachDatabaseSQL(baseTablesSQL, batch)+" ORDER BY 1, 2")
 			if err != nil {
 				return err
 			}
 			mu.Lock()
 			for _, row := range rows[0] {
-				// MariaDB also returns the databases whose names differ only in case.
 				dbName, table := row[0], row[1]
-				if known[dbName] != nil && !known[dbName][table] && !staysBehind(m, table) {
+				if tables, isAsked := known[dbName]; isAsked && !tables[table] && !staysBehind(m, table) {
 					found[names[dbName]] = append(found[names[dbName]], table)
 				}
 			}

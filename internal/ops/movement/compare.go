@@ -13,11 +13,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"google.golang.org/protobuf/proto"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
-	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -118,8 +117,9 @@ type comparison struct {
 	// mu guards the findings and counts while several groups of shards compare a table.
 	mu sync.Mutex
 	outcome
-	// done lists the fully compared tables of the main part, and through is checkpoint.Through. A table
-	// with a request after recopies does not count. final is the outcome of those tables only.
+	// done lists the fully compared tables of the main part, and through is checkpoint.Through. A
+	// table with a request after recopies does not count. final is the outcome of those tables
+	// only.
 	done    []string
 	through string
 	final   outcome
@@ -166,7 +166,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		}
 	}
 	err = pass.compareAll(ctx)
-	// The comparison can take hours, in which databases come and go. The second pass has only those.
+	// The comparison can take hours, in which databases come and go. The second pass has only
+	// those.
 	if err == nil && len(m.GetDatabases()) > 0 && c.Wrong == 0 {
 		c.recopies = m.GetRecopies()
 		if err = j.awaitRecopies(ctx, w); err == nil {
@@ -240,8 +241,9 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	if attempt == 1 || json.Unmarshal(data, &saved) != nil {
 		return false
 	}
-	// A table that was copied again since the checkpoint must be compared again. Among many databases
-	// there always is one, so the others stay done, unless a finding may concern that table.
+	// A table that was copied again since the checkpoint must be compared again. Among many
+	// databases there always is one, so the others stay done, unless a finding may concern that
+	// table.
 	keepsOthers := saved.Through != "" && saved.Wrong+saved.Unverified == 0
 	if saved.Operation != c.operation || saved.Recopies != c.recopies && !keepsOthers {
 		return false

@@ -1,7 +1,20 @@
 package movement
 
-// maxPartAttempts limits how often the comparison of a further database continues after DDL may have
-// disturbed it.
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+)
+
+// maxPartAttempts limits how often the comparison of a further database continues after DDL may
+// have disturbed it.
 const maxPartAttempts = 5
 
 var (
@@ -83,7 +96,10 @@ func (p *comparisonPass) compareAll(ctx context.Context) error {
 // or changing.
 func (p *comparisonPass) compareFurther(ctx context.Context, part *reshardv1.Movement, pending map[string]bool) error {
 	for attempt := 1; ; attempt++ {
-		maps.DeleteFunc(pending, func(name string, _ bool) bool { return p.stale.reason(move.TableID(part, name)) != "" })
+		maps.DeleteFunc(pending, func(name string,
+			_ bool) bool {
+			return p.stale.reason(move.TableID(part, name)) != ""
+		})
 		names, err := p.withRows(ctx, part, sortedNames(pending))
 		if err == nil {
 			err = p.compareTables(ctx, part, names, attempt == 1, func(name string) { delete(pending, name) })
@@ -132,8 +148,8 @@ func (p *comparisonPass) compareTables(
 		err := p.compareAndRecopy(ctx, s, t, specs[t.Name])
 		differs := len(p.differences) > 0
 		p.differences, p.unverifiedRows = nil, nil
-		// Without a key, the differing rows are unknown and the whole table must be copied again. That
-		// is tried once for each table.
+		// Without a key, the differing rows are unknown and the whole table must be copied again.
+		// That is tried once for each table.
 		needsWholeCopy := differs && p.recopy && !t.HasKey()
 		switch {
 		case err != nil:
@@ -150,7 +166,9 @@ func (p *comparisonPass) compareTables(
 }
 
 // compareAndRecopy compares a table, and recopies the rows that differ if the comparison does that.
-func (c *comparison) compareAndRecopy(ctx context.Context, s *Sessions, t *move.Table, spec *reshardv1.MovedTable) error {
+func (c *comparison) compareAndRecopy(
+	ctx context.Context, s *Sessions, t *move.Table, spec *reshardv1.MovedTable,
+) error {
 	groups, err := s.forTable(spec)
 	if err != nil {
 		return err

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"time"
 	"unicode/utf8"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -18,8 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // completeSteps returns the steps that make a cutover permanent.

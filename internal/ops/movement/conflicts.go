@@ -8,7 +8,7 @@ import (
 	"iter"
 	"slices"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -312,7 +312,8 @@ func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]mov
 			continue
 		}
 		if err := s.recopyTableKeys(ctx, part, spec, at, conflicts, verb); err != nil {
-			return fmt.Errorf("recopy %s of %s: %w", prose.Count(len(conflicts), "row"), move.TableID(part, spec.GetName()), err)
+			return fmt.Errorf("recopy %s of %s: %w", prose.Count(len(conflicts), "row"),
+				move.TableID(part, spec.GetName()), err)
 		}
 	}
 	return nil
@@ -320,7 +321,7 @@ func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]mov
 
 func (s *Sessions) recopyTableKeys(
 	ctx context.Context, part *reshardv1.Movement, spec *reshardv1.MovedTable, at int, conflicts []move.Key,
-verb string,
+	verb string,
 ) error {
 	t, err := s.loadTablePair(ctx, part, spec, at)
 	if err != nil {
@@ -377,7 +378,7 @@ type tablePair struct {
 }
 
 func (s *Sessions) loadTablePair(
-ctx context.Context, part *reshardv1.Movement, spec *reshardv1.MovedTable, at int,
+	ctx context.Context, part *reshardv1.Movement, spec *reshardv1.MovedTable, at int,
 ) (*tablePair, error) {
 	key := targetTableKey{at, move.TableID(part, spec.GetName())}
 	if t := s.tables[key]; t != nil {

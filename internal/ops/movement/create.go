@@ -9,11 +9,15 @@ import (
 	"strings"
 	"sync"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -24,9 +28,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // createSteps returns the steps that start moving rows.

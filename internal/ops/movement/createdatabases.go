@@ -1,10 +1,31 @@
 package movement
 
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
 const (
-	// factBegin, followed by the name of a source, is its position before the first table was created.
+	// factBegin, followed by the name of a source, is its position before the first table was
+	// created.
 	factBegin = "begin "
-	// minDeferredRows is the estimated size from which a table of a further database gets its indexes
-	// after the copy. For a small table, the second DDL statement would cost more than it saves.
+	// minDeferredRows is the estimated size from which a table of a further database gets its
+	// indexes after the copy. For a small table, the second DDL statement would cost more than it
+	// saves.
 	minDeferredRows = 10_000
 )
 
@@ -103,8 +124,8 @@ func (j *Job) deferLargeIndexes(ctx context.Context, w *run.Work, m *reshardv1.M
 	}, w.Fence()...)
 }
 
-// createPart creates the missing tables of a further database on its targets. It leaves a table that
-// the source has just dropped to the adapter, by marking it as preparing.
+// createPart creates the missing tables of a further database on its targets. It leaves a table
+// that the source has just dropped to the adapter, by marking it as preparing.
 func (j *Job) createPart(ctx context.Context, part *reshardv1.Movement) error {
 	if len(part.GetTables()) == 0 {
 		return nil

@@ -1,5 +1,26 @@
 package movement
 
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
 // This file has what a reshard does to whole databases other than the keyspace's first. It creates
 // them on the targets, and so may drop them there. See docs/design/reshard-databases.md.
 
@@ -42,8 +63,8 @@ func isCompact(m, part *reshardv1.Movement) bool {
 }
 
 // FurtherDatabases returns the databases that a reshard must move besides the first, by name. They
-// are all spread ones, and the compact ones whose homes it involves. One that is still being created
-// may not be on the servers yet.
+// are all spread ones, and the compact ones whose homes it involves. One that is still being
+// created may not be on the servers yet.
 func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[string]*topo.ResolvedDatabase, error) {
 	if !move.Reshards(m) {
 		return nil, nil
@@ -166,10 +187,22 @@ func (j *Job) queryEach(ctx context.Context, shards []*reshardv1.MovementEnd, sq
 	})...)
 }
 
+// forEachDatabaseSQL returns the union of a query for the databases of some parts. The query must end
+// where it needs the name. Of a list with IN, MariaDB may find only one of two names that differ in case.
+func forEachDatabaseSQL(query string, parts []*reshardv1.Movement) string {
+	queries := make([]string, len(parts))
+	for i, part := range parts {
+		queries[i] = query + value.String(part.GetSources()[0].GetDatabase())
+	}
+	return strings.Join(queries, " UNION ALL ")
+}
+
 // collations maps a shard and the name of a database on it to the database's default collation.
 type collations map[[2]string]string
 
-func (c collations) of(e *reshardv1.MovementEnd) string { return c[[2]string{e.GetShard(), e.GetDatabase()}] }
+func (c collations) of(e *reshardv1.MovementEnd) string {
+	return c[[2]string{e.GetShard(), e.GetDatabase()}]
+}
 
 // has reports whether the shard of e has its database.
 func (c collations) has(e *reshardv1.MovementEnd) bool { return c.of(e) != "" }
@@ -190,11 +223,7 @@ func (j *Job) readCollations(
 	sql := "SELECT schema_name, default_collation_name FROM information_schema.schemata"
 	// MariaDB reads a file for each database that the condition admits.
 	if len(parts) <= maxPartsReadSingly {
-		names := make([]string, len(parts))
-		for i, part := range parts {
-			names[i] = value.String(part.GetSources()[0].GetDatabase())
-		}
-		sql += " WHERE schema_name IN (" + strings.Join(names, ", ") + ")"
+		sql = forEachDatabaseSQL(sql+" WHERE schema_name = ", parts)
 	}
 	found, err := j.queryEach(ctx, shards, sql+" ORDER BY 1")
 	out := collations{}
@@ -240,7 +269,8 @@ func (j *Job) syncDatabases(
 			case present.has(e):
 				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database, Collation: &want})
 			case options[i] != nil:
-				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database, CreateDatabase: options[i]})
+				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database,
+					CreateDatabase: options[i]})
 			}
 		}
 		return j.applyOn(ctx, find, m.GetTargets()[at], revision, requests)

@@ -1,5 +1,21 @@
 package movement
 
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
 // This file writes the markers by which change feeds follow rows that move within their database.
 
 func writeMarker(ctx context.Context, conn *client.Conn, marker *changev1.Marker) error {
@@ -14,8 +30,8 @@ func writeMarker(ctx context.Context, conn *client.Conn, marker *changev1.Marker
 }
 
 // MarkCutover keeps the changes to each row in order, for the feeds of a database whose rows change
-// shards. conn is a session on a target that takes no writes of the moved rows yet, and ends has the
-// final positions of the sources. The marker is harmless if the cutover is abandoned.
+// shards. conn is a session on a target that takes no writes of the moved rows yet, and ends has
+// the final positions of the sources. The marker is harmless if the cutover is abandoned.
 func MarkCutover(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, ends []gtid.Position) error {
 	// The feeds of the other kinds leave the old shards, or are those of another database.
 	if kind := move.KindOf(m); kind != move.KindPlacement && kind != move.KindDatabase {
@@ -28,8 +44,9 @@ func MarkCutover(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, 
 	return writeMarker(ctx, conn, marker)
 }
 
-// announceNewHome tells the feeds on the old home of a database where to continue. It must follow the
-// switch and precede reverse replication. starts has the position at which the new home took over.
+// announceNewHome tells the feeds on the old home of a database where to continue. It must follow
+// the switch and precede reverse replication. starts has the position at which the new home took
+// over.
 func (j *Job) announceNewHome(ctx context.Context, w *run.Work, m *reshardv1.Movement, starts []gtid.Position) error {
 	if move.KindOf(m) != move.KindDatabase {
 		return nil
@@ -43,12 +60,14 @@ func (j *Job) announceNewHome(ctx context.Context, w *run.Work, m *reshardv1.Mov
 		MovedTo: &changev1.ShardPosition{Shard: m.GetSources()[0].Shard, Position: new(starts[0].String())},
 	}
 	return j.Each(ctx, w, m.GetTargets(), "tell change feeds of the new home",
-		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error { return writeMarker(ctx, conn, marker) })
+		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return writeMarker(ctx, conn, marker)
+		})
 }
 
-// AnnounceSpread makes the feeds of a compact database read all serving shards of its keyspace. Call
-// it just before the vschema says so, and the result just after. A feed that starts in between would
-// miss the first marker.
+// AnnounceSpread makes the feeds of a compact database read all serving shards of its keyspace.
+// Call it just before the vschema says so, and the result just after. A feed that starts in between
+// would miss the first marker.
 func (d Deps) AnnounceSpread(ctx context.Context, db *topo.Database) (again func(context.Context) error, _ error) {
 	primaries, err := d.ServingPrimaries(ctx, db.Keyspace)
 	if err != nil {

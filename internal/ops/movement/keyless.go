@@ -104,7 +104,8 @@ func (j *Job) recopyKeyless(ctx context.Context, w *run.Work, part *reshardv1.Mo
 		return err
 	}
 	j.recopiedKeyless = append(j.recopiedKeyless, move.TableID(part, table))
-	editPart(m, move.SourceDatabase(part), (&tableChange{spec: &reshardv1.MovedTable{Name: &table}, reason: "its rows differ"}).begin)
+	editPart(m, move.SourceDatabase(part), (&tableChange{spec: &reshardv1.MovedTable{Name: &table},
+		reason: "its rows differ"}).begin)
 	_, err = j.Topo.PutMovement(ctx, m, revision, w.Fence()...)
 	return err
 }

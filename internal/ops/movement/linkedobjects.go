@@ -1,5 +1,18 @@
 package movement
 
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+)
+
 // This file has the checks of objects that concern several databases, or the home of one.
 
 // all plans and checks the objects of the given parts, and records them in the movement. more, if
@@ -47,7 +60,8 @@ const databasesWithObjectsSQL = "SELECT routine_schema FROM information_schema.r
 	" UNION SELECT event_schema FROM information_schema.events" +
 	" UNION SELECT trigger_schema FROM information_schema.triggers ORDER BY 1"
 
-// findObjects returns a function that is false for the parts that have no objects and have had none.
+// findObjects returns a function that is false for the parts that have no objects and have had
+// none.
 func (r *review) findObjects(
 	ctx context.Context, parts []*reshardv1.Movement,
 ) (func(part *reshardv1.Movement) bool, error) {
@@ -72,7 +86,8 @@ func FindOnServers(m *reshardv1.Movement, dbName string) *reshardv1.Movement {
 	}
 	for _, d := range m.GetDatabases() {
 		if d.GetDbName() == dbName {
-			return move.PartOf(m, &reshardv1.MovedDatabase{Name: d.Name, DbName: d.DbName, Home: d.Home, Spread: d.Spread})
+			return move.PartOf(m, &reshardv1.MovedDatabase{Name: d.Name, DbName: d.DbName, Home: d.Home,
+				Spread: d.Spread})
 		}
 	}
 	return nil

@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
 
+	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize/english"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -20,12 +23,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 )
 
 // The serving side holds the true definitions of views, routines, triggers and events. The other
@@ -33,8 +35,8 @@ import (
 // names. See docs/design/whole-schemas.md.
 
 const (
-	// maxObjects limits the objects of a database, which the movement record lists. It also limits the
-	// triggers of one target, which are created while writes are stopped.
+	// maxObjects limits the objects of a database, which the movement record lists. It also limits
+	// the triggers of one target, which are created while writes are stopped.
 	maxObjects = 2000
 	// databasesPerRequest limits the databases of one ApplyObjects request.
 	databasesPerRequest = 16
@@ -44,15 +46,16 @@ const (
 type objectPlan struct {
 	source *tabletv1.ReadObjectsResponse
 	stored.Selection
-	// database is the part's entry in the movement when the plan was made, or nil for the main part.
+	// database is the part's entry in the movement when the plan was made, or nil for the main
+	// part.
 	database *reshardv1.MovedDatabase
 }
 
 // objectPlans maps the source database of each part to its plan.
 type objectPlans map[string]*objectPlan
 
-// review plans and checks the objects of the parts of one movement. It is safe for concurrent use on
-// different parts.
+// review plans and checks the objects of the parts of one movement. It is safe for concurrent use
+// on different parts.
 type review struct {
 	*Job
 	whole *reshardv1.Movement
@@ -202,7 +205,8 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 		other, err := r.readObjects(ctx, find, sources[i])
 		if err == nil {
 			selected := stored.Select(other, scope).Objects
-			obstacles[i] = checkSameObjects(onEveryShard(plan.Objects), onEveryShard(selected), sources[first], sources[i])
+			obstacles[i] = checkSameObjects(onEveryShard(plan.Objects), onEveryShard(selected), sources[first],
+				sources[i])
 		}
 		return err
 	})...); err != nil {
@@ -338,7 +342,8 @@ func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stor
 }
 
 // objectWriter returns an Action that gives a target the planned objects for which want is true. m
-// must be the movement at the given revision. If want accepts triggers, the streams must be stopped.
+// must be the movement at the given revision. If want accepts triggers, the streams must be
+// stopped.
 func (j *Job) objectWriter(
 	ctx context.Context, m *reshardv1.Movement, revision int64, plans objectPlans,
 	want func(part *reshardv1.Movement, kind string) bool,
@@ -492,7 +497,6 @@ func (j *Job) applyTogether(
 	return err
 }
 
-
 // copyObjects gives the targets the current views, routines and events of the main part and of the
 // further databases in scope. The events are disabled. unsettled, if not nil, is called after the
 // objects were read. The databases that it returns may have changed meanwhile, and are left out.
@@ -582,7 +586,7 @@ func (j *Job) dropObjects(ctx context.Context, w *run.Work, match func(*reshardv
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop views, routines and events",
 		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
 			req := &tabletv1.ApplyObjectsRequest{Database: m.GetTargets()[at].Database, Drop: drop}
-return j.applyTogether(ctx, p, revision, []*tabletv1.ApplyObjectsRequest{req})
+			return j.applyTogether(ctx, p, revision, []*tabletv1.ApplyObjectsRequest{req})
 		})
 }
 

@@ -160,7 +160,8 @@ func (db *Database) PlacementAs(
 	}
 	out := db.PlacementOf(as)
 	// A vschema that is not sharded at all is the caller's to report.
-	lacksEntry := db.RequireEntries && doc.Sharded && move.IsPinned(out) && known.Pinned == ""
+	isUndeclared := move.IsPinned(out) && known.Pinned == ""
+	lacksEntry := db.RequireEntries && doc.Sharded && isUndeclared
 	switch {
 	case lacksEntry && !listed:
 		return refuse("it is not in the vschema of "+db.Name+", so its rows cannot be routed",

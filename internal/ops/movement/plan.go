@@ -76,7 +76,8 @@ func (d Deps) CheckReshardTablets(ctx context.Context, m *reshardv1.Movement, so
 			dbNames[e.GetShard()] = append(dbNames[e.GetShard()], e.GetDatabase())
 		}
 	}
-	return d.checkTablets(ctx, sources, targets, nil, func(at int) []string { return dbNames[sources[at].Shard.GetName()] })
+	return d.checkTablets(ctx, sources, targets, nil,
+		func(at int) []string { return dbNames[sources[at].Shard.GetName()] })
 }
 
 // checkTablets is CheckTablets for the databases that dbNames returns for each source.

@@ -3,9 +3,10 @@ package movement
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
@@ -136,7 +137,8 @@ func (s *Sessions) recopyRow(
 	}
 	for i, c := range s.Targets {
 		// A row that wrongly holds the same unique value also differs and is recopied separately.
-		statements := slices.Collect(into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes))
+		statements := slices.Collect(into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i],
+			recopyStatementBytes))
 		if move.IsHiddenFromFeeds(s.Movement) {
 			statements = slices.Insert(statements, 0, move.HideTransactionSQL(move.StreamID(s.Movement, 0)))
 		}

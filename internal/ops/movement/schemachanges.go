@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"

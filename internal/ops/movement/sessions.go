@@ -7,19 +7,18 @@ import (
 	"strings"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"golang.org/x/sync/errgroup"
-
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (

@@ -1,20 +1,38 @@
 package movement
 
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
 // Clients create and drop databases while a reshard runs, and a test runner never stops doing so. A
 // cutover therefore cannot wait for a quiet moment. It brings the further databases up to date in
 // rounds, each of which looks only at those with DDL since the previous one. The last round runs
 // while writes are stopped. See docs/design/reshard-databases.md.
 
 const (
-	// maxLateTables and maxLateRows limit what a cutover plans to copy while writes are stopped. The
-	// rows are estimated.
+	// maxLateTables and maxLateRows limit what a cutover plans to copy while writes are stopped.
+	// The rows are estimated.
 	maxLateTables, maxLateRows = 200, 20_000
 	// lateTimeout limits that copy.
 	lateTimeout = 8 * time.Second
 	// refreshRounds is the number of rounds before writes are stopped.
 	refreshRounds = 3
-	// maxObstaclePasses is how often an obstacle must recur to count. One also arises while a client
-	// changes its database, or an agent has yet to grant the stream account a new one.
+	// maxObstaclePasses is how often an obstacle must recur to count. One also arises while a
+	// client changes its database, or an agent has yet to grant the stream account a new one.
 	maxObstaclePasses = 4
 	// openDDLTimeout limits the wait for DDL statements that gateways are running.
 	openDDLTimeout = 2 * time.Second
@@ -23,8 +41,8 @@ const (
 // ddlCounts maps the ID of a stream to a copier.DDLLog.Count.
 type ddlCounts map[string]uint64
 
-// ddlSince returns the databases in which the streams have seen DDL since earlier, which may be nil,
-// and the present counts. changed is nil, and so has all databases, if that is not known.
+// ddlSince returns the databases in which the streams have seen DDL since earlier, which may be
+// nil, and the present counts. changed is nil, and so has all databases, if that is not known.
 func (s *Sessions) ddlSince(ctx context.Context, earlier ddlCounts) (changed databaseSet, now ddlCounts, _ error) {
 	changed = databaseSet{}
 	now = ddlCounts{}
@@ -109,9 +127,9 @@ func (j *Job) whileServing() patience {
 	return patience{j.maxLag(), recopyPollInterval, (*Sessions).pressingStaleness}
 }
 
-// awaitDatabases adapts a reshard to the further databases in scope, and to those that were created,
-// dropped or spread, until none of their tables is missing or stale. It adds the databases that join
-// to scope.
+// awaitDatabases adapts a reshard to the further databases in scope, and to those that were
+// created, dropped or spread, until none of their tables is missing or stale. It adds the databases
+// that join to scope.
 func (j *Job) awaitDatabases(ctx context.Context, w *run.Work, scope databaseSet, wait patience) error {
 	adapter, ok := j.Adapter.(TableAdapter)
 	if !ok || w.Dry() {
@@ -266,7 +284,8 @@ func (j *Job) settleDatabases(
 // new one starts during a cutover.
 func (j *Job) checkNoOpenDDL(ctx context.Context, m *reshardv1.Movement, timeout time.Duration) error {
 	began := time.Now()
-	for _, keyspace := range slices.Compact([]string{m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace()}) {
+	for _, keyspace := range slices.Compact([]string{m.GetSources()[0].GetKeyspace(),
+		m.GetTargets()[0].GetKeyspace()}) {
 		for {
 			open, err := j.Topo.OpenDDL(ctx, keyspace, "")
 			if err != nil {

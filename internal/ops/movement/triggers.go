@@ -3,8 +3,13 @@ package movement
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -15,10 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/protobuf/proto"
 )
 
 // Triggers exist on the targets of a movement only while its streams are stopped. A cutover stops
@@ -160,7 +161,8 @@ func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
 	dropAll := func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
 		return &tabletv1.ApplyObjectsRequest{TriggerTables: TableNames(part)}
 	}
-	return j.Each(withProgress(ctx, w.Progress), w, m.GetTargets(), "drop the triggers on the shards that receive the streams",
+	return j.Each(withProgress(ctx, w.Progress), w, m.GetTargets(),
+		"drop the triggers on the shards that receive the streams",
 		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
 			requests := requestsFor(parts, (*reshardv1.Movement).GetTargets, m.GetTargets()[at], dropAll)
 			for attempt := 1; ; attempt++ { // a reshard's old primary is about to become writable
@@ -174,7 +176,8 @@ func (j *Job) dropTargetTriggers(ctx context.Context, w *run.Work) error {
 }
 
 func partsWithTriggers(m *reshardv1.Movement) []*reshardv1.Movement {
-	return slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return !hasTrigger(part.GetObjects()) })
+	return slices.DeleteFunc(move.Parts(m),
+		func(part *reshardv1.Movement) bool { return !hasTrigger(part.GetObjects()) })
 }
 
 // restartStreams undoes installTriggers, if it has stopped the streams.
@@ -230,7 +233,10 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 		return errors.Join(err, j.reverseStreams(ctx, w))
 	}
 	eventsOf := func(part *reshardv1.Movement) []*stored.Object {
-		return recorded(part, func(r *reshardv1.MovedObject) bool { return r.GetKind() == stored.Event && !r.GetGone() })
+		return recorded(part, func(r *reshardv1.MovedObject) bool {
+			return r.GetKind() == stored.Event &&
+				!r.GetGone()
+		})
 	}
 	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
 	if len(parts) == 0 {

@@ -1,5 +1,22 @@
 package movement
 
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
 // This file has what only the unsharded tables of a movement need.
 
 // tablesPerProbe limits the tables in one query of TablesWithRows.
@@ -35,8 +52,8 @@ func TablesWithRows(ctx context.Context, conn *client.Conn, database string, nam
 }
 
 // checkRowsAtHome returns an Obstacle for each unsharded table that has rows on another source than
-// its own. Gateways do not see those rows, the streams ignore them, and the end of the workflow would
-// drop them.
+// its own. Gateways do not see those rows, the streams ignore them, and the end of the workflow
+// would drop them.
 func (j *Job) checkRowsAtHome(ctx context.Context, m *reshardv1.Movement) error {
 	// A move of a database has copies on a second shard by design.
 	if kind := move.KindOf(m); kind != move.KindReshard && kind != move.KindTables {
@@ -76,8 +93,8 @@ func (j *Job) checkRowsAtHome(ctx context.Context, m *reshardv1.Movement) error 
 }
 
 // raiseServerCounters raises the AUTO_INCREMENT counters of a reshard's unsharded tables on the
-// targets to those of the sources. The copy alone lacks the IDs of rows that were deleted before it.
-// From here on the streams keep the counters ahead; see move.Table.KeepingCounter.
+// targets to those of the sources. The copy alone lacks the IDs of rows that were deleted before
+// it. From here on the streams keep the counters ahead; see move.Table.KeepingCounter.
 func (j *Job) raiseServerCounters(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() || !move.Reshards(m) {

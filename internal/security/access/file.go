@@ -30,7 +30,8 @@ type File struct {
 type Token struct {
 	Name string     `yaml:"name" json:"name"`
 	Role certs.Role `yaml:"role" json:"role"`
-	// Keyspaces lists what a token of the role feed may read. Other roles have no such limit.
+	// Keyspaces lists the databases that a token of the role feed may read. The name of a keyspace
+	// admits only its first database. Other roles have no such limit.
 	Keyspaces []string `yaml:"keyspaces,omitempty" json:"keyspaces,omitempty"`
 	// SHA256 is the hexadecimal hash of the token, which is random and needs no salt.
 	SHA256 string `yaml:"sha256" json:"-"`

@@ -1,13 +1,14 @@
 // Package changefeed merges the shards of a database into one change feed. It reads each shard
 // through the agent of its primary. It continues on the new primary after a failover and on the
-// successor shards after a reshard, a move or a spread. Each change is delivered once, and the changes to a row are in
-// order.
+// successor shards after a reshard, a move or a spread. Each change is delivered once, and the
+// changes to a row are in order.
 //
 // The client holds the cursor, which includes the progress of an initial snapshot. The package
 // stores no state. The feed has no ordering across shards.
 package changefeed
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -16,19 +17,20 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/topo"
-
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
@@ -116,10 +118,12 @@ func (w *watch) resume(db *movement.Database, req *controlv1.WatchChangesRequest
 		return fmt.Errorf("%w: the cursor belongs to database %s and key range %s",
 			topo.ErrInvalid, w.cursor.database(), w.cursor.keys.Name())
 	}
-	// A caller may read only this database, and other keyspaces can have the same name on their servers.
+	// A caller may read only this database, and other keyspaces can have the same name on their
+	// servers.
 	isSame := w.cursor.GetKeyspace() == db.Keyspace && (db.IsFirst() || w.cursor.GetDatabaseId() == db.Record.GetId())
 	if !isSame {
-		return fmt.Errorf("%w: the cursor belongs to an earlier database %s, which was dropped", topo.ErrInvalid, db.Name)
+		return fmt.Errorf("%w: the cursor belongs to an earlier database %s, which was dropped", topo.ErrInvalid,
+			db.Name)
 	}
 	return nil
 }
@@ -169,7 +173,8 @@ func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.Sh
 	}, nil)
 }
 
-// servingShards returns the shards of a database that overlap a key range. It fails if there are none.
+// servingShards returns the shards of a database that overlap a key range. It fails if there are
+// none.
 func servingShards(db *movement.Database, keys vindex.KeyRange) (names []string, _ error) {
 	for _, name := range db.Shards {
 		if shardRange, err := vindex.ParseShardName(name); err == nil && shardRange.Intersects(keys) {

@@ -8,10 +8,13 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // cursor is the position of a feed in each shard. It performs no I/O.

@@ -2,9 +2,9 @@ package changefeed
 
 import (
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -49,8 +49,8 @@ func (d Deps) agentRequest(
 	return out, nil
 }
 
-// addPlacements tells the agents where the rows of the requested tables belong. For a request of all
-// tables, it adds those that the vschema declares and those in existing.
+// addPlacements tells the agents where the rows of the requested tables belong. For a request of
+// all tables, it adds those that the vschema declares and those in existing.
 func addPlacements(doc *vschema.Document, home []byte, existing []string, req *changev1.ReadChangesRequest) {
 	if req.GetAllTables() {
 		req.Tables = nil
@@ -85,8 +85,8 @@ func (w *watch) prepareSnapshot(ctx context.Context, p *movement.Primary, req *c
 			return err
 		}
 	}
-	// A table may have been declared since the feed started. The vschema is read last, so that a new
-	// sharded table is not taken for an undeclared one.
+	// A table may have been declared since the feed started. The vschema is read last, so that a
+	// new sharded table is not taken for an undeclared one.
 	doc, err := w.Movement.VSchemaDocument(ctx, w.cursor.database())
 	if err != nil {
 		return err
@@ -107,7 +107,8 @@ type shardingColumns struct {
 const vschemaDelay = time.Minute
 
 // markShardingColumns sets Column.sharding. It reads the vschema again, at most once a second, when
-// a sharded database has a table that it lacks, or a statement may have changed it. The caller must hold w.mu.
+// a sharded database has a table that it lacks, or a statement may have changed it. The caller must
+// hold w.mu.
 func (w *watch) markShardingColumns(ctx context.Context, list []*changev1.Transaction) {
 	cache := &w.sharding
 	for _, t := range list {

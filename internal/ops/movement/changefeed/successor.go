@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -51,8 +52,8 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 	return errcode.New(errcode.RefusedByState, e.reason+"; restart the feed without a cursor")
 }
 
-// reasonToLeave returns why the shard is known not to serve all that the feed expects of it, once any
-// cutover has finished. It returns "" otherwise and on errors, so the next check tries again.
+// reasonToLeave returns why the shard is known not to serve all that the feed expects of it, once
+// any cutover has finished. It returns "" otherwise and on errors, so the next check tries again.
 func (e *successorCheck) reasonToLeave(ctx context.Context) string {
 	ctx, cancel := e.Movement.Topo.WithTimeout(ctx, time.Second, 12)
 	defer cancel()

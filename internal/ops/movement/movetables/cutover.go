@@ -162,13 +162,16 @@ func (j *job) replaceRules(ctx context.Context, w *run.Work, others *vschema.Rul
 }
 
 // removeBlocksAndRules removes the write blocks on the non-serving tables and, unless they are
-// kept, the routing rules.
+// kept, the routing rules and the source's vschema entries.
 func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	if err := j.blocker().UnblockTargets(ctx, w, m); err != nil {
+		return err
+	}
+	if err := j.removeSourceEntries(ctx, w, m); err != nil {
 		return err
 	}
 	switch keep, cancels, err := j.keepsRules(w); {
@@ -227,7 +230,8 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			return err
 		}
 	}
-	if err := preflight.Report(j.checkLookupVindexes(ctx, m), j.recheckSchema(ctx, m)); err != nil {
+	if err := preflight.Report(j.checkShards(ctx, m), j.checkLookupVindexes(ctx, m),
+		j.recheckSchema(ctx, m)); err != nil {
 		return err
 	}
 	sequences, err := j.sequenceTables(ctx, m)

@@ -192,8 +192,8 @@ func (j *job) tables(
 		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, to.Doc))...)
 }
 
-// checkVSchemaReferences rejects tables that gateways access in a fixed database: lookup tables and
-// the sources of reference tables.
+// checkVSchemaReferences rejects tables that gateways access in a fixed database: lookup tables,
+// the sources of reference tables, and the tables of remote foreign keys.
 func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) error {
 	from := move.SourceDatabase(m)
 	names := movement.TableNames(m)
@@ -208,6 +208,11 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 					"it is the source of reference table "+t.String(),
 					"first remove its `source` from the vschema of "+db.Name))
 			}
+			for _, k := range t.ForeignKeys {
+				if moved(k.Child) || moved(k.Parent) {
+					errs = append(errs, checkRemoteKey(k, moved(k.Child), compiled.Database(move.TargetDatabase(m))))
+				}
+			}
 			for _, cv := range t.ColumnVindexes {
 				if moved(cv.Lookup) {
 					errs = append(errs, preflight.Obstacle("table "+cv.Lookup.String(),
@@ -217,6 +222,22 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// checkRemoteKey rejects a foreign key that gateways enforce and that involves a moved table,
+// unless the target's vschema has it too. It is not on the servers, so it would not move.
+func checkRemoteKey(k *vschema.ForeignKey, childMoves bool, target *vschema.Database) error {
+	isSame := func(other *vschema.ForeignKey) bool { return other.Name == k.Name }
+	if child := target.Table(k.Child.Name); childMoves && child != nil &&
+		slices.ContainsFunc(child.ForeignKeys, isSame) {
+		return nil
+	}
+	fix := "drop it, and add it again after switching traffic"
+	if childMoves {
+		fix += ", or copy it into the vschema of " + target.Name
+	}
+	return preflight.Obstacle("foreign key "+k.Name+" of table "+k.Child.String(),
+		"gateways enforce it by the vschema, which does not move", fix)
 }
 
 // checkDependents rejects tables that a view, routine, event or trigger in any database of the

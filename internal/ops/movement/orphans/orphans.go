@@ -15,17 +15,17 @@ import (
 	"sync"
 	"time"
 
-	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"connectrpc.com/connect"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"connectrpc.com/connect"
-	"golang.org/x/sync/errgroup"
 )
 
 // Kinds of orphans.
@@ -70,7 +70,8 @@ type finder struct {
 	movements []*reshardv1.Movement
 
 	mu sync.Mutex
-	// tables lists the tables on serving shards, by keyspace.
+	// tables lists the tables on serving shards, by database. It has the first databases and those
+	// that routing rules name.
 	tables  map[string][]string
 	found   []Orphan
 	unknown []string
@@ -305,6 +306,11 @@ func (f *finder) checkKeptTables(ctx context.Context, p *movement.Primary, conn 
 	if serves { // a rule may point to a view
 		only = ""
 	}
+	if !serves {
+		if err := f.checkKeptDatabases(ctx, p, conn); err != nil {
+			return err
+		}
+	}
 	database, err := f.Database(ctx, p.Shard.GetKeyspace())
 	if err != nil {
 		return err
@@ -356,6 +362,10 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 	if err != nil {
 		return fmt.Errorf("parse routing rules: %w", err)
 	}
+	databases, err := f.listRoutedDatabases(ctx, rules, keyspaces)
+	if err != nil {
+		return err
+	}
 	used := map[string]bool{}
 	for _, r := range rules.Rules {
 		for _, to := range r.ToTables {
@@ -368,13 +378,13 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 		}
 		from := strings.ReplaceAll(r.FromTable, "`", "")
 		to := strings.ReplaceAll(r.ToTables[0], "`", "")
-		keyspace, table, _ := strings.Cut(to, ".")
+		database, table, _ := strings.Cut(to, ".")
 		if moved(table) {
 			continue
 		}
 		routine := strings.HasPrefix(table, vschema.FunctionPrefix) || strings.HasPrefix(table, vschema.ProcedurePrefix)
-		missing := !routine && f.tableMissing(keyspace, strings.TrimPrefix(table, vschema.ViewPrefix))
-		if missing || !slices.Contains(keyspaces, keyspace) {
+		missing := !routine && f.tableMissing(database, strings.TrimPrefix(table, vschema.ViewPrefix))
+		if missing || !databases[database] {
 			f.add(Orphan{
 				Kind: Rule, Where: "topology",
 				What: fmt.Sprintf("the routing rule for %s points to %s, which does not exist", r.FromTable, to),

@@ -6,9 +6,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 

@@ -1,7 +1,22 @@
 package reshard
 
-// checkOwnKeys checks the foreign keys within a spread database, or only those from and to one table.
-// Keys that gateways enforce are not on the servers, and need nothing of a reshard.
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// checkOwnKeys checks the foreign keys within a spread database, or only those from and to one
+// table. Keys that gateways enforce are not on the servers, and need nothing of a reshard.
 func checkOwnKeys(
 	ctx context.Context, conn *client.Conn, db *movement.Database, table string, moved []*reshardv1.MovedTable,
 	targets int,
@@ -19,8 +34,8 @@ func checkOwnKeys(
 	return preflight.CheckKeys(keys, table, db.DBName, moved, doc)
 }
 
-// keysAcrossDatabasesSQL lists the foreign keys of a server whose tables are in two databases. MariaDB
-// opens every table for it, so it is not run for each database.
+// keysAcrossDatabasesSQL lists the foreign keys of a server whose tables are in two databases.
+// MariaDB opens every table for it, so it is not run for each database.
 const keysAcrossDatabasesSQL = "SELECT constraint_schema, table_name, constraint_name, unique_constraint_schema, " +
 	"referenced_table_name FROM information_schema.referential_constraints " +
 	"WHERE CAST(constraint_schema AS BINARY) <> CAST(unique_constraint_schema AS BINARY) ORDER BY 1, 2, 3"
@@ -66,7 +81,8 @@ func checkKeyAcrossDatabases(m *reshardv1.Movement, k catalog.Reference) error {
 	childID, childIsUnsharded := keyspaceID(m, child, k.ChildTable)
 	parentID, parentIsUnsharded := keyspaceID(m, parent, k.ParentTable)
 	object := "foreign key " + k.Name + " of table " + move.SourceDatabase(child) + "." + k.ChildTable
-	// Gateways allow any other key on the servers only if its rows are together on every set of shards.
+	// Gateways allow any other key on the servers only if its rows are together on every set of
+	// shards.
 	if childIsUnsharded && parentIsUnsharded && movement.Separates(m, childID, parentID) {
 		return movement.SeparationObstacle(object, child, parent)
 	}

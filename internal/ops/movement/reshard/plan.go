@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -53,7 +54,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	// Obstacles are collected and not returned, so that the operator sees all of them in one
 	// report.
-	found := []error{j.checkSpread(ctx, first), materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace())}
+	_, err = j.spreadVSchema(ctx, first)
+	found := []error{err, materialize.CheckReshard(ctx, j.Deps, j.spec.GetKeyspace())}
 	wanted, err := j.FurtherDatabases(ctx, m)
 	if err != nil {
 		return nil, err

@@ -7,8 +7,8 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 // agentTimeout bounds a request to update a divergence record.
@@ -20,7 +20,8 @@ const agentTimeout = 10 * time.Second
 func (v *shardCheck) verifyReplica(ctx context.Context, t *topov1.Tablet) error {
 	c, begin := v.checkpoint, time.Now()
 	// A comparison that resumes within this replica does not know what the earlier attempt found.
-	complete := len(v.spec.GetTables()) == 0 && !c.passed(v.path()+" "+t.GetAlias())
+	selectsAll := len(v.spec.GetTables()) == 0 && v.spec.GetDatabase() == ""
+	complete := selectsAll && !c.passed(v.path()+" "+t.GetAlias())
 	unverified, skips := c.unverified, c.skips
 	v.differs = false
 	err := v.compareReplica(ctx, t)

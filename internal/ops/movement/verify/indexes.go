@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -15,12 +16,36 @@ import (
 // of every keyspace, and so after the units of all shards.
 const indexUnitPrefix = "~indexes "
 
+// furtherIndexUnitPrefix is the same for databases other than the first, and sorts after it.
+const furtherIndexUnitPrefix = "~indexes~"
+
 // checkIndexes looks for rows that a readable global index lacks, and for duplicates across shards.
-func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint) error {
+func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint, databases []*topo.Database) error {
 	if j.Indexes == nil || w.Dry() {
 		return nil
 	}
-	checker, err := j.Indexes.NewChecker(ctx, j.spec.GetKeyspace(), j.spec.GetTables())
+	// The units of the first database sort before those of the others, which are in order.
+	for _, wantsFirst := range []bool{true, false} {
+		for _, db := range databases {
+			// Only sharded tables have global indexes.
+			if db.IsFirst() != wantsFirst || !db.IsFirst() && !db.Resolve(nil).Spread {
+				continue
+			}
+			if err := j.checkIndexesOf(ctx, w, b, db); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkIndexesOf is checkIndexes for one database.
+func (j *job) checkIndexesOf(ctx context.Context, w *run.Work, b *checkpoint, db *topo.Database) error {
+	prefix := indexUnitPrefix
+	if !db.IsFirst() {
+		prefix = furtherIndexUnitPrefix + db.Name + "\x00"
+	}
+	checker, err := j.Indexes.NewChecker(ctx, db.Name, j.spec.GetTables())
 	if checker == nil || err != nil {
 		return err
 	}
@@ -36,7 +61,7 @@ func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint) erro
 				continue
 			}
 			// No name has a zero byte, so the units are in the order of the tables.
-			unit := indexUnitPrefix + table + "\x00" + shard
+			unit := prefix + table + "\x00" + shard
 			if b.passed(unit) {
 				continue
 			}
@@ -49,7 +74,11 @@ func (j *job) checkIndexes(ctx context.Context, w *run.Work, b *checkpoint) erro
 						repaired++
 						continue
 					}
-					where := j.spec.GetKeyspace() + "/" + shard + " " + table
+					id := table
+					if !db.IsFirst() {
+						id = move.QualifiedID(db.Name, table)
+					}
+					where := j.spec.GetKeyspace() + "/" + shard + " " + id
 					wrong = append(wrong, finding{where, describeFault(w, f), "primary"})
 				}
 				w.Progress()

@@ -19,7 +19,7 @@ import (
 const commitSkew = 100 * time.Millisecond
 
 // compareCopy compares the primary's copy of a reference table with the table's source, or else
-// with the copy on the keyspace's first shard.
+// with the copy on the database's first shard.
 func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *move.Table, after move.Key) error {
 	source := cmp.Or(known.Source, known)
 	if source.Primary() != nil || source.Pinned != nil {
@@ -32,11 +32,11 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 	if source == known && db.Shards[0].Name == v.shard.GetName() {
 		return nil // the other copies are compared with this one
 	}
-	record, _, err := v.Topo.Keyspace(ctx, db.Name)
+	record, err := v.Topo.Database(ctx, db.Name)
 	if err != nil {
 		return err
 	}
-	p, err := movement.FindPrimary(ctx, v.Topo, db.Name, db.Shards[0].Name)
+	p, err := movement.FindPrimary(ctx, v.Topo, db.Keyspace, db.Shards[0].Name)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 		return err
 	}
 	defer conn.Close()
-	originals, err := tabledef.Load(ctx, conn, cmp.Or(record.GetDbName(), db.Name), []string{source.Name})
+	originals, err := tabledef.Load(ctx, conn, record.DBName, []string{source.Name})
 	if err == nil {
 		pair := diff.Pair{
 			Source: []diff.Session{conn}, Target: []diff.Session{v.primary},
@@ -56,13 +56,13 @@ func (v *shardCheck) compareCopy(ctx context.Context, known *vschema.Table, t *m
 			var wrong []finding
 			for _, d := range progress.Differences {
 				row := v.checkpoint.describe(d) + ", compared with " + p.Path()
-				wrong = append(wrong, finding{v.path() + " " + t.Name, row, v.shard.GetPrimary()})
+				wrong = append(wrong, finding{v.path() + " " + t.ID(), row, v.shard.GetPrimary()})
 			}
 			return v.record(ctx, t, progress, wrong)
 		})
 	}
 	if errors.Is(err, tabledef.ErrNoTable) || errors.Is(err, diff.ErrTarget) && !v.primary.Broken() {
-		v.checkpoint.skip(v.path()+" "+t.Name, err)
+		v.checkpoint.skip(v.path()+" "+t.ID(), err)
 		return nil
 	}
 	return err
@@ -75,12 +75,13 @@ func (c *checkpoint) describe(d diff.Difference) string {
 	return "(" + c.work.Seal(d.Row.Printable()) + ") is " + string(d.Kind)
 }
 
-// checkEmpty reports the rows of a table that is pinned to another shard, as one finding.
+// checkEmpty reports the rows of an unsharded table that belongs on another shard, as one finding.
 func (v *shardCheck) checkEmpty(ctx context.Context, t *move.Table) error {
 	_, rows, err := v.primary.QueryAll(ctx, "SELECT 1 FROM "+value.Ident(t.Database)+"."+value.Ident(t.Name)+" LIMIT 1")
 	if err != nil || len(rows) == 0 {
 		return err
 	}
 	return v.record(ctx, t, diff.Progress{Rows: 1},
-		[]finding{{v.path() + " " + t.Name, "the table has rows but is pinned to another shard", v.shard.GetPrimary()}})
+		[]finding{{v.path() + " " + t.ID(), "the table has rows but is unsharded or pinned to another shard",
+			v.shard.GetPrimary()}})
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -17,12 +18,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -46,13 +49,30 @@ type shardCheck struct {
 	work       *run.Work
 	checkpoint *checkpoint
 	shard      *topov1.Shard
-	database   *vschema.Database
+	databases  []*topo.Database
+	vschemas   *vschema.Cluster
+	movements  []*reshardv1.Movement
 
 	primary *client.Conn
 	fl      *flavor.Flavor
-	tables  []*move.Table
+	// tables has the tables of all databases on the shard, sorted by ID.
+	tables []table
 	// differs is true once a difference has been found on the current replica.
 	differs bool
+}
+
+// table is a table on the primary. Its ID is its name in the keyspace's first database, and is
+// qualified in any other.
+type table struct {
+	*move.Table
+	database *topo.Database
+}
+
+// wasDropped reports whether the primary has refused a query because a client has dropped a further
+// database, or a table of it. A test runner does that all the time.
+func (t table) wasDropped(err error) bool {
+	isGone := errno.IsMissingTable(err) || errno.Is(err, errno.TableAccessDenied) || errors.Is(err, tabledef.ErrNoTable)
+	return !t.database.IsFirst() && !errors.Is(err, diff.ErrTarget) && isGone
 }
 
 func (v *shardCheck) path() string { return v.shard.GetKeyspace() + "/" + v.shard.GetName() }
@@ -80,11 +100,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if v.fl, _, err = flavor.Detect(v.primary.ServerVersion()); err != nil {
 		return err
 	}
-	keyspace, _, err := v.Topo.Keyspace(ctx, v.shard.GetKeyspace())
-	if err != nil {
-		return err
-	}
-	v.tables, err = tabledef.Load(ctx, v.primary, cmp.Or(keyspace.GetDbName(), keyspace.GetName()), v.spec.GetTables())
+	err = v.loadTables(ctx)
 	if errors.Is(err, tabledef.ErrNoTable) {
 		if !v.shard.GetServing() && len(v.spec.GetShards()) == 0 {
 			return nil // it is empty before or after a reshard
@@ -94,10 +110,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v.tables = slices.DeleteFunc(v.tables, func(t *move.Table) bool { // they come and go
-		return strings.HasPrefix(t.Name, infoschema.ShadowTablePrefix)
-	})
-	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tableNamesDigest(v.tables))
+	v.checkpoint.beginShard(v.path(), v.shard.GetPrimary(), tableNamesDigest(v.lastingTables()))
 	for _, t := range tablets {
 		if t.GetAlias() == v.shard.GetPrimary() {
 			err = v.checkPlacement(ctx, t.GetAlias())
@@ -109,6 +122,43 @@ func (v *shardCheck) run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// loadTables reads the tables that the shard's primary has in the databases that belong on it.
+func (v *shardCheck) loadTables(ctx context.Context) error {
+	for _, db := range v.databases {
+		if !db.BelongsOn(v.shard.GetName()) {
+			continue
+		}
+		list, err := tabledef.Load(ctx, v.primary, db.DBName, v.spec.GetTables())
+		if err != nil {
+			return err
+		}
+		v.work.Progress()
+		for _, t := range list {
+			if strings.HasPrefix(t.Name, infoschema.ShadowTablePrefix) { // they come and go
+				continue
+			}
+			if !db.IsFirst() {
+				t = t.WithID(move.QualifiedID(db.Name, t.Name))
+			}
+			v.tables = append(v.tables, table{t, db})
+		}
+	}
+	// The checkpoint is a single name, so the units must be processed in name order.
+	slices.SortFunc(v.tables, func(a, b table) int { return cmp.Compare(a.ID(), b.ID()) })
+	return nil
+}
+
+// lastingTables returns the tables whose names should stay the same during a verification. Among
+// many databases, some always change.
+func (v *shardCheck) lastingTables() (tables []*move.Table) {
+	for _, t := range v.tables {
+		if t.database.IsFirst() || len(v.databases) == 1 {
+			tables = append(tables, t.Table)
+		}
+	}
+	return tables
 }
 
 // compareReplica compares the tables of a replica with those of the primary. It skips a replica
@@ -132,21 +182,22 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 		},
 	}
 	for _, table := range v.tables {
-		after, todo := v.checkpoint.beginUnit(scope+" "+table.Name, table.KeyDigest())
+		after, todo := v.checkpoint.beginUnit(scope+" "+table.ID(), table.KeyDigest())
 		if !todo {
 			continue
 		}
-		err := pair.Compare(ctx, table, after, func(p diff.Progress) error {
+		err := pair.Compare(ctx, table.Table, after, func(p diff.Progress) error {
 			var wrong []finding
 			for _, d := range p.Differences {
-				v.markDiverged(ctx, t, d.Table.Name)
-				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, v.checkpoint.describe(d), t.GetAlias()})
+				v.markDiverged(ctx, t, table.ID())
+				wrong = append(wrong, finding{v.path() + " " + table.ID(), v.checkpoint.describe(d), t.GetAlias()})
 			}
-			return v.record(ctx, table, p, wrong)
+			return v.record(ctx, table.Table, p, wrong)
 		})
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
+		case table.wasDropped(err):
 		case errors.Is(err, errNotCaughtUp), errors.Is(err, diff.ErrTarget) && conn.Broken():
 			v.checkpoint.skip(scope, err)
 			return nil
@@ -155,7 +206,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 			v.work.Attempt() < indexTableAttempts:
 			return err
 		case errors.Is(err, diff.ErrTarget): // for example, a missing table
-			v.checkpoint.skip(scope+" "+table.Name, err)
+			v.checkpoint.skip(scope+" "+table.ID(), err)
 		case err != nil:
 			return err
 		}
@@ -182,25 +233,30 @@ func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) err
 // checkPlacement checks that the primary's rows belong to this shard, and that its reference tables
 // equal the other copies.
 func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
-	if v.database == nil {
-		return nil
-	}
 	keyRange, err := vindex.ParseShardName(v.shard.GetName())
-	if err != nil || keyRange.IsComplete() && !v.database.HasCopies {
+	if err != nil {
 		return err
 	}
 	scope := v.path() + " " + alias
-	for _, t := range v.tables {
-		after, todo := v.checkpoint.beginUnit(scope+" "+t.Name, t.KeyDigest())
+	for _, table := range v.tables {
+		t, db := table.Table, v.vschemas.Database(table.database.Name)
+		if db == nil || keyRange.IsComplete() && !db.HasCopies {
+			continue
+		}
+		after, todo := v.checkpoint.beginUnit(scope+" "+t.ID(), t.KeyDigest())
 		if !todo {
 			continue
 		}
-		switch known := v.database.Table(t.Name); {
-		case known == nil:
+		var err error
+		switch known := db.Resolve(t.Name); {
+		// A staging table is placed like its result.
+		case known == nil, move.IsHelperTable(t.Name):
 		case known.Reference:
 			err = v.compareCopy(ctx, known, t, after)
 		case known.Pinned != nil && !keyRange.Contains(known.Pinned):
-			err = v.checkEmpty(ctx, t)
+			if !v.isChangingHome(db.Name) {
+				err = v.checkEmpty(ctx, t)
+			}
 		case known.Primary() != nil && !keyRange.IsComplete():
 			p, unusable := t.Placement(known.Primary().Vindex, known.Primary().Columns)
 			if unusable != nil {
@@ -209,11 +265,18 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 			}
 			err = v.findMisplaced(ctx, t, p, keyRange, after, alias)
 		}
-		if err != nil {
+		if err != nil && !table.wasDropped(err) {
 			return fmt.Errorf("check %s for misplaced rows: %w", t, err)
 		}
 	}
 	return nil
+}
+
+// isChangingHome reports whether a second shard has copies of a database's unsharded tables.
+func (v *shardCheck) isChangingHome(database string) bool {
+	return slices.ContainsFunc(v.movements, func(m *reshardv1.Movement) bool {
+		return move.KindOf(m) == move.KindDatabase && move.UsesDatabase(m, database)
+	})
 }
 
 // findMisplaced scans a table in chunks for rows whose keyspace IDs are outside the shard's key
@@ -235,7 +298,7 @@ func (v *shardCheck) findMisplaced(
 		var found []finding
 		for _, at := range wrong {
 			row := "(" + v.checkpoint.work.Seal(at.Printable()) + ") belongs on another shard"
-			found = append(found, finding{v.path() + " " + t.Name, row, alias})
+			found = append(found, finding{v.path() + " " + t.ID(), row, alias})
 		}
 		if err := v.record(ctx, t, diff.Progress{LastKey: c.Upto, Rows: n}, found); err != nil {
 			return err

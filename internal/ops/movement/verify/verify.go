@@ -1,5 +1,5 @@
 // Package verify implements the workflow that compares each replica with its primary while both
-// stay online. In a sharded keyspace it also checks that every row is on the shard that the vschema
+// stay online. In a spread database it also checks that every row is on the shard that the vschema
 // assigns to it, and has its entries in the global indexes.
 //
 // The workflow repairs nothing but missing entries, and those only on request. It stores its
@@ -54,7 +54,7 @@ type Deps struct {
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	// Login is the account for copies and streams.
 	Login credentials.Login
-	// VSchema compiles the current vschema of all keyspaces.
+	// VSchema compiles the current vschemas of all databases.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 	// Indexes is nil if global indexes are not to be checked.
 	Indexes *indexes.Deps
@@ -84,7 +84,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{{
 		Step: workflow.Step{
-			Name: "compare", Changes: "reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
+			Name: "compare", Changes: "reads the tables of " + j.scope(), ReadOnly: true,
 			Tries: maxAttempts,
 		},
 		Do: j.compare, Observes: true, ProgressTimeout: progressTimeout + spec.GetEvery().AsDuration(),
@@ -95,6 +95,22 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 type job struct {
 	Deps
 	spec *reshardv1.VerifySpec
+}
+
+// scope returns the name that the operator has given.
+func (j *job) scope() string { return cmp.Or(j.spec.GetDatabase(), j.spec.GetKeyspace()) }
+
+// databases returns the databases to verify, sorted by name. A list of tables refers to one.
+func (j *job) databases(ctx context.Context) ([]*topo.Database, error) {
+	if j.spec.GetDatabase() != "" || len(j.spec.GetTables()) > 0 {
+		db, err := j.Topo.Database(ctx, j.scope())
+		if errors.Is(err, topo.ErrNotFound) {
+			return nil, run.Permanent(err)
+		}
+		return []*topo.Database{db}, err
+	}
+	all, err := j.Topo.Databases(ctx, j.spec.GetKeyspace())
+	return slices.DeleteFunc(all, func(db *topo.Database) bool { return !db.IsVisible() }), err
 }
 
 // compare runs one round or, if the spec has an interval, repeats until it finds a wrong row.
@@ -128,18 +144,26 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if len(j.spec.GetShards()) > 0 {
-		shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool {
-			return !slices.Contains(j.spec.GetShards(), s.GetName())
-		})
+	databases, err := j.databases(ctx)
+	if err != nil {
+		return err
 	}
+	shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool {
+		isSelected := len(j.spec.GetShards()) == 0 || slices.Contains(j.spec.GetShards(), s.GetName())
+		isOnShard := func(db *topo.Database) bool { return db.BelongsOn(s.GetName()) }
+		return !isSelected || !slices.ContainsFunc(databases, isOnShard)
+	})
 	if len(shards) == 0 {
-		return run.Permanent(fmt.Errorf("keyspace %s has none of the shards %s",
-			j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
+		return run.Permanent(fmt.Errorf("%s has none of the shards %s",
+			j.scope(), strings.Join(j.spec.GetShards(), ", ")))
 	}
 	// The checkpoint is a single name, so the units must be processed in name order.
 	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	cluster, err := j.VSchema(ctx)
+	if err != nil {
+		return err
+	}
+	movements, err := j.Topo.Movements(ctx)
 	if err != nil {
 		return err
 	}
@@ -150,15 +174,18 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 				"compare each replica with the primary and check for misplaced rows")
 			continue
 		}
-		v := shardCheck{job: j, work: w, checkpoint: b, shard: s, database: cluster.Database(j.spec.GetKeyspace())}
+		v := shardCheck{
+			job: j, work: w, checkpoint: b, shard: s, databases: databases, vschemas: cluster,
+			movements: movements,
+		}
 		if err := v.run(ctx); err != nil {
-			w.Explain(b.partialResult(j.spec.GetKeyspace()))
+			w.Explain(b.partialResult(j.scope()))
 			return errors.Join(err, b.setFacts())
 		}
 	}
-	if err := j.checkIndexes(ctx, w, b); err != nil {
-		w.Explain(b.partialResult(j.spec.GetKeyspace()))
+	if err := j.checkIndexes(ctx, w, b, databases); err != nil {
+		w.Explain(b.partialResult(j.scope()))
 		return errors.Join(err, b.setFacts())
 	}
-	return b.finish(j.spec.GetKeyspace())
+	return b.finish(j.scope())
 }
