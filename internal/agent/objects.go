@@ -26,7 +26,8 @@ func (s *service) ReadObjects(
 ) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
 	resp, err := s.agent.storedObjects(req.Msg.GetDatabase()).Read(ctx)
 	// A client may drop its database at any time. A workflow learns that from the topology.
-	if errno.Is(err, errno.NoSuchDatabase) && req.Msg.GetDatabase() != s.agent.database() {
+	isFirst := cmp.Or(req.Msg.GetDatabase(), s.agent.database()) == s.agent.database()
+	if errno.Is(err, errno.NoSuchDatabase) && !isFirst {
 		return connect.NewResponse(&tabletv1.ReadObjectsResponse{}), nil
 	}
 	if err != nil {

@@ -186,7 +186,8 @@ func (s ReshardService) resolveEnds(
 	}
 	if to.Keyspace != keyspace {
 		return nil, nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
-			"a workflow is named after the keyspace of its target; use %s.%s with --target %s", to.Keyspace, name, to.Name))
+			"a workflow is named after the keyspace of its target; use %s.%s with --target %s",
+			to.Keyspace, name, to.Name))
 	}
 	return from, to, nil
 }

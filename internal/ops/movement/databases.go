@@ -187,8 +187,9 @@ func (j *Job) queryEach(ctx context.Context, shards []*reshardv1.MovementEnd, sq
 	})...)
 }
 
-// forEachDatabaseSQL returns the union of a query for the databases of some parts. The query must end
-// where it needs the name. Of a list with IN, MariaDB may find only one of two names that differ in case.
+// forEachDatabaseSQL returns the union of a query for the databases of some parts. The query must
+// end where it needs the name. Of a list with IN, MariaDB may find only one of two names that
+// differ in case.
 func forEachDatabaseSQL(query string, parts []*reshardv1.Movement) string {
 	queries := make([]string, len(parts))
 	for i, part := range parts {

@@ -9,10 +9,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/writeblock"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -145,7 +145,7 @@ func (j *job) readMaxIDs(
 	return j.Each(ctx, w, m.GetSources(), "read the highest IDs",
 		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
 			database := m.GetSources()[at].GetDatabase()
-			last, err := writeblock.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
+			last, err := tabledef.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {
 				return err
 			}

@@ -4,47 +4,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // currentStatisticsSQL is needed because MySQL 8 caches the statistics of tables for a day.
 const currentStatisticsSQL = "SET SESSION group_concat_max_len = 1024 /*!80003 , information_schema_stats_expiry = 0 */"
-
-// LastAutoIncrements returns the last AUTO_INCREMENT value assigned in each of the given tables
-// that has one.
-func LastAutoIncrements(
-	ctx context.Context, conn *client.Conn, database string, names []string,
-) (map[string]uint64, error) {
-	if len(names) == 0 {
-		return map[string]uint64{}, nil
-	}
-	list := make([]string, len(names))
-	for i, n := range names {
-		list[i] = value.String(n)
-	}
-	if _, err := conn.Exec(ctx, currentStatisticsSQL); err != nil {
-		return nil, err
-	}
-	_, rows, err := conn.QueryAll(ctx,
-		"SELECT table_name, auto_increment - 1 FROM information_schema.tables WHERE table_schema = "+
-			value.String(database)+" AND table_name IN ("+strings.Join(list, ", ")+") AND auto_increment > 0")
-	out := make(map[string]uint64, len(rows))
-	for _, r := range rows {
-		if out[r[0].String()], err = strconv.ParseUint(r[1].String(), 10, 64); err != nil {
-			return nil, fmt.Errorf("parse AUTO_INCREMENT of table %s: %w", r[0], err)
-		}
-	}
-	return out, err
-}
 
 // AdvanceAutoIncrements raises the AUTO_INCREMENT counters on the targets past those on the
 // sources. It alters only the tables that are behind. Most are not, because they have received
@@ -56,7 +27,7 @@ func (b Blocker) AdvanceAutoIncrements(
 	last := map[string]uint64{}
 	err := b.Each(ctx, w, m.GetSources(), "read AUTO_INCREMENT counters",
 		func(ctx context.Context, at int, _ *movement.Primary, conn *client.Conn) error {
-			all, err := LastAutoIncrements(ctx, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m))
+			all, err := tabledef.LastAutoIncrements(ctx, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m))
 			mu.Lock()
 			defer mu.Unlock()
 			for name, n := range all {
@@ -77,7 +48,7 @@ func (b Blocker) AdvanceAutoIncrements(
 			if err := autoinc.Restart(ctx, conn, database, last); err != nil {
 				return fmt.Errorf("restart the gateways' counters: %w", err)
 			}
-			current, err := LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
+			current, err := tabledef.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {
 				return err
 			}
@@ -91,17 +62,7 @@ func (b Blocker) AdvanceAutoIncrements(
 			return b.eachTable(ctx, p, behind, maxConcurrentTables,
 				func(ctx context.Context, conn *client.Conn, name string) error {
 					defer w.Progress()
-					// A session that waits for the metadata lock blocks all other users of the
-					// table, so keep the wait short.
-					for _, sql := range []string{
-						"SET SESSION lock_wait_timeout = 1", fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d",
-							value.Ident(database), value.Ident(name), last[name]+1),
-					} {
-						if _, err := conn.Exec(ctx, sql); err != nil {
-							return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", name, err)
-						}
-					}
-					return nil
+					return tabledef.RaiseAutoIncrement(ctx, conn, database, name, last[name])
 				})
 		})
 }
