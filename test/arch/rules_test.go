@@ -54,7 +54,7 @@ var pure = []string{
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
-	"internal/move/tabledef", "internal/move/chunk",
+	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
 	"internal/agent/lease/keeper",
 }
