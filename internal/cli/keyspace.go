@@ -109,19 +109,24 @@ func (a *app) keyspaceList() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			return a.keyspaceTable(res.GetKeyspaces())
+			return a.keyspaceTable(res.GetKeyspaces(), res.GetDatabases())
 		},
 	}
 	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *app) keyspaceTable(list []*topov1.Keyspace) error {
+// keyspaceTable prints keyspaces. counts has the numbers of their databases, which are 0 if
+// unknown.
+func (a *app) keyspaceTable(list []*topov1.Keyspace, counts map[string]uint32) error {
 	var rows [][]string
 	for _, k := range list {
 		db := k.GetDbName()
 		if db == "" {
 			db = k.GetName()
+		}
+		if n := counts[k.GetName()]; n > 1 {
+			db += fmt.Sprintf(" and %d more", n-1)
 		}
 		rows = append(rows, []string{
 			k.GetName(), db, formatDurability(k.GetDurability()), formatTime(k.GetCreatedAt()),
@@ -142,7 +147,8 @@ func (a *app) keyspaceShow() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			if err := a.keyspaceTable([]*topov1.Keyspace{res.GetKeyspace()}); err != nil {
+			counts := map[string]uint32{args[0]: res.GetDatabases()}
+			if err := a.keyspaceTable([]*topov1.Keyspace{res.GetKeyspace()}, counts); err != nil {
 				return err
 			}
 			fmt.Fprintln(a.Out)
@@ -199,7 +205,8 @@ func (a *app) keyspaceDelete() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the keyspace's shards and tablets")
+	cmd.Flags().BoolVar(&recursive, "recursive", false,
+		"also delete the records of the keyspace's shards, tablets and databases")
 	cmd.Flags().BoolVar(&force, "force", false,
 		"delete the keyspace even if a shard is serving (its queries will fail)")
 	return cmd

@@ -352,7 +352,7 @@ func (a *app) addShardsCommand() *cobra.Command {
 	var dir string
 	var replicas int
 	cmd := &cobra.Command{
-		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard",
+		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets, to a new keyspace or for a reshard",
 		Args:    exactArgs("KEYSPACE", "RANGES"),
 		Example: "  pelorus local add-shards commerce -40,40-80",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -393,7 +393,7 @@ func (a *app) removeKeyspaceCommand() *cobra.Command {
 	var dir string
 	var force bool
 	cmd := &cobra.Command{
-		Use: "remove-keyspace KEYSPACE", Short: "Delete a restored keyspace with its tablets and their data",
+		Use: "remove-keyspace KEYSPACE", Short: "Delete an added or restored keyspace with its tablets and data",
 		Example: "  pelorus local remove-keyspace commerce_old --force", Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !force {

@@ -32,7 +32,7 @@ func (a *app) queriesTop() *cobra.Command {
 	var order string
 	cmd := &cobra.Command{
 		Use: "top", Short: "List the statements that took the most time, merged over all gateways", Args: noArgs,
-		Example: "  pelorus queries top --sort p99 --keyspace shop\n  pelorus queries top --plan-type scatter",
+		Example: "  pelorus queries top --sort p99 --database shop\n  pelorus queries top --plan-type scatter",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := controlv1.DigestOrder_value["DIGEST_ORDER_"+strings.ToUpper(strings.ReplaceAll(order, "-", "_"))]
 			if n == 0 {
@@ -55,7 +55,8 @@ func (a *app) queriesTop() *cobra.Command {
 	f.StringVar(&order, "sort", "total-time", "sort by total-time, calls, errors, p99, rows, shards or last-seen")
 	req.Limit = f.Uint32("limit", 20, "number of digests to list, at most 1000")
 	req.User = f.String("user", "", "list only this user's statements")
-	req.Keyspace = f.String("keyspace", "", "list only the statements of sessions in this keyspace")
+	req.Keyspace = new("")
+	databaseFlag(cmd, req.Keyspace, "list only the statements of sessions in this database")
 	req.PlanType = f.String("plan-type", "",
 		"list only this type of plan: single-shard, multi-shard, scatter, join, gather, local or none")
 	req.Search = f.String("search", "", "list only statements that contain this text")
@@ -215,6 +216,7 @@ func (a *app) queriesSlow() *cobra.Command {
 	req.Limit = f.Uint32("limit", 20, "number of statements to list, at most 1000")
 	req.Digest = f.String("digest", "", "list only this digest")
 	req.User = f.String("user", "", "list only this user's statements")
-	req.Keyspace = f.String("keyspace", "", "list only the statements of sessions in this keyspace")
+	req.Keyspace = new("")
+	databaseFlag(cmd, req.Keyspace, "list only the statements of sessions in this database")
 	return cmd
 }

@@ -23,7 +23,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 		RunE: helpOnly,
 	}
 	show := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: exactArgs("KEYSPACE"),
+		Use: "show DATABASE", Short: "Print a database's vschema", Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.GetVSchema,
 				&controlv1.GetVSchemaRequest{Keyspace: &args[0]})
@@ -39,9 +39,9 @@ func (a *app) vschemaCommand() *cobra.Command {
 	var dryRun bool
 	var force bool
 	apply := &cobra.Command{
-		Use: "apply KEYSPACE", Short: "Validate and replace a keyspace's vschema",
+		Use: "apply DATABASE", Short: "Validate and replace a database's vschema",
 		Example: "  pelorus vschema apply commerce --file vschema.json",
-		Args:    exactArgs("KEYSPACE"),
+		Args:    exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if file == "" {
 				return usagef("--file is required (use - for standard input)")
@@ -147,7 +147,7 @@ func (a *app) schemaShow() *cobra.Command {
 	var shard string
 	var tables []string
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: exactArgs("KEYSPACE"),
+		Use: "show DATABASE", Short: "Print the CREATE statements of a database's tables", Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.GetSchemaRequest{
 				Keyspace: &args[0], Shard: flagIfSet(cmd, "shard", shard), Tables: tables,
@@ -160,7 +160,7 @@ func (a *app) schemaShow() *cobra.Command {
 				return a.printProto(res)
 			}
 			if len(res.GetTables()) == 0 {
-				fmt.Fprintf(a.Err, "keyspace %s has no %s\n", args[0], cmp.Or(strings.Join(tables, ", "), "tables"))
+				fmt.Fprintf(a.Err, "database %s has no %s\n", args[0], cmp.Or(strings.Join(tables, ", "), "tables"))
 			}
 			for _, t := range res.GetTables() {
 				fmt.Fprintf(a.Out, "%s;\n\n", t.GetCreateStatement())

@@ -15,12 +15,12 @@ import (
 func (a *app) schemaDiff() *cobra.Command {
 	var file, shard, failOn string
 	cmd := &cobra.Command{
-		Use: "diff KEYSPACE", Short: "Print the statements that lead to a schema file, and the drift between shards",
+		Use: "diff DATABASE", Short: "Print the statements that lead to a schema file, and the drift between shards",
 		Long: "Print the statements that lead to a schema file, and the drift between shards.\n\n" +
 			"The command changes nothing. Its standard output is valid input for `schema apply --file`.\n" +
 			"A comment precedes each destructive statement. Drift is printed as comments.",
 		Example: "  pelorus schema diff commerce --file schema.sql\n  pelorus schema diff commerce --fail-on any",
-		Args:    exactArgs("KEYSPACE"),
+		Args:    exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains([]string{"", "destructive", "any"}, failOn) {
 				return usagef("--fail-on must be destructive or any")

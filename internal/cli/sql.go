@@ -44,7 +44,7 @@ func (g *gatewayFlags) add(cmd *cobra.Command) {
 		"PEM file of the CAs that verify the gateway (env PELORUS_GATEWAY_CA; default: unverified TLS if offered)")
 	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
 	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
-	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
+	databaseFlag(cmd, &g.keyspace, "default database, or DATABASE:SHARD to target a single shard")
 }
 
 func (a *app) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
@@ -78,8 +78,8 @@ func (a *app) sqlCommand() *cobra.Command {
 	var text string
 	cmd := &cobra.Command{
 		Use: "sql", Short: "Run SQL statements through a gateway",
-		Example: "  pelorus sql --keyspace commerce\n" +
-			"  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
+		Example: "  pelorus sql --database commerce\n" +
+			"  pelorus sql --database commerce -e 'SELECT COUNT(*) FROM customer'",
 		GroupID: groupSQL, Args: noArgs,
 		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from " +
 			"standard input. On standard\ninput, a semicolon at the end of a line sends the statement.\n\n" +
@@ -114,7 +114,7 @@ func (a *app) explainCommand() *cobra.Command {
 	var g gatewayFlags
 	cmd := &cobra.Command{
 		Use: "explain SQL", Short: "Show the gateway's query plan for a statement",
-		Example: "  pelorus explain --keyspace commerce 'SELECT * FROM customer WHERE id = 42'",
+		Example: "  pelorus explain --database commerce 'SELECT * FROM customer WHERE id = 42'",
 		GroupID: groupSQL, Args: exactArgs("SQL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			conn, err := a.dial(cmd.Context(), &g)

@@ -15,11 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -83,6 +80,7 @@ func (s clusterService) RunDoctor(
 	}
 	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
+	s.checkDatabases(ctx, f, status)
 	s.checkSecurity(ctx, f, status)
 	s.checkPrivileges(ctx, f, status.GetKeyspaces())
 	if s.Backups != nil {
@@ -190,36 +188,6 @@ func serverVersion(flavor, text string) string {
 		return text + "-" + flavor
 	}
 	return text
-}
-
-// checkSchemas compares the schemas of the reachable shards of each sharded keyspace.
-func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
-	ctx, cancel := s.Topo.WithTimeout(ctx, schema.ReadTimeout, 8)
-	defer cancel()
-	vschemas, err := s.Topo.CompileVSchemas(ctx)
-	if err != nil || status.Topology != nil {
-		return // other findings report the topology
-	}
-	var loaded []*catalog.Database
-	for _, ks := range status.GetKeyspaces() {
-		var shards []string
-		for _, shard := range ks.GetShards() {
-			if shard.GetShard().GetServing() && !slices.Contains(
-				[]controlv1.Health{controlv1.Health_HEALTH_DOWN, controlv1.Health_HEALTH_UNKNOWN}, shard.GetHealth()) {
-				shards = append(shards, shard.GetName())
-			}
-		}
-		if !constraint.Applies(vschemas.Database(ks.GetName())) || shards == nil {
-			continue
-		}
-		db, err := s.schemas().ReadCatalog(ctx, ks.GetName(), shards...)
-		if err != nil {
-			f.Add(doctor.Info, "schema_unchecked", ks.GetName(), err.Error(), "run SHOW PELORUS DRIFT on a gateway")
-			continue
-		}
-		loaded = append(loaded, db)
-	}
-	f.CheckSchemas(catalog.New(0, loaded...), vschemas)
 }
 
 // checkPrivileges reports where the servers do not confine users yet, or cannot. Other checks

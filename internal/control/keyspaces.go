@@ -148,7 +148,11 @@ func (s keyspaceService) ListKeyspaces(
 	if err != nil {
 		return nil, err
 	}
-	resp := &controlv1.ListKeyspacesResponse{}
+	counts, err := s.Topo.CountDatabases(ctx)
+	if err != nil {
+		return nil, err
+	}
+	resp := &controlv1.ListKeyspacesResponse{Databases: map[string]uint32{}}
 	for _, name := range names {
 		rec, _, err := s.Topo.Keyspace(ctx, name)
 		if errors.Is(err, topo.ErrNotFound) {
@@ -158,6 +162,7 @@ func (s keyspaceService) ListKeyspaces(
 			return nil, err
 		}
 		resp.Keyspaces = append(resp.Keyspaces, rec)
+		resp.Databases[name] = uint32(1 + counts[name])
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -174,7 +179,9 @@ func (s keyspaceService) GetKeyspace(
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetKeyspaceResponse{Keyspace: rec, Shards: shards}), nil
+	counts, err := s.Topo.CountDatabases(ctx)
+	count := uint32(1 + counts[rec.GetName()])
+	return respond(&controlv1.GetKeyspaceResponse{Keyspace: rec, Shards: shards, Databases: &count}, err)
 }
 
 // keyspace validates a user-supplied name and reads the keyspace record.
@@ -258,10 +265,18 @@ func (s keyspaceService) DeleteKeyspace(
 	if err != nil {
 		return nil, err
 	}
-	if len(shards)+len(tablets) > 0 && !m.GetRecursive() {
+	counts, err := s.Topo.CountDatabases(ctx)
+	if err != nil {
+		return nil, err
+	}
+	further := counts[m.GetName()]
+	if len(shards)+len(tablets)+further > 0 && !m.GetRecursive() {
+		contents := prose.Count(len(shards), "shard") + " and " + prose.Count(len(tablets), "tablet")
+		if further > 0 {
+			contents = prose.Count(1+further, "database") + ", " + contents
+		}
 		return nil, errcode.New(errcode.RecordInUse, "keyspace", m.GetName(),
-			fmt.Sprintf("%s and %s; --recursive deletes their records too",
-				prose.Count(len(shards), "shard"), prose.Count(len(tablets), "tablet")))
+			contents+"; --recursive deletes their records too")
 	}
 	if err := s.deleteShards(ctx, shards, true, m.GetForce()); err != nil {
 		return nil, err

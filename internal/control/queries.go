@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
@@ -101,8 +103,8 @@ func (s queryService) unknownNames(ctx context.Context, rule *topov1.QueryRule) 
 		}
 	}
 	if name := rule.GetKeyspace(); name != "" {
-		if all, err := s.Topo.Keyspaces(ctx); err == nil && !slices.Contains(all, name) {
-			warnings = append(warnings, fmt.Sprintf("the rule matches nothing until keyspace %q exists", name))
+		if _, err := s.Topo.Database(ctx, name); errors.Is(err, topo.ErrNotFound) {
+			warnings = append(warnings, fmt.Sprintf("the rule matches nothing until database %q exists", name))
 		}
 	}
 	return warnings

@@ -22,7 +22,8 @@ func (s keyspaceService) GetSchema(
 	ctx context.Context, req *connect.Request[controlv1.GetSchemaRequest],
 ) (*connect.Response[controlv1.GetSchemaResponse], error) {
 	m := req.Msg
-	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
+	d, err := s.database(ctx, m.GetKeyspace())
+	if err != nil {
 		return nil, err
 	}
 	var only []string
@@ -33,8 +34,9 @@ func (s keyspaceService) GetSchema(
 	if err != nil {
 		return nil, err
 	}
-	p := primaries[0]
-	tables, err := s.schemas().Describe(ctx, p, m.GetTables())
+	// Stored code may have changed the definition of an unsharded table on its home alone.
+	p := primaries[max(0, slices.IndexFunc(primaries, func(p schema.Primary) bool { return d.IsHome(p.Shard) }))]
+	tables, err := s.schemas().Describe(ctx, p, d.DBName, m.GetTables())
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
 	}

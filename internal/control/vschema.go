@@ -24,7 +24,7 @@ import (
 func (s keyspaceService) GetVSchema(
 	ctx context.Context, req *connect.Request[controlv1.GetVSchemaRequest],
 ) (*connect.Response[controlv1.GetVSchemaResponse], error) {
-	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
 	rec, rev, err := s.Topo.VSchema(ctx, req.Msg.GetKeyspace())
@@ -46,7 +46,7 @@ func (s keyspaceService) ApplyVSchema(
 	ctx context.Context, req *connect.Request[controlv1.ApplyVSchemaRequest],
 ) (*connect.Response[controlv1.ApplyVSchemaResponse], error) {
 	m := req.Msg
-	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
+	if _, err := s.database(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
 	}
 	doc, err := vschema.Import(m.GetJson(), vindex.Options{})

@@ -79,7 +79,7 @@ func movedObject(db *vschema.Database, x *parse.DDLStmt) string {
 		return ""
 	}
 	for i, t := range x.Tables {
-		isNewName := x.Verb == "RENAME" && i%2 == 1 || x.Verb == "ALTER" && i > 0
+		isNewName := i%2 == 1 && (x.Verb == "RENAME" || x.Verb == "ALTER")
 		isElsewhere := t.Schema.Name != "" && t.Schema.Name != db.Name
 		if !isNewName && !isElsewhere && FollowsHome(db.Document(), t.Name.Name) {
 			return "table " + t.Name.Name

@@ -202,16 +202,29 @@ func (k KeyspaceConfig) validate() error {
 	return checkRanges(k.Name, k.Shards)
 }
 
-// sameLayout reports whether two configs have the same cells, keyspaces, shards and process counts.
-// It ignores the flavor, because auto can resolve to either.
-func sameLayout(a, b Config) bool {
-	if !slices.Equal(a.Cells, b.Cells) || a.Gateways != b.Gateways || a.Controls != b.Controls {
+// extendsLayout reports whether next has the cells, keyspaces, shards and process counts of old,
+// and at most further keyspaces. It ignores the flavor, because auto can resolve to either.
+func extendsLayout(next, old Config) bool {
+	if !slices.Equal(next.Cells, old.Cells) || next.Gateways != old.Gateways || next.Controls != old.Controls {
 		return false
 	}
-	return slices.EqualFunc(a.Keyspaces, b.Keyspaces, func(x, y KeyspaceConfig) bool {
+	for _, x := range old.Keyspaces {
+		i := next.keyspaceIndex(x.Name)
+		if i < 0 {
+			return false
+		}
+		y := next.Keyspaces[i]
 		sameTablets := x.ReplicaCount() == y.ReplicaCount() && x.Rdonly == y.Rdonly
-		return x.Name == y.Name && slices.Equal(x.Shards, y.Shards) && sameTablets
-	})
+		if !sameTablets || !slices.Equal(x.Shards, y.Shards) {
+			return false
+		}
+	}
+	return true
+}
+
+// keyspaceIndex returns the position of a keyspace in c.Keyspaces, or -1.
+func (c *Config) keyspaceIndex(name string) int {
+	return slices.IndexFunc(c.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == name })
 }
 
 // CheckFiles validates the schema and vschema files as far as is possible without a server. The

@@ -483,6 +483,32 @@ func TestAdaptServerOptions(t *testing.T) {
 }
 
 // TestPortClaimsAreRestored simulates a cleanup of the temporary directory that holds the claims.
+func TestConfigAddsKeyspace(t *testing.T) {
+	const commerce = `{name: commerce, shards: ["-80", "80-"]}`
+	for config, want := range map[string]string{
+		`keyspaces: [{name: shop, shards: ["-"], replicas: 1}, ` + commerce + `]`: "commerce/-80 shop/-",
+		`keyspaces: [{name: shop, shards: ["-"]}]`:                                "refused",
+	} {
+		spec, err := parseConfig([]byte(config))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := &state{Spec: DefaultConfig(), Mysqld: os.Args[0], Processes: []*process{
+			{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
+		}}
+		alloc := newAllocator(filepath.Join(t.TempDir(), stateFile), s)
+		err = adapt(t.Context(), Options{Dir: "/d", Spec: &spec}, s, alloc, nil)
+		alloc.close()
+		got := strings.Join(s.shards(), " ")
+		if errors.Is(err, ErrConfigMismatch) {
+			got = "refused"
+		}
+		if got != want {
+			t.Errorf("%s: %s, %v; want %s", config, got, err, want)
+		}
+	}
+}
+
 func TestPortClaimsAreRestored(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	owner := filepath.Join(t.TempDir(), stateFile)

@@ -1,16 +1,18 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -48,8 +50,23 @@ func (st *starter) checkControlRunning() error {
 	return err
 }
 
-// AddShards adds shards and their tablets to a keyspace as targets for a reshard. Each shard gets a
-// primary, but receives no traffic while serving shards cover its key range.
+// shardsOf returns the shard records of a keyspace by name, or ErrNotFound.
+func (st *starter) shardsOf(
+	ctx context.Context, api *controlClient, keyspace string,
+) (map[string]*topov1.Shard, error) {
+	res, err := callControl(ctx, st, api.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: &keyspace})
+	if connect.CodeOf(err) == connect.CodeNotFound {
+		return nil, fmt.Errorf("keyspace %s: %w; create it with `pelorus keyspace create`", keyspace, ErrNotFound)
+	}
+	shards := map[string]*topov1.Shard{}
+	for _, shard := range res.GetShards() {
+		shards[shard.GetName()] = shard
+	}
+	return shards, err
+}
+
+// AddShards adds shards and their tablets to a keyspace, which may be new. Each shard gets a
+// primary, but receives no traffic while other serving shards cover its key range.
 func AddShards(ctx context.Context, dir, keyspace string, shards []string, replicas int, w Waiting) error {
 	for _, name := range shards {
 		if _, err := vindex.ParseShardName(name); err != nil {
@@ -61,25 +78,26 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 	}
 	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
-		if !slices.ContainsFunc(s.shards(), func(path string) bool { return strings.HasPrefix(path, keyspace+"/") }) {
-			return fmt.Errorf("local servers of keyspace %s: %w; add-shards extends only a keyspace that `up` created",
-				keyspace, ErrNotFound)
-		}
 		if err := st.checkControlRunning(); err != nil {
+			return err
+		}
+		api := st.d.newControlClient(s.control())
+		existing, err := st.shardsOf(ctx, api, keyspace)
+		if err != nil {
 			return err
 		}
 		before := len(s.Processes)
 		p := newAllocator(st.d.statePath(), s)
 		defer p.close()
 		for _, name := range shards {
-			if slices.Contains(s.shards(), keyspace+"/"+name) {
+			// A shard with a term has had a primary, perhaps on a server that is not local.
+			if slices.Contains(s.shards(), keyspace+"/"+name) || existing[name].GetTerm() > 0 {
 				return fmt.Errorf("shard %s/%s already exists: %w", keyspace, name, ErrConfigMismatch)
 			}
 			if err := planShard(s, p, KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
 				return err
 			}
 		}
-		api := st.d.newControlClient(s.control())
 		for _, name := range shards {
 			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: proto.Bool(true)}
 			if _, err := callControl(ctx, st, api.shards.CreateShard, req); err != nil {
@@ -117,13 +135,10 @@ func (st *starter) startNew(ctx context.Context, first int) error {
 }
 
 // AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its
-// data through replication.
+// data through replication. The first replica of a new shard becomes its primary.
 func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Waiting) (alias string, err error) {
 	err = withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
-		if !slices.Contains(s.shards(), keyspace+"/"+shard) {
-			return fmt.Errorf("shard %s/%s: %w", keyspace, shard, ErrNotFound)
-		}
 		if cell == "" {
 			cell = s.Spec.Cells[0]
 		}
@@ -133,6 +148,11 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Wa
 		if err := st.checkControlRunning(); err != nil {
 			return err
 		}
+		api := st.d.newControlClient(s.control())
+		isFirst, err := st.needsFirstPrimary(ctx, api, keyspace, shard)
+		if err != nil {
+			return err
+		}
 		uid := 0
 		for _, p := range s.byRole(RoleTablet) {
 			if p.Keyspace == keyspace && p.Shard == shard {
@@ -140,6 +160,7 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Wa
 				uid = max(uid, n)
 			}
 		}
+		uid = cmp.Or(uid, s.unusedUIDs())
 		before := len(s.Processes)
 		p := newAllocator(st.d.statePath(), s)
 		defer p.close()
@@ -147,9 +168,32 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w Wa
 			return err
 		}
 		alias = s.Processes[before].Tablet
-		return st.startNew(ctx, before)
+		if err := st.startNew(ctx, before); err != nil || !isFirst || typ != "replica" {
+			return err
+		}
+		return st.initShard(ctx, api, keyspace, shard)
 	})
 	return alias, err
+}
+
+// needsFirstPrimary reports whether a shard has never had a tablet. It returns ErrNotFound if the
+// shard does not exist.
+func (st *starter) needsFirstPrimary(ctx context.Context, api *controlClient, keyspace, shard string) (bool, error) {
+	if st.d.state.firstTablet(keyspace, shard) != "" {
+		return false, nil
+	}
+	shards, err := st.shardsOf(ctx, api, keyspace)
+	if err != nil {
+		return false, err
+	}
+	if shards[shard] == nil {
+		return false, fmt.Errorf("shard %s/%s: %w; add it with `pelorus local add-shards`", keyspace, shard,
+			ErrNotFound)
+	}
+	// A server with data may be waiting to be adopted, and an empty one must not take its place.
+	res, err := callControl(ctx, st, api.fleet.ListTablets,
+		&controlv1.ListTabletsRequest{Keyspace: &keyspace, Shard: &shard})
+	return shards[shard].GetTerm() == 0 && len(res.GetTablets()) == 0, err
 }
 
 // Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or

@@ -182,14 +182,20 @@ func entryPointPort(alloc *allocator, i int, requested *int, port int, flag stri
 	return alloc.require(port, flag)
 }
 
-// planShard plans the tablets of one shard. Each shard gets its own block of 100 UIDs, so zone1-203
-// is the third tablet of the second shard.
-func planShard(s *state, alloc *allocator, k KeyspaceConfig, shard string) error {
-	base := 0
+// unusedUIDs returns the start of a block of 100 UIDs for a new shard. zone1-203 is thus the third
+// tablet of the second shard.
+func (s *state) unusedUIDs() int {
+	block := 0
 	for _, p := range s.byRole(RoleTablet) {
 		_, uid := splitAlias(p.Tablet)
-		base = max(base, uid/100)
+		block = max(block, uid/100)
 	}
+	return (block + 1) * 100
+}
+
+// planShard plans the tablets of one shard.
+func planShard(s *state, alloc *allocator, k KeyspaceConfig, shard string) error {
+	base := s.unusedUIDs()
 	n := 1 + k.ReplicaCount() + k.Rdonly
 	for i := range n {
 		typ := "replica"
@@ -197,7 +203,7 @@ func planShard(s *state, alloc *allocator, k KeyspaceConfig, shard string) error
 			typ = "rdonly"
 		}
 		cell := s.Spec.Cells[i%len(s.Spec.Cells)]
-		if err := planTablet(s, alloc, k.Name, shard, cell, (base+1)*100+i+1, typ); err != nil {
+		if err := planTablet(s, alloc, k.Name, shard, cell, base+i+1, typ); err != nil {
 			return err
 		}
 	}
@@ -235,7 +241,7 @@ func splitAlias(alias string) (cell string, uid int) {
 }
 
 // adapt updates the settings of an existing cluster that may change: binaries and the ports of
-// stopped processes. All other options must match the cluster.
+// stopped processes. It also adds keyspaces. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
 	if o.Restore != nil && s.Restore == nil {
 		return fmt.Errorf("%s already contains a cluster, and a restore never overwrites data; "+
@@ -251,7 +257,7 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 	if err := adaptBackup(o.Backup, s, running); err != nil {
 		return err
 	}
-	otherLayout := o.Spec != nil && !sameLayout(*o.Spec, s.Spec)
+	otherLayout := o.Spec != nil && !extendsLayout(*o.Spec, s.Spec)
 	otherCells := len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells)
 	if otherLayout || otherCells {
 		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without "+
@@ -275,6 +281,9 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 		}
 	}
 	if o.Spec != nil {
+		if err := addKeyspaces(*o.Spec, s, alloc); err != nil {
+			return err
+		}
 		if err := adaptSettings(*o.Spec, s, running); err != nil {
 			return err
 		}
@@ -296,6 +305,25 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 	return nil
 }
 
+// addKeyspaces plans the keyspaces of spec that the cluster's configuration lacks.
+func addKeyspaces(spec Config, s *state, alloc *allocator) error {
+	for _, k := range spec.Keyspaces {
+		if s.Spec.keyspaceIndex(k.Name) >= 0 {
+			continue
+		}
+		for _, shard := range k.Shards {
+			if s.firstTablet(k.Name, shard) != "" { // `local add-shards` was first
+				continue
+			}
+			if err := planShard(s, alloc, k, shard); err != nil {
+				return err
+			}
+		}
+		s.Spec.Keyspaces = append(s.Spec.Keyspaces, k)
+	}
+	return nil
+}
+
 // adaptBackup changes the backup storage, which processes read at startup.
 func adaptBackup(cfg storage.Config, s *state, running pidMap) error {
 	url, key := cmp.Or(cfg.URL, s.BackupURL), cmp.Or(cfg.KeyFile, s.BackupKeyFile)
@@ -310,7 +338,8 @@ func adaptBackup(cfg storage.Config, s *state, running pidMap) error {
 // adaptSettings applies the settings that are not part of the layout: the server options, which
 // servers read at startup, and the durability (see createKeyspaces).
 func adaptSettings(spec Config, s *state, running pidMap) error {
-	for i, k := range spec.Keyspaces {
+	for _, k := range spec.Keyspaces {
+		i := s.Spec.keyspaceIndex(k.Name)
 		s.Spec.Keyspaces[i].Durability = cmp.Or(k.Durability, s.Spec.Keyspaces[i].Durability)
 	}
 	if spec.ServerOptions == nil || slices.Equal(spec.ServerOptions, s.Spec.ServerOptions) {

@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 )
 
-// RemoveKeyspace deletes a restored keyspace with its tablets and their data. It refuses a keyspace
-// of the cluster's configuration. An interrupted call can be repeated.
+// RemoveKeyspace deletes an added or restored keyspace with its tablets and their data. It refuses
+// a keyspace of the cluster's configuration. An interrupted call can be repeated.
 func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error {
 	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state

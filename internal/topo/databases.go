@@ -238,6 +238,19 @@ func (t *Topo) HasFurtherDatabases(ctx context.Context) (bool, error) {
 	return len(names) > 0, nil
 }
 
+// CountDatabases returns the number of each keyspace's databases other than its first.
+func (t *Topo) CountDatabases(ctx context.Context) (map[string]int, error) {
+	names, _, err := t.List(ctx, databaseNameKey(""))
+	if err != nil {
+		return nil, fmt.Errorf("list the databases: %w", err)
+	}
+	counts := map[string]int{}
+	for _, kv := range names {
+		counts[string(kv.Value)]++
+	}
+	return counts, nil
+}
+
 // keyspaceOf returns the keyspace of a database. It takes an unknown name for that of a keyspace,
 // without checking that one exists.
 func (t *Topo) keyspaceOf(ctx context.Context, database string) (string, error) {

@@ -262,6 +262,7 @@ const scenarios = {
       "/queries/rules",
       `/queries/${digest}`,
       "/schema/shop",
+      "/databases/shop",
       "/users",
     ]) {
       await visit(path);

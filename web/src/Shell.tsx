@@ -6,6 +6,7 @@ import {
   Activity,
   Archive,
   Compass,
+  Database,
   Gauge,
   Keyboard,
   LifeBuoy,
@@ -28,6 +29,7 @@ import { clock, includes } from "./format";
 import icon from "./icon.svg";
 import { Audit } from "./pages/Audit";
 import { Backups } from "./pages/Backups";
+import { Databases } from "./pages/Databases";
 import { Overview } from "./pages/Overview";
 import { Queries } from "./pages/Queries";
 import { Recoveries } from "./pages/Recoveries";
@@ -46,6 +48,7 @@ const sections = [
   { path: "queries", key: "q", label: "Queries", icon: Activity, page: Queries },
   { path: "recoveries", key: "r", label: "Recoveries", icon: LifeBuoy, page: Recoveries },
   { path: "workflows", key: "w", label: "Workflows", icon: Split, page: Workflows },
+  { path: "databases", key: "d", label: "Databases", icon: Database, page: Databases },
   { path: "schema", key: "s", label: "Schema", icon: Table2, page: Schema },
   { path: "backups", key: "b", label: "Backups", icon: Archive, page: Backups },
   { path: "users", key: "u", label: "Users", icon: UserRound, page: Users },

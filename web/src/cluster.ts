@@ -1,6 +1,7 @@
 // The state that several pages share.
 import { ConsoleService, type ShardSummary } from "@api/control/v1/console_pb";
 import { Health } from "@api/control/v1/control_pb";
+import { DatabaseService } from "@api/control/v1/database_pb";
 import { type Recovery } from "@api/control/v1/orchestrator_pb";
 import { QueryService } from "@api/control/v1/query_pb";
 import { State } from "@api/workflow/v1/workflow_pb";
@@ -11,6 +12,15 @@ import { useParam } from "./route";
 import type { Tone } from "./ui/basics";
 
 export const useClusterMap = () => useRead(ConsoleService.method.getClusterMap, {}, { every: 2000 });
+
+export const useDatabases = () => useRead(DatabaseService.method.listDatabases, {}, { every: 10_000 });
+
+/** Returns the databases that clients can use. The keyspaces' first ones are known before the list arrives. */
+export function useDatabaseNames() {
+  const first = useClusterMap().data?.keyspaces.map((k) => k.name) ?? [];
+  const others = useDatabases().data?.databases.filter((d) => d.name !== d.keyspace && d.state === "serving") ?? [];
+  return [...first, ...others.map((d) => d.name)];
+}
 
 export function healthTone(health: Health): Tone {
   return health === Health.OK ? "ok" : health === Health.DEGRADED ? "warn" : health === Health.DOWN ? "bad" : "unknown";

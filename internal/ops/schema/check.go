@@ -55,7 +55,7 @@ func (c Client) CheckPlacement(
 	if old == nil || !constraint.Applies(old) && !constraint.Applies(next) {
 		return nil, nil
 	}
-	shards, err := c.Topo.Shards(ctx, keyspace)
+	shards, err := c.Topo.Shards(ctx, cmp.Or(old.Keyspace, keyspace))
 	if err != nil {
 		return nil, err
 	}

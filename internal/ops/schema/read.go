@@ -113,8 +113,11 @@ func Defined(d *tabletv1.Definitions) schemadiff.Schema {
 const tablesPerRequest = 250
 
 // Describe returns the definitions of the tables on a primary that are named in only, or of all.
-func (c Client) Describe(ctx context.Context, p Primary, only []string) ([]*tabletv1.TableSchema, error) {
+func (c Client) Describe(
+	ctx context.Context, p Primary, dbName string, only []string,
+) ([]*tabletv1.TableSchema, error) {
 	get := func(req *tabletv1.GetSchemaRequest) ([]*tabletv1.TableSchema, error) {
+		req.Database = &dbName
 		resp, err := c.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(req))
 		if err != nil {
 			return nil, err

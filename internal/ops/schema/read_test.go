@@ -48,7 +48,7 @@ func TestDescribeFiftyThousandTables(t *testing.T) {
 	for i := range 50_001 {
 		agent.tables = append(agent.tables, fmt.Sprint("t", i))
 	}
-	got, err := Client{Agents: agent}.Describe(t.Context(), Primary{}, nil)
+	got, err := Client{Agents: agent}.Describe(t.Context(), Primary{}, "shop", nil)
 	isDescribed := func(table *tabletv1.TableSchema, name string) bool {
 		return table.GetCreateStatement() == "CREATE TABLE "+name
 	}

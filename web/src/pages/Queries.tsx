@@ -12,7 +12,7 @@ import { useDebouncedValue, useInputState } from "@mantine/hooks";
 import { Activity, ArrowDown, SearchX, Snail, Workflow } from "lucide-react";
 import { useState } from "react";
 import { useRead } from "../api";
-import { useClusterMap } from "../cluster";
+import { useDatabaseNames } from "../cluster";
 import { capitalize, compact, count, dateTime, duration, plural, seconds, span } from "../format";
 import { href, useParam, withParams } from "../route";
 import {
@@ -92,7 +92,7 @@ function Digests() {
   const [planType, setPlanType] = useParam("plan");
   const [order, setOrder] = useParam("order", "time");
   const [search] = useDebouncedValue(filter, 200);
-  const keyspaces = useClusterMap().data?.keyspaces.map((k) => k.name) ?? [];
+  const databases = useDatabaseNames();
   const request = { search, keyspace, planType, order: orders.get(order), limit: 100, history: true };
   const list = useRead(listDigests, request, { every: 5000, keep: true });
   const sortable = (label: string, key: string) => (
@@ -105,8 +105,8 @@ function Digests() {
       <div className="row">
         <Filter label="Search statements" value={filter} set={setFilter} />
         <NativeSelect
-          aria-label="Keyspace"
-          data={[{ value: "", label: "All keyspaces" }, ...keyspaces]}
+          aria-label="Database"
+          data={[{ value: "", label: "All databases" }, ...databases]}
           value={keyspace}
           onChange={(e) => setKeyspace(e.currentTarget.value)}
         />
@@ -357,13 +357,13 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
         </Card>
       )}
       {others.length > 0 && (
-        <Card title="The same statement from other users or keyspaces" flush>
+        <Card title="The same statement from other users or databases" flush>
           <Table
             rows={others}
             link={digestLink}
             columns={[
               { title: "User", cell: (o) => o.user },
-              { title: "Keyspace", kind: "wide", cell: (o) => o.keyspace },
+              { title: "Database", kind: "wide", cell: (o) => o.keyspace },
               { title: "Calls", kind: "number", cell: (o) => count(o.calls) },
               { title: "p99", kind: "number", cell: (o) => show(duration(o.p99)) },
             ]}
@@ -410,9 +410,9 @@ function Plan({ plan }: { plan: QueryPlan }) {
 
 // The statement is not kept in the address, because its literals may be sensitive.
 function Explain() {
-  const keyspaces = useClusterMap().data?.keyspaces.map((k) => k.name) ?? [];
+  const databases = useDatabaseNames();
   const [chosen, setKeyspace] = useParam("keyspace");
-  const keyspace = chosen || keyspaces[0];
+  const keyspace = chosen || databases[0];
   const [text, setText] = useInputState("");
   const [sql, setSql] = useState("");
   const plan = useRead(explainQuery, { sql, keyspace }, { every: false, enabled: !!sql });
@@ -431,8 +431,8 @@ function Explain() {
           />
           <div className="row">
             <NativeSelect
-              aria-label="Default keyspace"
-              data={keyspaces}
+              aria-label="Default database"
+              data={databases}
               value={keyspace}
               onChange={(e) => setKeyspace(e.currentTarget.value)}
             />

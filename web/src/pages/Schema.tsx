@@ -1,5 +1,5 @@
-import { ConsoleService } from "@api/control/v1/console_pb";
 import { type ApplySchemaResponse, type GetVSchemaResponse, KeyspaceService } from "@api/control/v1/control_pb";
+import { DatabaseService } from "@api/control/v1/database_pb";
 import type { TableSchema } from "@api/tablet/v1/tablet_pb";
 import { Code } from "@connectrpc/connect";
 import { NativeSelect, Textarea } from "@mantine/core";
@@ -7,8 +7,8 @@ import { useInputState } from "@mantine/hooks";
 import { diffLines } from "diff";
 import { FileJson, Pencil, SearchX, Table2 } from "lucide-react";
 import { useState } from "react";
-import { call, codeOf, useRead } from "../api";
-import { useClusterMap } from "../cluster";
+import { call, codeOf, known, useRead } from "../api";
+import { useClusterMap, useDatabaseNames } from "../cluster";
 import { bytes, compact, includes, plural } from "../format";
 import { go, href, useParam } from "../route";
 import { Action, Confirm, showWarnings } from "../ui/Action";
@@ -38,10 +38,10 @@ function parse(json: string | undefined): VSchema | undefined {
 
 const indent = (json: string) => JSON.stringify(parse(json), null, 2) + "\n";
 
-/** The path is KEYSPACE, KEYSPACE/vschema, KEYSPACE/migrations or KEYSPACE/tables/TABLE. */
+/** The path is DATABASE, DATABASE/vschema, DATABASE/migrations or DATABASE/tables/TABLE. */
 export function Schema({ path }: { path: string[] }) {
   const map = useClusterMap();
-  const keyspaces = map.data?.keyspaces.map((k) => k.name) ?? [];
+  const keyspaces = useDatabaseNames();
   const keyspace = path[0] ?? keyspaces[0];
   if (keyspace) return <Keyspace keyspace={keyspace} keyspaces={keyspaces} view={path[1]} table={path[2]} />;
   return (
@@ -74,7 +74,7 @@ function Keyspace({
       status={
         <NativeSelect
           size="xs"
-          aria-label="Keyspace"
+          aria-label="Database"
           data={keyspaces}
           value={keyspace}
           onChange={(e) => go(href("schema", e.currentTarget.value, ...(view ? [view] : [])))}
@@ -112,8 +112,8 @@ function Keyspace({
         <Tables keyspace={keyspace} vschema={vschema} />
       ) : missing ? (
         <Card>
-          <Empty icon={FileJson} title="This keyspace has no vschema">
-            An unsharded keyspace needs none.
+          <Empty icon={FileJson} title="This database has no vschema">
+            A table without an entry is unsharded.
           </Empty>
         </Card>
       ) : (
@@ -124,11 +124,11 @@ function Keyspace({
 }
 
 function Placement({ vschema, table }: { vschema?: VSchema; table: string }) {
-  return show(vschema, ({ sharded, tables, vindexes }) => {
+  return show(vschema, ({ tables, vindexes }) => {
     const t = tables?.[table];
     const primary = t?.column_vindexes?.[0];
     if (t?.type) return <Tag>{t.type}</Tag>;
-    if (!primary) return sharded ? <Tag tone="warn">not in the vschema</Tag> : <Tag>unsharded</Tag>;
+    if (!primary) return <Tag>unsharded</Tag>;
     return (
       <Tag tone="info">
         {vindexes?.[primary.name ?? ""]?.type}({vindexColumns(primary).join(", ")})
@@ -140,7 +140,7 @@ function Placement({ vschema, table }: { vschema?: VSchema; table: string }) {
 function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) {
   const schema = useRead(getSchema, { keyspace }, { every: 60_000 });
   const sizes = new Map(
-    useRead(ConsoleService.method.getSizes, { keyspace }, { every: 15_000 }).data?.tables.map((t) => [t.name, t]),
+    useRead(DatabaseService.method.getDatabase, { name: keyspace }, { every: 30_000 }).data?.tables.map((t) => [t.name, t]),
   );
   const [filter, setFilter] = useParam("filter");
   return (
@@ -159,7 +159,7 @@ function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) 
             <Table
               rows={tables.filter((t) => includes([t, ...t.columns].map((x) => x.name).join(" "), filter))}
               link={(t) => href("schema", keyspace, "tables", t.name)}
-              empty={tables.length ? undefined : <Empty icon={Table2} title="This keyspace has no tables" />}
+              empty={tables.length ? undefined : <Empty icon={Table2} title="This database has no tables" />}
               columns={[
                 { title: "Table", cell: (t) => <b>{t.name}</b> },
                 { title: "Placement", cell: (t) => <Placement vschema={vschema} table={t.name} /> },
@@ -168,8 +168,8 @@ function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) 
                   kind: "wide",
                   cell: (t) => <span className="clamp one dim">{t.columns.map((c) => c.name).join(", ")}</span>,
                 },
-                { title: "Rows", kind: "number", cell: (t) => show(sizes.get(t.name)?.rows, compact) },
-                { title: "Size", kind: "number", cell: (t) => show(sizes.get(t.name)?.bytes, bytes) },
+                { title: "Rows", kind: "number", cell: (t) => show(known(sizes.get(t.name), "rows"), compact) },
+                { title: "Size", kind: "number", cell: (t) => show(known(sizes.get(t.name), "bytes"), bytes) },
               ]}
             />
           )}

@@ -163,6 +163,8 @@ export function WorkflowActions({
   }
   const busy = w.state !== State.IDLE && `The operation “${w.operation?.name}” has not finished`;
   const switched = w.stage === "switched";
+  // A database has one home for all traffic, and the other shard keeps no copy.
+  const whole = w.kind === "movedatabase";
   const stopped = busy
     ? [State.PAUSED, State.WAITING].includes(w.state)
     : movement?.state === MovementState.STOPPED || w.condition?.critical;
@@ -189,10 +191,10 @@ export function WorkflowActions({
             unavailable={busy}
             look={switched ? undefined : "primary"}
           >
-            <Switch id={id} />
+            <Switch id={id} whole={whole} />
           </Action>
           <Action label="Reverse traffic" icon={Undo2} method={m.reverseTraffic} unavailable={busy}>
-            <Switch id={id} reverse />
+            <Switch id={id} whole={whole} reverse />
           </Action>
           <Action
             label="Complete"
@@ -202,7 +204,7 @@ export function WorkflowActions({
             unavailable={busy || (!switched && "Switch traffic first")}
             look={switched ? "primary" : undefined}
           >
-            <Complete id={id} />
+            <Complete id={id} whole={whole} />
           </Action>
         </>
       )}
@@ -214,13 +216,13 @@ export function WorkflowActions({
         unavailable={switched && "Reverse traffic first"}
         look="danger"
       >
-        <Cancel id={id} />
+        <Cancel id={id} whole={whole} />
       </Action>
     </>
   );
 }
 
-function Switch({ id, reverse }: { id: string; reverse?: boolean }) {
+function Switch({ id, reverse, whole }: { id: string; reverse?: boolean; whole: boolean }) {
   const [readsOnly, setReadsOnly] = useInputState(false);
   // The two calls have the same fields.
   const method = reverse ? (m.reverseTraffic as unknown as typeof m.switchTraffic) : m.switchTraffic;
@@ -231,17 +233,17 @@ function Switch({ id, reverse }: { id: string; reverse?: boolean }) {
       plan={dryRun(method)}
       verb={reverse ? "Reverse traffic" : "Switch traffic"}
     >
-      <Checkbox
+      {!whole && (<Checkbox
         label="Replica reads only"
         description="Writes and reads from primaries stay where they are."
         checked={readsOnly}
         onChange={setReadsOnly}
-      />
+      />)}
     </Confirm>
   );
 }
 
-function Complete({ id }: { id: string }) {
+function Complete({ id, whole }: { id: string; whole: boolean }) {
   const [keepData, setKeepData] = useInputState(false);
   const warning =
     "Traffic cannot be reversed afterward." + (keepData ? "" : " The moved tables are dropped from the old shards.");
@@ -253,17 +255,17 @@ function Complete({ id }: { id: string }) {
       verb="Complete workflow"
       danger={{ name: id, warning }}
     >
-      <Checkbox
+      {!whole && (<Checkbox
         label="Keep data"
         description="The old shards keep their tables."
         checked={keepData}
         onChange={setKeepData}
-      />
+      />)}
     </Confirm>
   );
 }
 
-function Cancel({ id }: { id: string }) {
+function Cancel({ id, whole }: { id: string; whole: boolean }) {
   const [keepData, setKeepData] = useInputState(false);
   const warning = keepData
     ? "The copies on the targets are no longer updated."
@@ -276,12 +278,12 @@ function Cancel({ id }: { id: string }) {
       verb="Cancel workflow"
       danger={{ name: id, warning }}
     >
-      <Checkbox
+      {!whole && (<Checkbox
         label="Keep data"
         description="The targets keep the tables that were copied."
         checked={keepData}
         onChange={setKeepData}
-      />
+      />)}
     </Confirm>
   );
 }
