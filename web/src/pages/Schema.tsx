@@ -140,7 +140,10 @@ function Placement({ vschema, table }: { vschema?: VSchema; table: string }) {
 function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) {
   const schema = useRead(getSchema, { keyspace }, { every: 60_000 });
   const sizes = new Map(
-    useRead(DatabaseService.method.getDatabase, { name: keyspace }, { every: 30_000 }).data?.tables.map((t) => [t.name, t]),
+    useRead(DatabaseService.method.getDatabase, { name: keyspace }, { every: 30_000 }).data?.tables.map((t) => [
+      t.name,
+      t,
+    ]),
   );
   const [filter, setFilter] = useParam("filter");
   return (

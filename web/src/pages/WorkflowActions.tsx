@@ -233,12 +233,14 @@ function Switch({ id, reverse, whole }: { id: string; reverse?: boolean; whole: 
       plan={dryRun(method)}
       verb={reverse ? "Reverse traffic" : "Switch traffic"}
     >
-      {!whole && (<Checkbox
-        label="Replica reads only"
-        description="Writes and reads from primaries stay where they are."
-        checked={readsOnly}
-        onChange={setReadsOnly}
-      />)}
+      {!whole && (
+        <Checkbox
+          label="Replica reads only"
+          description="Writes and reads from primaries stay where they are."
+          checked={readsOnly}
+          onChange={setReadsOnly}
+        />
+      )}
     </Confirm>
   );
 }
@@ -255,12 +257,14 @@ function Complete({ id, whole }: { id: string; whole: boolean }) {
       verb="Complete workflow"
       danger={{ name: id, warning }}
     >
-      {!whole && (<Checkbox
-        label="Keep data"
-        description="The old shards keep their tables."
-        checked={keepData}
-        onChange={setKeepData}
-      />)}
+      {!whole && (
+        <Checkbox
+          label="Keep data"
+          description="The old shards keep their tables."
+          checked={keepData}
+          onChange={setKeepData}
+        />
+      )}
     </Confirm>
   );
 }
@@ -278,12 +282,14 @@ function Cancel({ id, whole }: { id: string; whole: boolean }) {
       verb="Cancel workflow"
       danger={{ name: id, warning }}
     >
-      {!whole && (<Checkbox
-        label="Keep data"
-        description="The targets keep the tables that were copied."
-        checked={keepData}
-        onChange={setKeepData}
-      />)}
+      {!whole && (
+        <Checkbox
+          label="Keep data"
+          description="The targets keep the tables that were copied."
+          checked={keepData}
+          onChange={setKeepData}
+        />
+      )}
     </Confirm>
   );
 }
