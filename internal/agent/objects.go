@@ -44,6 +44,19 @@ func (s *service) ReadObjects(
 	return connect.NewResponse(resp), nil
 }
 
+// guardedRevision returns the revision that a request must name.
+func (a *Agent) guardedRevision(ctx context.Context, req *tabletv1.ApplyObjectsRequest) (int64, error) {
+	if req.Spreads == nil {
+		_, revision, err := a.topo.Movement(ctx, req.GetWorkflow())
+		return revision, err
+	}
+	d, err := a.topo.Database(ctx, req.GetSpreads())
+	if err != nil {
+		return 0, err
+	}
+	return d.VSchemaRevision, nil
+}
+
 // ApplyObjects creates and drops views, routines, triggers and events for a workflow.
 func (s *service) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
@@ -58,7 +71,7 @@ func (s *service) ApplyObjects(
 	if !a.isWritablePrimary() {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the server is not a writable primary"))
 	}
-	_, revision, err := a.topo.Movement(ctx, req.Msg.GetWorkflow())
+	revision, err := a.guardedRevision(ctx, req.Msg)
 	if err != nil {
 		return nil, toRPCError(err)
 	}

@@ -245,5 +245,8 @@ func describeSchemaChange(c *migrationv1.SchemaChange) string {
 	if c.GetDecided() {
 		state = "was cutting over; check which definition the table has"
 	}
+	if c.GetDecided() && c.GetMove() != nil {
+		state = "had taken effect"
+	}
 	return fmt.Sprintf("migration %s of table %s %s", c.GetWorkflow(), c.GetTable(), state)
 }

@@ -42,7 +42,9 @@ func copiedTables(m *reshardv1.Movement) (names []string) {
 
 // orphansOf returns what a restore removes of a movement. started is Orphan.started.
 func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
-	if move.Reshards(m) { // the targets of a reshard do not serve, so they are not restored
+	// The targets of a reshard do not serve, so they are not restored. A restore drops all shadow
+	// tables.
+	if move.Reshards(m) || move.KindOf(m) == move.KindPlacement {
 		return nil
 	}
 	if hasEnded(m) {
@@ -112,7 +114,8 @@ func removes(orphans []*backupv1.Orphan, database, name string) bool {
 
 // describeMovement returns the notes about a movement for a restore of some keyspaces.
 func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string) {
-	if len(m.GetSources()) == 0 || len(m.GetTargets()) == 0 {
+	isMigration := move.KindOf(m) == move.KindPlacement // it has its own note
+	if len(m.GetSources()) == 0 || len(m.GetTargets()) == 0 || isMigration {
 		return nil
 	}
 	id := m.GetWorkflow()
@@ -191,7 +194,8 @@ func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 			writeOnly = append(writeOnly, name)
 		}
 	}
-	if len(tables)+len(writeOnly) == 0 && !isChanging(text) {
+	mayMove := strings.Contains(text, `"moving"`) || strings.Contains(text, `"spreading"`)
+	if len(tables)+len(writeOnly) == 0 && !isChanging(text) && !mayMove {
 		return text, nil
 	}
 	doc, err := vschema.Parse(text)
@@ -200,6 +204,9 @@ func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 	}
 	before := doc.Encode()
 	doc.Changing = nil // the workflow that would make these tables available again is not restored
+	// No workflow would remove these, and a restore never ends within a switch.
+	doc.Moving = nil
+	doc.Spreading = ""
 	maps.DeleteFunc(doc.Tables, func(name string, _ vschema.TableDoc) bool { return slices.Contains(tables, name) })
 	used := map[string]bool{}
 	for _, t := range doc.Tables {

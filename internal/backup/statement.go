@@ -72,7 +72,7 @@ func readStatement(text string) (s statement, ok bool) {
 	}
 	submitted, rest, isSwap := cutComment(text, move.SwapComment)
 	id, rest, _ := cutComment(rest, move.ChangeComment)
-	if rest != "" { // otherwise the ID may be incomplete
+	if rest != "" && id != move.KeysChangeID { // without a rest, the ID may be incomplete
 		s.change = id
 	}
 	if isSwap {

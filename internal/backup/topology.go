@@ -1,11 +1,13 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
 	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -42,6 +45,8 @@ type Topology struct {
 	Movements []*reshardv1.Movement
 	// SchemaChanges holds the online schema changes. A restore keeps only the serving tables.
 	SchemaChanges []*migrationv1.SchemaChange
+	// LastPlacement is the value of topo.LastPlacementKey.
+	LastPlacement string
 	// ClusterVersion is not among Global, because a restore must check it.
 	ClusterVersion fact.Fact[upgrade.Version]
 	// Global holds the records that belong to no keyspace, such as users and routing rules.
@@ -104,6 +109,9 @@ func decodeTopology(records []archive.Record) (*Topology, error) {
 			} else if Archived(r.Key) {
 				t.Global = append(t.Global, r)
 			}
+			if r.Key == topo.LastPlacementKey {
+				t.LastPlacement = string(r.Value)
+			}
 		}
 		if err != nil {
 			return nil, fmt.Errorf("decode the record %s: %w", r.Key, err)
@@ -125,6 +133,18 @@ func (t *Topology) vschemaOf(database string) string {
 		return d.VSchema
 	}
 	return ""
+}
+
+// isSwitching reports whether a table had its new placement in the vschema, while a shard may have
+// had its old rows.
+func (t *Topology) isSwitching() bool {
+	return slices.ContainsFunc(t.SchemaChanges, func(c *migrationv1.SchemaChange) bool {
+		if c.GetMove() == nil || !c.GetDecided() {
+			return false
+		}
+		doc, err := vschema.Parse(t.vschemaOf(cmp.Or(c.GetDatabaseName(), c.GetKeyspace())))
+		return err != nil || doc.Moving[c.GetTable()].Switching
+	})
 }
 
 // SnapshotRef is what a snapshot's key says about it.
@@ -188,6 +208,9 @@ func NewSnapshot(export *archive.Archive) (SnapshotRef, *backupv1.Snapshot, erro
 		if d := t.Databases[move.SourceDatabase(m)]; d != nil {
 			fmt.Fprintf(layout, "%q%q%q", m.GetWorkflow(), d.Home(), d.VSchema)
 		}
+	}
+	if t.LastPlacement != "" { // the hash of other clusters must not change with the release
+		fmt.Fprintf(layout, "%q%t", t.LastPlacement, t.isSwitching())
 	}
 	data, err := kept.Encode()
 	return SnapshotRef{
@@ -301,10 +324,15 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 		out[len(out)-1].snapshots = append(out[len(out)-1].snapshots, s)
 	}
 	until := make([]int64, len(out))
+	placements := make([]string, len(out))
+	switching := make([]bool, len(out))
 	if err := forEach(ctx, len(out), func(ctx context.Context, i int) error {
 		t, previousUntil, err := a.readSnapshot(ctx, out[i].snapshots[0].Name())
 		if err == nil {
-			out[i].serving, until[i] = t.Serving, previousUntil
+			out[i].serving = t.Serving
+			until[i] = previousUntil
+			placements[i] = t.LastPlacement
+			switching[i] = t.isSwitching()
 		}
 		if e, ok := errcode.Of(err); ok && e.Code() == errcode.BackupDamaged && i < len(out)-1 {
 			return nil // only this period is lost
@@ -316,6 +344,8 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 	for i := 1; i < len(out); i++ {
 		previous := &out[i-1]
 		previous.To = out[i].From
+		// A small table can move between two snapshots, neither of which shows a workflow.
+		out[i].afterCutover = out[i].afterCutover || placements[i] != placements[i-1]
 		if out[i].afterCutover {
 			previous.To = max(until[i], previous.snapshots[len(previous.snapshots)-1].Time) - cutoverMargin
 			out[i].From += cutoverMargin
@@ -323,8 +353,15 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 	}
 	if last := snapshots[len(snapshots)-1]; last.Moving {
 		confirmed, err := a.Confirmed(ctx)
+		if err != nil {
+			return nil, err
+		}
 		out[len(out)-1].To = max(confirmed, last.Time) - cutoverMargin
-		return out, err
+	}
+	for i := range out {
+		if switching[i] { // no time in it has rows that match the vschema
+			out[i].To = min(out[i].To, out[i].From-1)
+		}
 	}
 	return out, nil
 }

@@ -185,7 +185,8 @@ func (s *Server) Handler() http.Handler {
 // Migrations returns the handler for MigrationService. The owner of the Server calls its Run.
 func (s *Server) Migrations() *onlineddl.Service {
 	return &onlineddl.Service{
-		Deps: onlineddl.Deps{Deps: s.movementDeps()}, Workflows: s.Workflows, Steps: apiSteps, Log: s.Log,
+		Deps: onlineddl.Deps{Deps: s.movementDeps(), Schemas: s.schemas()}, Workflows: s.Workflows, Steps: apiSteps,
+		Log: s.Log,
 	}
 }
 

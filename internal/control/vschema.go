@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -83,7 +84,22 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))
 	}
-	if !m.GetForce() {
+	// The other shards need the database's definitions first, also with --force.
+	spreads, err := s.needsSpreading(ctx, m.GetKeyspace(), doc)
+	if err != nil {
+		return nil, err
+	}
+	if spreads && m.GetDryRun() {
+		warnings = append(warnings, "the database will first be created on the other shards; its rows are checked then")
+	} else if spreads {
+		if err := s.Migrations().Spread(ctx, m.GetKeyspace(), "vschema apply"); err != nil {
+			return nil, err
+		}
+		again := proto.CloneOf(m)
+		again.Revision = nil // the workflow has written the vschema
+		return s.ApplyVSchema(ctx, connect.NewRequest(again))
+	}
+	if !m.GetForce() && !spreads {
 		unchecked, err := s.schemas().CheckPlacement(ctx, m.GetKeyspace(), before, after)
 		if err != nil {
 			return nil, err
@@ -105,6 +121,17 @@ func (s keyspaceService) ApplyVSchema(
 	return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
 		Json: &text, Revision: &rev, Warnings: append(doc.Warnings, warnings...),
 	}), nil
+}
+
+// needsSpreading reports whether a vschema needs a database on shards that do not have it.
+func (s keyspaceService) needsSpreading(ctx context.Context, database string, doc *vschema.Document) (bool, error) {
+	d, err := s.Topo.ResolveDatabase(ctx, database)
+	if err != nil || !doc.Sharded {
+		return false, err
+	}
+	shards, err := s.Topo.Shards(ctx, d.Keyspace)
+	lacksIt := func(shard *topov1.Shard) bool { return shard.GetServing() && !d.BelongsOn(shard.GetName()) }
+	return slices.ContainsFunc(shards, lacksIt), err
 }
 
 // GetRoutingRules implements the API.

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // workflowTimeout is how long a drop waits for a running workflow to end. DDL starts short ones,
@@ -94,6 +95,12 @@ func findUser(ctx context.Context, t *topo.Topo, database string) (user string, 
 
 // usesDatabase reports whether an open workflow depends on a database.
 func usesDatabase(w *workflowv1.Workflow, database string) bool {
+	// After its cutover, a change of placement has only its claim. See package onlineddl.
+	method, _ := workflow.Facts(w.GetFacts()).Text("method")
+	isOver := w.GetState() == workflowv1.State_STATE_IDLE && w.GetStage() != "ready"
+	if isOver && (method == "move" || method == "none") {
+		return false
+	}
 	altersTable := func(claim string) bool { return strings.HasPrefix(claim, topo.SchemaClaim(database, "")) }
 	if slices.ContainsFunc(w.GetClaims(), altersTable) {
 		return true

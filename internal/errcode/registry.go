@@ -29,6 +29,7 @@ func areas() []area {
 		{1800, "Servers, databases and placement", slices.Concat(
 			serverErrors(),
 			placementErrors(),
+			shardByErrors(),
 			ddlErrors(),
 			databaseErrors(),
 			fenceErrors(),

@@ -105,7 +105,8 @@ func (e *PlacementError) Unwrap() error { return e.Problem }
 // contain strings in the column's own character set.
 func (p *Placement) CheckStreamable() error {
 	for _, at := range p.columns {
-		if c := &p.table.Columns[at]; c.class == classText && !slices.Contains(utf8Charsets, c.Charset) {
+		c := &p.table.Columns[at]
+		if _, decodes := shardkey.DecodeSingleByte(nil, c.Charset); c.needsDecoding() && !decodes {
 			err := p.table.placementError(fmt.Errorf(
 				"sharding column %s uses character set %s, which cannot be decoded from the binlog", c.Name, c.Charset))
 			err.Fix = "convert it to utf8mb4"
@@ -139,7 +140,7 @@ func (p *Projection) expressions() []string {
 	for i, at := range p.columns {
 		c := &p.table.Columns[at]
 		out[i] = value.Ident(c.Name)
-		if c.class == classText && !slices.Contains(utf8Charsets, c.Charset) {
+		if c.needsDecoding() {
 			out[i] = "CONVERT(" + out[i] + " USING utf8mb4)"
 		}
 	}
@@ -181,6 +182,12 @@ func (p *Placement) KeyspaceIDFromEvent(r *event.Row, scratch []byte) (id []byte
 		if texts[i], err = r.AppendText([]byte{}, at); err != nil {
 			return nil, false, err
 		}
+		if c := &p.table.Columns[at]; c.needsDecoding() {
+			if texts[i], ok = shardkey.DecodeSingleByte(texts[i], c.Charset); !ok {
+				return nil, false, p.table.placementError(fmt.Errorf("column %s has a byte that is not in %s", c.Name,
+					c.Charset))
+			}
+		}
 	}
 	return p.keyspaceID(texts, scratch)
 }
@@ -194,6 +201,11 @@ func (p *Placement) SameShardingKey(a, b *event.Row) bool {
 
 // utf8Charsets lists the character sets that are subsets of UTF-8.
 var utf8Charsets = []string{"utf8mb4", "utf8mb3", "utf8", "ascii"}
+
+// needsDecoding reports whether the column holds text that is not in UTF-8, which vindexes expect.
+func (c *Column) needsDecoding() bool {
+	return c.class == classText && !slices.Contains(utf8Charsets, c.Charset)
+}
 
 // KeyspaceID returns the keyspace ID for a result row of ValuesSQL. ok is false if the row maps to
 // no shard. The ID may alias scratch.

@@ -1,6 +1,8 @@
 package move
 
 import (
+	"reflect"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -11,6 +13,9 @@ import (
 // an empty one. Streams keep the placement with which they were created. A table may get its first
 // entry, because that often follows its creation; the workflow then copies it again.
 func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.Database) error {
+	if err := checkMoveMarks(movements, before, after); err != nil {
+		return err
+	}
 	for _, m := range movements {
 		if before == nil || !UsesDatabase(m, before.Name) {
 			continue
@@ -29,6 +34,34 @@ func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.
 					" while a workflow moves it; complete or cancel the workflow first (see `pelorus workflow list`)")
 			}
 		}
+	}
+	return nil
+}
+
+// checkMoveMarks refuses a vschema that has another state of a change of placement than the stored
+// one, as a file from another time would. It may drop the state of a workflow that is gone.
+func checkMoveMarks(movements []*reshardv1.Movement, before, after *vschema.Database) error {
+	if before == nil || after == nil {
+		return nil
+	}
+	old, next := before.Document(), after.Document()
+	for _, m := range movements {
+		if KindOf(m) != KindPlacement || SourceDatabase(m) != before.Name {
+			continue
+		}
+		table := m.GetTables()[0].GetName()
+		sameEntry := reflect.DeepEqual(old.Tables[table], next.Tables[table])
+		if !sameEntry || old.Moving[table] != next.Moving[table] {
+			return errcode.Refused("migration %s is changing the placement of table %s.%s; wait for it, or edit "+
+				"the current vschema and keep all that it says about that table", m.GetWorkflow(), before.Name, table)
+		}
+	}
+	isNew := next.Spreading != "" && next.Spreading != old.Spreading
+	for table, m := range next.Moving {
+		isNew = isNew || m != old.Moving[table]
+	}
+	if isNew {
+		return errcode.Refused(`the vschema is from the time of an earlier migration; remove "moving" and "spreading"`)
 	}
 	return nil
 }

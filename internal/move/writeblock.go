@@ -34,6 +34,11 @@ const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
 // ChangeComment holds the ID of the change.
 const SwapComment, ChangeComment = "/* pelorus:alter ", "/* pelorus:change "
 
+// KeysChangeID takes the place of the ID in a statement that converts a foreign key between the
+// servers and the gateways. Change feeds omit it, since clients still see the key. For all other
+// readers it is ordinary DDL.
+const KeysChangeID = "keys"
+
 // RelatedComment takes the place of ChangeComment in the statements on the children of the changed
 // table. Together they leave a child's definition as it was, so readers of the binlog ignore them.
 const RelatedComment = "/* pelorus:related "

@@ -149,6 +149,12 @@ func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, r
 			return c.Remove(ctx)
 		}
 	}
+	if isMove, moveErr := c.IsBlockedForMove(ctx); isMove || record.GetMove() != nil || moveErr != nil {
+		if err := cmp.Or(err, moveErr); err != nil {
+			return err // the table must stay blocked if the cutover was decided
+		}
+		return m.recoverMove(ctx, c, record)
+	}
 	// Without etcd, a missing record proves nothing, so the helper tables stay.
 	if record == nil {
 		return errors.Join(err, c.Unblock(ctx))
@@ -160,6 +166,21 @@ func (m *Streamer) recoverSchemaChange(ctx context.Context, c *shadow.Cutover, r
 	}
 	m.cfg.Log.Info("cutover_recovered", "workflow", record.GetWorkflow(), "swapped", err == nil && record.GetDecided())
 	return errors.Join(err, c.Unblock(ctx))
+}
+
+// recoverMove unblocks a table whose change of placement has not been decided. After the decision,
+// only a control node can go on: no shard may swap before all gateways have the new vschema.
+func (m *Streamer) recoverMove(ctx context.Context, c *shadow.Cutover, record *migrationv1.SchemaChange) error {
+	limited, cancel := m.cfg.Topo.WithTimeout(ctx, recoveryStepTimeout, 3)
+	defer cancel()
+	// A control node that is only paused would otherwise decide without this shard's next writes.
+	decided, err := m.cfg.Topo.PreventCutover(limited, record.GetWorkflow())
+	if decided || err != nil {
+		return err
+	}
+	c.SchemaChange = record
+	m.cfg.Log.Info("cutover_recovered", "workflow", record.GetWorkflow(), "swapped", false)
+	return c.Unblock(ctx)
 }
 
 func finishSwap(ctx context.Context, c *shadow.Cutover) error {

@@ -36,7 +36,8 @@ type Migration struct {
 	// state is preparing, copying, verifying, ready, cutting_over, switched, reverting, reverted,
 	// paused, cleaning_up, complete, failed or cancelled.
 	State *string `protobuf:"bytes,4,opt,name=state" json:"state,omitempty"`
-	// method is "instant", "copy" or "blocking copy". It is absent until the servers have been checked.
+	// method is "instant", "copy" or "blocking copy". For SHARD BY it is "move", or "none" if the table
+	// has the placement already. It is absent until the servers have been checked.
 	Method *string `protobuf:"bytes,5,opt,name=method" json:"method,omitempty"`
 	// detail says why the migration has failed or what it waits for.
 	Detail    *string                `protobuf:"bytes,6,opt,name=detail" json:"detail,omitempty"`

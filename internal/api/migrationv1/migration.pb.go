@@ -319,7 +319,10 @@ type SchemaChange struct {
 	// numbering is absent unless several shards generate values for a new AUTO_INCREMENT column.
 	Numbering *Numbering `protobuf:"varint,26,opt,name=numbering,enum=pelorus.migration.v1.Numbering" json:"numbering,omitempty"`
 	// database_name is the name that clients use. It is absent for the first database of the keyspace.
-	DatabaseName  *string `protobuf:"bytes,27,opt,name=database_name,json=databaseName" json:"database_name,omitempty"`
+	DatabaseName *string `protobuf:"bytes,27,opt,name=database_name,json=databaseName" json:"database_name,omitempty"`
+	// move is present if the change gives the table another placement. A movement with the same
+	// workflow then fills the shadow tables. generation stays 0, and decided stays true.
+	Move          *Move `protobuf:"bytes,28,opt,name=move" json:"move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -543,6 +546,68 @@ func (x *SchemaChange) GetDatabaseName() string {
 	return ""
 }
 
+func (x *SchemaChange) GetMove() *Move {
+	if x != nil {
+		return x.Move
+	}
+	return nil
+}
+
+// Move is the part of a SchemaChange that only a change of placement has.
+type Move struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest identifies the table's definition on the first source, without its constraints.
+	Digest *string `protobuf:"bytes,1,opt,name=digest" json:"digest,omitempty"`
+	// streaming is true once the movement has streams. An empty table needs none.
+	Streaming     *bool `protobuf:"varint,2,opt,name=streaming" json:"streaming,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Move) Reset() {
+	*x = Move{}
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Move) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Move) ProtoMessage() {}
+
+func (x *Move) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Move.ProtoReflect.Descriptor instead.
+func (*Move) Descriptor() ([]byte, []int) {
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Move) GetDigest() string {
+	if x != nil && x.Digest != nil {
+		return *x.Digest
+	}
+	return ""
+}
+
+func (x *Move) GetStreaming() bool {
+	if x != nil && x.Streaming != nil {
+		return *x.Streaming
+	}
+	return false
+}
+
 // ColumnPair holds the names of one column before and after the change.
 type ColumnPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -554,7 +619,7 @@ type ColumnPair struct {
 
 func (x *ColumnPair) Reset() {
 	*x = ColumnPair{}
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +631,7 @@ func (x *ColumnPair) String() string {
 func (*ColumnPair) ProtoMessage() {}
 
 func (x *ColumnPair) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +644,7 @@ func (x *ColumnPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnPair.ProtoReflect.Descriptor instead.
 func (*ColumnPair) Descriptor() ([]byte, []int) {
-	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ColumnPair) GetOldName() string {
@@ -619,7 +684,7 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x82\a\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xb2\a\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -651,7 +716,11 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x17skip_foreign_key_checks\x18\x18 \x01(\bR\x14skipForeignKeyChecks\x12\x1a\n" +
 	"\bblocking\x18\x19 \x01(\bR\bblocking\x12=\n" +
 	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\x12#\n" +
-	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\"B\n" +
+	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\x12.\n" +
+	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\"<\n" +
+	"\x04Move\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
+	"\tstreaming\x18\x02 \x01(\bR\tstreaming\"B\n" +
 	"\n" +
 	"ColumnPair\x12\x19\n" +
 	"\bold_name\x18\x01 \x01(\tR\aoldName\x12\x19\n" +
@@ -674,24 +743,26 @@ func file_pelorus_migration_v1_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_migration_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_pelorus_migration_v1_migration_proto_goTypes = []any{
 	(Numbering)(0),              // 0: pelorus.migration.v1.Numbering
 	(*Spec)(nil),                // 1: pelorus.migration.v1.Spec
 	(*CutoverArgs)(nil),         // 2: pelorus.migration.v1.CutoverArgs
 	(*SchemaChange)(nil),        // 3: pelorus.migration.v1.SchemaChange
-	(*ColumnPair)(nil),          // 4: pelorus.migration.v1.ColumnPair
-	(*durationpb.Duration)(nil), // 5: google.protobuf.Duration
+	(*Move)(nil),                // 4: pelorus.migration.v1.Move
+	(*ColumnPair)(nil),          // 5: pelorus.migration.v1.ColumnPair
+	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
 }
 var file_pelorus_migration_v1_migration_proto_depIdxs = []int32{
-	5, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
-	4, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
+	6, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
+	5, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
 	0, // 2: pelorus.migration.v1.SchemaChange.numbering:type_name -> pelorus.migration.v1.Numbering
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	4, // 3: pelorus.migration.v1.SchemaChange.move:type_name -> pelorus.migration.v1.Move
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_migration_v1_migration_proto_init() }
@@ -705,7 +776,7 @@ func file_pelorus_migration_v1_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_migration_v1_migration_proto_rawDesc), len(file_pelorus_migration_v1_migration_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

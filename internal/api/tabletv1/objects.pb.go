@@ -306,7 +306,10 @@ type ApplyObjectsRequest struct {
 	// collation, if present, becomes the default of the database.
 	Collation *string `protobuf:"bytes,10,opt,name=collation" json:"collation,omitempty"`
 	// drop_database first drops the database. An agent refuses that on a serving shard.
-	DropDatabase  *bool `protobuf:"varint,11,opt,name=drop_database,json=dropDatabase" json:"drop_database,omitempty"`
+	DropDatabase *bool `protobuf:"varint,11,opt,name=drop_database,json=dropDatabase" json:"drop_database,omitempty"`
+	// spreads names the compact database whose objects are being copied to this shard. The request then
+	// fails with ABORTED unless the database's vschema has revision, and needs no movement.
+	Spreads       *string `protobuf:"bytes,20,opt,name=spreads" json:"spreads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -418,6 +421,13 @@ func (x *ApplyObjectsRequest) GetDropDatabase() bool {
 	return false
 }
 
+func (x *ApplyObjectsRequest) GetSpreads() string {
+	if x != nil && x.Spreads != nil {
+		return *x.Spreads
+	}
+	return ""
+}
+
 type ApplyObjectsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -479,7 +489,7 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\aobjects\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\aobjects\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x1c\n" +
 	"\tdatabases\x18\x03 \x03(\tR\tdatabases\x12-\n" +
-	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\xee\x03\n" +
+	"\x12protected_definers\x18\x04 \x03(\tR\x11protectedDefiners\"\x88\x04\n" +
 	"\x13ApplyObjectsRequest\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x127\n" +
@@ -492,7 +502,8 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\x0fcreate_database\x18\t \x01(\tR\x0ecreateDatabase\x12\x1c\n" +
 	"\tcollation\x18\n" +
 	" \x01(\tR\tcollation\x12#\n" +
-	"\rdrop_database\x18\v \x01(\bR\fdropDatabase\"\x16\n" +
+	"\rdrop_database\x18\v \x01(\bR\fdropDatabase\x12\x18\n" +
+	"\aspreads\x18\x14 \x01(\tR\aspreads\"\x16\n" +
 	"\x14ApplyObjectsResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (

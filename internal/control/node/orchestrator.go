@@ -150,7 +150,7 @@ func workflowKinds(
 		onlineddl.Kinds(onlineddl.Deps{
 			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckMigration,
 			EditVSchemas: schemas.MigrationVSchemas, ResetCounters: schemas.ResetCounters,
-			DropIndexes: schemas.DropIndexesForCutover,
+			DropIndexes: schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		indexes.Kinds(indexDeps),

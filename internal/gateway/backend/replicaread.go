@@ -47,13 +47,18 @@ func (b *Backend) settleWrites() {
 	}
 }
 
-// replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
-// not split.
-func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool) {
+// MaySplit reports whether the session and p allow read/write splitting.
+func (b *Backend) MaySplit(p *plan.Plan) bool {
 	wanted := b.ReplicaReads.Mode != replicaread.Off || b.ReplicaReads.ByRule
 	// A target such as ks@primary, or a transaction, has already determined the servers.
 	mayChoose := b.Route.Scope.Type == "" && !b.Tx.Active()
-	if !wanted || !mayChoose || !p.ReplicaSafe {
+	return wanted && mayChoose && p.ReplicaSafe
+}
+
+// replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
+// not split.
+func (b *Backend) replicaRequest(p *plan.Plan) (req replicaread.Request, ok bool) {
+	if !b.MaySplit(p) || b.Route.AvoidsReplicas {
 		return req, false
 	}
 	req = replicaread.Request{MaxLag: b.ReplicaReads.MaxLag, Seed: b.Route.ReplicaSeed}

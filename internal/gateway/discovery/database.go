@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -40,6 +41,8 @@ type Database struct {
 	Record *topov1.Database
 
 	onlyAtHome bool // it is compact, and not a first database
+	// moving is vschema.Document.Moving.
+	moving map[string]vschema.MoveDoc
 }
 
 // maxScannedShards is the number of shards up to which a search by name compares all names.
@@ -217,10 +220,18 @@ func (db *Database) Replaced(sh *Shard) bool {
 func (db *Database) IsReadView() bool { return db.Keyspace.tabletType != "" }
 
 // sameRouting reports whether db and other, from another snapshot, are the same database with the
-// same home and routing rules.
+// same home and routing rules, and no table has switched its placement since other.
 func (db *Database) sameRouting(other *Database) bool {
 	sameRules := db.Keyspace.rulesVersion == other.Keyspace.rulesVersion
-	return db.Is(other) && sameRules && bytes.Equal(db.Home(), other.Home())
+	if !db.Is(other) || !sameRules {
+		return false
+	}
+	for table, m := range db.moving {
+		if m.Unreplicated != "" && m.Unreplicated != other.moving[table].Unreplicated {
+			return false
+		}
+	}
+	return bytes.Equal(db.Home(), other.Home())
 }
 
 // MissingShard returns the error for a shard name for which Shard returns nil.

@@ -49,6 +49,7 @@ func (w *Watcher) populate(snap *Snapshot, tabletType string, shards map[string]
 	for name, in := range inputs {
 		stored := w.views[in.Keyspace].Databases[name]
 		snap.Databases[name] = snap.Keyspaces[in.Keyspace].addDatabase(stored, snap.VSchema.Database(name).Sharded)
+		snap.Databases[name].moving = snap.VSchema.Database(name).Document().Moving
 	}
 }
 

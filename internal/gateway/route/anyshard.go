@@ -190,7 +190,7 @@ func (r *Router) substituteIn(snap *discovery.Snapshot, h *BufferState, sh *disc
 		return nil
 	}
 	ep := next.Primary
-	if !r.Scope.Primary() {
+	if !r.Scope.Primary() && !r.AvoidsReplicas {
 		ep = r.replica(next)
 	}
 	if ep != nil {

@@ -102,6 +102,9 @@ type Router struct {
 	Scope       *Scope
 	Limiter     *BufferLimiter // limits buffered statements
 	Bytes       int            // the length of the running statement
+	// AvoidsReplicas sends the running statement to primaries, whatever the session asks for. A
+	// replica may not have the rows where the vschema says.
+	AvoidsReplicas bool
 	// Visible reports whether the user may see a database. If it is nil, all databases are visible.
 	Visible func(database string) bool
 	// FreshReplica returns a server of the session's tablet type that is known to respond and to
@@ -259,7 +262,7 @@ func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 
 // Endpoint chooses the server of a shard for the session's tablet type.
 func (r *Router) Endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
-	if r.Scope.Primary() {
+	if r.Scope.Primary() || r.AvoidsReplicas && !write {
 		if sh.Primary != nil {
 			return sh.Primary, nil
 		}

@@ -291,6 +291,12 @@ func (s *Session) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire
 		}
 		s.stmt.conditions = append(s.stmt.conditions, r.Warnings...)
 	}
+	// Its next table will be sharded.
+	if db := snap.VSchema.Database(name); x.Sharding == "AUTO" && db != nil && !db.Sharded {
+		if err := s.spreadDatabase(name); err != nil {
+			return wire.OK{}, err
+		}
+	}
 	result, err := client.SetSharding(s.back.WaitContext(), name, shardingOf(x))
 	if err == nil {
 		s.noteResult(result)

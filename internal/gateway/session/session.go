@@ -67,6 +67,7 @@ type Shared struct {
 	Targets   *discovery.Watcher
 	Schemas   *schematrack.Tracker  // if nil, statements are planned without a catalog
 	Cutovers  *schematrack.Cutovers // may be nil
+	Moves     schematrack.Moves
 	Backend   *backend.Config
 	Plans     *plancache.Cache
 	Scopes    *route.Scopes

@@ -168,6 +168,9 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.awaitDatabaseMove(st); err != nil {
 		return s.fail(err)
 	}
+	if err := s.awaitMoves(st); err != nil {
+		return s.fail(err)
+	}
 
 	// Run.
 	if st.local {
@@ -238,6 +241,7 @@ func (s *Session) admit(st *statement) error {
 	}
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot()}
 	s.back.Route.SetDatabases(nil, nil)
+	s.back.Route.AvoidsReplicas = false
 	st.local, st.explicitID = false, false
 	if st.prepared != nil {
 		return nil // comExecute has applied the rules, and the plan is not in the shared cache

@@ -136,7 +136,11 @@ func (c *Cutover) Swapped(ctx context.Context) (swapped, instant bool, _ error) 
 // which replicas also compute. It blocks the target's writes, so that the table stays blocked after
 // the swap. It returns errcode.NotOnline if other DDL has made the swap impossible.
 func (c *Cutover) Prepare(ctx context.Context) (err error) {
-	if err := c.check(ctx); err != nil {
+	check := c.check
+	if c.Moves() {
+		check = c.checkMove
+	}
+	if err := check(ctx); err != nil {
 		return err
 	}
 	if !c.Forward() {

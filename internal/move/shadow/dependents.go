@@ -29,6 +29,8 @@ type dependents struct {
 	Triggers []trigger    `json:"triggers,omitempty"`
 	// Filled is true if Next has all rows, because they were copied during this write block.
 	Filled bool `json:"filled,omitempty"`
+	// Moves is Change.Moves.
+	Moves bool `json:"moves,omitempty"`
 }
 
 // dependentsID returns the ID of the row in move.StreamTable that holds the dependents.
@@ -69,7 +71,7 @@ func (c *Cutover) pinChildren(ctx context.Context) error {
 // findDependents reads what the next swap must move.
 func (c *Cutover) findDependents(ctx context.Context) (_ *dependents, err error) {
 	serving, _ := c.sides()
-	d := &dependents{Table: c.GetTable(), Previous: c.helper(serving), Next: c.Target()}
+	d := &dependents{Table: c.GetTable(), Previous: c.helper(serving), Next: c.Target(), Moves: c.Moves()}
 	if _, d.Keys, err = c.foreignKeys(); err != nil {
 		return nil, err
 	}

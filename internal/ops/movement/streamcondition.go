@@ -67,6 +67,8 @@ func command(m *reshardv1.Movement, verb string) string {
 	switch {
 	case move.Materializes(m):
 		kind = "materialize"
+	case move.KindOf(m) == move.KindPlacement:
+		kind = "migration"
 	case move.KindOf(m) == move.KindDatabase:
 		kind = "movedatabase"
 	case !move.Reshards(m):

@@ -28,7 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// factMethod is "instant", "copy" or "blocking copy".
+// factMethod is "instant", "copy", "blocking copy", methodMove or methodNone.
 const factMethod = "method"
 
 func (j *job) createSteps() []run.Step {
@@ -459,7 +459,11 @@ func (j *job) removeStep(completes bool) run.Step {
 // remove deletes the record, which stops the streams, and then the helper tables. It leaves a shard
 // that keeps failing to its agent, which drops helper tables that have no record.
 func (j *job) remove(ctx context.Context, w *run.Work) error {
-	const attempts = 4
+	return j.removeWith(ctx, w, func(context.Context, *client.Conn) error { return nil })
+}
+
+// removeWith is like remove, and calls first on each shard before it drops the tables.
+func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Context, *client.Conn) error) error {
 	d, err := j.Topo.ResolveDatabase(ctx, j.spec.GetKeyspace())
 	dropped := errors.Is(err, topo.ErrNotFound) // along with its helper tables
 	if err != nil && !dropped {
@@ -476,9 +480,12 @@ func (j *job) remove(ctx context.Context, w *run.Work) error {
 		server, _, err := j.lock(ctx, c, shard)
 		if err == nil {
 			defer server.Conn.Close()
+			err = first(ctx, server.Conn)
+		}
+		if err == nil {
 			err = server.Remove(ctx)
 		}
-		if err != nil && w.Attempt() >= attempts && ctx.Err() == nil {
+		if err != nil && w.Attempt() >= patientAttempts && ctx.Err() == nil {
 			w.Note(shard, "its agent will drop the helper tables: "+prose.OneLine(err.Error()))
 			return nil
 		}

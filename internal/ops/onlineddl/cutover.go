@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -94,11 +95,13 @@ func (j *job) cutoverSteps(forward bool) []run.Step {
 			NoReturn: "the shards are swapping the tables",
 		},
 		Do: func(ctx context.Context, w *run.Work) error {
-			err := j.cutOver(ctx, w, forward)
-			if err == nil && !w.Dry() {
-				j.buildIndexes(ctx, w)
+			if err := j.cutOver(ctx, w, forward); err != nil || w.Dry() {
+				return err
 			}
-			return err
+			if c, err := j.change(ctx); err == nil {
+				j.buildIndexes(ctx, w, c.ClientDatabase(), c.GetTable(), c.GetShards())
+			}
+			return nil
 		},
 		Done: j.isCutOver,
 	}}
@@ -126,6 +129,10 @@ func (j *job) checkShards(ctx context.Context, c shadow.Change) error {
 	}
 	if !slices.Equal(slices.Sorted(slices.Values(shardNames(d))), slices.Sorted(slices.Values(c.GetShards()))) {
 		return run.Refused("database %s is on other shards than when the migration began", d.Name)
+	}
+	// That workflow may have read the table's definition, and would create it on the other shards.
+	if doc, err := vschema.Parse(d.VSchema); err == nil && doc.Spreading != "" {
+		return errcode.New(errcode.PlacementSwitching, "database "+d.Name, doc.Spreading)
 	}
 	return nil
 }
@@ -230,13 +237,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err := a.planVSchemas(ctx); err != nil {
 		return err
 	}
-	defer func() {
-		for _, s := range a.servers {
-			if s != nil {
-				_ = s.Conn.Close() // releases the lock
-			}
-		}
-	}()
+	defer a.close()
 	preparing, cancel := a.phase(ctx)
 	defer cancel()
 	gateways, _ := bus.Gateways(preparing, a.Topo) // without them, the announcements only wait less
@@ -263,6 +264,15 @@ func (a *attempt) run(ctx context.Context) error {
 		record.Decided = nil
 		return nil
 	})
+}
+
+// close releases the locks of the servers.
+func (a *attempt) close() {
+	for _, s := range a.servers {
+		if s != nil {
+			_ = s.Conn.Close()
+		}
+	}
 }
 
 // planVSchemas sets a.edits, unless an earlier attempt has stored them.

@@ -17,21 +17,20 @@ const indexBuildWait = 30 * time.Second
 
 // buildIndexes has the global indexes built that the table lacks after a cutover. The cutover has
 // succeeded in any case, and the indexes.Supervisor makes up for a failure here.
-func (j *job) buildIndexes(ctx context.Context, w *run.Work) {
+func (j *job) buildIndexes(ctx context.Context, w *run.Work, database, table string, shards []string) {
 	ctx, cancel := context.WithTimeout(ctx, indexBuildWait)
 	defer cancel()
 	w.Progress()
-	c, err := j.change(ctx)
-	if err != nil || len(c.GetShards()) < 2 {
+	if len(shards) < 2 {
 		return
 	}
-	needed, err := indexes.Deps{Deps: j.Deps}.NeedsBuild(ctx, c.ClientDatabase(), c.GetShards()[0], c.GetTable())
+	needed, err := indexes.Deps{Deps: j.Deps}.NeedsBuild(ctx, database, shards[0], table)
 	if !needed || err != nil {
 		return
 	}
 	outcome := indexbuild.Await(ctx, j.Topo, slog.New(slog.DiscardHandler),
-		indexbuild.Request{Database: c.ClientDatabase(), Tables: []string{c.GetTable()}, ForWorkflow: j.ID})
+		indexbuild.Request{Database: database, Tables: []string{table}, ForWorkflow: j.ID})
 	if outcome.Pending != "" {
-		w.Note(c.GetTable(), "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
+		w.Note(table, "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
 	}
 }

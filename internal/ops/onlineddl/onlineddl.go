@@ -2,6 +2,9 @@
 // database. The agents fill and verify the shadow tables (see package shadow). The workflow checks
 // the request, waits for them, and swaps the tables of all shards after one decision in the
 // topology. See docs/design/schema-changes.md.
+//
+// The same workflow changes the placement of a table, and spreads a compact database. See
+// docs/design/placement.md.
 package onlineddl
 
 import (
@@ -21,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -57,6 +61,8 @@ type Deps struct {
 	Trusted []string
 	// DBA is the account that creates triggers again, with their definers.
 	DBA credentials.Login
+	// Schemas reads catalogs and fences vschemas for a change of placement.
+	Schemas schema.Client
 	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
 	CheckDDL func(ctx context.Context, c *migrationv1.SchemaChange) error
 	// EditVSchemas returns the vschemas that change when the tables are swapped, by a cutover or
@@ -105,6 +111,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the request for "+j.ID+" cannot be read")
 	}
 	op, err := j.operation(w, name)
+	if statement := movesTable(j.spec); statement != nil && err == nil {
+		op = newMover(j, statement, name).operation(w, name)
+	}
 	op.Steps = movement.WithProgressTimeouts(op.Steps)
 	return op, err
 }
@@ -116,6 +125,8 @@ func (j *job) operation(w *workflowv1.Workflow, name string) (run.Operation, err
 	command := func(verb string) string { return fmt.Sprintf("`pelorus migration %s %s`", verb, j.ID) }
 	revertHint := "wait for the cutover to finish, and run " + command("revert")
 	switch stage := w.GetStage(); {
+	case name == run.FirstOperation && j.spec.GetSpread():
+		return run.Operation{Steps: []run.Step{j.spreadStep()}}, nil
 	case name == run.FirstOperation && j.spec.GetPlain():
 		steps := slices.Concat(j.createSteps(), j.cutoverSteps(true), []run.Step{j.removeStep(true)})
 		return run.Operation{Steps: withServerErrors(steps), CancelHint: "wait for the cutover to finish"}, nil

@@ -10,11 +10,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	apirequest "github.com/pelorusdb/pelorus/internal/api/request"
@@ -38,6 +40,8 @@ const (
 	maxStatementBytes = 32 << 10
 	// settleTimeout limits the wait for a short phase that a request must not interrupt.
 	settleTimeout = 8 * time.Second
+	// earlyCheckTimeout limits reportEarly.
+	earlyCheckTimeout = 5 * time.Second
 	// expiryInterval is how often the revert windows are checked.
 	expiryInterval = time.Second
 	// maxListed limits the finished migrations in a list.
@@ -58,40 +62,70 @@ func (s *Service) Handlers() []bus.Handler {
 	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)}
 }
 
-// Run completes migrations whose revert windows have ended. It returns when ctx is done. Every
-// control node may run it.
+// Run completes migrations whose revert windows have ended, and lets gateways read moved tables on
+// replicas. It returns when ctx is done. Every control node may run it.
 func (s *Service) Run(ctx context.Context) {
-	updates := s.Topo.WatchSchemaChanges(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { s.settleAll(ctx) })
+
+	// A change of placement has no record in its revert window, and only a claim.
+	recordUpdates, claimUpdates := s.Topo.WatchSchemaChanges(ctx), s.Topo.WatchSchemaClaims(ctx)
+	var records []*migrationv1.SchemaChange
+	var holders []string
+	ends := map[string]time.Time{}
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
-	for records, ok := []*migrationv1.SchemaChange(nil), true; ok; {
+	for ok := true; ok; {
 		select {
-		case records, ok = <-updates:
+		case records, ok = <-recordUpdates:
+		case holders, ok = <-claimUpdates:
 		case <-tick.C:
+			ids := slices.Clone(holders)
 			for _, c := range records {
-				if err := s.expire(ctx, c.GetWorkflow()); err != nil && ctx.Err() == nil {
-					s.Log.Debug("migration_not_completed", "workflow", c.GetWorkflow(), "error", err)
-				}
+				ids = append(ids, c.GetWorkflow())
 			}
+			slices.Sort(ids)
+			ends = s.expireAll(ctx, slices.Compact(ids), ends)
 		}
 	}
 }
 
-// expire completes a migration after its revert window. It deletes a record that has no workflow,
-// which a restored topology can contain.
-func (s *Service) expire(ctx context.Context, id string) error {
+// expireAll calls expire for the workflows whose windows are not known to be open, and returns the
+// ends of the windows. A later operation can only postpone an end.
+func (s *Service) expireAll(ctx context.Context, ids []string, known map[string]time.Time) map[string]time.Time {
+	ends := map[string]time.Time{}
+	for _, id := range ids {
+		end := known[id]
+		if !end.After(time.Now()) && !topo.IsDDLWorkflow(id) {
+			var err error
+			if end, err = s.expire(ctx, id); err != nil && ctx.Err() == nil {
+				s.Log.Debug("migration_not_completed", "workflow", id, "error", err)
+			}
+		}
+		ends[id] = end
+	}
+	return ends
+}
+
+// expire completes a migration after its revert window, and returns the end of that, if any. It
+// deletes a record that has no workflow, which a restored topology can contain.
+func (s *Service) expire(ctx context.Context, id string) (end time.Time, _ error) {
 	w, _, err := s.Topo.Workflow(ctx, id)
 	if errors.Is(err, topo.ErrNotFound) {
-		return s.Topo.DeleteSchemaChange(ctx, id)
+		return end, s.Topo.DeleteSchemaChange(ctx, id)
+	}
+	if err != nil || w.GetKind() != Kind {
+		return end, err
 	}
 	spec := new(migrationv1.Spec)
-	if err = cmp.Or(err, w.GetSpec().UnmarshalTo(spec)); err != nil {
-		return err
+	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
+		return end, err
 	}
-	if end := windowEnd(w, spec); !end.IsZero() && time.Now().After(end) {
+	if end = windowEnd(w, spec); !end.IsZero() && time.Now().After(end) {
 		_, err = s.Workflows.Operate(ctx, id, Complete, nil, "the end of the revert window", 0)
 	}
-	return err
+	return end, err
 }
 
 func (s *Service) listForGateway(
@@ -122,6 +156,9 @@ func (s *Service) create(
 	ctx context.Context, req *controlv1.CreateMigrationRequest,
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
 	spec := req.GetSpec()
+	if spec.GetSpread() {
+		return s.createSpread(ctx, req)
+	}
 	database := spec.GetKeyspace()
 	statement, err := checkSpec(spec)
 	if err != nil {
@@ -134,6 +171,12 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
+	if statement.Moves {
+		spec.Plain = nil // no server could run the statement instead
+		if err := s.requirePlacement(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
 	if spec.GetPlain() {
 		version, err := s.Topo.ClusterVersion(ctx)
 		if err != nil {
@@ -144,8 +187,7 @@ func (s *Service) create(
 		}
 	}
 	request := run.Request{
-		ID: fmt.Sprintf("%s.%.30s-%.6s", d.Keyspace, notInName.ReplaceAllString(statement.Table, "_"),
-			strings.ToLower(rand.Text())),
+		ID:   newID(d.Keyspace, statement.Table),
 		Kind: Kind, Spec: spec, By: req.GetBy(), Title: "alter table " + database + "." + statement.Table + " online",
 		Claims: []string{topo.SchemaClaim(database, statement.Table)},
 	}
@@ -153,18 +195,23 @@ func (s *Service) create(
 	if err != nil {
 		return nil, nil, err
 	}
-	if req.GetDryRun() || previous != "" { // a rejected statement must not end the revert window
-		check := request
-		if previous != "" {
-			check.Claims = nil
+	check := request
+	if previous != "" {
+		check.Claims = nil
+	}
+	switch {
+	case statement.Moves && !req.GetDryRun():
+		if err := s.reportEarly(ctx, check); err != nil {
+			return nil, nil, err
 		}
+	case req.GetDryRun() || previous != "": // a rejected statement must not end the revert window
 		if steps, err := s.Workflows.DryRun(ctx, check); err != nil || req.GetDryRun() {
 			return nil, steps, err
 		}
 	}
 	// The dry run tries the statement on a temporary table, which finds only common mistakes. A
 	// named constraint cannot be rehearsed, because the previous helper table may have its name.
-	if previous != "" && len(statement.Constraints) == 0 {
+	if previous != "" && len(statement.Constraints) == 0 && !statement.Moves {
 		rehearsal := &job{Job: &movement.Job{Deps: s.Deps.Deps, ID: request.ID + " rehearsal"}, deps: s.Deps,
 			spec: spec}
 		if err := rehearsal.rehearse(ctx); err != nil {
@@ -176,6 +223,74 @@ func (s *Service) create(
 	}
 	w, err := s.Workflows.Begin(ctx, request)
 	return w, nil, err
+}
+
+// newID returns the ID for a migration of a table or a database.
+func newID(keyspace, object string) string {
+	return fmt.Sprintf("%s.%.30s-%.6s", keyspace, notInName.ReplaceAllString(object, "_"), strings.ToLower(rand.Text()))
+}
+
+func (s *Service) requirePlacement(ctx context.Context) error {
+	version, err := s.Topo.ClusterVersion(ctx)
+	return cmp.Or(err, upgrade.Placement.Require(version))
+}
+
+// reportEarly runs the checks of a request, because the journal would keep only the beginning of a
+// list of obstacles. If they take longer than a gateway waits, it leaves them to the workflow.
+func (s *Service) reportEarly(ctx context.Context, request run.Request) error {
+	limited, cancel := context.WithTimeout(ctx, earlyCheckTimeout)
+	defer cancel()
+	_, err := s.Workflows.DryRun(limited, request)
+	if limited.Err() != nil {
+		return ctx.Err()
+	}
+	return err
+}
+
+func (s *Service) createSpread(
+	ctx context.Context, req *controlv1.CreateMigrationRequest,
+) (*workflowv1.Workflow, []*workflowv1.Step, error) {
+	if err := s.requirePlacement(ctx); err != nil {
+		return nil, nil, err
+	}
+	d, err := s.resolve(ctx, req.GetSpec().GetKeyspace())
+	if err != nil {
+		return nil, nil, err
+	}
+	request := run.Request{
+		ID: newID(d.Keyspace, "spread_"+d.Name), Kind: Kind, By: req.GetBy(),
+		Spec:  &migrationv1.Spec{Keyspace: &d.Name, Spread: new(true)},
+		Title: "create database " + d.Name + " on all shards",
+	}
+	if req.GetDryRun() {
+		steps, err := s.Workflows.DryRun(ctx, request)
+		return nil, steps, err
+	}
+	if err := s.reportEarly(ctx, request); err != nil {
+		return nil, nil, err
+	}
+	w, err := s.Workflows.Begin(ctx, request)
+	return w, nil, err
+}
+
+// Spread defines a compact database on all shards of its keyspace, and returns when its vschema
+// says so. The workflow goes on if ctx ends. by names who asks for it.
+func (s *Service) Spread(ctx context.Context, database, by string) error {
+	// The call's ID is not this workflow's: a repeated call must not take it for its own result.
+	w, _, err := s.createSpread(apirequest.With(ctx, apirequest.Call{}),
+		&controlv1.CreateMigrationRequest{Spec: &migrationv1.Spec{Keyspace: &database}, By: &by})
+	if err != nil {
+		return err
+	}
+	id := w.GetId()
+	w, err = s.Workflows.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return len(w.GetHistory()) > 0 })
+	if len(w.GetHistory()) == 0 {
+		return fmt.Errorf("wait for workflow %s: %w", id, cmp.Or(err, errors.New("it has stopped")))
+	}
+	if ended := w.GetHistory()[0]; ended.GetEnd() != workflowv1.End_END_DONE {
+		return fmt.Errorf("workflow %s: %w", id, cmp.Or(apierr.From(ended), errors.New("it was canceled")))
+	}
+	return nil
 }
 
 // EndRevertWindow completes the migration of a table if it has been cut over, so that another
@@ -387,6 +502,9 @@ func (s *Service) setPaused(
 			return false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
 				"it has ended")
 		}
+		if method, _ := workflow.Facts(w.GetFacts()).Text(factMethod); hasNoStreams(w, method) {
+			return false, errcode.New(errcode.WorkflowRefused, w.GetId(), w.GetStage(), "it is copying nothing")
+		}
 		if req.GetDryRun() {
 			return true, nil
 		}
@@ -404,7 +522,14 @@ func (s *Service) setPaused(
 	}); err != nil {
 		return nil, nil, err
 	}
+	if c.Moves() {
+		// Until the workflow has created the movement, there is nothing to stop or start.
+		if _, err := s.syncStreams(ctx, req.GetId()); err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return nil, nil, err
+		}
+	}
 	switch {
+	case paused && c.Moves():
 	case req.GetDryRun() && paused:
 		steps = []*controlv1.Step{{Name: new("pause"), Detail: new("stops the streams on all shards")}}
 	case req.GetDryRun():
@@ -417,6 +542,12 @@ func (s *Service) setPaused(
 		w, err = s.Workflows.Resume(ctx, req.GetId())
 	}
 	return w, steps, err
+}
+
+// hasNoStreams reports whether a change of placement has nothing left to copy.
+func hasNoStreams(w *workflowv1.Workflow, method string) bool {
+	inRevertWindow := !windowEnd(w, nil).IsZero()
+	return method == methodNone || method == methodMove && inRevertWindow
 }
 
 // PauseMigration implements the API.

@@ -156,6 +156,12 @@ func lastSwap(w *workflowv1.Workflow) string {
 	return ""
 }
 
+// The names of the steps in the states cutting_over and cleaning_up.
+var (
+	cutoverSteps = []string{"request", "check again", "cut over", "finish cutover"}
+	cleanupSteps = []string{"drop shadow tables", "restore foreign keys", "replace indexes"}
+)
+
 // stateOf returns controlv1.Migration.state. copying is true if a shard is in its copy phase.
 func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 	op := w.GetOperation()
@@ -171,7 +177,7 @@ func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 		return "paused"
 	case state == workflowv1.State_STATE_IDLE:
 		return w.GetStage()
-	case op.GetRollback() || op.GetCancels() || step == "drop shadow tables":
+	case op.GetRollback() || op.GetCancels() || slices.Contains(cleanupSteps, step):
 		return "cleaning_up"
 	case op.GetName() == Revert:
 		return "reverting"
@@ -179,7 +185,7 @@ func stateOf(w *workflowv1.Workflow, paused, copying bool) string {
 		return "copying"
 	case step == "copy" || step == "verify":
 		return "verifying"
-	case step == "request" || step == "check again" || step == "cut over":
+	case slices.Contains(cutoverSteps, step):
 		return "cutting_over"
 	}
 	return "preparing"
@@ -226,6 +232,11 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 		}
 	}
 	copying := slices.ContainsFunc(states, func(s shardState) bool { return s.progress.Phase == shadow.Copy })
+	if c.GetMove().GetStreaming() && !c.GetDecided() {
+		m.Shards, condition = d.describeStreams(ctx, c)
+		copying = true // its copy step verifies nothing
+		details = append(details, condition.GetCause())
+	}
 	m.State = new(stateOf(w, c.GetPaused(), copying))
 	if condition.GetState() == workflow.Failed {
 		m.State = new(workflow.Failed)
@@ -237,6 +248,38 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 		m.Detail = &detail
 	}
 	return m, condition
+}
+
+// describeStreams returns the progress of each source of a change of placement, and the reason why
+// it does not proceed.
+func (d Deps) describeStreams(
+	ctx context.Context, c shadow.Change,
+) (shards []*controlv1.MigrationShard, condition *workflowv1.Condition) {
+	ctx, cancel := d.Topo.WithTimeout(ctx, statusTimeout+movement.FanOutTime(len(c.GetShards())), 4)
+	defer cancel()
+	m, _, err := d.Topo.Movement(ctx, c.GetWorkflow())
+	if err != nil {
+		return nil, nil // the workflow is being canceled
+	}
+	statuses, errs := (&movement.Job{Deps: d.Deps}).CopyStatus(ctx, m)
+	for i, e := range m.GetSources() {
+		s := statuses[i]
+		shard := &controlv1.MigrationShard{Shard: e.Shard}
+		if s.GetWorkflow() != "" {
+			shard.Phase = new(string(shadow.Copy))
+			if s.GetCopied() {
+				shard.Phase = new(string(shadow.Ready))
+			}
+			shard.Rows = s.Rows
+			shard.TotalRows = s.TotalRows
+		}
+		if s.GetWaitsFor() != "" {
+			shard.Detail = new("waiting for " + s.GetWaitsFor())
+		}
+		shards = append(shards, shard)
+		condition = workflow.Worse(condition, movement.StreamCondition(m, e, s, errs[i]))
+	}
+	return shards, condition
 }
 
 func (s shardState) describe(shard string) *controlv1.MigrationShard {

@@ -21,6 +21,8 @@ type Alter struct {
 	Stmt *parse.DDLStmt
 	// Schema is "" unless the table name is qualified.
 	Schema, Table string
+	// Moves is true if the statement has only SHARD BY. The other fields are then empty.
+	Moves bool
 	// Renamed maps old column names to new ones. Dropped lists the dropped columns, and Constraints
 	// the checks and foreign keys that the statement names. All old names are in lower case.
 	Renamed              map[string]string
@@ -92,6 +94,8 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 		a.add(clause)
 	}
 	switch {
+	case OnlyMoves(x):
+		return &Alter{Stmt: x, Schema: a.Schema, Table: a.Table, Moves: true}, nil
 	case onlyDropsForeignKeys: // that includes a statement without any clause for a shadow table
 		return nil, ErrDirect
 	case len(direct) > 0:
@@ -109,6 +113,17 @@ func AlterOf(src []byte, stmt parse.Statement, mode parse.Mode) (*Alter, error) 
 		a.noteConstraint(key.Name)
 	}
 	return a, nil
+}
+
+// OnlyMoves reports whether a statement is ALTER TABLE with SHARD BY and no other change.
+func OnlyMoves(x *parse.DDLStmt) bool {
+	if x.ShardBy == nil || x.Verb != "ALTER" || len(x.Opaque) > 0 {
+		return false
+	}
+	return !slices.ContainsFunc(x.Clauses, func(clause parse.AlterClause) bool {
+		_, isMethod := clause.(*parse.MethodClause)
+		return !isMethod
+	})
 }
 
 // directClause names a clause that only changes metadata or discards data, or returns "".

@@ -61,7 +61,8 @@ func Compare(s constraint.Schema, database string, tables ...string) *Comparison
 	for _, t := range declared {
 		// Gateways refuse the table, so its indexes stay complete. A mistake in a vschema should
 		// not cost hours of rebuilding.
-		if t.Err() != nil {
+		// While a table switches its placement, a build could also miss rows that change shards.
+		if t.Err() != nil || db.IsMoving() && db.Document().Moving[t.Name].Switching {
 			for _, table := range current.IndexTablesOf(t.Name) {
 				decided[table] = true
 			}

@@ -116,7 +116,7 @@ func (p *planner) classify(s constraint.Schema) {
 		awaitsParent := k.declared == nil && p.def(k.parent()) == nil
 		isDecided := k.isFixed || awaitsParent || p.optsOut(k)
 		if !isDecided {
-			k.remote = !p.fitsServers(s, k)
+			k.remote = p.isHeld(k) || !p.fitsServers(s, k)
 		}
 		if k.remote {
 			remote = append(remote, k)
@@ -396,18 +396,22 @@ func (p *planner) listKeyChanges() {
 			}
 			continue
 		}
-		if k.remote == k.wasRemote {
-			continue
+		if k.remote != k.wasRemote {
+			c.Conversions = append(c.Conversions, p.conversion(k))
 		}
-		// DROP FOREIGN KEY keeps the index, which the gateways' searches for children need too.
-		clause := "DROP FOREIGN KEY " + value.Ident(k.Name)
-		if !k.remote {
-			clause = "ADD " + new(p.onServer(k)).SQL(p.flavor)
-		}
-		table := value.Ident(p.shards[k.child.database].DBName) + "." + value.Ident(k.child.table)
-		c.Conversions = append(c.Conversions, Conversion{
-			Database: k.child.database, Table: k.child.table, Key: k.Name, ToRemote: k.remote,
-			SQL: "ALTER TABLE " + table + " " + clause,
-		})
+	}
+}
+
+// conversion returns the statement that makes the servers agree with k.remote.
+func (p *planner) conversion(k *key) Conversion {
+	// DROP FOREIGN KEY keeps the index, which the gateways' searches for children need too.
+	clause := "DROP FOREIGN KEY " + value.Ident(k.Name)
+	if !k.remote {
+		clause = "ADD " + new(p.onServer(k)).SQL(p.flavor)
+	}
+	table := value.Ident(p.shards[k.child.database].DBName) + "." + value.Ident(k.child.table)
+	return Conversion{
+		Database: k.child.database, Table: k.child.table, Key: k.Name, ToRemote: k.remote,
+		SQL: "ALTER TABLE " + table + " " + clause,
 	}
 }

@@ -21,32 +21,45 @@ func Related(c *vschema.Cluster, database string) []string { return related(c, [
 // the table has that already. The result holds for the vschemas of s, so a workflow must plan again
 // for its cutover, since other tables may have moved by then. To revert, pass the old TargetOf.
 func PlanMove(s constraint.Schema, database, table string, target Target) (*Change, error) {
-	if s.VSchema.Database(database) == nil {
-		return nil, errcode.New(errcode.NoSuchDatabase, database)
-	}
-	p, err := newPlanner(s, Related(s.VSchema, database))
+	p, n, err := plannerFor(s, database, table)
 	if err != nil {
 		return nil, err
 	}
-	p.flavor = p.shards[database].Flavor
-	n := p.named(database, table)
-	if p.def(n) == nil {
-		return nil, noTable(n)
+	if err := p.planMove(n, target); err != nil {
+		return nil, err
 	}
+	return p.change, nil
+}
+
+// plannerFor returns a planner for an existing table, and the table's name on the servers.
+func plannerFor(s constraint.Schema, database, table string) (_ *planner, n tableName, _ error) {
+	if s.VSchema.Database(database) == nil {
+		return nil, n, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	p, err := newPlanner(s, Related(s.VSchema, database))
+	if err != nil {
+		return nil, n, err
+	}
+	p.flavor = p.shards[database].Flavor
+	n = p.named(database, table)
+	if p.def(n) == nil {
+		return nil, n, noTable(n)
+	}
+	return p, n, nil
+}
+
+func (p *planner) planMove(n tableName, target Target) error {
 	for _, column := range target.Columns {
 		if p.def(n).Column(column) == nil {
-			return nil, noKeyColumn(column)
+			return noKeyColumn(column)
 		}
 	}
 	if !p.hasTarget(n, target) {
 		if err := p.move(n, target); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	if err := p.finish(); err != nil {
-		return nil, err
-	}
-	return p.change, nil
+	return p.finish()
 }
 
 // PlanHome returns the Change that gives a database another home. It has only Documents,

@@ -94,6 +94,15 @@ func (c *column) charsetOf(v vindex.Value) string {
 	return c.session.Charset
 }
 
+// DecodeSingleByte converts text from a character set with one byte per character to UTF-8. ok is
+// false for other character sets, and for a byte that is no character.
+func DecodeSingleByte(text []byte, charset string) (out []byte, ok bool) {
+	if singleByte(charset) == nil {
+		return nil, false
+	}
+	return toUTF8(text, charset)
+}
+
 // toUTF8 decodes text. ok is false if it is invalid or the character set has no table here.
 func toUTF8(text []byte, charset string) (out []byte, ok bool) {
 	table := singleByte(charset)

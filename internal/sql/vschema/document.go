@@ -29,6 +29,11 @@ type Document struct {
 	// Changing maps the tables that a DDL statement is creating or renaming to its workflow. Their
 	// entries may not fit the servers yet, so gateways run no statement on them.
 	Changing map[string]string `json:"changing,omitempty"`
+	// Moving has the tables whose placement is being changed.
+	Moving map[string]MoveDoc `json:"moving,omitempty"`
+	// Spreading names the workflow that is copying the definitions of a compact database to the
+	// other shards. Gateways hold DDL meanwhile.
+	Spreading string `json:"spreading,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -155,6 +160,15 @@ func (d *Document) decode(n node) error {
 				var workflow string
 				err := n.text(&workflow)
 				put(&d.Changing, table, workflow)
+				return err
+			})
+		},
+		"spreading": func(n node) error { return n.text(&d.Spreading) },
+		"moving": func(n node) error {
+			return n.entries(func(table string, n node) error {
+				var m MoveDoc
+				err := m.decode(n)
+				put(&d.Moving, table, m)
 				return err
 			})
 		},

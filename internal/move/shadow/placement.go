@@ -1,0 +1,119 @@
+package shadow
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/blockers"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+// This file has what differs for a change of placement. Its shadow table has the table's own
+// definition, and a movement fills it from all shards. The record stays in generation 0, so no
+// stream of this package runs.
+
+// Moves reports whether the change gives the table another placement.
+func (c Change) Moves() bool { return c.GetMove() != nil }
+
+// MoveObstacles returns why the table's triggers cannot follow it into a shadow table.
+func MoveObstacles(ctx context.Context, conn *client.Conn, admin blockers.Query, c Change) ([]string, error) {
+	return triggerObstacles(ctx, conn, admin, c)
+}
+
+// CreateCopy creates an empty shadow table with the table's definition, replacing any earlier
+// helper tables. It returns errcode.NotOnline if the swap would be impossible.
+func (c *Cutover) CreateCopy(ctx context.Context) error {
+	if err := c.checkMove(ctx); err != nil {
+		return err
+	}
+	_, _, err := createHelper(ctx, c.Conn, c.Change, c.Target())
+	return err
+}
+
+// StructureDigest is like Digest but leaves out the constraints, which the move of a related table
+// can convert at any time.
+func StructureDigest(ctx context.Context, conn *client.Conn, c Change) (string, error) {
+	text, err := showCreate(ctx, conn, c, c.GetTable())
+	return tabledef.Digest(tabledef.StripConstraints(tabledef.StripCounter(text))), err
+}
+
+// checkMove is check for a change of placement. It also gives c a record of its own, with the
+// table's present foreign keys and parents.
+func (c *Cutover) checkMove(ctx context.Context) error {
+	all, err := checkTable(ctx, c.Conn, c.Admin, c.Change)
+	if err != nil {
+		return err
+	}
+	keys, err := loadForeignKeys(ctx, c.Conn, c.Change, c.GetTable())
+	if err != nil {
+		return err
+	}
+	for _, k := range keys {
+		if k.isMoving() {
+			return errParentIsMoving
+		}
+		if k.Cascades() {
+			return c.obstacle("foreign key " + k.Name + " may have changed rows that the copy has not seen")
+		}
+	}
+	c.SchemaChange = proto.CloneOf(c.SchemaChange)
+	c.OldForeignKeys = clausesOf(keys)
+	c.NewForeignKeys = c.OldForeignKeys
+	c.Parents = ancestors(all, c.GetTable(), keys)
+	return nil
+}
+
+// HasRows reports whether the table has a row on this server.
+func HasRows(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+c.qualified(c.GetTable())+" LIMIT 1")
+	return len(rows) > 0, err
+}
+
+// Counter returns the next AUTO_INCREMENT value of the table on this server, or 0.
+func (c *Cutover) Counter(ctx context.Context) (uint64, error) {
+	d, err := readDefinition(ctx, c.Conn, c.Change, c.GetTable())
+	if err != nil {
+		return 0, err
+	}
+	return d.Counter(), nil
+}
+
+// RaiseCounter makes the shadow table generate no AUTO_INCREMENT value below next.
+func (c *Cutover) RaiseCounter(ctx context.Context, next uint64) error {
+	d, err := readDefinition(ctx, c.Conn, c.Change, c.Target())
+	if err != nil || d.Counter() >= next {
+		return err
+	}
+	return c.setCounter(ctx, next)
+}
+
+// SwapMoved is Swap for a session that need not have blocked the table itself. It does nothing if
+// the tables have been swapped. statement is what change feeds report.
+func (c *Cutover) SwapMoved(ctx context.Context, statement string) error {
+	pending, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), c.Target())
+	if err != nil || !pending {
+		return err
+	}
+	d, err := c.loadDependents(ctx)
+	if err != nil {
+		return err
+	}
+	if d == nil {
+		// Without durable replication, a failover can lose the write block.
+		return errors.New("the table has not stayed blocked since the decision, so its copy may lack rows")
+	}
+	c.Children = childTables(d.Children)
+	c.revert = statement
+	return c.Swap(ctx, false)
+}
+
+// IsBlockedForMove reports whether a change of placement has blocked the table. Only the topology
+// can then tell whether the block may be removed.
+func (c *Cutover) IsBlockedForMove(ctx context.Context) (bool, error) {
+	d, err := c.loadDependents(ctx)
+	return d != nil && d.Moves, err
+}

@@ -1,0 +1,524 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file and the others named move* change the placement of a table. A movement fills the shadow
+// tables in place of this package's streams. See docs/design/placement.md.
+
+// Values of factMethod for a change of placement. With methodNone, the table has it already.
+const methodMove, methodNone = "move", "none"
+
+const (
+	// factTable is the table's name as the servers spell it.
+	factTable = "table"
+	// factOldPlacement and factNewPlacement are placement.Target in JSON. A revert does not
+	// exchange them.
+	factOldPlacement, factNewPlacement = "old placement", "new placement"
+	// factVerified is the copyVersion that has been verified.
+	factVerified = "verified copy"
+)
+
+// patientAttempts is how often a cleanup step tries a shard before it goes on without it.
+const patientAttempts = 4
+
+// mover holds the state of one operation of a migration that changes a placement.
+type mover struct {
+	*job
+	statement *ddl.Alter
+	database  string
+	// reverts is true if the operation moves the table back.
+	reverts bool
+}
+
+// movesTable returns the statement of a spec if it changes a placement, and otherwise nil.
+func movesTable(spec *migrationv1.Spec) *ddl.Alter {
+	statement, err := ddl.ParseAlter(spec.GetSql(), ddl.ModeOf(spec.GetSqlMode(), ""))
+	if err != nil || !statement.Moves {
+		return nil
+	}
+	return statement
+}
+
+func newMover(j *job, statement *ddl.Alter, operation string) *mover {
+	m := &mover{job: j, statement: statement, database: j.spec.GetKeyspace(), reverts: operation == Revert}
+	j.EarlyIndexes = true // the shadow table has them from the start
+	j.Adapter = movement.ShadowAdapter{Job: j.Job, CheckDefinition: m.checkDefinition}
+	return m
+}
+
+// operation returns an operation that job.operation has found possible in the workflow's stage.
+func (m *mover) operation(w *workflowv1.Workflow, name string) run.Operation {
+	op := run.Operation{
+		Steps: slices.Concat(m.prepareSteps(), m.copySteps(), m.switchSteps()), NextStage: Switched,
+		CancelHint: "wait for the cutover to finish, and run `pelorus migration revert " + m.ID + "`",
+	}
+	switch isPostponed := w.GetStage() == Ready; {
+	case name == run.FirstOperation && m.spec.GetPostpone():
+		return run.Operation{Steps: slices.Concat(m.prepareSteps(), m.copySteps()), NextStage: Ready}
+	case name == CutOver && isPostponed:
+		op.Steps = slices.Concat(m.copySteps(), m.switchSteps())
+	case name == Revert:
+		op.NextStage = Reverted
+		op.CancelHint = "wait for the revert to finish"
+	case name == run.CancelOperation && isPostponed:
+		return run.Operation{Steps: m.cleanupSteps(), Cancels: true}
+	case name == Complete, name == run.CancelOperation:
+		// The cutover has left nothing but the workflow's claim.
+		end := run.Step{
+			Step: workflow.Step{Name: "end", Changes: "ends the revert window", ReadOnly: true},
+			Do:   func(context.Context, *run.Work) error { return nil },
+		}
+		return run.Operation{Steps: []run.Step{end}, Cancels: name != Complete}
+	}
+	return op
+}
+
+// stepFunc is the type of run.Step.Do and Undo.
+type stepFunc = func(context.Context, *run.Work) error
+
+// ifMoving skips do in a dry run, and if the table has its placement already.
+func ifMoving(do stepFunc) stepFunc {
+	return func(ctx context.Context, w *run.Work) error {
+		if method, _ := w.Facts().Text(factMethod); w.Dry() || method == methodNone {
+			return nil
+		}
+		return do(ctx, w)
+	}
+}
+
+// keyLocks returns the lock under which foreign keys are converted and cutovers are decided. Each
+// of those is planned from the state that the others change. Keys never join two keyspaces.
+func (m *mover) keyLocks() []string {
+	keyspace, _, _ := strings.Cut(m.ID, ".")
+	return []string{"placements/" + keyspace}
+}
+
+func (m *mover) prepareSteps() []run.Step {
+	spread := m.spreadStep()
+	spread.Do = ifMoving(spread.Do)
+	return []run.Step{{
+		Step: workflow.Step{Name: "check", Changes: "checks that the table can be moved", ReadOnly: true, Tries: 2},
+		Do:   m.check, Observes: true,
+	}, spread, {
+		Step: workflow.Step{
+			Name: "convert foreign keys", Tries: maxAttempts,
+			Changes: "lets the gateways enforce the foreign keys that the move takes from the servers",
+		},
+		Locks: m.keyLocks(),
+		Do: ifMoving(func(ctx context.Context, w *run.Work) error {
+			_, err := m.holdKeys(ctx, w)
+			return err
+		}),
+		Undo: ifMoving(m.releaseKeys),
+	}, {
+		Step: workflow.Step{Name: "register", Changes: "registers the change in the topology", Tries: maxAttempts},
+		Do:   ifMoving(m.register), Undo: ifMoving(m.remove),
+	}, {
+		Step: workflow.Step{
+			Name: "create shadow tables", Changes: "creates an empty copy of the table on each shard",
+			Tries: manyAttempts,
+		},
+		Do: ifMoving(m.createShadows), Undo: undoneByRegister,
+	}}
+}
+
+func (m *mover) copySteps() []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{Name: "copy", Changes: "copies each row to its new shard", Tries: manyAttempts},
+		Do:   ifMoving(m.copyRows), Undo: undoneByRegister,
+	}, {
+		Step: workflow.Step{Name: "verify", Changes: "compares all rows with their copies", Tries: manyAttempts},
+		Do: ifMoving(func(ctx context.Context, w *run.Work) error {
+			return m.verify(ctx, w, !m.args.GetUnverified())
+		}),
+		Undo: undoneByRegister,
+	}}
+}
+
+func (m *mover) switchSteps() []run.Step {
+	return slices.Concat([]run.Step{{
+		// The step is not urgent, because an attempt that is not decided unblocks the table.
+		Step: workflow.Step{
+			Name: "cut over", Changes: "blocks writes briefly, stores the new vschema and swaps the tables",
+			Tries: manyAttempts, NoReturn: "the vschema has the table's other placement",
+		},
+		Locks: m.keyLocks(), Do: ifMoving(m.cutOver), Done: m.isDecided,
+	}, {
+		Step: workflow.Step{
+			Name: "finish cutover", Changes: "swaps the tables on the shards that the cutover could not reach",
+			Tries: manyAttempts, Urgent: true,
+		},
+		Do: ifMoving(m.finishCutover),
+	}}, m.cleanupSteps(), []run.Step{{
+		Step: workflow.Step{
+			Name: "replace indexes", Changes: "drops the old global indexes and builds the new ones",
+			Tries: manyAttempts,
+		},
+		Do: ifMoving(m.replaceIndexes),
+	}})
+}
+
+func (m *mover) cleanupSteps() []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{
+			Name: "drop shadow tables", Changes: "stops the streams and drops the table that does not serve",
+			Tries: manyAttempts,
+		},
+		Do: ifMoving(m.remove),
+	}, {
+		Step: workflow.Step{
+			Name: "restore foreign keys", Changes: "returns to the servers the foreign keys that they can enforce",
+			Tries: manyAttempts,
+		},
+		Locks: m.keyLocks(), Do: ifMoving(m.releaseKeys),
+	}}
+}
+
+// route is what an operation does to its table.
+type route struct {
+	table    string
+	from, to placement.Target
+}
+
+// routeOf returns the route that the first check has recorded.
+func (m *mover) routeOf(w *run.Work) (r route, _ error) {
+	facts := w.Facts()
+	r.table, _ = facts.Text(factTable)
+	from, _ := facts.Data(factOldPlacement)
+	to, _ := facts.Data(factNewPlacement)
+	if m.reverts {
+		from, to = to, from
+	}
+	if err := errors.Join(json.Unmarshal(from, &r.from), json.Unmarshal(to, &r.to)); err != nil {
+		return r, run.Permanent(fmt.Errorf("read the placements of migration %s: %w", m.ID, err))
+	}
+	return r, nil
+}
+
+func (r route) record(w *run.Work) error {
+	from, err := json.Marshal(r.from)
+	to, toErr := json.Marshal(r.to)
+	return errors.Join(err, toErr, w.Set(factTable, workflow.Text(r.table)),
+		w.Set(factOldPlacement, workflow.Data(from)), w.Set(factNewPlacement, workflow.Data(to)))
+}
+
+// register stores the change and its movement. The streams do not exist yet.
+func (m *mover) register(ctx context.Context, w *run.Work) error {
+	r, err := m.routeOf(w)
+	if err != nil {
+		return err
+	}
+	s, err := m.readSchema(ctx)
+	if err != nil {
+		return err
+	}
+	change, err := m.planHold(s, r)
+	if err != nil {
+		return err
+	}
+	c, planned, err := m.planRecords(ctx, change.Move)
+	if err != nil {
+		return preflight.Report(err)
+	}
+	if m.reverts { // change feeds report this statement
+		clause := cmp.Or(placement.Clause(s.Catalog, change.Move.To), "SHARD BY NONE")
+		c.Sql = new("ALTER TABLE " + value.Ident(r.table) + " " + clause)
+	}
+	current, _, err := m.Topo.Workflow(ctx, m.ID)
+	if err != nil {
+		return err
+	}
+	// No stream of an earlier operation may pass for one of these. An even generation would stand
+	// for reverse replication.
+	planned.Generation = new(2*uint32(current.GetOperation().GetNumber()) - 1)
+
+	create := func(exists func() error, put func(since int64) error) error {
+		return m.Topo.RetryCreate(ctx, func(since int64) error {
+			if err := exists(); !errors.Is(err, topo.ErrNotFound) {
+				return err // an earlier attempt has succeeded, or etcd is unreachable
+			}
+			if err := preflight.Report(m.checkAlone(ctx, planned)); err != nil {
+				return err
+			}
+			return put(since)
+		})
+	}
+	if err := create(func() error {
+		_, _, err := m.Topo.SchemaChange(ctx, m.ID)
+		return err
+	}, func(since int64) error {
+		return m.Topo.CreateSchemaChange(ctx, c.SchemaChange, since, w.Fence()...)
+	}); err != nil {
+		return err
+	}
+	return create(func() error {
+		_, _, err := m.Topo.Movement(ctx, m.ID)
+		return err
+	}, func(since int64) error { return m.Topo.CreateMovement(ctx, planned, since, w.Fence()...) })
+}
+
+// records reads the change and its movement.
+func (m *mover) records(ctx context.Context) (c shadow.Change, _ *reshardv1.Movement, revision int64, err error) {
+	if c, err = m.change(ctx); err != nil {
+		return c, nil, 0, err
+	}
+	stored, revision, err := m.Topo.Movement(ctx, m.ID)
+	if errors.Is(err, topo.ErrNotFound) {
+		err = run.Permanent(err)
+	}
+	return c, stored, revision, err
+}
+
+// eachLocked calls fn for all shards concurrently, each with the lock of the change.
+func (m *mover) eachLocked(ctx context.Context, c shadow.Change, fn func(*shadow.Cutover) error) error {
+	return forEach(c.GetShards(), func(_ int, shard string) error {
+		server, _, err := m.lock(ctx, c, shard)
+		if err != nil {
+			return onShard(shard, err)
+		}
+		defer server.Conn.Close()
+		return onShard(shard, permanent(fn(server)))
+	})
+}
+
+// createShadows creates the shadow tables. A shard that will have no rows gets one too, because
+// swapping it in is what removes the shard's old rows.
+func (m *mover) createShadows(ctx context.Context, w *run.Work) error {
+	c, stored, _, err := m.records(ctx)
+	if err != nil {
+		return err
+	}
+	if c.GetMove().GetDigest() == "" {
+		// It is read first, so that a change during the creation fails the cutover.
+		digest, err := m.digest(ctx, c, stored)
+		if err != nil {
+			return err
+		}
+		if err := m.eachLocked(ctx, c, func(server *shadow.Cutover) error {
+			// A shard that was down at the end of the previous operation still has its streams.
+			if err := m.DropStreams(ctx, server.Conn); err != nil {
+				return err
+			}
+			return server.CreateCopy(ctx)
+		}); err != nil {
+			return err
+		}
+		if err := m.update(ctx, w, func(record *migrationv1.SchemaChange) error {
+			record.Move.Digest = &digest
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
+	return w.Set(factMethod, workflow.Text(methodMove))
+}
+
+// digest returns the current value of Move.digest.
+func (m *mover) digest(ctx context.Context, c shadow.Change, stored *reshardv1.Movement) (digest string, err error) {
+	err = m.OnPrimary(ctx, stored.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) (err error) {
+		digest, err = shadow.StructureDigest(ctx, conn, c)
+		return err
+	})
+	return digest, err
+}
+
+// checkDefinition returns a permanent error if the table has been altered since its shadow tables
+// were created.
+func (m *mover) checkDefinition(ctx context.Context) error {
+	c, stored, _, err := m.records(ctx)
+	if err != nil {
+		return err
+	}
+	digest, err := m.digest(ctx, c, stored)
+	return checkDigest(c, digest, err)
+}
+
+// checkDigest judges the results of shadow.StructureDigest.
+func checkDigest(c shadow.Change, digest string, readErr error) error {
+	isDropped := errno.Is(readErr, errno.NoSuchTable)
+	if isDropped || readErr == nil && digest != c.GetMove().GetDigest() {
+		return run.Refused("table %s was altered or dropped during its move; repeat the statement", c.GetTable())
+	}
+	return readErr
+}
+
+// copyRows returns when the shadow tables have all rows. An empty table gets no streams.
+func (m *mover) copyRows(ctx context.Context, w *run.Work) error {
+	c, stored, _, err := m.records(ctx)
+	if err != nil {
+		return err
+	}
+	if !c.GetMove().GetStreaming() {
+		var hasRows atomic.Bool
+		if err := m.Each(ctx, w, stored.GetSources(), "look for rows",
+			func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
+				found, err := shadow.HasRows(ctx, conn, c)
+				hasRows.CompareAndSwap(false, found)
+				return err
+			}); err != nil || !hasRows.Load() {
+			return err
+		}
+		if err := m.startStreams(ctx, w); err != nil {
+			return err
+		}
+	}
+	return m.awaitCopy(ctx, w)
+}
+
+func (m *mover) startStreams(ctx context.Context, w *run.Work) error {
+	if err := m.StartCopy(ctx, w); err != nil {
+		return err
+	}
+	return m.update(ctx, w, func(record *migrationv1.SchemaChange) error {
+		record.Move.Streaming = new(true)
+		return nil
+	})
+}
+
+// awaitCopy waits until the streams have copied all rows, or one has failed. It outlasts failovers
+// and pauses.
+func (m *mover) awaitCopy(ctx context.Context, w *run.Work) error {
+	for start := time.Now(); ; {
+		isRunning, err := m.deps.syncStreams(ctx, m.ID, w.Fence()...)
+		if err != nil {
+			return err
+		}
+		if isRunning {
+			// Other errors are part of the workflow's condition, as is a stream that does not
+			// advance.
+			if copied, err := m.IsCopied(ctx, w); copied || run.IsPermanent(err) {
+				return m.explainRows(err)
+			}
+		}
+		w.Progress()
+		// A client may be waiting, so the pause is a small part of the time so far.
+		if err := retry.Sleep(ctx, min(max(time.Since(start)/8, minPollInterval), 2*maxPollInterval)); err != nil {
+			return err
+		}
+	}
+}
+
+// syncStreams gives a migration's movement the state that its record asks for.
+func (d Deps) syncStreams(ctx context.Context, id string, conds ...topo.Cmp) (isRunning bool, _ error) {
+	err := d.Topo.UpdateMovement(ctx, id, func(stored *reshardv1.Movement) (bool, error) {
+		// The decision writes the movement too, so it cannot come between this read and the write.
+		c, _, err := d.Topo.SchemaChange(ctx, id)
+		if err != nil {
+			return false, err
+		}
+		isRunning = c.GetMove().GetStreaming() && !c.GetPaused() && !c.GetDecided()
+		state := reshardv1.MovementState_MOVEMENT_STATE_STOPPED
+		if isRunning {
+			state = reshardv1.MovementState_MOVEMENT_STATE_RUNNING
+		}
+		changes := stored.GetState() != state
+		stored.State = &state
+		return changes, nil
+	}, conds...)
+	return isRunning, err
+}
+
+// copyVersion identifies the rows of the shadow tables. It changes when they are copied again.
+func copyVersion(stored *reshardv1.Movement) string {
+	return fmt.Sprintf("%d.%d", stored.GetGeneration(), stored.GetRecopies())
+}
+
+// verify compares the shadow tables with the table. Unless again is true, it trusts an earlier
+// comparison of the same copy.
+func (m *mover) verify(ctx context.Context, w *run.Work, again bool) error {
+	c, err := m.change(ctx)
+	if err != nil || !c.GetMove().GetStreaming() {
+		return err
+	}
+	if err := m.awaitCopy(ctx, w); err != nil {
+		return err
+	}
+	_, stored, _, err := m.records(ctx)
+	if verified, _ := w.Facts().Text(factVerified); err != nil || verified == copyVersion(stored) && !again {
+		return err
+	}
+	if err := w.Set(factVerified, workflow.Text("")); err != nil {
+		return err
+	}
+	failure := m.VerifyCopy(ctx, w)
+	if c, stored, _, err = m.records(ctx); err != nil {
+		return err
+	}
+	switch {
+	case failure != nil && c.GetPaused(): // stopped streams are no reason to give up
+		return errPaused
+	case run.IsPermanent(failure) && errcode.Has(failure, errcode.RefusedByState):
+		return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, failure, c.GetTable()))
+	case failure != nil:
+		return m.explainRows(failure)
+	}
+	return w.Set(factVerified, workflow.Text(copyVersion(stored)))
+}
+
+// explainRows makes an error permanent if it shows that two rows cannot be on one shard.
+func (m *mover) explainRows(err error) error {
+	if !errno.Is(err, errno.DuplicateEntry) {
+		return err
+	}
+	return run.Permanent(errcode.Wrap(errcode.RowsDoNotFit, err, m.statement.Table))
+}
+
+// remove deletes the records, which stops the streams, and then all that the move has left on the
+// servers.
+func (m *mover) remove(ctx context.Context, w *run.Work) error {
+	stored, revision, err := m.Movement(ctx)
+	if err == nil && stored != nil {
+		err = m.Topo.DeleteMovement(ctx, m.ID, revision, w.Fence()...)
+	}
+	if err != nil {
+		return err
+	}
+	return m.removeWith(ctx, w, m.DropStreams)
+}
+
+// replaceIndexes drops the global indexes that point to the old shards, and has new ones built.
+// Gateways have used neither since the cutover, and check unique keys on all shards meanwhile.
+func (m *mover) replaceIndexes(ctx context.Context, w *run.Work) error {
+	r, err := m.routeOf(w)
+	if err != nil {
+		return err
+	}
+	// This must not be left for later: after a revert, they would be used with entries missing.
+	if len(r.from.Columns) > 0 {
+		if err := m.deps.Schemas.DropSurplusIndexes(ctx, m.database, r.table); err != nil {
+			return err
+		}
+	}
+	if d, err := m.deps.resolve(ctx, m.database); err == nil && len(r.to.Columns) > 0 {
+		m.buildIndexes(ctx, w, m.database, r.table, shardNames(d))
+	}
+	m.deps.awaitReplicas(ctx, m.database, r.table)
+	return nil
+}

@@ -1,0 +1,325 @@
+package onlineddl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// check finds the table's route, and reports all that prevents it.
+func (m *mover) check(ctx context.Context, w *run.Work) error {
+	s, err := m.readSchema(ctx)
+	if err != nil {
+		return err
+	}
+	// Later operations keep to the first one's placements, whatever the clause would mean by then.
+	method, isLater := w.Facts().Text(factMethod)
+	r := route{table: m.statement.Table}
+	switch {
+	case method == methodNone:
+		return nil
+	case isLater:
+		r, err = m.routeOf(w)
+	default:
+		r.to, err = placement.Resolve(s, m.database, r.table, m.statement.Stmt.ShardBy)
+	}
+	if err != nil {
+		return run.Permanent(err)
+	}
+	change, err := placement.PlanHold(s, m.database, r.table, r.to, m.ID)
+	if err != nil {
+		return run.Permanent(err)
+	}
+	switch {
+	case isLater:
+		err = checkRoute(r, change)
+	case change.Move == nil:
+		w.Note(r.table, "the table has that placement already")
+		return w.Set(factMethod, workflow.Text(methodNone))
+	default:
+		err = route{table: change.Move.From.Name, from: placement.TargetOf(change.Move.From), to: r.to}.record(w)
+	}
+	if err != nil {
+		return err
+	}
+
+	// A table that cannot even be given its new entry has no placement to check the rows against.
+	var found error
+	if to := change.Move.To; to != nil && to.Err() == nil {
+		found = errors.Join(m.checkRows(ctx, change), checkKeysAndEvents(s, change.Move))
+	}
+	if len(change.Spread) > 0 {
+		found = errors.Join(found, m.checkSpread(ctx))
+	}
+	return reportObstacles(change, found)
+}
+
+// reportObstacles returns one error for the obstacles of a plan and those of package preflight.
+func reportObstacles(change *placement.Change, found error) error {
+	err := preflight.Report(found)
+	report, isReport := errors.AsType[*preflight.ReportError](err)
+	// A check can fail because of an obstacle, as for a view.
+	if err != nil && !isReport && len(change.Obstacles) == 0 {
+		return err
+	}
+	if isReport {
+		for _, o := range report.Report.GetObstacles() {
+			change.Obstacles = append(change.Obstacles,
+				&constraint.Fault{Object: o.GetObject(), Reason: o.GetProblem(), Fix: o.GetFix()})
+		}
+	}
+	if err := change.Check(nil); err != nil {
+		return run.Permanent(err)
+	}
+	return nil
+}
+
+// checkRoute refuses a plan that does not start where the route does.
+func checkRoute(r route, change *placement.Change) error {
+	if change.Move == nil || !placement.TargetOf(change.Move.From).Equal(r.from) {
+		return run.Refused("something else has changed the placement of table %s; repeat the statement", r.table)
+	}
+	return nil
+}
+
+// readSchema reads the vschemas and the catalogs from which the move is planned.
+func (m *mover) readSchema(ctx context.Context) (constraint.Schema, error) {
+	s, err := m.deps.Schemas.ReadRelated(ctx, m.database)
+	if errcode.Has(err, errcode.NoSuchDatabase) {
+		err = run.Permanent(err)
+	}
+	return s, err
+}
+
+// planHold is placement.PlanHold for the steps after the check. Its Move is never nil.
+func (m *mover) planHold(s constraint.Schema, r route) (*placement.Change, error) {
+	change, err := placement.PlanHold(s, m.database, r.table, r.to, m.ID)
+	if err != nil {
+		return nil, run.Permanent(err)
+	}
+	if len(change.Spread) > 0 {
+		return nil, run.Refused("database %s is no longer on all shards", m.database)
+	}
+	return change, cmp.Or(checkRoute(r, change), reportObstacles(change, nil))
+}
+
+// checkKeysAndEvents returns the obstacles that concern the way of moving, and not the result.
+func checkKeysAndEvents(s constraint.Schema, planned *placement.Move) error {
+	var errs []error
+	table, db := planned.From.Name, planned.From.Database
+	if def := s.Catalog.Table(db.Name, table); def != nil {
+		for _, key := range def.ForeignKeys {
+			isRemote := func(remote *vschema.ForeignKey) bool { return remote.Name == key.Name }
+			if key.Cascades() && !slices.ContainsFunc(planned.To.ForeignKeys, isRemote) {
+				errs = append(errs, preflight.Obstacle("foreign key "+key.Name,
+					"only the servers can enforce it, and the binlog does not show what its cascades change",
+					"drop it for the move, or remove it from shard_local"))
+			}
+		}
+	}
+	after := s
+	after.VSchema, _ = s.VSchema.With(map[string]string{db.Name: planned.To.Database.Document().Encode()})
+	for _, r := range s.Catalog.Database(db.Name).Routines() {
+		if r.Kind == catalog.Event && s.EventAtHome(db, r) != after.EventAtHome(after.VSchema.Database(db.Name), r) {
+			errs = append(errs, preflight.Obstacle("event "+r.Name, "it would have to run on other shards than now",
+				"drop it, and create it again after the move"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkRows returns the obstacles to copying the rows.
+func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
+	c, planned, placementErr := m.planRecords(ctx, change.Move)
+	if planned == nil {
+		return placementErr
+	}
+	object := "table " + c.GetTable()
+	isUnsharded := move.IsPinned(planned.GetTables()[0].GetOnSources())
+	tables := make([]*move.Table, len(c.GetShards()))
+	found := make([]error, len(c.GetShards()))
+	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, p *movement.Primary, conn *client.Conn) (err error) {
+		if tables[i], err = tabledef.LoadOne(ctx, conn, c.GetDatabase(), c.GetTable()); err != nil {
+			return err
+		}
+		errs := []error{preflight.CheckTables(ctx, conn, c.GetDatabase(), []string{c.GetTable()})}
+		reasons, err := shadow.MoveObstacles(ctx, conn, m.admin(p), c)
+		if err != nil {
+			return err
+		}
+		for _, reason := range reasons {
+			errs = append(errs, preflight.Obstacle(object, reason, "correct or drop the trigger"))
+		}
+		// No client can see such rows, but the swap would destroy them.
+		if shard := c.GetShards()[i]; isUnsharded && shard != planned.GetSources()[0].GetShard() {
+			hasRows, err := shadow.HasRows(ctx, conn, c)
+			if hasRows {
+				err = preflight.Obstacle(object, "it is unsharded, but also has rows on shard "+shard,
+					"delete them there")
+			}
+			errs = append(errs, err)
+		}
+		found[i] = errors.Join(errs...)
+		return nil
+	}); err != nil {
+		return err
+	}
+	// Each shard creates its shadow table from its own definition.
+	if i := slices.IndexFunc(tables, func(t *move.Table) bool { return !t.SameSchema(tables[0]) }); i >= 0 {
+		found = append(found, preflight.Obstacle(object,
+			"shards "+c.GetShards()[0]+" and "+c.GetShards()[i]+" have different definitions of it", "make them equal"))
+	}
+	return errors.Join(placementErr, errors.Join(found...), m.checkAlone(ctx, planned), m.checkSpace(ctx, planned))
+}
+
+// planRecords returns the change and the movement that carry out a plan. If the error has only
+// obstacles, they are complete enough for further checks.
+func (m *mover) planRecords(
+	ctx context.Context, plan *placement.Move,
+) (c shadow.Change, _ *reshardv1.Movement, _ error) {
+	source, err := m.Resolve(ctx, m.database)
+	if err != nil {
+		return c, nil, err
+	}
+	home := move.ShardOf(source.Ends(source.Shards), source.Home())
+	if home < 0 {
+		return c, nil, run.Refused("no serving shard has the home of database %s", m.database)
+	}
+	c.SchemaChange = &migrationv1.SchemaChange{
+		Workflow: &m.ID, Id: new(changeID(m.ID)), Keyspace: &source.Keyspace, Database: &source.DBName,
+		Table: new(plan.From.Name), Shards: source.Shards, Sql: m.spec.Sql, SqlMode: m.spec.SqlMode,
+		Extended: new(true), Move: new(migrationv1.Move),
+	}
+	if source.Name != source.Keyspace {
+		c.DatabaseName = &source.Name
+	}
+
+	_, conn, err := m.deps.connect(ctx, source.Keyspace, source.Shards[home])
+	if err != nil {
+		return c, nil, err
+	}
+	defer conn.Close()
+	t, err := tabledef.LoadOne(ctx, conn, source.DBName, c.GetTable())
+	if err != nil {
+		return c, nil, err
+	}
+	target := *source
+	target.Doc = plan.To.Database.Document()
+	target.Spread = true
+	onSources, sourceErr := source.Placement(t)
+	onTargets, targetErr := target.Placement(t)
+	// Only a check plans for a compact database. It must see the shards that will get the rows.
+	if !source.Spread {
+		if target.Shards, err = m.servingShards(ctx, source.Keyspace); err != nil {
+			return c, nil, err
+		}
+	}
+	sources := holders(source, onSources)
+	if onSources == nil { // any shard has all rows
+		sources = sources[home : home+1]
+	}
+	return c, &reshardv1.Movement{
+		Workflow: &m.ID, Kind: move.KindPlacement.Enum(), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		Generation: new(uint32(1)), NoThrottle: m.spec.NoThrottle, Sources: sources,
+		Targets: holders(&target, onTargets),
+		Tables: []*reshardv1.MovedTable{{
+			Name: c.Table, Into: new(c.Target()), OnSources: onSources, OnTargets: onTargets,
+		}},
+	}, errors.Join(sourceErr, targetErr)
+}
+
+// holders returns the shards that have rows under a placement.
+func holders(db *movement.Database, p *reshardv1.Placement) []*reshardv1.MovementEnd {
+	all := db.Ends(db.Shards)
+	if i := move.ShardOf(all, move.PinnedID(p)); move.IsPinned(p) && i >= 0 {
+		return all[i : i+1]
+	}
+	return all
+}
+
+// checkAlone returns an obstacle for each movement that depends on where the table's rows are.
+func (m *mover) checkAlone(ctx context.Context, planned *reshardv1.Movement) error {
+	all, err := m.Topo.Movements(ctx)
+	errs := []error{err}
+	table := planned.GetTables()[0].GetName()
+	for _, other := range all {
+		if other.GetWorkflow() == m.ID || other.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+			continue
+		}
+		reads := move.SourceDatabase(other) == m.database && slices.Contains(movement.TableNames(other), table)
+		if reads || move.WritesTable(other, m.database, table) || move.Conflict(planned, other) != "" {
+			errs = append(errs, preflight.Obstacle("table "+table,
+				"workflow "+other.GetWorkflow()+" is copying its rows",
+				"complete or cancel that workflow"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkSpace requires room on each target for its share of the rows, and for the same in the
+// binlog. It passes if the free space is unknown.
+func (m *mover) checkSpace(ctx context.Context, planned *reshardv1.Movement) error {
+	table := planned.GetTables()[0]
+	var size atomic.Uint64
+	if err := forEach(planned.GetSources(), func(_ int, e *reshardv1.MovementEnd) error {
+		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
+		if err != nil {
+			return err
+		}
+		resp, err := m.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{
+			Database: e.Database, Tables: []string{table.GetName()}, SizesOnly: new(true),
+		}))
+		if err != nil {
+			return onShard(e.GetShard(), err)
+		}
+		for _, t := range resp.Msg.GetTables() {
+			size.Add(t.GetDataBytes())
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	needed := 2 * size.Load()
+	if isReference := table.GetOnTargets() == nil; !isReference {
+		needed /= uint64(len(planned.GetTargets()))
+	}
+	return forEach(planned.GetTargets(), func(_ int, e *reshardv1.MovementEnd) error {
+		p, err := m.Primary(ctx, e.GetKeyspace(), e.GetShard())
+		if err != nil {
+			return err
+		}
+		status, err := m.deps.status(ctx, p.Tablet)
+		if err != nil || status.GetServer() == nil || status.Server.DiskFreeBytes == nil {
+			return err
+		}
+		if free := status.GetServer().GetDiskFreeBytes(); free < needed {
+			return preflight.Obstacle("shard "+e.GetShard(),
+				fmt.Sprintf("the copy and its binlog need %s, but %s is free",
+					humanize.IBytes(needed), humanize.IBytes(free)), "free or add disk space")
+		}
+		return nil
+	})
+}

@@ -1,0 +1,332 @@
+package onlineddl
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// fenceTimeout limits the wait for the gateways to load a vschema. One that is paused takes up
+	// to ten seconds.
+	fenceTimeout = 25 * time.Second
+	// maxEditAttempts limits the attempts to write a vschema that others are writing too.
+	maxEditAttempts = 8
+)
+
+// holdKeys makes remote the foreign keys that must be so during the move, and keeps other
+// statements from making them local. It returns the schema that results.
+func (m *mover) holdKeys(ctx context.Context, w *run.Work) (constraint.Schema, error) {
+	r, err := m.routeOf(w)
+	if err != nil {
+		return constraint.Schema{}, err
+	}
+	for attempt := 1; ; attempt++ {
+		s, err := m.readSchema(ctx)
+		if err != nil {
+			return s, err
+		}
+		// The plan would see the shards of a table with different definitions.
+		if err := checkNoSwitch(s, m.database); err != nil {
+			return s, err
+		}
+		change, err := m.planHold(s, r)
+		if err != nil {
+			return s, err
+		}
+		err = m.convertKeys(ctx, w, s, change)
+		if !errors.Is(err, topo.ErrConflict) || attempt == maxEditAttempts {
+			return change.After, err
+		}
+	}
+}
+
+// checkNoSwitch fails while the cutover of a related table is unfinished. It has saved the keys
+// that it will put on the swapped tables, so none may be converted.
+func checkNoSwitch(s constraint.Schema, database string) error {
+	for _, name := range placement.Related(s.VSchema, database) {
+		for table, state := range s.VSchema.Database(name).Document().Moving {
+			if state.Switching {
+				return errcode.New(errcode.PlacementSwitching, "table "+table, state.Workflow)
+			}
+		}
+	}
+	return nil
+}
+
+// releaseKeys undoes holdKeys as far as the table's placement allows. A remote key is always
+// correct, so it leaves the keys as they are if a server refuses one or stays unreachable.
+func (m *mover) releaseKeys(ctx context.Context, w *run.Work) error {
+	table, _ := w.Facts().Text(factTable)
+	vschemas, err := m.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return err
+	}
+	db := vschemas.Database(m.database)
+	if db == nil || db.Document().Moving[table].Workflow != m.ID {
+		return nil
+	}
+	if t := db.Table(table); t != nil && len(t.ForeignKeys)+len(t.Children) > 0 {
+		err := m.returnKeys(ctx, w, table)
+		givesUp := run.IsPermanent(err) || w.Attempt() >= patientAttempts
+		if err == nil || !givesUp || ctx.Err() != nil {
+			return err
+		}
+		w.Note(table, "the gateways go on enforcing its foreign keys: "+prose.OneLine(err.Error()))
+	}
+	return m.deps.editVSchema(ctx, m.database, func(doc *vschema.Document) {
+		doc.EditMove(table, func(state *vschema.MoveDoc) { state.Workflow = "" })
+	}, w.Fence()...)
+}
+
+func (m *mover) returnKeys(ctx context.Context, w *run.Work, table string) error {
+	s, err := m.readSchema(ctx)
+	if err != nil {
+		return err
+	}
+	if err := checkNoSwitch(s, m.database); err != nil {
+		return err
+	}
+	change, err := placement.PlanRelease(s, m.database, table)
+	if err != nil {
+		return run.Permanent(err)
+	}
+	return m.convertKeys(ctx, w, s, change)
+}
+
+// convertKeys applies the Documents and Conversions of a change that was planned from s. At every
+// moment, the servers or all gateways enforce each key.
+func (m *mover) convertKeys(ctx context.Context, w *run.Work, s constraint.Schema, change *placement.Change) error {
+	var toLocal, toRemote []placement.Conversion
+	for _, k := range change.Conversions {
+		if k.ToRemote {
+			toRemote = append(toRemote, k)
+		} else {
+			toLocal = append(toLocal, k)
+		}
+	}
+	// An earlier attempt may have dropped them.
+	toRemote, err := m.onAnyShard(ctx, toRemote)
+	if err != nil {
+		return err
+	}
+	converts := len(toLocal)+len(toRemote) > 0
+	if converts {
+		defer m.announceKeys(ctx, slices.Concat(toLocal, toRemote))
+	}
+
+	if err := m.alterKeys(ctx, toLocal); err != nil {
+		m.withdrawKeys(ctx, toLocal)
+		return err
+	}
+	if err := w.Point("keys added"); err != nil {
+		return err
+	}
+	store, err := m.Topo.VSchemaChange(ctx, editsOf(s, change.Documents))
+	if err != nil {
+		return err
+	}
+	if converts {
+		store = topo.Combine(store, lastPlacement())
+	}
+	if len(store.Do) > 0 {
+		if err := m.Topo.Commit(ctx, store, topo.Change{If: w.Fence()}); err != nil {
+			return err
+		}
+	}
+	if err := w.Point("keys stored"); err != nil || len(toRemote) == 0 {
+		return err
+	}
+	if err := m.deps.fence(ctx, keyTables(change.After.VSchema, toRemote)...); err != nil {
+		return err
+	}
+	return m.alterKeys(ctx, toRemote)
+}
+
+// editsOf returns the edits that give the databases of s other documents.
+func editsOf(s constraint.Schema, documents map[string]string) (edits []topo.VSchemaEdit) {
+	for name, text := range documents {
+		if before := s.VSchema.Database(name).Input().JSON; before != text {
+			edits = append(edits, topo.VSchemaEdit{Database: name, Before: before, After: text})
+		}
+	}
+	return edits
+}
+
+// lastPlacement returns the change that gives topo.LastPlacementKey a new value.
+func lastPlacement() topo.Change {
+	return topo.Change{Do: []topo.Op{{Key: topo.LastPlacementKey, Value: []byte(rand.Text())}}}
+}
+
+// keyTables returns the children and the parents of remote keys, by database.
+func keyTables(vschemas *vschema.Cluster, keys []placement.Conversion) (changes []gatewayfence.Change) {
+	tables := map[string][]string{}
+	for _, k := range keys {
+		for _, remote := range vschemas.Database(k.Database).Table(k.Table).ForeignKeys {
+			if remote.Name != k.Key {
+				continue
+			}
+			for _, t := range []*vschema.Table{remote.Child, remote.Parent} {
+				tables[t.Database.Name] = append(tables[t.Database.Name], t.Name)
+			}
+		}
+	}
+	for database, names := range tables {
+		changes = append(changes, gatewayfence.Change{Database: database, Tables: names})
+	}
+	return changes
+}
+
+// fence returns when no gateway runs a statement with an older vschema than the stored one.
+func (d Deps) fence(ctx context.Context, changes ...gatewayfence.Change) error {
+	ctx, cancel := d.Topo.WithTimeout(ctx, fenceTimeout, attemptRequests)
+	defer cancel()
+	return d.Schemas.Fence().Require(ctx, changes...)
+}
+
+// eachKey calls fn for each key on each shard of its database. exists tells whether that server has
+// the key. The shards are visited concurrently.
+func (m *mover) eachKey(
+	ctx context.Context, keys []placement.Conversion,
+	fn func(k placement.Conversion, conn *client.Conn, exists bool) error,
+) error {
+	for _, k := range keys {
+		d, err := m.deps.resolve(ctx, k.Database)
+		if err != nil {
+			return err
+		}
+		if err := forEach(shardNames(d), func(_ int, shard string) error {
+			_, conn, err := m.deps.connect(ctx, d.Keyspace, shard)
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			if err := conn.InitDB(ctx, d.DBName); err != nil {
+				return onShard(shard, err)
+			}
+			_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM information_schema.referential_constraints WHERE "+
+				"constraint_schema = "+value.String(d.DBName)+" AND table_name = "+value.String(k.Table)+
+				" AND constraint_name = "+value.String(k.Key))
+			if err == nil {
+				err = fn(k, conn, len(rows) > 0)
+			}
+			return onShard(shard, err)
+		}); err != nil {
+			return fmt.Errorf("convert foreign key %s of table %s: %w", k.Key, k.Table, err)
+		}
+	}
+	return nil
+}
+
+// onAnyShard returns those of the keys that some server has.
+func (m *mover) onAnyShard(ctx context.Context, keys []placement.Conversion) (found []placement.Conversion, _ error) {
+	var mu sync.Mutex
+	err := m.eachKey(ctx, keys, func(k placement.Conversion, _ *client.Conn, exists bool) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if exists && !slices.Contains(found, k) {
+			found = append(found, k)
+		}
+		return nil
+	})
+	return found, err
+}
+
+// alterKeys runs conversions on the servers that still need them. The error is permanent if a
+// server refuses one.
+func (m *mover) alterKeys(ctx context.Context, keys []placement.Conversion) error {
+	return m.eachKey(ctx, keys, func(k placement.Conversion, conn *client.Conn, exists bool) error {
+		if exists != k.ToRemote {
+			return nil
+		}
+		// Without the checks, ADD reads no rows. A statement that waits for a metadata lock blocks
+		// all other users of the table.
+		err := conn.ExecAll(ctx,
+			"SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1"+allowNonStandardKeys,
+			move.ChangeComment+move.KeysChangeID+" */ "+k.SQL)
+		isBusy := errno.Is(err, errno.LockWaitTimeout, errno.Deadlock)
+		if movement.IsRejected(err) && !isBusy {
+			return run.Permanent(err)
+		}
+		return err
+	})
+}
+
+// allowNonStandardKeys continues a SET statement. MySQL 8.4 otherwise refuses a foreign key whose
+// parent columns are not unique, even one that the database has had before.
+const allowNonStandardKeys = " /*!80400 , restrict_fk_on_non_standard_key = OFF */"
+
+// withdrawKeys drops keys that only some servers have accepted. One that stays does no harm, since
+// the gateways enforce the same rule, and the next move of its table drops it.
+func (m *mover) withdrawKeys(ctx context.Context, keys []placement.Conversion) {
+	for _, k := range keys {
+		k.ToRemote = true
+		k.SQL = "ALTER TABLE " + value.Ident(k.Table) + " DROP FOREIGN KEY " + value.Ident(k.Key)
+		_ = m.alterKeys(ctx, []placement.Conversion{k})
+	}
+}
+
+// announceKeys makes the gateways read the definitions of the converted tables.
+func (m *mover) announceKeys(ctx context.Context, keys []placement.Conversion) {
+	tables := map[string][]string{}
+	for _, k := range keys {
+		tables[k.Database] = append(tables[k.Database], k.Table)
+	}
+	ctx, cancel := m.Topo.WithTimeout(ctx, announceTimeout, announceRequests)
+	defer cancel()
+	for database, names := range tables {
+		// Gateways also learn by themselves.
+		_ = bus.Announce(ctx, m.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE",
+			Names: names})
+	}
+}
+
+// editVSchema applies edit to the stored vschema of a database. It writes nothing if that changes
+// nothing, or if the database is gone.
+func (d Deps) editVSchema(ctx context.Context, database string, edit func(*vschema.Document), conds ...topo.Cmp) error {
+	for attempt := 1; ; attempt++ {
+		db, err := d.Topo.Database(ctx, database)
+		if errors.Is(err, topo.ErrNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		doc, err := vschema.Parse(db.VSchema)
+		if err != nil {
+			return fmt.Errorf("parse the vschema of %s: %w", database, err)
+		}
+		before := doc.Encode()
+		edit(doc)
+		after := doc.Encode()
+		if after == before {
+			return nil
+		}
+		change, _, err := db.Change(topo.DatabaseEdit{VSchema: &after})
+		if err == nil {
+			err = d.Topo.Commit(ctx, change, topo.Change{If: conds})
+		}
+		if !errors.Is(err, topo.ErrConflict) || attempt == maxEditAttempts {
+			return err
+		}
+	}
+}

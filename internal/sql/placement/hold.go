@@ -1,0 +1,107 @@
+package placement
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// A workflow moves a table in three changes: PlanHold, PlanMove and PlanRelease. Only the first
+// makes keys remote, and only the last makes them local. The cutover in between thus converts none.
+
+// PlanHold returns the Change that prepares the foreign keys for a move, and leaves the table where
+// it is. It makes remote those keys that are remote under the target, and those that cascade into
+// the table, because the binlog does not show what a server's cascade changes. They stay remote
+// until PlanRelease.
+//
+// Move and Obstacles are those of the whole move. If Move is nil, or Obstacles or Spread is not
+// empty, the rest must not be applied. Conversions also lists the keys that are remote already,
+// since an interrupted conversion may have left them on some servers.
+func PlanHold(s constraint.Schema, database, table string, target Target, workflow string) (*Change, error) {
+	final, n, err := plannerFor(s, database, table)
+	if err != nil {
+		return nil, err
+	}
+	final.setMover(n, workflow)
+	if err := final.planMove(n, target); err != nil {
+		return nil, err
+	}
+	whole := final.change
+	if whole.Move == nil || len(whole.Obstacles)+len(whole.Spread) > 0 {
+		return whole, nil
+	}
+
+	p, _, err := plannerFor(s, database, table)
+	if err != nil {
+		return nil, err
+	}
+	p.setMover(n, workflow)
+	for i, k := range p.keys { // both planners have loaded the same list
+		k.remote = k.remote || final.keys[i].remote
+		k.isFixed = true
+	}
+	if err := p.finish(); err != nil {
+		return nil, err
+	}
+	for _, k := range p.keysAround(n) {
+		if k.wasRemote {
+			p.change.Conversions = append(p.change.Conversions, p.conversion(k))
+		}
+	}
+	p.change.Move = whole.Move
+	return p.change, nil
+}
+
+// PlanRelease returns the Change that ends PlanHold, whether or not the table has moved. The table
+// need not exist anymore.
+func PlanRelease(s constraint.Schema, database, table string) (*Change, error) {
+	p, err := newPlanner(s, Related(s.VSchema, database))
+	if err != nil {
+		return nil, err
+	}
+	p.flavor = p.shards[database].Flavor
+	n := p.named(database, table)
+	p.setMover(n, "")
+	p.reopenKeys(n)
+	if err := p.finish(); err != nil {
+		return nil, err
+	}
+	return p.change, nil
+}
+
+func (p *planner) setMover(n tableName, workflow string) {
+	p.edit(n.database).EditMove(n.table, func(m *vschema.MoveDoc) { m.Workflow = workflow })
+}
+
+// isHeld reports whether the move of one of its tables requires a key to be remote.
+func (p *planner) isHeld(k *key) bool {
+	isMoving := func(n tableName) bool {
+		return p.before.VSchema.Database(n.database) != nil && p.document(n.database).Moving[n.table].Workflow != ""
+	}
+	// A new key may reach the servers only after the cutover, when it no longer fits them.
+	// A swap cannot carry a key between two databases.
+	if k.wasRemote || k.declared != nil || k.child.database != k.ParentDatabase {
+		return isMoving(k.child) || isMoving(k.parent())
+	}
+	return k.Cascades() && isMoving(k.child)
+}
+
+// keysAround returns the remote keys of a table, and those whose cascades could violate one of
+// them. No other statement can make them local while the table moves.
+func (p *planner) keysAround(n tableName) (found []*key) {
+	for _, k := range p.keys {
+		if k.remote && k.touches(n) {
+			found = append(found, k)
+		}
+	}
+	for i := 0; i < len(found); i++ {
+		for _, k := range p.keys {
+			reaches := k.Cascades() && k.cascadesPast(found[i])
+			if reaches && k.remote && !slices.Contains(found, k) {
+				found = append(found, k)
+			}
+		}
+	}
+	return found
+}
