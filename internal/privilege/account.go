@@ -28,8 +28,9 @@ type Account struct {
 	Grants grant.Set
 	// SeesRoutines lets the account read routines of other definers.
 	SeesRoutines bool
-	// Guarded lists the lookup tables on which the user's statements need more than its grants. The
-	// gateway reaches them through redo.StatementProcedure.
+	// Guarded lists the lookup tables and the tables of remote foreign keys on which the user's
+	// statements need more than its grants. The gateway reaches them through
+	// redo.StatementProcedure.
 	Guarded Tables
 
 	// extended has the user's grants in the whole cluster, and what the links add.

@@ -18,7 +18,8 @@ type Links []link
 type link struct {
 	from, to    grant.Object
 	when, gives grant.Privilege
-	// lookup is set if `to` is a lookup table whose rows only the gateway needs to reach.
+	// lookup is set if only the gateway needs to reach the rows of `to`, which is a lookup table or
+	// the other table of a remote foreign key.
 	lookup bool
 	// keyspace is that of `to`, or "" if its database does not exist.
 	keyspace string
@@ -45,12 +46,15 @@ func (l *Linker) Links(vschemas map[string]vschema.Input, rules string) Links {
 	object := func(t *vschema.Table) grant.Object { return grant.Object{Database: t.Database.Name, Table: t.Name} }
 	links := ruleLinks(rules)
 	for _, db := range l.cluster.Databases() {
-		if !db.RefersToTables() {
+		if !db.RefersToTables() && !db.HasForeignKeys {
 			continue
 		}
 		for _, t := range db.Tables() {
 			if t.Source != nil {
 				links = append(links, link{from: object(t.Source), to: object(t), when: DML | grant.Drop})
+			}
+			for _, key := range t.ForeignKeys {
+				links = append(links, keyLinks(key, object(key.Child), object(key.Parent))...)
 			}
 			for _, v := range t.ColumnVindexes {
 				if v.Lookup == nil {
@@ -73,6 +77,19 @@ func (l *Linker) Links(vschemas map[string]vschema.Input, rules string) Links {
 		}
 	}
 	return links
+}
+
+// keyLinks returns the links of a remote foreign key. As on a server, its checks and actions need
+// no privileges on the other table, and give the user none.
+func keyLinks(key *vschema.ForeignKey, child, parent grant.Object) Links {
+	onChild := grant.Select
+	if key.ChangesChildren() {
+		onChild = DML // a child whose sharding key changes is deleted and inserted
+	}
+	return Links{
+		{from: child, to: parent, when: grant.Insert | grant.Update, gives: grant.Select, lookup: true},
+		{from: parent, to: child, when: grant.Update | grant.Delete, gives: onChild, lookup: true},
+	}
 }
 
 // keyspaceOf returns the keyspace of a database to which a link leads, or "".

@@ -50,7 +50,7 @@ func (b *Backend) DescribeTarget(snap *discovery.Snapshot, p *plan.Plan) (Target
 			}
 		}
 	} else if len(p.Tables) > 0 {
-		database, _, _ = strings.Cut(p.Tables[0], ".")
+		database, _, _ = strings.Cut(p.OwnTables()[0], ".")
 	}
 	return b.anyShard(snap, database, choice)
 }

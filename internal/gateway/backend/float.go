@@ -22,7 +22,9 @@ type pendingRead struct {
 
 // send sends a statement on c. The caller must pass the result to receive.
 func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard, q exec.Query) (p pendingRead) {
-	p.err = r.setClock(ctx, c, q.Write)
+	if !q.ChecksKey { // it reads no clock, and may be the only query on its shard
+		p.err = r.setClock(ctx, c, q.Write)
+	}
 	if p.err == nil {
 		p.err = r.b.PushState(c, r.plan)
 	}

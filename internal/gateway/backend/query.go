@@ -137,6 +137,7 @@ func (x *shardQuery) send() (err error) {
 	b.txMu.Lock()
 	b.NoteStatement(p, r.plan)
 	p.rowLocks = p.rowLocks || q.Lock
+	p.checkedKeys = p.checkedKeys || q.ChecksKey
 	b.txMu.Unlock()
 	b.track(p.Conn, true)
 	x.session, x.conn = p, p.Conn
@@ -252,8 +253,10 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		// A replay has the privileges for the statement itself, so the record never has a call of a
 		// procedure. MariaDB's count for that call includes the procedure's other statements.
 		uncounted := len(rows.Columns()) > 0 || needsProcedure(x.conn, x.shard, x.q)
-		// The plan's properties do not cover the triggers of a lookup table.
-		empty := ok.Affected == 0 && !rows.HadRow() && x.q.Lookup == nil
+		// The plan's properties do not cover the triggers of a lookup table, and a procedure can
+		// hide the count of a cascade.
+		ownTable := x.q.Lookup == nil && x.q.Linked == ""
+		empty := ok.Affected == 0 && !rows.HadRow() && ownTable
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted, Empty: empty,
 			Committed: b.Autocommits(p, nil),

@@ -42,6 +42,7 @@ type ShardSession struct {
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
 	namedLocks           []string
+	checkedKeys          bool // a query had exec.Query.ChecksKey
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
 
 	// database is the name on the servers of the last statement's database. used has the databases
@@ -59,6 +60,7 @@ func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.unused = false, false, false
 	p.wrote, p.rowLocks = false, false
+	p.checkedKeys = false
 	p.redo, p.redoSettings = nil, nil
 	p.unsafeReason = ""
 	p.volatile = nil

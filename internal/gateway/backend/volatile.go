@@ -129,7 +129,9 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 	if len(p.volatile) == 0 || pl == nil || pl.Class == plan.Show {
 		return
 	}
-	tables, catalog := pl.Tables, b.cfg.Targets.Current().Catalog
+	// The checks of foreign keys show the client no values, and copy none that a server has filled.
+	own := pl.OwnTables()
+	tables, catalog := own, b.cfg.Targets.Current().Catalog
 	readsView := slices.ContainsFunc(tables, func(name string) bool {
 		database, table, _ := strings.Cut(name, ".")
 		t := catalog.Table(database, table)
@@ -140,7 +142,7 @@ func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
 	// A write shows nothing to the client, but it can take values off this shard.
-	mayCopyToOtherShard := pl.Fast == nil && len(pl.Tables) > 1
+	mayCopyToOtherShard := pl.Fast == nil && len(own) > 1
 	if pl.Class != plan.Write || mayCopyToOtherShard || pl.Uses&props.SetsUserVars != 0 {
 		p.markRead(tables, pl.ReadsServerFilled)
 		return

@@ -218,16 +218,29 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 	var replaced []*storedRow
 	for _, c := range conflicts {
 		replaced = append(replaced, c.storedRow)
-		if c.shard == row.shard {
-			continue // the REPLACE itself deletes it
+		// The REPLACE itself deletes a row on its shard. But the children of that row must go
+		// before the new row exists, which can have the same value and can be a child itself.
+		if c.shard == row.shard && len(ins.keysOfReplaced(c.storedRow, row).Children) == 0 {
+			continue
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
 		query := exec.Query{SQL: sql, Write: true, Serial: true}
 		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
 			return err
 		}
+		if err := ins.writeOtherCopies(ctx, sql); err != nil {
+			return err
+		}
 		ins.affected++
 		ins.duplicates++
+	}
+	for _, old := range replaced {
+		work := ins.keysOfReplaced(old, row)
+		if err := ins.followChildren(ctx, work, []rowChange{{before: old}}); err != nil {
+			return err
+		}
+		// The replaced row, or one that its cascade has deleted, may be a parent of the new row.
+		row.unchecked = row.unchecked || len(work.Children) > 0
 	}
 
 	// The search took no locks, so another row can have arrived since. A restart finds that row,
@@ -349,20 +362,21 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 	mayHaveSkipped := ins.op.Ignore && !changed
 	repeatable := !ins.changesState && ins.transactional()
 	if mayHaveSkipped && repeatable && ins.session.MariaDB() {
-		return ins.warnIfDuplicate(ctx, append([]byte("UPDATE "), clauses...))
+		return ins.warnIfViolated(ctx, append([]byte("UPDATE "), clauses...))
 	}
 	return nil
 }
 
-// warnIfDuplicate finds out whether an UPDATE IGNORE skipped its row because of a duplicate key,
-// which MariaDB reports for an upsert but not for an UPDATE. sql is that UPDATE without IGNORE. It
-// is tried and undone, and a duplicate key becomes a warning.
-func (ins *inserter) warnIfDuplicate(ctx context.Context, sql []byte) error {
+// warnIfViolated finds out whether an UPDATE IGNORE skipped its row because of a unique or foreign
+// key, which MariaDB reports for an upsert but not for an UPDATE. sql is that UPDATE without
+// IGNORE. It is tried and undone, and such an error becomes a warning.
+func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) error {
 	err := ins.attempt(ctx, func() error {
 		_, _, err := ins.runNested(ctx, sql)
 		return cmp.Or(err, errUndo)
 	})
-	if server, ok := errors.AsType[*wire.MySQLError](err); ok && server.Errno == errno.DuplicateEntry {
+	violatesKey := errno.Is(err, errno.DuplicateEntry, errno.NoParentRow, errno.RowIsReferenced)
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok && violatesKey {
 		ins.warnings++
 		ins.warn(server)
 	}

@@ -1,8 +1,8 @@
 // Package dml executes the writes that no shard can run by itself: plan.Insert and plan.Modify. It
-// places rows on shards, generates AUTO_INCREMENT values, enforces unique keys across shards, moves
-// rows whose sharding key changes, and maintains global indexes and lookup vindexes. The client
-// gets the response that a single server would give. See docs/design/insert.md and
-// docs/design/writes.md.
+// places rows on shards, generates AUTO_INCREMENT values, enforces unique and foreign keys across
+// shards, moves rows whose sharding key changes, and maintains global indexes and lookup vindexes.
+// The client gets the response that a single server would give. See docs/design/insert.md,
+// docs/design/writes.md and docs/design/foreign-keys.md.
 //
 // The package reads through an exec.Executor, which routes values to shards, runs the query of a
 // Modify and gathers the tables of INSERT ... SELECT. Package exec knows nothing of this one.
@@ -40,6 +40,8 @@ type Session interface {
 	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
 	// false if it cannot tell.
 	HasAllCommits(ctx context.Context, sh exec.ShardRef) bool
+	// HasPrivilegeOn reports whether the user has any privilege on a table.
+	HasPrivilegeOn(database, table string) bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.
 	WithCounter(
 		ctx context.Context, t autoinc.Table, use func(context.Context, *autoinc.Counters, *autoinc.Table) error,
@@ -96,6 +98,13 @@ type run struct {
 	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
 	// targets are those of the plan, if it is a Modify.
 	targets []*plan.ModifyTarget
+
+	// waitsForParents is true if an earlier attempt has given way to the lock of a parent.
+	waitsForParents bool
+	// cascadeMoves counts the rows that cascades have moved to another shard. movedRows has the new
+	// shards of those that belong to a target.
+	cascadeMoves int
+	movedRows    map[movedRow]exec.ShardRef
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {
@@ -151,7 +160,9 @@ func (r *run) runNested(ctx context.Context, sql []byte) (wire.OK, *storedRow, e
 		nested := newRun(&env, input, r.session)
 		var ok wire.OK
 		if writesRows(p) {
+			nested.waitsForParents = r.waitsForParents
 			ok, err = nested.execute(ctx, p, nil)
+			r.waitsForParents = nested.waitsForParents
 		} else {
 			ok, err = exec.Run(ctx, p, input, r.session, nil)
 		}

@@ -73,6 +73,19 @@ func (t *storedTable) claimAndCheck(
 	return nil
 }
 
+// claimChanged is claimAndCheck for updated rows.
+func (t *storedTable) claimChanged(ctx context.Context, keys []plan.UniqueKey, changes []rowChange) error {
+	newRows := make([]storedRow, len(changes))
+	for i, change := range changes {
+		newRows[i] = *change.after
+	}
+	return t.claimAndCheck(ctx, keys, newRows, func(n int, columns []int) bool {
+		before, after := changes[n].before, changes[n].after
+		sameValues := slices.EqualFunc(pick(before.values, columns), pick(after.values, columns), sameValue)
+		return before.shard != after.shard || !sameValues
+	})
+}
+
 // claimOf returns the entries that the changed rows need in x, and the value of each row. That is
 // zero for a row that needs none.
 func (t *storedTable) claimOf(

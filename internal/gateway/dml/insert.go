@@ -20,8 +20,9 @@ import (
 
 // inserter is the execution state of one Insert. See docs/design/insert.md.
 //
-// A row passes through these steps: predict or stage finds its values, place finds its shard, send
-// writes it, and complete claims its entries, checks its keys and writes its lookup rows.
+// A row passes through these steps: predict or stage finds its values, place finds its shard,
+// lockNewParents locks its parents, send writes it, and complete claims its entries, checks its
+// keys and writes its lookup rows.
 type inserter struct {
 	*storedTable
 	op     *plan.Insert
@@ -44,6 +45,7 @@ type insertRow struct {
 	sources    [][]byte     // SQL for each of the plan's Upsert.Sources
 	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
 	generated  uint64       // 0 if the client's value is used
+	unchecked  bool         // its parents must be checked after it has been written
 }
 
 const (
@@ -214,6 +216,9 @@ func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
 	if ins.auto != nil && ins.op.Bulk == nil { // writeBulk has counted them over all batches
 		ins.auto.missing = countMissing(rows)
 	}
+	if err := ins.checkKeyColumns(rows); err != nil {
+		return err
+	}
 	start := ins.auto.mark()
 	covered, err := ins.coveredRows(ctx, rows)
 	if err != nil {
@@ -238,6 +243,10 @@ func (ins *inserter) write(ctx context.Context, rows []*insertRow) error {
 func (ins *inserter) oneStatement(rows []*insertRow) bool {
 	writesElsewhere := ins.op.Copies != nil || len(ins.table.ColumnVindexes) > 1
 	if ins.op.Searches || writesElsewhere {
+		return false
+	}
+	// The locks on the parents must last until the rows are committed.
+	if ins.hasParents(rows) {
 		return false
 	}
 	// The response would not show which rows were duplicates, so the batch may have to be undone.
@@ -265,6 +274,9 @@ func (ins *inserter) tracksOutcomes(rows []*insertRow) bool {
 		return true
 	case op.Upsert != nil && op.Upsert.Sources > 0:
 		// The assignments contain values of the query's row, so they differ for each duplicate.
+		return true
+	case op.Resolves() && ins.refersToItself():
+		// A row that was not inserted may have been taken for the parent of a later one.
 		return true
 	case op.Ignore && !op.Returning.Empty():
 		// The returned rows are matched to the sent rows by position, which a skipped row shifts.
@@ -362,9 +374,17 @@ func (ins *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error
 func (ins *inserter) transactional() bool { return ins.def.Engine == "" || ins.def.Engine == "InnoDB" }
 
 // writeTogether writes rows with one statement per shard. It fails with errConflict if one of them
-// is a duplicate that the gateway must handle.
+// lacks a parent, or is a duplicate that the gateway must handle.
 func (ins *inserter) writeTogether(ctx context.Context, rows []*insertRow) error {
 	if err := ins.place(ctx, rows); err != nil {
+		return err
+	}
+	// Only a row that is alone can be skipped, or have its error compared with others.
+	violated, err := ins.lockNewParents(ctx, rows)
+	if violated != nil {
+		return errConflict
+	}
+	if err != nil {
 		return err
 	}
 	if ins.op.Searches {
@@ -388,9 +408,21 @@ func (ins *inserter) writeRow(ctx context.Context, row *insertRow) error {
 	if err := ins.place(ctx, rows); err != nil {
 		return err
 	}
-	if ins.op.Searches {
+	violated, err := ins.lockNewParents(ctx, rows)
+	switch {
+	case violated != nil:
+		return ins.writeOrphan(ctx, row, violated, err)
+	case err != nil:
+		return err
+	case ins.op.Searches:
 		return ins.resolve(ctx, row)
 	}
+	return ins.writeUnsearched(ctx, row)
+}
+
+// writeUnsearched writes one placed row without first looking for the rows that conflict with it.
+func (ins *inserter) writeUnsearched(ctx context.Context, row *insertRow) error {
+	rows := []*insertRow{row}
 	// The usual check follows the write, which is too late if the write cannot be undone.
 	if !ins.transactional() {
 		if err := ins.checkGlobalKeys(ctx, rows); err != nil {
@@ -490,6 +522,9 @@ func (ins *inserter) writePlaced(ctx context.Context, rows []*insertRow) error {
 // complete does what remains after the shards have inserted the rows and deleted replaced.
 func (ins *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*storedRow) error {
 	if err := ins.claimAndCheck(ctx, ins.op.Keys, storedRows(rows), allChanged); err != nil {
+		return err
+	}
+	if err := ins.checkUnchecked(ctx, rows); err != nil {
 		return err
 	}
 	// LAST_INSERT_ID() is the first generated value of a row that was really inserted.

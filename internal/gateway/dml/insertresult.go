@@ -14,7 +14,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -280,8 +279,7 @@ func (ins *inserter) rejectsRow(w Warning) bool {
 	case errno.CheckViolated, errno.MariaDBCheckViolated:
 		return true
 	case errno.NoParentRow: // a row that InnoDB has rejected counts as a duplicate
-		db := ins.env.Catalog.Database(ins.table.Database.Name)
-		return db != nil && db.Flavor.Has(flavor.SQLForeignKeys)
+		return ins.checksKeysInSQL()
 	}
 	return false
 }

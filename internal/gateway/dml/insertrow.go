@@ -138,7 +138,8 @@ func (ins *inserter) predictColumn(row *insertRow, at int, given []plan.InsertVa
 	// shard would then store the whole value, and the entry would be for a shortened one.
 	indexed := slices.ContainsFunc(ins.indexes,
 		func(x *globalindex.Index) bool { return slices.Contains(x.Columns, at) })
-	if certain && indexed {
+	// Likewise, the parent of another value would be checked.
+	if certain && (indexed || slices.Contains(ins.keyColumns, at)) {
 		return shardkey.Fits(column, v, ins.env.Conversion, ins.session.MariaDB())
 	}
 	return certain

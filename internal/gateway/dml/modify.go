@@ -61,6 +61,15 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok w
 	if op.Direct != nil && !m.canWriteCopiesDirectly() && !r.session.InTransaction() {
 		return r.executor.Write(ctx, op.Direct, sink)
 	}
+	if op.Unchanged != nil {
+		dropWarnings := r.session.MarkWarnings()
+		ok, err = r.executor.Write(ctx, op.Unchanged, nil)
+		// Without a match, the row needs a new parent or has children to follow, or does not exist.
+		if matched, _ := exec.UpdateCounts(ok); err != nil || matched > 0 {
+			return ok, err
+		}
+		dropWarnings()
+	}
 	r.executor.LockInOrder()
 	err = r.executor.Atomic(ctx, true, func() error {
 		err := m.selectAndWrite(ctx)
@@ -166,19 +175,26 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		}
 		writers = append(writers, w)
 	}
-	// A table whose primary vindex is a lookup comes last. In SET visit.login = 'x', member.login =
-	// 'x', its row can be placed only after the owner has written the new lookup row.
-	for _, last := range []bool{false, true} {
-		for _, w := range writers {
-			if placedByLookup(w.table) != last {
-				continue
-			}
-			if err := w.writeAll(ctx); err != nil {
-				return err
-			}
+	slices.SortStableFunc(writers, func(a, b *rowWriter) int { return cmp.Compare(a.turn(), b.turn()) })
+	for _, w := range writers {
+		if err := w.writeAll(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// turn orders the targets of a statement. Those with a lower number are written first.
+func (w *rowWriter) turn() int {
+	switch {
+	case w.target.Early:
+		return 0
+	case placedByLookup(w.table):
+		// In SET visit.login = 'x', member.login = 'x', the visit can be placed only after the
+		// owner has written the new lookup row.
+		return 2
+	}
+	return 1
 }
 
 // validate returns the error that a single server would report before it reads any row. sql is

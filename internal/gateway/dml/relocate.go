@@ -94,6 +94,9 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	if err := t.checkMovable(); err != nil {
 		return err
 	}
+	if err := t.holdParents(ctx, row); err != nil {
+		return err
+	}
 	where, err := t.match(t.rowKey, pick(row.values, t.rowKey))
 	if err != nil {
 		return err
@@ -105,16 +108,18 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	// The row lives on, so ON DELETE actions must not run. Without a unique key, identical rows
 	// match too, and only one of them moves.
 	remove := fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
-		t.verbWith("DELETE", noForeignKeyChecks), value.Ident(t.table.Name), where)
-	ok, err := exec.WriteInternal(ctx, t.session, row.shard, remove)
+		t.verbWith("DELETE", noForeignKeyChecks), t.sqlName(), where)
+	ok, err := t.writeOwn(ctx, row.shard, remove)
 	if err != nil {
 		return err
 	}
-	if ok.Affected != 1 { // the row would end up on both shards
+	// The row would end up on both shards. A cascade gets no count, but has just read the row by
+	// this key.
+	if ok.Affected != 1 && !t.linked {
 		return t.cannotMove("its key does not identify it")
 	}
 	row.shard = to
-	_, err = exec.WriteInternal(ctx, t.session, to, insert)
+	_, err = t.writeOwn(ctx, to, insert)
 	return err
 }
 
@@ -142,7 +147,7 @@ func (t *storedTable) copySQL(row *storedRow) ([]byte, error) {
 		values = append(values, string(literal))
 	}
 	return fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", settings...),
-		value.Ident(t.table.Name), strings.Join(names, ","), strings.Join(values, ",")), nil
+		t.sqlName(), strings.Join(names, ","), strings.Join(values, ",")), nil
 }
 
 // forEachChildTable calls f for each foreign key through which rows on parent's shard refer to it,

@@ -233,11 +233,13 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 		if err := w.session.Interrupted(); err != nil {
 			return err
 		}
+		// A DELETE can meet a conflict elsewhere only through a foreign key.
+		mayConflict := !w.modify.op.Delete || len(w.target.KeyWork.Children) > 0
 		var err error
 		switch {
 		case !w.target.Tracked:
 			err = w.send(ctx, batch)
-		case w.modify.op.Ignore && !w.modify.op.Delete: // a DELETE cannot cause a conflict elsewhere
+		case w.modify.op.Ignore && mayConflict:
 			err = w.trackOrSkip(ctx, batch)
 		default:
 			err = w.track(ctx, batch)
@@ -262,24 +264,28 @@ func (w *rowWriter) describeReturning(ctx context.Context) error {
 	return w.modify.addResult(result)
 }
 
-// trackOrSkip is track for one row of UPDATE IGNORE. A conflict on another shard skips the row.
+// trackOrSkip is track for one row under IGNORE. A conflict on another shard skips the row.
 func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 	// The row's own shard has accepted the change by the time the conflict shows, so it must be
 	// possible to undo it.
-	before := w.modify.totals
+	m := w.modify
+	before := m.totals
+	returned := len(m.returned.rows)
 	err := w.attempt(ctx, func() error { return w.track(ctx, batch) })
-	if !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow) {
+	if !errno.Is(err, errno.DuplicateEntry, errno.NoParentRow, errno.RowIsReferenced) {
 		return err
 	}
 	// A skipped row counts as matched, but not as changed.
-	w.modify.totals = before
-	w.modify.matched++
-	if w.session.CountsMatchedRows() {
-		w.modify.affected++
+	m.totals = before
+	m.returned.rows = m.returned.rows[:returned]
+	m.matched++
+	if w.session.CountsMatchedRows() && !m.op.Delete {
+		m.affected++
 	}
-	// MariaDB skips it silently.
-	if server, ok := errors.AsType[*wire.MySQLError](err); ok && !w.session.MariaDB() {
-		w.modify.warnings++
+	// MariaDB's UPDATE skips it silently.
+	warns := m.op.Delete || !w.session.MariaDB()
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok && warns {
+		m.warnings++
 		w.warn(server)
 	}
 	return nil
@@ -287,7 +293,7 @@ func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 
 // track changes a batch, and then updates what depends on its rows' old and new values.
 func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
-	oldRows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
+	oldRows, err := w.lockSelected(ctx, batch)
 	if err != nil {
 		return err
 	}
@@ -300,7 +306,8 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 	if err != nil {
 		return err
 	}
-	if w.modify.changed == changedBefore { // the values were the same, or IGNORE skipped the rows
+	// The values were the same, IGNORE has skipped the rows, or a cascade has deleted them.
+	if w.modify.changed == changedBefore || len(oldRows) == 0 {
 		return nil
 	}
 
@@ -322,19 +329,36 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 		return missingParent
 	}
 
-	if w.modify.op.Delete { // the entries of a deleted row become orphans
-		return nil
+	// The entries of a deleted row become orphans, and it needs no parent.
+	if !w.modify.op.Delete {
+		w.lastUpdated = changes[len(changes)-1].after
+		// The entries come first, because a cascade can search the table through them.
+		if err := w.claimChanged(ctx, w.target.Unique, changes); err != nil {
+			return err
+		}
 	}
-	newRows := make([]storedRow, len(changes))
-	for i, change := range changes {
-		w.lastUpdated = change.after
-		newRows[i] = *change.after
+	if err := w.followChildren(ctx, w.target.KeyWork, changes); err != nil || w.modify.op.Delete {
+		return err
 	}
-	return w.claimAndCheck(ctx, w.target.Unique, newRows, func(n int, columns []int) bool {
-		before, after := changes[n].before, changes[n].after
-		sameValues := slices.EqualFunc(pick(before.values, columns), pick(after.values, columns), sameValue)
-		return before.shard != after.shard || !sameValues
-	})
+	return w.checkNewParents(ctx, w.target.KeyWork.Parents, changes)
+}
+
+// lockSelected locks and returns the rows of a batch. It updates the batch's shard if the cascade
+// of an earlier row has moved its only row.
+func (w *rowWriter) lockSelected(ctx context.Context, batch *keyBatch) ([]*storedRow, error) {
+	for {
+		rows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
+		if err != nil || len(rows) > 0 {
+			return rows, err
+		}
+		selected := movedRow{w.table, digest(batch.shard, batch.keys[0])}
+		shard, moved := w.movedRows[selected]
+		if !moved {
+			return nil, nil
+		}
+		delete(w.movedRows, selected)
+		batch.shard = shard
+	}
 }
 
 // sendMovable is send for rows that may move. If the old shard lacks a row's new parent, it repeats

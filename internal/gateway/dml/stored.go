@@ -29,18 +29,22 @@ type storedTable struct {
 	rowKey        []int // see plan.RowKey
 	rowKeyUnique  bool
 	vindexColumns []int // positions of the columns of all vindexes, the primary vindex first
+	keyColumns    []int // positions of the columns that are part of a remote foreign key
 	mappers       map[*vschema.ColumnVindex]vindex.Vindex
 	// indexes has the global indexes whose entries the statement can affect.
 	indexes []*globalindex.Index
-	// keysOnly makes lockRows skip the columns outside rowKey. Such rows cannot be moved.
+	// keysOnly makes lockRows skip the columns outside rowKey and keyColumns. Such rows cannot be
+	// moved.
 	keysOnly bool
+	// linked is true if a remote foreign key has led to the table. See exec.Query.Linked.
+	linked bool
 }
 
 // storedRow is a row on a shard. Its slices have one element per column of the table.
 type storedRow struct {
 	shard  exec.ShardRef
 	values [][]byte       // encoded by exact.Select
-	inputs []vindex.Value // set for vindex columns
+	inputs []vindex.Value // set for the columns of vindexes and remote foreign keys
 	// indexed is the row's value in the index of a keySearch. It is set only in that search's copy.
 	indexed globalindex.Value
 }
@@ -68,8 +72,66 @@ func (r *run) storedTable(table *vschema.Table) (_ *storedTable, err error) {
 		}
 		t.vindexColumns = append(t.vindexColumns, columns...)
 	}
+	for _, key := range r.env.ForeignKeys(table) {
+		t.keyColumns = append(t.keyColumns, t.positions(key.Columns)...)
+	}
+	for _, key := range r.env.Children(table) {
+		t.keyColumns = append(t.keyColumns, t.positions(key.ParentColumns)...)
+	}
+	slices.Sort(t.keyColumns)
+	t.keyColumns = slices.DeleteFunc(slices.Compact(t.keyColumns), func(at int) bool { return at < 0 })
 	t.shards, err = r.session.Shards(table.Database.Name)
 	return t, err
+}
+
+// sqlName returns the name of the table in a statement for ownQuery.
+func (t *storedTable) sqlName() string {
+	if t.linked { // a procedure may run the statement, with another default database
+		return qualifiedName(t.table)
+	}
+	return value.Ident(t.table.Name)
+}
+
+// ownQuery returns a query on the table that the client has not sent.
+func (t *storedTable) ownQuery(sql []byte) exec.Query {
+	query := exec.Query{SQL: sql, Internal: true}
+	if t.linked {
+		query.Linked = t.table.Name
+	}
+	return query
+}
+
+// writeOwn runs a write of ownQuery. If the table is linked, the response may have no counts.
+func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []byte) (wire.OK, error) {
+	query := t.ownQuery(sql)
+	query.Write = true
+	result, err := t.session.Query(ctx, shard, query)
+	if err != nil {
+		return wire.OK{}, err
+	}
+	return exec.FinishWrite(result, nil)
+}
+
+// writeCopies is writeOwn, but also writes the other copies of a reference table.
+func (t *storedTable) writeCopies(ctx context.Context, shard exec.ShardRef, sql []byte) error {
+	if _, err := t.writeOwn(ctx, shard, sql); err != nil {
+		return err
+	}
+	return t.writeOtherCopies(ctx, sql)
+}
+
+// writeOtherCopies repeats a write of the first copy of a reference table on the other shards of
+// its database. It does nothing for any other table.
+func (t *storedTable) writeOtherCopies(ctx context.Context, sql []byte) error {
+	if t.table.Placement() != vschema.Reference {
+		return nil
+	}
+	return t.onShards(t.table, func(shard exec.ShardRef) (err error) {
+		if shard != t.firstShard() {
+			_, err = t.writeOwn(ctx, shard, sql)
+		}
+		return err
+	})
 }
 
 // positions returns where the named columns are in the table, with -1 for a missing one.
@@ -107,10 +169,18 @@ func (t *storedTable) positionOf(shard exec.ShardRef) int {
 // lockRows locks and returns the rows of a shard that satisfy where. limit is a LIMIT clause.
 func (t *storedTable) lockRows(
 	ctx context.Context, shard exec.ShardRef, where []byte, limit string,
+) ([]*storedRow, error) {
+	return t.lockRowsBy(ctx, shard, "", where, limit)
+}
+
+// lockRowsBy is lockRows with an index hint.
+func (t *storedTable) lockRowsBy(
+	ctx context.Context, shard exec.ShardRef, hint string, where []byte, limit string,
 ) (out []*storedRow, err error) {
 	// A skipped column is selected as NULL, so that the others keep their positions.
 	columns := t.def.Columns
 	items := slices.Repeat([]string{"NULL"}, len(columns))
+	inputColumns := slices.Clone(t.vindexColumns)
 	for at := range columns {
 		// While ADD COLUMN runs, some shards lack the column. No key that is in effect has it, and
 		// rows do not move.
@@ -118,17 +188,22 @@ func (t *storedTable) lockRows(
 		if t.def.Drift != nil && slices.ContainsFunc(t.def.Versions(), lacksColumn) {
 			continue
 		}
-		if !t.keysOnly || slices.Contains(t.rowKey, at) {
+		inForeignKey := slices.Contains(t.keyColumns, at)
+		if inForeignKey { // the value may be the sharding key of the other table
+			inputColumns = append(inputColumns, at)
+		}
+		if !t.keysOnly || inForeignKey || slices.Contains(t.rowKey, at) {
 			items[at] = exact.Select(t.quotedColumn(at), &columns[at].Type)
 		}
 	}
 	// Vindex columns are read twice. A vindex needs text in UTF-8, not in its stored form.
-	for _, at := range t.vindexColumns {
+	for _, at := range inputColumns {
 		items = append(items, plan.VindexItem(t.quotedColumn(at), &columns[at].Type))
 	}
-	sql := fmt.Appendf(nil, "SELECT %s FROM %s WHERE %s%s FOR UPDATE",
-		strings.Join(items, ", "), value.Ident(t.table.Name), where, limit)
-	result, err := t.session.Query(ctx, shard, exec.Query{SQL: sql, Lock: true, Internal: true})
+	query := t.ownQuery(fmt.Appendf(nil, "SELECT %s FROM %s%s WHERE %s%s FOR UPDATE",
+		strings.Join(items, ", "), t.sqlName(), hint, where, limit))
+	query.Lock = true
+	result, err := t.session.Query(ctx, shard, query)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +222,7 @@ func (t *storedTable) lockRows(
 			return nil, exec.CloseWithError(result, err)
 		}
 		row := &storedRow{shard: shard, values: values[:len(columns)], inputs: make([]vindex.Value, len(columns))}
-		for i, at := range t.vindexColumns {
+		for i, at := range inputColumns {
 			item := len(columns) + i
 			row.inputs[at] = vindexInput(&columns[at].Type, &result.Columns()[item], values[item])
 		}

@@ -40,7 +40,8 @@ const (
 var ErrLocked = errors.New("the row is locked")
 
 // ContendedError means that the outcome of a write depends on another transaction that uses the
-// same value of a unique key. The statement was undone. The caller should run it again.
+// same value of a unique key, or has locked a parent. The statement was undone. The caller should
+// run it again.
 type ContendedError struct {
 	Key string // database.table.key
 	// Await waits until the other transaction has ended, or returns ErrLocked. It is nil if there

@@ -59,6 +59,13 @@ type Query struct {
 	Serial bool
 	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.
 	Lookup *LookupStatement
+	// Linked names the table of SQL if a remote foreign key has led to it. The statement then runs
+	// even if the user has no privileges on that table. It must qualify the table, and contain
+	// nothing that a user wrote except values in the form of package exact.
+	Linked string
+	// ChecksKey is true if a remote foreign key depends on the result of a locking read. The commit
+	// then proves that the server is still the primary and still has the locks.
+	ChecksKey bool
 }
 
 // Limits bounds the gateway memory that one statement may use.

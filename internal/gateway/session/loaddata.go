@@ -70,7 +70,8 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	// Only the catalog shows a view, and the global indexes that a table has even on a single
 	// shard.
 	isSpread := database != nil && database.Sharded
-	if isSpread {
+	hasRemoteKeys := database != nil && database.HasForeignKeys && !env.Conversion.SkipsForeignKeys
+	if isSpread || hasRemoteKeys {
 		if err := s.loadDatabase(name, !targetsOneShard); err != nil {
 			return s.fail(err)
 		}
@@ -78,6 +79,10 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	}
 	fast := &plan.Fast{Database: db.Name, Kind: plan.Unsharded}
 	serverCanLoad := len(db.Shards) == 1 && !needsRouting(env, table)
+	// A view can lead to a table with a remote foreign key.
+	if def := env.Catalog.Table(name, st.Table.Name.Name); hasRemoteKeys && def != nil && def.View != nil {
+		serverCanLoad = false
+	}
 	if isSpread && !targetsOneShard {
 		var err error
 		if env.Temporary, err = s.temporaryTables(st, env); err != nil {
@@ -157,5 +162,5 @@ func needsRouting(env plan.Env, t *vschema.Table) bool {
 	}
 	writesOtherTables := plan.Copies(t) != nil || len(t.Owned()) > 0 || len(env.GlobalIndexes(t)) > 0
 	generatesValues := env.AutoColumn(t) != ""
-	return writesOtherTables || generatesValues
+	return writesOtherTables || generatesValues || env.EnforcesKeys(t)
 }

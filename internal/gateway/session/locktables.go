@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -35,6 +36,9 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	locks, err := tableLocksOf(snap, s.back.Route.Scope.Database, st, sql, tokens)
 	if err != nil {
 		return s.fail(err)
+	}
+	if st.Write {
+		locks = append(foreignKeyLocks(snap, s.env(snap), locks), locks...)
 	}
 	locks = append(lookupLocks(snap, locks, st.Write), locks...)
 	if err := s.placeLocks(snap, st, locks); err != nil {
@@ -156,6 +160,48 @@ func lookupLocks(snap *discovery.Snapshot, locks []tableLock, write bool) (added
 			text := value.Ident(t.Database.Name) + "." + value.Ident(t.Name) + mode
 			added = append(added, tableLock{database: snap.Databases[t.Database.Name], table: t.Name, text: text})
 		}
+	}
+	return added
+}
+
+// foreignKeyLocks is like lookupLocks for the tables that writes to the locked ones can use through
+// remote foreign keys. A server adds the same locks for its own keys.
+func foreignKeyLocks(snap *discovery.Snapshot, env plan.Env, locks []tableLock) (added []tableLock) {
+	var named []*vschema.Table
+	for _, l := range locks {
+		if t := snap.VSchema.Database(l.database.Name).Table(l.table); t != nil {
+			named = append(named, t)
+		}
+	}
+	// written grows while the loop runs, because a cascade goes on to further tables.
+	written := slices.Clone(named)
+	var read []*vschema.Table
+	for i := 0; i < len(written); i++ {
+		for _, key := range env.ForeignKeys(written[i]) {
+			read = append(read, key.Parent)
+		}
+		for _, key := range env.Children(written[i]) {
+			if !key.ChangesChildren() {
+				read = append(read, key.Child)
+			} else if !slices.Contains(written, key.Child) {
+				written = append(written, key.Child)
+			}
+		}
+	}
+	for _, t := range slices.Concat(written, read) {
+		// A key can name a table that does not exist, for which LOCK TABLES would fail.
+		catalog := env.Catalog.Database(t.Database.Name)
+		isMissing := snap.Databases[t.Database.Name] == nil || catalog != nil && catalog.Table(t.Name) == nil
+		if isMissing || slices.Contains(named, t) {
+			continue
+		}
+		named = append(named, t)
+		mode := " READ"
+		if slices.Contains(written, t) {
+			mode = " WRITE"
+		}
+		text := value.Ident(t.Database.Name) + "." + value.Ident(t.Name) + mode
+		added = append(added, tableLock{database: snap.Databases[t.Database.Name], table: t.Name, text: text})
 	}
 	return added
 }

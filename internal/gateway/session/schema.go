@@ -158,7 +158,8 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 		isTemporary := slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
 			return t.Database == name && t.Name == table
 		})
-		mayBeElsewhere := !db.AllAtHome() && !isTemporary
+		// A new view can also lead to a table with a remote foreign key.
+		mayBeElsewhere := (!db.AllAtHome() || db.HasForeignKeys) && !isTemporary
 		mustExist := mayBeElsewhere && p.Class != plan.DDL && table != "*"
 		d.lacksTable = d.lacksTable || mustExist && env.Catalog.Table(name, table) == nil
 	}
@@ -169,10 +170,13 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 	if mayCallRoutine {
 		d.addDatabase(env.Database, env)
 	}
-	// Routing in a sharded database depends on column types. Other plans work without them.
+	// Routing in a sharded database depends on column types, and so do remote foreign keys. Other
+	// plans work without them.
 	for _, name := range d.databases {
 		isDirect := d.tables[name] != nil || mayCallRoutine && name == env.Database
-		if isDirect && env.ForcedShard == "" && env.VSchema.Database(name).Sharded {
+		db := env.VSchema.Database(name)
+		needsCatalog := db.Sharded || db.HasForeignKeys && p.Class == plan.Write
+		if isDirect && env.ForcedShard == "" && needsCatalog {
 			d.required = append(d.required, name)
 		}
 	}

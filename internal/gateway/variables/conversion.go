@@ -24,6 +24,7 @@ type conversion struct {
 func (v *Variables) Conversion() shardkey.Session {
 	if v.conversion.settings != v.back.Settings {
 		v.conversion = conversion{v.back.Settings, v.system.conversion(), v.system.selectLimit()}
+		v.conversion.session.SkipsForeignKeys = v.SkipsForeignKeyChecks()
 	}
 	return v.conversion.session
 }

@@ -102,6 +102,7 @@ const (
 	OptionPrevents         = 1290 // ER_OPTION_PREVENTS_STATEMENT: read_only, among other options
 	TruncatedValue         = 1292 // ER_TRUNCATED_WRONG_VALUE
 	NotPreparable          = 1295 // ER_UNSUPPORTED_PS
+	EngineMessage          = 1296 // ER_GET_ERRMSG
 	InvalidString          = 1300 // ER_INVALID_CHARACTER_STRING
 	ResultTooLarge         = 1301 // ER_WARN_ALLOWED_PACKET_OVERFLOWED
 	RoutineExists          = 1304 // ER_SP_ALREADY_EXISTS
@@ -126,6 +127,7 @@ const (
 	XAWrongState           = 1399 // ER_XAER_RMFAIL
 	XAFailed               = 1401 // ER_XAER_RMERR: also XA RECOVER without XA_RECOVER_ADMIN
 	XARolledBack           = 1402 // ER_XA_RBROLLBACK
+	DataTooLong            = 1406 // ER_DATA_TOO_LONG
 	GrantCreatesUser       = 1410 // ER_CANT_CREATE_USER_WITH_GRANT
 	WrongFunctionValue     = 1411 // ER_WRONG_VALUE_FOR_TYPE
 	TableDefinitionChanged = 1412 // ER_TABLE_DEF_CHANGED
@@ -158,6 +160,7 @@ const (
 	UnknownPartition       = 1735 // ER_UNKNOWN_PARTITION
 	NotPartitioned         = 1747 // ER_PARTITION_CLAUSE_ON_NONPARTITIONED
 	InvalidConditionNumber = 1758 // ER_DA_INVALID_CONDITION_NUMBER
+	CascadeDuplicate       = 1761 // ER_FOREIGN_DUPLICATE_KEY_WITH_CHILD_INFO
 	ReadOnlyTransaction    = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
 	ReplicaNotConfigured   = 1794 // ER_REPLICA_CONFIGURATION
 	OnlineLogTooBig        = 1799 // ER_INNODB_ONLINE_LOG_TOO_BIG: writes during an index build
@@ -212,6 +215,7 @@ const (
 // Numbers of MySQL. From 4000 on, MariaDB uses the same numbers for other errors.
 const (
 	DelayedConverted        = 3005  // ER_WARN_LEGACY_SYNTAX_CONVERTED
+	CascadeTooDeep          = 3008  // ER_FK_DEPTH_EXCEEDED
 	InvalidLogarithm        = 3020  // ER_INVALID_ARGUMENT_FOR_LOGARITHM
 	QueryTimeout            = 3024  // ER_QUERY_TIMEOUT
 	OfflineMode             = 3032  // ER_SERVER_OFFLINE_MODE

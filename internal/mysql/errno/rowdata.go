@@ -79,7 +79,7 @@ func MayQuoteRows(number uint32) bool {
 	// A row is rejected, but the message names only the column or the constraint.
 	case AutoIncOutOfRange, BadNull, SubqueryRows, ColumnOutOfRange, DataTruncated, NoDefault, DivisionByZero,
 		RowIsReferenced, NoParentRow, NoPartitionForRow, CheckViolated, MariaDBCheckViolated, InvalidUseOfNull,
-		1406: // ER_DATA_TOO_LONG
+		DataTooLong, CascadeTooDeep:
 		return false
 	}
 	return true

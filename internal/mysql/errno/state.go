@@ -28,7 +28,7 @@ func State(number uint16) string {
 		return "22012"
 	case InvalidLogarithm:
 		return "2201E"
-	case AmbiguousName, DuplicateEntry, NoParentRow, RowIsReferenced, TableIsReferenced:
+	case AmbiguousName, DuplicateEntry, NoParentRow, RowIsReferenced, TableIsReferenced, CascadeDuplicate:
 		return "23000"
 	case TransactionInProgress:
 		return "25001"

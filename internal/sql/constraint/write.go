@@ -135,12 +135,25 @@ func (c *checker) reactions(w Write) (f *Fault) {
 			}
 		}
 	}
+	return cmp.Or(f, c.remoteChildren(w), c.children(w))
+}
+
+// remoteChildren is like children for remote keys. No cascade of a server leads to one.
+func (c *checker) remoteChildren(w Write) (f *Fault) {
 	for _, key := range w.Table.Children {
-		if w.Event == Delete || w.assigns(c.def(w.Table), key.ParentColumns...) {
-			f = cmp.Or(f, c.remoteAction(key, w.Event))
+		step := cascade{&key.ForeignKey, w.Event}
+		affectsChildren := w.Event == Delete || w.assigns(c.def(w.Table), key.ParentColumns...)
+		if c.cascades[step] || !affectsChildren {
+			continue
 		}
+		c.cascades[step] = true
+		f = cmp.Or(f, c.remoteAction(key, w.Event))
+		if next, rule := actionOf(key.Child, &key.ForeignKey, w.Event); rule != "" {
+			f = cmp.Or(f, c.remoteChildren(next), c.children(next))
+		}
+		c.cascades[step] = f == nil
 	}
-	return cmp.Or(f, c.children(w))
+	return f
 }
 
 type cascade struct {

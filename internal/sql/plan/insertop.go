@@ -41,6 +41,7 @@ type Insert struct {
 
 	Keys    []UniqueKey
 	Indexes []*globalindex.Index // all global indexes of Table
+	KeyWork KeyWork              // its Children are those of the rows that REPLACE deletes
 	// Searches is true if the gateway must find the existing rows that conflict with a new row.
 	Searches bool
 	// Needed has the positions in the catalog of the columns whose values the gateway needs.
@@ -81,7 +82,7 @@ func (i *Insert) line() string {
 	if i.Searches {
 		out += "; find conflicting rows"
 	}
-	return out + describeChecks(i.Keys, i.Indexes)
+	return out + describeChecks(i.Keys, i.Indexes) + i.KeyWork.describe()
 }
 
 // Upsert is an ON DUPLICATE KEY UPDATE clause.
@@ -94,8 +95,8 @@ type Upsert struct {
 	// Remote is true if the shard of the existing row cannot evaluate the assignments by itself.
 	Remote bool
 	// Changes is true if the assignments compute a vindex column, a unique key that spans shards,
-	// or a column that a global index watches. Copied lists the positions of such columns that only
-	// receive the value of the new row.
+	// a column of a remote foreign key, or one that a global index watches. Copied lists the
+	// positions of such columns that only receive the value of the new row.
 	Changes     bool
 	Copied      []int
 	SetsCounter bool // the AUTO_INCREMENT column may change

@@ -18,6 +18,9 @@ type Modify struct {
 	// Direct is the original statement, if the shards can also run it. For a reference table, it is
 	// used if many rows match. For other tables, it is used outside transactions.
 	Direct *Route
+	// Unchanged is tried first if it is set. It is the original UPDATE of one row, with the further
+	// condition that the columns of remote foreign keys already have the values that it assigns.
+	Unchanged *Route
 
 	Delete, Ignore bool
 	Joined         bool // Select can return a row repeatedly, or NULLs in its place
@@ -38,12 +41,16 @@ type ModifyTarget struct {
 	Values    []SelectedValue // parts of the expressions that Select computes
 
 	Stepwise bool        // rows must change one at a time, in the order of Select
-	Tracked  bool        // vindexes, Unique and Indexes need the old and new rows
+	Tracked  bool        // vindexes, Unique, Indexes and KeyWork need the old and new rows
 	Moves    bool        // the sharding key can change
 	Counted  bool        // the AUTO_INCREMENT counter must be raised afterwards
 	Unique   []UniqueKey // to check on the other shards
 	// Indexes has the global indexes in which a changed row can need a new entry.
 	Indexes []*globalindex.Index
+	KeyWork KeyWork
+	// Early is true if the cascade of another target can update the rows. They are written before
+	// that, while their keys and shards are still those that Select has returned.
+	Early bool
 	// Ambiguous is true if a row of NULLs can be either stored or the result of an outer join.
 	Ambiguous bool
 	// Kept and Assigned are the columns of the RowKey that identify a changed row, by their old and
@@ -75,6 +82,9 @@ func (m *Modify) line() string {
 	if m.Select == nil {
 		return "Prepare on " + m.Check.Database + ": " + m.Check.Text.String()
 	}
+	if m.Unchanged != nil {
+		return "Update the row if its foreign keys keep their values; otherwise lock it, then change it by key"
+	}
 	return "Lock rows, then change them by key"
 }
 
@@ -102,5 +112,5 @@ func (t *ModifyTarget) line() string {
 			out += "; " + note.text
 		}
 	}
-	return out + describeChecks(t.Unique, t.Indexes)
+	return out + describeChecks(t.Unique, t.Indexes) + t.KeyWork.describe()
 }

@@ -4,6 +4,8 @@
 package plan
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -37,6 +39,9 @@ type Plan struct {
 	Needs   []Need    // set by planner.Require
 	// Databases are those whose schemas the plan depends on. The gateway sets it.
 	Databases []string
+	// Related lists those of Tables that the plan uses only because of remote foreign keys. The
+	// user needs no privileges on them.
+	Related []string
 	// Shortcut may be set if Root is. It is optional, because Root gives the same result.
 	Shortcut *Shortcut
 	// Temporary is true for DDL that changes only temporary tables. Their names may be those of
@@ -53,6 +58,14 @@ type Plan struct {
 type Guard struct {
 	Slot int
 	Text string
+}
+
+// OwnTables returns Tables without Related. The caller must not modify the result.
+func (p *Plan) OwnTables() []string {
+	if len(p.Related) == 0 {
+		return p.Tables
+	}
+	return slices.DeleteFunc(slices.Clone(p.Tables), func(name string) bool { return slices.Contains(p.Related, name) })
 }
 
 // Writes reports whether the statement may modify anything.

@@ -26,6 +26,7 @@ type builder struct {
 
 	guards           []plan.Guard
 	seen             map[string]bool   // the tables used, as "database.table"
+	related          []string          // the tables that remote foreign keys lead to; may repeat
 	needsParamValues bool              // parameter values affect more than routing
 	private          bool              // the plan depends on Env.Visible or Env.Temporary
 	readsMetadata    bool              // see plan.Plan

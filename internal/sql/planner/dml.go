@@ -161,6 +161,10 @@ func (d *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
 		if slices.ContainsFunc(d.b.env.GlobalIndexes(s.Table), hashesSpelling) {
 			return false
 		}
+		// For the children of a foreign key, another spelling is another value.
+		if len(keysOfUpdate(d.b.env, s.Table, []string{column.Name}).Children) > 0 {
+			return false
+		}
 	}
 	// The proof needs guards, which make the plan specific to its literals. That pays only for a
 	// column whose change the gateway would have to track.
@@ -218,6 +222,12 @@ func (t *dmlTarget) changedKeys(keys []plan.UniqueKey) []plan.UniqueKey {
 
 // tracks reports whether the gateway must see the old and new values of t's rows.
 func (d *dmlPlanner) tracks(t *dmlTarget) bool {
+	work := d.keyWork(t)
+	return !work.Empty() || d.tracksPlacement(t)
+}
+
+// tracksPlacement is tracks for vindexes, unique keys and global indexes alone.
+func (d *dmlPlanner) tracksPlacement(t *dmlTarget) bool {
 	// The server inserts rows for the rest of the period, which need entries.
 	if len(d.b.env.GlobalIndexes(t.Table)) > 0 && t.hasPortion(d.b.env) {
 		return true
@@ -274,6 +284,9 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		if err := d.b.checkCopies(t.Table, d.verb); err != nil {
 			return nil, err
 		}
+		if err := d.b.checkOpaqueView(t.Source); err != nil {
+			return nil, err
+		}
 		// CREATE TABLE makes the index tables first. Until the catalog has the table too, it is
 		// unknown which columns they index.
 		database := t.Table.Database.Name
@@ -288,8 +301,11 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	}
 	if d.invalid {
 		// The statement may be valid after all, if the catalog is stale. It can be left to a server
-		// only if no change could then bypass a vindex or a copy.
-		isPlain := func(s *semantics.Source) bool { return !hasCopies(s) && !isSharded(s) }
+		// only if no change could then bypass a vindex, a copy or a remote key.
+		isPlain := func(s *semantics.Source) bool {
+			hasRemoteKey := s.Table != nil && d.b.env.EnforcesKeys(s.Table)
+			return !hasCopies(s) && !isSharded(s) && !hasRemoteKey
+		}
 		if !shards.singleShard() || !all(d.Sources, isPlain) {
 			return d.invalidPlan(), nil
 		}
@@ -299,7 +315,14 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		// This comes before routing, which would choose just any one copy.
 		return d.reference(copied, needsRows)
 	case needsRows:
-		return d.modify(nil, "keys or lookup vindexes must be maintained")
+		p, err := d.modify(nil, "keys or lookup vindexes must be maintained")
+		if err != nil {
+			return nil, err
+		}
+		if op := p.Root.(*plan.Modify); op.Select != nil { // otherwise the statement is invalid
+			op.Unchanged = d.unchangedRoute(shards)
+		}
+		return p, nil
 	case shards == nil || d.outdatesFacts():
 		// No shard has all the rows that its own changes depend on.
 		return d.modify(nil, "the statement combines rows of several shards")

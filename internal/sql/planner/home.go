@@ -101,8 +101,7 @@ func (b *builder) serverMaintains(t *vschema.Table) bool {
 	if t.Placement() != vschema.Unsharded {
 		return false
 	}
-	hasRemoteKeys := len(t.ForeignKeys) > 0 || len(t.Children) > 0
-	return !hasRemoteKeys && plan.Copies(t) == nil && b.env.AutoColumn(t) == ""
+	return !b.env.EnforcesKeys(t) && plan.Copies(t) == nil && b.env.AutoColumn(t) == ""
 }
 
 // viewsNeedNoGateway reports whether a server can write through the statement's views.

@@ -47,9 +47,13 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err := b.checkCopies(target.Table, events...); err != nil {
 		return nil, err
 	}
+	if err := b.checkOpaqueView(target); err != nil {
+		return nil, err
+	}
 
-	// A table on one shard needs the gateway only to generate keys or to read other shards.
+	// A table on one shard needs the gateway only to generate keys or to use other shards.
 	onOneShard := target.Stored() && !isSharded(target) && !hasCopies(target)
+	onOneShard = onOneShard && !needsKeyWork(b.env, x, target.Table)
 	throughPlainView := target.IsView() && a.viewsNeedNoGateway()
 	if onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView {
 		if shard := a.route(); shard.singleShard() {
@@ -71,6 +75,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err := ins.planUpsert(); err != nil {
 		return nil, err
 	}
+	ins.planKeys()
 	ins.findNeeded()
 	stagingShard, err := ins.pinOfRows()
 	if err != nil {
@@ -130,7 +135,7 @@ func (ins *insertPlanner) findTable() (err error) {
 	// A table that the catalog lacks may be a temporary one, unless a spread database declares it.
 	database := op.Table.Database
 	ins.def = env.Catalog.Table(database.Name, op.Table.Name)
-	mustExist := database.Sharded && database.Table(op.Table.Name) == op.Table
+	mustExist := database.Sharded && database.Table(op.Table.Name) == op.Table || env.EnforcesKeys(op.Table)
 	if ins.def == nil && mustExist && env.Catalog.Database(database.Name) != nil {
 		return errcode.New(errcode.MissingTable, database.Name, op.Table.Name)
 	}
@@ -284,10 +289,12 @@ func (ins *insertPlanner) findNeeded() {
 
 	// A shard resolves only the conflicts that it can see.
 	op.Searches = op.Resolves() && !ins.selfContained()
+	// Nor does it know the remote children of a row that it replaces.
+	op.Searches = op.Searches || len(op.KeyWork.Children) > 0
 	if upsert := op.Upsert; upsert != nil {
 		// If it copies the whole sharding key from the new row, the existing row stays on its
 		// shard. With a global index, Copied can have other columns, and the row may need an entry.
-		copiesOnlyShardingKey := ins.selfContained() && len(op.Indexes) == 0
+		copiesOnlyShardingKey := ins.selfContained() && len(op.Indexes) == 0 && !ins.copiesRemoteKey()
 		if copiesOnlyShardingKey && len(upsert.Copied) == len(ins.keyColumns(false)) {
 			upsert.Copied = nil
 		}
@@ -299,7 +306,12 @@ func (ins *insertPlanner) findNeeded() {
 	}
 
 	// A search tries all keys in the server's order, including the local ones.
-	op.Needed = ins.keyColumns(op.Searches)
+	// One also precedes the error for a row that lacks its parent, but may be a duplicate.
+	maySearch := op.Searches || op.Resolves() && len(op.KeyWork.Parents) > 0
+	op.Needed = append(ins.keyColumns(maySearch), ins.neededForKeys()...)
+	if op.Upsert != nil {
+		op.Needed = append(op.Needed, op.Upsert.Copied...)
+	}
 	// The gateway fills this column, or reports its value as the insert ID.
 	if at := ins.def.ColumnIndex(autoColumn); at >= 0 {
 		op.Needed = append(op.Needed, at)

@@ -28,6 +28,7 @@ func (ins *insertPlanner) pushDown() *plan.Plan {
 	}
 	// The gateway must have nothing to check, claim, generate or read elsewhere.
 	usesOtherShards := op.Searches || !ins.selfContained() || len(op.Indexes) > 0
+	usesOtherShards = usesOtherShards || !op.KeyWork.Empty()
 	if usesOtherShards || env.AutoColumn(table) != "" || ins.hasSubquery() {
 		return nil
 	}

@@ -65,6 +65,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 		}
 		m.op.Targets = append(m.op.Targets, m.lower(t))
 	}
+	m.planKeys()
 	query := m.query() // after the targets, which add its select items
 	if m.err != nil {
 		return nil, m.err

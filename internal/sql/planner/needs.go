@@ -432,7 +432,7 @@ func Require(p *plan.Plan, named []plan.Need) {
 	// apply, and the user need only see the database.
 	covered := p.Needs
 	readsViewTables := gathers(p.Root)
-	for _, qualified := range p.Tables {
+	for _, qualified := range p.OwnTables() {
 		var need plan.Need
 		need.Database, need.Table, _ = strings.Cut(qualified, ".")
 		isCovered := slices.ContainsFunc(covered, func(n plan.Need) bool { return n.Object == need.Object })

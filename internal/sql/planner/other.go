@@ -225,6 +225,7 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 
 // setStatement plans SET STATEMENT ... FOR by planning the inner statement.
 func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
+	b.applyKeyChecks(x)
 	inner, err := b.statement(x.Body)
 	if err != nil {
 		return nil, err

@@ -37,9 +37,6 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	}
 	p.Tables = b.tableNames()
 	p.ReadsMetadata = b.readsMetadata
-	if err := b.checkHidden(p); err != nil {
-		return nil, err
-	}
 	if err := checkDrift(p, stmt, b.env); err != nil {
 		return nil, err
 	}
@@ -52,6 +49,12 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 		single.Tables = p.Tables
 		single.Offset = p.Offset
 		single.Properties = b.env.Props().Derive(b.describe(single, stmt))
+	}
+	// This follows the properties. The statements for a remote key fire no trigger and use no
+	// default, so their tables must not make a plan depend on the clock or on connection state.
+	b.addRelated(p)
+	if err := b.checkHidden(p); err != nil {
+		return nil, err
 	}
 	if p.Fast == nil {
 		p.Env = b.env

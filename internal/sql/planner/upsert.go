@@ -153,7 +153,7 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 	x := ins.stmt
 	// A key also changes through ON UPDATE, or through the inputs of a generated column. The loop
 	// ends because a generated column reads only earlier generated columns.
-	keys := ins.keyColumns(false)
+	keys := append(ins.keyColumns(false), ins.remoteColumns()...)
 	for _, index := range ins.op.Indexes {
 		keys = append(keys, index.Watched...)
 	}

@@ -319,9 +319,15 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	// The scope has no parent, because a view sees nothing of the statement that uses it.
 	before := *b.Statement
 	q := b.query(node, &scope{unit: newUnit(src, s)}, lock)
-	// In an unsharded database, the expansion matters only if a routing rule has moved a table.
-	hasMoved := func(x *Source) bool { return x.Table != nil && x.Table.Database != home }
-	if !home.Sharded && !slices.ContainsFunc(b.Sources[len(before.Sources):], hasMoved) {
+	// In an unsharded database, the expansion matters only if a routing rule has moved a table, or
+	// if a write through the view must enforce a remote foreign key.
+	matters := func(x *Source) bool {
+		if x.Table == nil {
+			return false
+		}
+		return x.Table.Database != home || len(x.Table.ForeignKeys) > 0 || len(x.Table.Children) > 0
+	}
+	if !home.Sharded && !slices.ContainsFunc(b.Sources[len(before.Sources):], matters) {
 		*b.Statement = before
 		b.err = nil
 		return false

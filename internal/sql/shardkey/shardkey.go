@@ -29,6 +29,9 @@ type Session struct {
 	Lenient       bool // sql_mode is not strict
 	// Increment and Offset are auto_increment_increment and auto_increment_offset, or 0 if unset.
 	Increment, Offset uint64
+	// SkipsForeignKeys is true if foreign_key_checks is off. It converts nothing, but the plans of
+	// writes depend on it as they do on the others.
+	SkipsForeignKeys bool
 }
 
 // Key is a vindex together with the types of the columns that it maps. It is immutable.

@@ -64,6 +64,36 @@ type ForeignKey struct {
 	Child, Parent *Table
 }
 
+// Action is what a foreign key does to the children of a parent that changes.
+type Action uint8
+
+// Actions of foreign keys.
+const (
+	Restrict Action = iota
+	Cascade
+	SetNull
+)
+
+// Action returns the action for a parent that is deleted, or else for one whose value changes.
+func (k *ForeignKey) Action(deleted bool) Action {
+	rule := k.OnUpdate
+	if deleted {
+		rule = k.OnDelete
+	}
+	switch rule {
+	case "CASCADE":
+		return Cascade
+	case "SET NULL":
+		return SetNull
+	}
+	return Restrict // InnoDB treats NO ACTION and SET DEFAULT alike
+}
+
+// ChangesChildren reports whether the key has an action other than Restrict.
+func (k *ForeignKey) ChangesChildren() bool {
+	return k.Action(true) != Restrict || k.Action(false) != Restrict
+}
+
 // addForeignKeys must be the last step. It adds undeclared parents to their databases, where the
 // other steps would take them for entries.
 func (b *builder) addForeignKeys(db *Database, doc *Document) {

@@ -1,0 +1,567 @@
+package dml
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// This file enforces the parent's side of remote foreign keys. A parent is written first. That
+// waits for the shared locks of all children that are being written, and keeps new ones out, so the
+// search that follows finds every child. See docs/design/foreign-keys.md.
+
+const (
+	// maxCascadeDepth is the level at which a server refuses to change a child.
+	maxCascadeDepth = 15
+	// childPageRows limits the children that one level of a cascade keeps in memory. Each shard's
+	// page has at least minChildPageRows.
+	childPageRows    = 1000
+	minChildPageRows = 50
+)
+
+// cascade is one level of a change that spreads through foreign keys: rows of one table that have
+// been deleted, or one row that has been updated.
+type cascade struct {
+	table   *storedTable
+	changes []rowChange
+	cause   *cascade // nil for rows that the statement itself has changed
+	depth   int      // the number of causes
+	ordered bool     // see plan.KeyWork.Ordered
+}
+
+func (c *cascade) deletes() bool { return c.changes[0].after == nil }
+
+func parentColumns(key *vschema.ForeignKey) []string { return key.ParentColumns }
+
+// followChildren restricts, deletes or updates the children of rows that the statement has written.
+func (t *storedTable) followChildren(ctx context.Context, work plan.KeyWork, changes []rowChange) error {
+	c := &cascade{table: t, changes: changes, ordered: work.Ordered}
+	return c.follow(ctx, work.Children)
+}
+
+// descend continues the cascade with changes that it has made to rows of t.
+func (c *cascade) descend(ctx context.Context, t *storedTable, changes []rowChange) error {
+	next := &cascade{table: t, changes: changes, cause: c, depth: c.depth + 1, ordered: c.ordered}
+	return next.follow(ctx, t.env.Children(t.table))
+}
+
+// follow applies the actions of the keys to the children of the changed rows.
+func (c *cascade) follow(ctx context.Context, keys []*vschema.ForeignKey) error {
+	for _, key := range c.table.inServerOrder(keys, parentColumns) {
+		var parents []*storedRow
+		for _, change := range c.changes {
+			// As in InnoDB, another spelling counts as another value.
+			if c.deletes() || c.table.differs(change, key.ParentColumns) {
+				parents = append(parents, change.before)
+			}
+		}
+		if len(parents) == 0 {
+			continue
+		}
+		// Nothing says where the rows of an invalid entry are.
+		if err := key.Child.Err(); err != nil {
+			return err
+		}
+		l, err := c.table.lookUp(key, key.ParentColumns, key.Child, key.Columns)
+		if err != nil {
+			return err
+		}
+		if l == nil {
+			continue
+		}
+		for batch := range slices.Chunk(l.distinct(parents), maxLookupValues) {
+			if err := c.newAction(l, batch).apply(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// action is what one key does to the children of some parents. Its storedTable is the child.
+type action struct {
+	*keyLookup
+	cascade *cascade
+	parents []*storedRow // as they were before their change
+	rule    vschema.Action
+}
+
+func (c *cascade) newAction(l *keyLookup, parents []*storedRow) *action {
+	a := &action{keyLookup: l, cascade: c, parents: parents, rule: l.key.Action(c.deletes())}
+	// A server refuses to update a table that the cascade has already updated, to rule out loops.
+	for level := c; level != nil && !a.deletesChildren(); level = level.cause {
+		if !level.deletes() && level.table.table == l.table {
+			a.rule = vschema.Restrict
+		}
+	}
+	return a
+}
+
+func (a *action) deletesChildren() bool { return a.rule == vschema.Cascade && a.cascade.deletes() }
+
+// copiesValues reports whether the children get the new values of their parent.
+func (a *action) copiesValues() bool { return a.rule == vschema.Cascade && !a.cascade.deletes() }
+
+func (a *action) restricted() error {
+	return a.from.keyError(errno.RowIsReferenced, a.key, a.key.Child)
+}
+
+// childShard is a shard that has children.
+type childShard struct {
+	shard exec.ShardRef
+	where []byte // selects them
+}
+
+// apply fails if there is a child that restricts its parent, and otherwise changes all children.
+func (a *action) apply(ctx context.Context) error {
+	if a.rule == vschema.Restrict && a.hasChangedChild() {
+		return a.restricted()
+	}
+	for {
+		// KILL QUERY can arrive between two queries, when there is none to kill.
+		if err := a.session.Interrupted(); err != nil {
+			return err
+		}
+		shards, err := a.findChildren(ctx)
+		switch {
+		case err != nil || len(shards) == 0:
+			return err
+		case a.rule == vschema.Restrict:
+			return a.restricted()
+		case a.cascade.depth+1 >= maxCascadeDepth:
+			return a.tooDeep()
+		case slices.Contains(a.positions(a.columns), -1): // the servers are ahead of the catalog
+			return errcode.New(errcode.MissingTable, a.table.Database.Name, a.table.Name)
+		}
+		moves := a.cascadeMoves
+		switch {
+		case !a.needsRows():
+			err = a.writeAll(ctx, shards)
+		case a.deletesChildren() && !a.cascade.ordered:
+			err = a.deleteInPages(ctx, shards)
+		default:
+			err = a.writeInOrder(ctx, shards)
+		}
+		// Another key of the cascade may have moved a child to a shard that had none.
+		if err != nil || a.cascadeMoves == moves {
+			return err
+		}
+	}
+}
+
+// hasChangedChild reports whether a row that the cascade is still changing was a child before. On a
+// server it still is, so a row that refers to itself restricts its own deletion.
+func (a *action) hasChangedChild() bool {
+	for level := a.cascade; level != nil; level = level.cause {
+		columns := level.table.positions(a.columns)
+		if level.table.table != a.table || slices.Contains(columns, -1) {
+			continue
+		}
+		for _, change := range level.changes {
+			values := pick(change.before.values, columns)
+			isParent := func(parent *storedRow) bool {
+				return slices.EqualFunc(values, pick(parent.values, a.sources), sameValue)
+			}
+			if slices.ContainsFunc(a.parents, isParent) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// findChildren returns the shards that have children, of which it locks the first on each.
+func (a *action) findChildren(ctx context.Context) ([]childShard, error) {
+	// No child can move meanwhile, because it would have to lock its parent.
+	parts, _, err := a.route(ctx, a.parents)
+	if err != nil {
+		return nil, err
+	}
+	lock := "FOR UPDATE"
+	if a.rule == vschema.Restrict {
+		lock = a.shareMode()
+	}
+	found := make([]childShard, len(parts)) // one element for each goroutine
+	err = a.onParts(len(parts), func(i int) error {
+		where, err := a.childrenOf(parts[i].rows)
+		if err != nil {
+			return err
+		}
+		return a.probe(ctx, parts[i].shard, a.probeSQL(1, where, lock), func([][]byte) error {
+			found[i] = childShard{parts[i].shard, where}
+			return nil
+		})
+	})
+	return slices.DeleteFunc(found, func(s childShard) bool { return s.where == nil }), err
+}
+
+// childrenOf returns the condition for the children of parents that the action has yet to change.
+func (a *action) childrenOf(parents []*storedRow) ([]byte, error) {
+	where, err := a.condition(parents, false)
+	if err != nil || !a.copiesValues() {
+		return where, err
+	}
+	// After a change from 'ann' to 'Ann', the updated children would still match.
+	updated, err := a.condition([]*storedRow{a.cascade.changes[0].after}, true)
+	return fmt.Appendf(nil, "(%s) AND NOT (%s)", where, updated), err
+}
+
+// needsRows reports whether the gateway has more to do for a child than to change it in place.
+func (a *action) needsRows() bool {
+	if a.deletesChildren() {
+		return len(a.env.Children(a.table)) > 0 || len(a.table.Owned()) > 0
+	}
+	// A generated column reads only earlier generated columns, so one pass finds them all.
+	assigned := a.positions(a.columns)
+	changed := slices.Clone(assigned)
+	changes := func(columns []int) bool {
+		return slices.ContainsFunc(columns, func(at int) bool { return slices.Contains(changed, at) })
+	}
+	for at := range a.def.Columns {
+		if changes(a.def.ColumnsIn(a.def.Columns[at].Generated)) {
+			changed = append(changed, at)
+		}
+	}
+	if changes(a.vindexColumns) {
+		return true
+	}
+	for _, key := range a.env.Children(a.table) {
+		if changes(a.positions(key.ParentColumns)) {
+			return true
+		}
+	}
+
+	// A key that contains NULL needs no parent, no uniqueness check and no entry.
+	becomesNull := func(at int) bool { return a.rule == vschema.SetNull && slices.Contains(assigned, at) }
+	for _, key := range a.otherKeys() {
+		if columns := a.positions(key.Columns); changes(columns) && !slices.ContainsFunc(columns, becomesNull) {
+			return true
+		}
+	}
+	for _, key := range a.env.GlobalKeys(a.table) {
+		isNull := func(part catalog.IndexPart) bool { return becomesNull(a.def.ColumnIndex(part.Column)) }
+		if changes(key.Columns) && !slices.ContainsFunc(key.Parts, isNull) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(a.env.GlobalIndexes(a.table), func(x *globalindex.Index) bool {
+		isNull := func(part globalindex.Part) bool { return becomesNull(part.Column) }
+		return changes(x.Watched) && !slices.ContainsFunc(x.Parts, isNull)
+	})
+}
+
+// otherKeys returns the child's remote keys other than that of the action.
+func (a *action) otherKeys() []*vschema.ForeignKey {
+	isOwn := func(key *vschema.ForeignKey) bool { return key == a.key }
+	return slices.DeleteFunc(slices.Clone(a.env.ForeignKeys(a.table)), isOwn)
+}
+
+// writeAll changes the children with one statement for each shard, however many there are.
+func (a *action) writeAll(ctx context.Context, shards []childShard) error {
+	table := qualifiedName(a.table)
+	for _, s := range shards {
+		// Only DELETE's syntax for several tables accepts an index hint.
+		sql := fmt.Appendf(nil, "%s %s FROM %[2]s%s WHERE %s", a.verbWith("DELETE", noSafeUpdates), table, a.hint,
+			s.where)
+		if !a.deletesChildren() {
+			var err error
+			if sql, err = a.updateSQL(a.hint, s.where); err != nil {
+				return err
+			}
+		}
+		if err := a.writeCopies(ctx, s.shard, sql); err != nil {
+			return a.asParentError(err)
+		}
+	}
+	return nil
+}
+
+// noSafeUpdates keeps the client's setting from refusing a statement that the client has not sent.
+const noSafeUpdates = "sql_safe_updates = OFF"
+
+// newValues returns what the children get in the columns of the key.
+func (a *action) newValues() [][]byte {
+	if !a.copiesValues() {
+		return make([][]byte, len(a.sources))
+	}
+	return pick(a.cascade.changes[0].after.values, a.sources)
+}
+
+// updateSQL returns the statement that updates the children for which where holds.
+func (a *action) updateSQL(hint string, where []byte) ([]byte, error) {
+	var set []string
+	for i, v := range a.newValues() {
+		literal, err := exact.AppendLiteral(nil, v, &a.from.def.Columns[a.sources[i]].Type)
+		if err != nil {
+			return nil, err
+		}
+		set = append(set, value.Ident(a.columns[i])+" = "+string(literal))
+	}
+	// A cascade leaves these alone, and so does an UPDATE that assigns them.
+	for at := range a.def.Columns {
+		if a.def.Columns[at].OnUpdate != "" {
+			set = append(set, a.quotedColumn(at)+" = "+a.quotedColumn(at))
+		}
+	}
+	// Without strict mode, a value that does not fit would be cut, and the child would be an
+	// orphan.
+	settings := []string{noSafeUpdates, "sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'"}
+	if a.session.MariaDB() { // its cascades skip CHECK, and MySQL allows none on these columns
+		settings = append(settings, "check_constraint_checks = OFF")
+	}
+	return fmt.Appendf(nil, "%s %s%s SET %s WHERE %s",
+		a.verbWith("UPDATE", settings...), qualifiedName(a.table), hint, strings.Join(set, ", "), where), nil
+}
+
+// lockPage locks up to limit children on a shard, and returns their keys.
+func (a *action) lockPage(ctx context.Context, s childShard, limit int) ([]*storedRow, error) {
+	if err := a.session.Interrupted(); err != nil {
+		return nil, err
+	}
+	a.keysOnly = true
+	defer func() { a.keysOnly = false }()
+	return a.lockRowsBy(ctx, s.shard, a.hint, s.where, fmt.Sprint(" LIMIT ", limit))
+}
+
+// deleteInPages deletes the children and their descendants, one page at a time.
+func (a *action) deleteInPages(ctx context.Context, shards []childShard) error {
+	for _, s := range shards {
+		for more := true; more; {
+			page, err := a.lockPage(ctx, s, childPageRows)
+			if err == nil && len(page) > 0 {
+				err = a.delete(ctx, page)
+			}
+			if err != nil {
+				return err
+			}
+			more = len(page) == childPageRows
+		}
+	}
+	return nil
+}
+
+// delete deletes locked children of one shard, and continues the cascade with them.
+func (a *action) delete(ctx context.Context, rows []*storedRow) error {
+	var changes []rowChange
+	for batch := range slices.Chunk(rows, maxBatchRows) {
+		var keys [][][]byte
+		for _, row := range batch {
+			keys = append(keys, pick(row.values, a.rowKey))
+			changes = append(changes, rowChange{before: row})
+		}
+		where, err := a.match(a.rowKey, keys...)
+		if err != nil {
+			return err
+		}
+		// Without a unique key, the condition also matches identical rows of a later batch.
+		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s LIMIT %d", qualifiedName(a.table), where, len(batch))
+		if err := a.writeCopies(ctx, rows[0].shard, sql); err != nil {
+			return err
+		}
+	}
+	if err := a.followChanges(ctx, changes); err != nil {
+		return err
+	}
+	return a.cascade.descend(ctx, a.storedTable, changes)
+}
+
+// writeInOrder changes the children one at a time. Like a server it follows their primary key, as
+// far as one page from each shard reaches.
+func (a *action) writeInOrder(ctx context.Context, shards []childShard) error {
+	limit := max(childPageRows/len(shards), minChildPageRows)
+	conditions := map[exec.ShardRef][]byte{}
+	for len(shards) > 0 {
+		var rows []*storedRow
+		var unfinished []childShard
+		for _, s := range shards {
+			page, err := a.lockPage(ctx, s, limit)
+			if err != nil {
+				return err
+			}
+			rows = append(rows, page...)
+			conditions[s.shard] = s.where
+			if len(page) == limit {
+				unfinished = append(unfinished, s)
+			}
+		}
+		slices.SortStableFunc(rows, a.compareKeys)
+		progressed := false
+		for _, row := range rows {
+			changed, err := a.writeRow(ctx, row, conditions[row.shard])
+			if err != nil {
+				return err
+			}
+			progressed = progressed || changed
+		}
+		// A CHAR column drops the space of a change from 'a' to 'a ', so its rows match for ever.
+		if !progressed {
+			return nil
+		}
+		shards = unfinished
+	}
+	return nil
+}
+
+// compareKeys orders rows by their row key. Values other than integers are compared as bytes.
+func (t *storedTable) compareKeys(a, b *storedRow) int {
+	for _, at := range t.rowKey {
+		order := bytes.Compare(a.values[at], b.values[at])
+		switch t.def.Columns[at].Kind {
+		case value.KindInt:
+			order = cmp.Compare(int64(parseID(a.values[at])), int64(parseID(b.values[at])))
+		case value.KindUint:
+			order = cmp.Compare(parseID(a.values[at]), parseID(b.values[at]))
+		}
+		if order != 0 {
+			return order
+		}
+	}
+	return 0
+}
+
+// writeRow changes one row of a page, and reports whether that had an effect. isChild is the
+// condition that has found it.
+func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte) (changed bool, _ error) {
+	if err := a.session.Interrupted(); err != nil {
+		return false, err
+	}
+	where, err := a.match(a.rowKey, pick(found.values, a.rowKey))
+	if err != nil {
+		return false, err
+	}
+	// The cascade of an earlier row can have deleted or changed it. A move also needs all columns.
+	rows, err := a.lockRows(ctx, found.shard, fmt.Appendf(nil, "(%s) AND (%s)", where, isChild), " LIMIT 1")
+	if err != nil || len(rows) == 0 {
+		return false, err
+	}
+	if a.deletesChildren() {
+		return true, a.delete(ctx, rows)
+	}
+	change, err := a.update(ctx, rows[0], where)
+	if err != nil {
+		return false, a.asParentError(err)
+	}
+	return a.differs(change, a.columns), a.cascade.descend(ctx, a.storedTable, []rowChange{change})
+}
+
+// update updates one locked child, which where selects, and does all that an UPDATE of it would do
+// except for its own children.
+func (a *action) update(ctx context.Context, row *storedRow, where []byte) (change rowChange, _ error) {
+	sql, err := a.updateSQL("", where)
+	if err != nil {
+		return change, err
+	}
+	if err := a.writeCopies(ctx, row.shard, append(sql, " LIMIT 1"...)); err != nil {
+		return change, err
+	}
+	// The columns of the foreign key can be part of the key that identifies the row.
+	expected := slices.Clone(row.values)
+	for i, v := range a.newValues() {
+		expected[a.def.ColumnIndex(a.columns[i])] = v
+	}
+	if where, err = a.match(a.rowKey, pick(expected, a.rowKey)); err != nil {
+		return change, err
+	}
+	rows, err := a.lockRows(ctx, row.shard, where, " LIMIT 1")
+	if err != nil {
+		return change, err
+	}
+	if len(rows) == 0 {
+		return change, a.cannotMove("the server computes a part of the key that identifies it")
+	}
+
+	change = rowChange{before: row, after: rows[0]}
+	changes := []rowChange{change}
+	if err := a.followChanges(ctx, changes); err != nil {
+		return change, err
+	}
+	if change.after.shard != row.shard {
+		a.noteMove(change)
+	}
+	a.indexes = a.env.GlobalIndexes(a.table)
+	if err := a.claimChanged(ctx, a.env.GlobalKeys(a.table), changes); err != nil {
+		return change, err
+	}
+	return change, a.checkNewParents(ctx, a.otherKeys(), changes)
+}
+
+// movedRow identifies a row on the shard from which a cascade has moved it.
+type movedRow struct {
+	table *vschema.Table
+	key   rowDigest
+}
+
+// noteMove records that a cascade has moved a row to another shard.
+func (t *storedTable) noteMove(change rowChange) {
+	t.cascadeMoves++
+	// The statement may have selected the row on its old shard, and have yet to delete it.
+	if !slices.ContainsFunc(t.targets, func(target *plan.ModifyTarget) bool { return target.Table == t.table }) {
+		return
+	}
+	if t.movedRows == nil {
+		t.movedRows = map[movedRow]exec.ShardRef{}
+	}
+	key := digest(change.before.shard, pick(change.before.values, t.rowKey))
+	t.movedRows[movedRow{t.table, key}] = change.after.shard
+}
+
+// asParentError returns the error that a server reports for the statement's own table if a child
+// rejects an update. It has no value of the child, which the user may not be allowed to read.
+func (a *action) asParentError(err error) error {
+	if errno.Is(err, errno.BadNull, errno.DataTooLong) {
+		return a.restricted()
+	}
+	server, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || server.Errno != errno.DuplicateEntry {
+		return err
+	}
+	top := a.cascade
+	for top.cause != nil {
+		top = top.cause
+	}
+	row := cmp.Or(top.changes[0].after, top.changes[0].before)
+	var record []string
+	for _, at := range top.table.rowKey {
+		record = append(record, printable(row.values[at], top.table.def.Columns[at].Collation == ""))
+	}
+	key := strings.TrimPrefix(parseDuplicate(server.Message).key, a.table.Name+".")
+	return wire.Errorf(errno.CascadeDuplicate,
+		"Foreign key constraint for table '%s', record '%.192s' would lead to a duplicate entry in table '%s', key '%s'",
+		top.table.table.Name, strings.Join(record, "-"), a.table.Name, key)
+}
+
+func (a *action) tooDeep() error {
+	if a.session.MariaDB() {
+		return wire.Errorf(errno.EngineMessage, "Got error 193 '%.200s' from InnoDB", a.from.describeKey(a.key))
+	}
+	return wire.Errorf(errno.CascadeTooDeep,
+		"Foreign key cascade delete/update exceeds max depth of %d.", maxCascadeDepth)
+}
+
+// keysOfReplaced returns the remote keys whose children lose their parent if row replaces another.
+func (ins *inserter) keysOfReplaced(replaced *storedRow, row *insertRow) plan.KeyWork {
+	work := ins.op.KeyWork
+	// InnoDB treats the old row as deleted. The SQL layer keeps the children of a value that the
+	// new row has too.
+	if ins.checksKeysInSQL() {
+		work.Children = slices.DeleteFunc(slices.Clone(work.Children), func(key *vschema.ForeignKey) bool {
+			return !ins.differs(rowChange{replaced, &row.storedRow}, key.ParentColumns)
+		})
+	}
+	return work
+}
