@@ -32,8 +32,8 @@ func (operations) MoveTable() operation {
 			s.t.Fatal(err)
 		}
 		finish(create(bank.Keyspace, sideKeyspace))
-		// The bank's vschema still has the table, so the name note alone leads to the side keyspace
-		// only once the move has its routing rules.
+		// The move has removed the table from the bank's vschema. With the entry restored, the name
+		// note alone leads to the side keyspace only once the next move has its routing rules.
 		routed := s.avoidRestoring(time.Now())
 		s.run("vschema apply bank --file", vschema)
 		id := create(sideKeyspace, bank.Keyspace)

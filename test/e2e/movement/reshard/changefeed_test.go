@@ -36,8 +36,9 @@ type feedEvent struct {
 // mirror maintains a copy of item.n from a change feed, as a consumer would. It applies changes
 // only once a cursor follows them.
 type mirror struct {
-	fx   *fixture
-	args []string
+	fx       *fixture
+	database string
+	args     []string
 	// kill terminates the command abruptly.
 	kill func()
 
@@ -49,8 +50,11 @@ type mirror struct {
 }
 
 // startMirror starts a feed at the current position. The table must be empty.
-func (fx *fixture) startMirror(args ...string) *mirror {
-	m := &mirror{fx: fx, args: args, rows: map[string]any{}}
+func (fx *fixture) startMirror(args ...string) *mirror { return fx.startMirrorOf("shop", args...) }
+
+// startMirrorOf is like startMirror for any database, which must be that of fx.db.
+func (fx *fixture) startMirrorOf(database string, args ...string) *mirror {
+	m := &mirror{fx: fx, database: database, args: args, rows: map[string]any{}}
 	m.start()
 	fx.WaitFor("a first cursor", func() error { return m.check(func() bool { return m.cursor != "" }) })
 	return m
@@ -89,7 +93,7 @@ func (m *mirror) start() {
 // read runs the command until it exits. It reports whether changes arrived after the last cursor,
 // and why the command exited.
 func (m *mirror) read(ctx context.Context) (midTransaction bool, exitErr error) {
-	args := append([]string{"changes", "shop", "--control=" + m.fx.Control}, m.args...)
+	args := append([]string{"changes", m.database, "--control=" + m.fx.Control}, m.args...)
 	if m.cursor != "" {
 		args = append(args, "--cursor="+m.cursor)
 	}

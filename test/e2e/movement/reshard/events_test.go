@@ -361,7 +361,9 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			fx.expect(3, "reshard switch-traffic shop.r --no-verify --wait", "must be verified")
 
 			fx.exec("CREATE TABLE unrouted " + plainColumns)
-			fx.expect(3, "reshard switch-traffic shop.r --wait", "unrouted .*not in the vschema")
+			fx.WaitFor("the table to join as an unsharded one", func() error {
+				return fx.compareTables("", []sourceEvent{{name: "unrouted"}})
+			})
 			fx.exec("ALTER VSCHEMA ON unrouted ADD VINDEX hash(k)")
 			fx.addTable("late", plainColumns, 100)
 			fx.do("switch-traffic --wait")

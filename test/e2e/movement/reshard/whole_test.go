@@ -88,11 +88,12 @@ func (fx *wholeFixture) checkPreflight() {
 		"ALTER VSCHEMA ON customer ADD VINDEX hash(id)", "ALTER VSCHEMA ON zz_refund ADD VINDEX hash(id)",
 		"CREATE FUNCTION gross(x INT) RETURNS INT DETERMINISTIC RETURN 0")
 	want := []string{
-		"table zz_old: its engine MyISAM", "table zz_older: its engine MyISAM", "table visit: it is not in the vschema",
+		"table zz_old: its engine MyISAM", "table zz_older: its engine MyISAM",
+		"foreign key visit_ibfk_1: it links table visit to customer", // visit is not in the vschema
 		"foreign key paid: it links table zz_refund to customer",
 		"view twin.zz_report of books/-: it uses table customer",
 		"view zz_outside: it uses database twin", "function zz_count: it cannot work on the shards of shop",
-		"function gross: keyspace shop has another",
+		"function gross: database shop has another",
 	}
 	fx.expect(3, createImport+" --dry-run", want...)
 	fx.expect(3, createImport+" --wait", want...)
