@@ -59,6 +59,25 @@ func TestSelect(t *testing.T) {
 	}
 }
 
+func TestSelectAcrossDatabases(t *testing.T) {
+	source := &tabletv1.ReadObjectsResponse{Databases: []string{"moves", "stays"}, Objects: []*Object{
+		object(View, "direct", "AS select id from moves.t"),
+		object(View, "indirect", "AS select id from direct"),
+		object(View, "refused", "AS select id from stays.t"),
+	}}
+	s := Select(source, Scope{
+		From: "own", To: "own", Everything: true, MovesDatabase: func(name string) bool { return name == "moves" },
+	})
+	if len(s.Objects) != 2 || len(s.Obstacles) != 1 || s.Obstacles[0].GetObject() != "view refused" {
+		t.Errorf("moved %v and refused %v", s.Objects, s.Obstacles)
+	}
+	for _, name := range []string{"direct", "indirect"} {
+		if got := s.Databases[ID{View, name}]; !slices.Equal(got, []string{"moves"}) {
+			t.Errorf("view %s uses %q", name, got)
+		}
+	}
+}
+
 func TestSelectRefusesSystemDatabases(t *testing.T) {
 	for _, database := range []string{"mysql", "performance_schema", "sys", "information_schema"} {
 		view := object(View, "v", "AS select 1 from "+database+".t")
