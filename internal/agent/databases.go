@@ -36,7 +36,7 @@ func (a *Agent) manageDatabases(ctx context.Context) {
 
 func (a *Agent) databasesConfig() databases.Config {
 	return databases.Config{
-		Topo: a.topo, Log: a.log,
+		Topo: a.topo, Log: a.log, IsAdopted: a.srv == nil,
 		// The agent's own pool is small, and a failover must not wait for it.
 		Admin: func() *dba.DB {
 			cfg := a.db.As(a.creds.DBA.User, "")

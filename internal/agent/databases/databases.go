@@ -46,6 +46,9 @@ type Config struct {
 	// IsGranted reports whether the server's accounts have their grants on the database of the
 	// operation with an ID.
 	IsGranted func(operation uint64) bool
+	// IsAdopted is set if an operator has created the DBA account, with privileges on only some
+	// databases.
+	IsAdopted bool
 	Log       *slog.Logger
 }
 

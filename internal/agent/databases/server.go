@@ -158,6 +158,8 @@ func (s *server) check(ctx context.Context, d *topo.Database) (outcome databases
 			return errcode.New(errcode.UnmanagedDatabase, d.DBName, where)
 		case !exists && op.GetAction() == databases.ActionAdopt:
 			return errcode.New(errcode.RecordMissing, "database "+d.DBName+" on the primary of", where)
+		case isNew, isNewHere, op.GetAction() == databases.ActionAdopt:
+			return s.checkGrantable(ctx, c, d)
 		case op.GetAction() != databases.ActionDrop:
 			return nil
 		}
@@ -234,6 +236,25 @@ func listTables(ctx context.Context, c *dba.Conn, d *topo.Database) (map[string]
 		return nil, nil
 	}
 	return tables, err
+}
+
+// checkGrantable refuses a database on which the agent could not give the accounts their privileges.
+// After the decision, the operation would wait for them without end.
+func (s *server) checkGrantable(ctx context.Context, c *dba.Conn, d *topo.Database) error {
+	if !s.IsAdopted {
+		return nil
+	}
+	// No such account exists. The server checks the privileges first, with patterns and roles.
+	object := "`" + flavor.GrantPattern(d.DBName) + "`.*"
+	err := c.Exec(ctx, s.flavor.NoBinlog(), "REVOKE ALL ON "+object+" FROM 'plr_none'@'localhost'")
+	switch {
+	case errno.Is(err, errno.DatabaseAccessDenied):
+		return errcode.Refused("the agent's account has no privileges on database %s; on the servers of %s/%s, "+
+			"grant it ALL ON %s WITH GRANT OPTION", d.DBName, d.Keyspace, s.shard.GetName(), object)
+	case errno.Is(err, errno.NoSuchGrant):
+		return nil
+	}
+	return err
 }
 
 // checkWritable refuses to drop a database with MySQL's option READ ONLY. After the decision, no
