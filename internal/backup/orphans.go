@@ -133,7 +133,10 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 		return nil
 	case move.Reshards(m):
 		return []string{fmt.Sprintf("reshard %s is not restored; %s has the shards that took its writes", id, serving)}
-	case move.KindOf(m) == move.KindPlacement, move.KindOf(m) == move.KindDatabase:
+	case move.KindOf(m) == move.KindDatabase:
+		return []string{fmt.Sprintf("workflow %s is not restored; %s is where it took the writes. If it has "+
+			"triggers or events, check them with \"pelorus schema diff\" and SHOW EVENTS", id, serving)}
+	case move.KindOf(m) == move.KindPlacement:
 		return []string{fmt.Sprintf("workflow %s is not restored; the rows of %s are where they took the writes",
 			id, serving)}
 	case !hasReceiving:

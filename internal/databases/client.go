@@ -52,6 +52,10 @@ type Definition struct {
 	Keyspace string
 	Sharding topov1.Sharding
 	Options  []*topov1.DatabaseOption
+	// Predecessor is the record of a database that the caller has just dropped, or nil. If it had the
+	// same name and keyspace, the new one gets its home. The views and foreign keys of that shard's
+	// other databases then work again, as they do on a server after a dump is loaded.
+	Predecessor *topov1.Database
 }
 
 // Result is the result of a change of a database.
@@ -96,9 +100,20 @@ func (c Client) Create(ctx context.Context, def Definition) (Result, error) {
 		if hasAlternative {
 			r.checkTimeout = homeTimeout
 		}
-		err = c.register(ctx, r, homes[0], def.Sharding)
+		shard := homes[0]
+		home, err := RandomHome(shard)
+		if err != nil {
+			return err
+		}
+		isSuccessor := def.Predecessor.GetName() == def.Name && def.Predecessor.GetKeyspace() == keyspace
+		previous := &topo.Database{Record: def.Predecessor}
+		if at := slices.IndexFunc(homes, previous.IsHome); isSuccessor && at >= 0 && len(silent) == 0 {
+			shard = homes[at]
+			home = previous.Home()
+		}
+		err = c.register(ctx, r, home, def.Sharding)
 		if hasAlternative && errors.Is(err, errStalled) && !r.mayBeDecided {
-			silent = append(silent, homes[0])
+			silent = append(silent, shard)
 			return errOvertaken
 		}
 		return err
@@ -145,12 +160,8 @@ func (c Client) createFirst(ctx context.Context, d *topo.Database, def Definitio
 	})
 }
 
-// register runs r on a new record, whose home is in the given shard.
-func (c Client) register(ctx context.Context, r *request, shard string, sharding topov1.Sharding) error {
-	home, err := RandomHome(shard)
-	if err != nil {
-		return err
-	}
+// register runs r on a new record.
+func (c Client) register(ctx context.Context, r *request, home []byte, sharding topov1.Sharding) error {
 	rec := &topov1.Database{
 		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &sharding, State: creating.Enum(), Operation: r.op,
 	}
@@ -203,8 +214,12 @@ func (c Client) Adopt(ctx context.Context, name, keyspace, shard string) (Result
 		case shard != "" && !slices.Contains(homes, shard):
 			return errcode.New(errcode.NoSuchShard, keyspace, shard)
 		}
+		home, err := RandomHome(cmp.Or(shard, homes[0]))
+		if err != nil {
+			return err
+		}
 		r = newRequest(c.Topo, keyspace, name, ActionAdopt)
-		return c.register(ctx, r, cmp.Or(shard, homes[0]), topov1.Sharding_SHARDING_MANUAL)
+		return c.register(ctx, r, home, topov1.Sharding_SHARDING_MANUAL)
 	})
 	if err != nil {
 		return Result{}, err

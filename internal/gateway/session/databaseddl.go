@@ -188,6 +188,7 @@ func (s *Session) createDatabase(x *parse.DDLStmt, name string) (wire.OK, error)
 			return wire.OK{}, err
 		}
 	}
+	def.Predecessor = s.lastDropped
 	result, err := client.Create(s.back.WaitContext(), def)
 	if errcode.Has(err, errcode.DatabaseExists) {
 		// Another session has just created it, and this client is about to use it.
@@ -258,12 +259,17 @@ func (s *Session) dropDatabase(x *parse.DDLStmt, name string) (ok wire.OK, _ err
 
 // drop drops a database and returns the number of its tables.
 func (s *Session) drop(client databases.Client, name string, replacement []*topov1.DatabaseOption) (uint64, error) {
+	db := s.shared.Targets.Current().Databases[name]
 	result, err := client.Drop(s.back.WaitContext(), name,
 		databases.DropOptions{SkipForeignKeyChecks: s.vars.SkipsForeignKeyChecks(), Replacement: replacement})
-	if err == nil {
-		s.noteResult(result)
+	if err != nil {
+		return 0, err
 	}
-	return result.Tables, err
+	if db != nil {
+		s.lastDropped = db.Record
+	}
+	s.noteResult(result)
+	return result.Tables, nil
 }
 
 // alterSharding runs an ALTER DATABASE that has a SHARDING clause.

@@ -23,6 +23,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -142,6 +143,8 @@ type Session struct {
 	prepared  *prepared.Set
 	cursors   prepared.Cursors
 	last      diagnostics
+	// lastDropped is the record of the last database that the session has dropped, or nil.
+	lastDropped *topov1.Database
 
 	stmt statement
 	buf  buffers

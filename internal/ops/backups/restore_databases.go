@@ -103,6 +103,7 @@ func (r *restore) definition(
 	rec = proto.CloneOf(d.Record)
 	rec.Operation = nil
 	rec.ExtraShards = nil
+	rec.Move = nil
 	rec.State = topov1.DatabaseState_DATABASE_STATE_SERVING.Enum()
 	rec.Keyspace = &k.name
 	rec.Name = new(k.names[d.Name])
