@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -18,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // workflowTimeout is how long a drop waits for a running workflow to end. DDL starts short ones,
@@ -28,81 +29,92 @@ const workflowTimeout, workflowInterval = 5 * time.Second, 100 * time.Millisecon
 // checkUnused returns an error if something outside a database depends on it. The agents look for
 // the foreign keys on the servers.
 func (c Client) checkUnused(ctx context.Context, d *topo.Database, skipForeignKeys bool) error {
+	cluster, err := c.vschemas(ctx)
+	if err != nil {
+		return err
+	}
+	if err := checkUnreferenced(cluster, d.Name, skipForeignKeys); err != nil {
+		return err
+	}
+	asked := map[string]bool{}
 	for began := time.Now(); ; {
 		var user string
-		var isRunning bool
+		var w *workflowv1.Workflow
 		err := step(ctx, c.Topo, func(ctx context.Context) (err error) {
-			user, isRunning, err = findUser(ctx, c.Topo, d.Name)
+			user, w, err = findUser(ctx, c.Topo, d.Name)
 			return err
 		})
-		if err != nil {
+		if err != nil || user == "" {
 			return err
 		}
-		if user == "" {
-			break
+		// A finished ALTER TABLE must not keep its client from dropping the database.
+		mayBeRevertible := w.GetState() == workflowv1.State_STATE_IDLE && altersTableOf(w, d.Name)
+		if mayBeRevertible && !asked[w.GetId()] {
+			asked[w.GetId()] = true
+			// After a failure, the next pass reports the workflow.
+			_ = bus.Call(ctx, c.Topo, &busv1.EndRevertWindow{Workflow: w.Id}, new(busv1.Done))
+			began = time.Now()
+			continue
 		}
+		isRunning := slices.Contains([]workflowv1.State{
+			workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING,
+		}, w.GetState())
 		mayEndSoon := isRunning && time.Since(began) < workflowTimeout
 		if !mayEndSoon || retry.Sleep(ctx, workflowInterval) != nil {
 			return errcode.New(errcode.DatabaseInUse, d.Name, user)
 		}
 	}
-	cluster, err := c.vschemas(ctx)
-	if err != nil {
-		return err
-	}
-	return checkUnreferenced(cluster, d.Name, skipForeignKeys)
 }
 
-// findUser describes a workflow or a routing rule that uses a database, or returns "".
-func findUser(ctx context.Context, t *topo.Topo, database string) (user string, isRunning bool, _ error) {
+// findUser describes a workflow or a routing rule that uses a database, or returns "". It also
+// returns the workflow if that is open.
+func findUser(ctx context.Context, t *topo.Topo, database string) (user string, _ *workflowv1.Workflow, _ error) {
 	open, err := t.OpenWorkflows(ctx, "")
 	if err != nil {
-		return "", false, err
+		return "", nil, err
 	}
 	for _, entry := range open {
 		if w := entry.Record; usesDatabase(w, database) {
-			return "workflow " + w.GetId(), w.GetOperation() != nil, nil
+			return "workflow " + w.GetId(), w, nil
 		}
 	}
 	// This record outlives its workflow while an agent still has tables to remove.
 	movements, err := t.Movements(ctx)
 	if err != nil {
-		return "", false, err
+		return "", nil, err
 	}
 	for _, m := range movements {
 		if !move.Reshards(m) && move.UsesDatabase(m, database) {
-			return "workflow " + m.GetWorkflow(), false, nil
+			return "workflow " + m.GetWorkflow(), nil, nil
 		}
 	}
 	stored, _, err := t.RoutingRules(ctx)
 	if err != nil {
-		return "", false, err
+		return "", nil, err
 	}
 	rules, err := vschema.ParseRules(stored.GetJson())
 	if err != nil {
-		return "", false, nil // gateways ignore such rules too
+		return "", nil, nil // gateways ignore such rules too
 	}
 	isInDatabase := func(table string) bool {
 		return strings.HasPrefix(strings.ReplaceAll(table, "`", ""), database+".")
 	}
 	for _, rule := range rules.Rules {
 		if rule.ToDatabase == database || slices.ContainsFunc(rule.ToTables, isInDatabase) {
-			return "the routing rule for " + rule.FromTable + rule.FromDatabase, false, nil
+			return "the routing rule for " + rule.FromTable + rule.FromDatabase, nil, nil
 		}
 	}
-	return "", false, nil
+	return "", nil, nil
+}
+
+func altersTableOf(w *workflowv1.Workflow, database string) bool {
+	isInside := func(claim string) bool { return strings.HasPrefix(claim, topo.SchemaClaim(database, "")) }
+	return slices.ContainsFunc(w.GetClaims(), isInside)
 }
 
 // usesDatabase reports whether an open workflow depends on a database.
 func usesDatabase(w *workflowv1.Workflow, database string) bool {
-	// After its cutover, a change of placement has only its claim. See package onlineddl.
-	method, _ := workflow.Facts(w.GetFacts()).Text("method")
-	isOver := w.GetState() == workflowv1.State_STATE_IDLE && w.GetStage() != "ready"
-	if isOver && (method == "move" || method == "none") {
-		return false
-	}
-	altersTable := func(claim string) bool { return strings.HasPrefix(claim, topo.SchemaClaim(database, "")) }
-	if slices.ContainsFunc(w.GetClaims(), altersTable) {
+	if altersTableOf(w, database) {
 		return true
 	}
 	spec, err := w.GetSpec().UnmarshalNew()

@@ -238,8 +238,8 @@ func listTables(ctx context.Context, c *dba.Conn, d *topo.Database) (map[string]
 	return tables, err
 }
 
-// checkGrantable refuses a database on which the agent could not give the accounts their privileges.
-// After the decision, the operation would wait for them without end.
+// checkGrantable refuses a database on which the agent could not give the accounts their
+// privileges. After the decision, the operation would wait for them without end.
 func (s *server) checkGrantable(ctx context.Context, c *dba.Conn, d *topo.Database) error {
 	if !s.IsAdopted {
 		return nil

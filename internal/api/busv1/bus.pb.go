@@ -272,6 +272,52 @@ func (x *ReloadKeyspace) GetRevision() int64 {
 	return 0
 }
 
+// EndRevertWindow asks a control node to complete a workflow if it is a migration that has been cut
+// over. It is answered with Done in any case.
+type EndRevertWindow struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workflow      *string                `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndRevertWindow) Reset() {
+	*x = EndRevertWindow{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndRevertWindow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndRevertWindow) ProtoMessage() {}
+
+func (x *EndRevertWindow) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndRevertWindow.ProtoReflect.Descriptor instead.
+func (*EndRevertWindow) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *EndRevertWindow) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
 // ReloadQueryRules is answered once the gateway applies the current query rules.
 type ReloadQueryRules struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -281,7 +327,7 @@ type ReloadQueryRules struct {
 
 func (x *ReloadQueryRules) Reset() {
 	*x = ReloadQueryRules{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -293,7 +339,7 @@ func (x *ReloadQueryRules) String() string {
 func (*ReloadQueryRules) ProtoMessage() {}
 
 func (x *ReloadQueryRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[5]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -306,7 +352,7 @@ func (x *ReloadQueryRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReloadQueryRules.ProtoReflect.Descriptor instead.
 func (*ReloadQueryRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{6}
 }
 
 // ConnectionFilter selects client connections. An absent field matches every connection.
@@ -321,7 +367,7 @@ type ConnectionFilter struct {
 
 func (x *ConnectionFilter) Reset() {
 	*x = ConnectionFilter{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -333,7 +379,7 @@ func (x *ConnectionFilter) String() string {
 func (*ConnectionFilter) ProtoMessage() {}
 
 func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[6]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -346,7 +392,7 @@ func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionFilter.ProtoReflect.Descriptor instead.
 func (*ConnectionFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ConnectionFilter) GetId() uint32 {
@@ -380,7 +426,7 @@ type ListConnections struct {
 
 func (x *ListConnections) Reset() {
 	*x = ListConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -392,7 +438,7 @@ func (x *ListConnections) String() string {
 func (*ListConnections) ProtoMessage() {}
 
 func (x *ListConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -405,7 +451,7 @@ func (x *ListConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnections.ProtoReflect.Descriptor instead.
 func (*ListConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListConnections) GetFilter() *ConnectionFilter {
@@ -427,7 +473,7 @@ type KillConnections struct {
 
 func (x *KillConnections) Reset() {
 	*x = KillConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +485,7 @@ func (x *KillConnections) String() string {
 func (*KillConnections) ProtoMessage() {}
 
 func (x *KillConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +498,7 @@ func (x *KillConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnections.ProtoReflect.Descriptor instead.
 func (*KillConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KillConnections) GetFilter() *ConnectionFilter {
@@ -480,7 +526,7 @@ type Connections struct {
 
 func (x *Connections) Reset() {
 	*x = Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -492,7 +538,7 @@ func (x *Connections) String() string {
 func (*Connections) ProtoMessage() {}
 
 func (x *Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -505,7 +551,7 @@ func (x *Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connections.ProtoReflect.Descriptor instead.
 func (*Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Connections) GetConnections() []*topov1.ClientConnection {
@@ -536,7 +582,7 @@ type BuildIndexes struct {
 
 func (x *BuildIndexes) Reset() {
 	*x = BuildIndexes{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -548,7 +594,7 @@ func (x *BuildIndexes) String() string {
 func (*BuildIndexes) ProtoMessage() {}
 
 func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -561,7 +607,7 @@ func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildIndexes.ProtoReflect.Descriptor instead.
 func (*BuildIndexes) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BuildIndexes) GetKeyspace() string {
@@ -598,7 +644,7 @@ type IndexBuild struct {
 
 func (x *IndexBuild) Reset() {
 	*x = IndexBuild{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -610,7 +656,7 @@ func (x *IndexBuild) String() string {
 func (*IndexBuild) ProtoMessage() {}
 
 func (x *IndexBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -623,7 +669,7 @@ func (x *IndexBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexBuild.ProtoReflect.Descriptor instead.
 func (*IndexBuild) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *IndexBuild) GetWorkflow() string {
@@ -652,7 +698,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +710,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +723,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Fence) GetDatabases() []*Fence_Database {
@@ -707,7 +753,7 @@ type FenceReply struct {
 
 func (x *FenceReply) Reset() {
 	*x = FenceReply{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +765,7 @@ func (x *FenceReply) String() string {
 func (*FenceReply) ProtoMessage() {}
 
 func (x *FenceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +778,7 @@ func (x *FenceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply.ProtoReflect.Descriptor instead.
 func (*FenceReply) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FenceReply) GetOldStatements() uint32 {
@@ -768,7 +814,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +826,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +839,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SchemaChange) GetKeyspace() string {
@@ -874,7 +920,7 @@ type SchemaVersions struct {
 
 func (x *SchemaVersions) Reset() {
 	*x = SchemaVersions{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +932,7 @@ func (x *SchemaVersions) String() string {
 func (*SchemaVersions) ProtoMessage() {}
 
 func (x *SchemaVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +945,7 @@ func (x *SchemaVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions.ProtoReflect.Descriptor instead.
 func (*SchemaVersions) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SchemaVersions) GetBaseline() *SchemaVersions_Baseline {
@@ -939,7 +985,7 @@ type Fence_Database struct {
 
 func (x *Fence_Database) Reset() {
 	*x = Fence_Database{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +997,7 @@ func (x *Fence_Database) String() string {
 func (*Fence_Database) ProtoMessage() {}
 
 func (x *Fence_Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1010,7 @@ func (x *Fence_Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence_Database.ProtoReflect.Descriptor instead.
 func (*Fence_Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13, 0}
 }
 
 func (x *Fence_Database) GetName() string {
@@ -1018,7 +1064,7 @@ type FenceReply_Connections struct {
 
 func (x *FenceReply_Connections) Reset() {
 	*x = FenceReply_Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1076,7 @@ func (x *FenceReply_Connections) String() string {
 func (*FenceReply_Connections) ProtoMessage() {}
 
 func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1089,7 @@ func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply_Connections.ProtoReflect.Descriptor instead.
 func (*FenceReply_Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 0}
 }
 
 func (x *FenceReply_Connections) GetIds() []uint32 {
@@ -1065,7 +1111,7 @@ type SchemaVersions_Summary struct {
 
 func (x *SchemaVersions_Summary) Reset() {
 	*x = SchemaVersions_Summary{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1123,7 @@ func (x *SchemaVersions_Summary) String() string {
 func (*SchemaVersions_Summary) ProtoMessage() {}
 
 func (x *SchemaVersions_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1136,7 @@ func (x *SchemaVersions_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Summary.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Summary) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 0}
 }
 
 func (x *SchemaVersions_Summary) GetFingerprint() uint64 {
@@ -1133,7 +1179,7 @@ type SchemaVersions_Baseline struct {
 
 func (x *SchemaVersions_Baseline) Reset() {
 	*x = SchemaVersions_Baseline{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1191,7 @@ func (x *SchemaVersions_Baseline) String() string {
 func (*SchemaVersions_Baseline) ProtoMessage() {}
 
 func (x *SchemaVersions_Baseline) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1204,7 @@ func (x *SchemaVersions_Baseline) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Baseline.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Baseline) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 1}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 1}
 }
 
 func (x *SchemaVersions_Baseline) GetStarted() int64 {
@@ -1201,7 +1247,7 @@ type SchemaVersions_Database struct {
 
 func (x *SchemaVersions_Database) Reset() {
 	*x = SchemaVersions_Database{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1213,7 +1259,7 @@ func (x *SchemaVersions_Database) String() string {
 func (*SchemaVersions_Database) ProtoMessage() {}
 
 func (x *SchemaVersions_Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1226,7 +1272,7 @@ func (x *SchemaVersions_Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Database.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 2}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 2}
 }
 
 func (x *SchemaVersions_Database) GetName() string {
@@ -1268,7 +1314,9 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"H\n" +
 	"\x0eReloadKeyspace\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x12\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"-\n" +
+	"\x0fEndRevertWindow\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\x12\n" +
 	"\x10ReloadQueryRules\"P\n" +
 	"\x10ConnectionFilter\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
@@ -1358,50 +1406,51 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
 	(*Done)(nil),                    // 2: pelorus.bus.v1.Done
 	(*ReloadUsers)(nil),             // 3: pelorus.bus.v1.ReloadUsers
 	(*ReloadKeyspace)(nil),          // 4: pelorus.bus.v1.ReloadKeyspace
-	(*ReloadQueryRules)(nil),        // 5: pelorus.bus.v1.ReloadQueryRules
-	(*ConnectionFilter)(nil),        // 6: pelorus.bus.v1.ConnectionFilter
-	(*ListConnections)(nil),         // 7: pelorus.bus.v1.ListConnections
-	(*KillConnections)(nil),         // 8: pelorus.bus.v1.KillConnections
-	(*Connections)(nil),             // 9: pelorus.bus.v1.Connections
-	(*BuildIndexes)(nil),            // 10: pelorus.bus.v1.BuildIndexes
-	(*IndexBuild)(nil),              // 11: pelorus.bus.v1.IndexBuild
-	(*Fence)(nil),                   // 12: pelorus.bus.v1.Fence
-	(*FenceReply)(nil),              // 13: pelorus.bus.v1.FenceReply
-	(*SchemaChange)(nil),            // 14: pelorus.bus.v1.SchemaChange
-	(*SchemaVersions)(nil),          // 15: pelorus.bus.v1.SchemaVersions
-	(*Fence_Database)(nil),          // 16: pelorus.bus.v1.Fence.Database
-	nil,                             // 17: pelorus.bus.v1.Fence.UptimesEntry
-	(*FenceReply_Connections)(nil),  // 18: pelorus.bus.v1.FenceReply.Connections
-	nil,                             // 19: pelorus.bus.v1.FenceReply.ConnectionsEntry
-	(*SchemaVersions_Summary)(nil),  // 20: pelorus.bus.v1.SchemaVersions.Summary
-	(*SchemaVersions_Baseline)(nil), // 21: pelorus.bus.v1.SchemaVersions.Baseline
-	(*SchemaVersions_Database)(nil), // 22: pelorus.bus.v1.SchemaVersions.Database
-	(*anypb.Any)(nil),               // 23: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 24: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 25: pelorus.topo.v1.ClientConnection
-	(*durationpb.Duration)(nil),     // 26: google.protobuf.Duration
+	(*EndRevertWindow)(nil),         // 5: pelorus.bus.v1.EndRevertWindow
+	(*ReloadQueryRules)(nil),        // 6: pelorus.bus.v1.ReloadQueryRules
+	(*ConnectionFilter)(nil),        // 7: pelorus.bus.v1.ConnectionFilter
+	(*ListConnections)(nil),         // 8: pelorus.bus.v1.ListConnections
+	(*KillConnections)(nil),         // 9: pelorus.bus.v1.KillConnections
+	(*Connections)(nil),             // 10: pelorus.bus.v1.Connections
+	(*BuildIndexes)(nil),            // 11: pelorus.bus.v1.BuildIndexes
+	(*IndexBuild)(nil),              // 12: pelorus.bus.v1.IndexBuild
+	(*Fence)(nil),                   // 13: pelorus.bus.v1.Fence
+	(*FenceReply)(nil),              // 14: pelorus.bus.v1.FenceReply
+	(*SchemaChange)(nil),            // 15: pelorus.bus.v1.SchemaChange
+	(*SchemaVersions)(nil),          // 16: pelorus.bus.v1.SchemaVersions
+	(*Fence_Database)(nil),          // 17: pelorus.bus.v1.Fence.Database
+	nil,                             // 18: pelorus.bus.v1.Fence.UptimesEntry
+	(*FenceReply_Connections)(nil),  // 19: pelorus.bus.v1.FenceReply.Connections
+	nil,                             // 20: pelorus.bus.v1.FenceReply.ConnectionsEntry
+	(*SchemaVersions_Summary)(nil),  // 21: pelorus.bus.v1.SchemaVersions.Summary
+	(*SchemaVersions_Baseline)(nil), // 22: pelorus.bus.v1.SchemaVersions.Baseline
+	(*SchemaVersions_Database)(nil), // 23: pelorus.bus.v1.SchemaVersions.Database
+	(*anypb.Any)(nil),               // 24: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 25: pelorus.error.v1.Error
+	(*topov1.ClientConnection)(nil), // 26: pelorus.topo.v1.ClientConnection
+	(*durationpb.Duration)(nil),     // 27: google.protobuf.Duration
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	23, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	24, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
-	6,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	6,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	25, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	16, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
-	17, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
-	19, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
-	21, // 8: pelorus.bus.v1.SchemaVersions.baseline:type_name -> pelorus.bus.v1.SchemaVersions.Baseline
-	22, // 9: pelorus.bus.v1.SchemaVersions.databases:type_name -> pelorus.bus.v1.SchemaVersions.Database
-	26, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
-	18, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
-	20, // 12: pelorus.bus.v1.SchemaVersions.Database.summary:type_name -> pelorus.bus.v1.SchemaVersions.Summary
+	24, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	25, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	7,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	7,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	26, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	17, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
+	18, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
+	20, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
+	22, // 8: pelorus.bus.v1.SchemaVersions.baseline:type_name -> pelorus.bus.v1.SchemaVersions.Baseline
+	23, // 9: pelorus.bus.v1.SchemaVersions.databases:type_name -> pelorus.bus.v1.SchemaVersions.Database
+	27, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
+	19, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
+	21, // 12: pelorus.bus.v1.SchemaVersions.Database.summary:type_name -> pelorus.bus.v1.SchemaVersions.Summary
 	13, // [13:13] is the sub-list for method output_type
 	13, // [13:13] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
@@ -1420,7 +1469,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	apirequest "github.com/pelorusdb/pelorus/internal/api/request"
@@ -59,7 +60,7 @@ type Service struct {
 
 // Handlers returns the handlers for the requests of gateways.
 func (s *Service) Handlers() []bus.Handler {
-	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway)}
+	return []bus.Handler{bus.Handle(s.createForGateway), bus.Handle(s.listForGateway), bus.Handle(s.endForDrop)}
 }
 
 // Run completes migrations whose revert windows have ended, and lets gateways read moved tables on
@@ -132,6 +133,15 @@ func (s *Service) listForGateway(
 	ctx context.Context, req *controlv1.ListMigrationsRequest,
 ) (*controlv1.ListMigrationsResponse, error) {
 	return s.list(ctx, req.GetKeyspace())
+}
+
+// endForDrop completes a migration whose database is about to be dropped.
+func (s *Service) endForDrop(ctx context.Context, req *busv1.EndRevertWindow) (*busv1.Done, error) {
+	w, err := s.get(ctx, req.GetWorkflow())
+	if err == nil && !windowEnd(w, nil).IsZero() {
+		s.complete(ctx, w.GetId(), "DROP DATABASE")
+	}
+	return new(busv1.Done), nil // the sender finds out whether the workflow is still open
 }
 
 func (s *Service) createForGateway(

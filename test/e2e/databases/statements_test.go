@@ -44,6 +44,7 @@ func TestLifecycle(t *testing.T) {
 			fx.run("patterns", testPatterns)
 			fx.run("isolation", testIsolation)
 			fx.run("created again", testCreatedAgain)
+			fx.run("migrations", testMigrations)
 			fx.run("first database", testFirstDatabase)
 			fx.run("dump", testDump)
 			fx.run("concurrent", testConcurrent)
@@ -105,6 +106,7 @@ func testLikeServer(fx *fixture) {
 		"CREATE DATABASE f",
 		"ROLLBACK",
 		"SELECT id FROM d.v",
+		"DROP VIEW d.v", // MariaDB would drop it before it fails on the parent
 		"LOCK TABLES d.parent WRITE",
 		"DROP DATABASE f",
 		"UNLOCK TABLES",
@@ -115,13 +117,13 @@ func testLikeServer(fx *fixture) {
 		"DROP DATABASE e",
 
 		"CREATE TABLE d.other (id INT PRIMARY KEY)",
-		"DROP VIEW IF EXISTS d.v",
+		"CREATE VIEW d.v AS SELECT 1",
 		"USE d",
 		"DROP SCHEMA d",
 		"SELECT DATABASE()",
 		"DROP DATABASE d",
 		"DROP DATABASE IF EXISTS d",
-		"SELECT * FROM d.parent",
+		"USE d",
 	} {
 		want := server.outcome(sql)
 		if got := gateway.outcome(sql); got != want {
@@ -150,8 +152,13 @@ func testNames(fx *fixture) {
 			fx.t.Errorf("shards %v still have %s", shards, name)
 		}
 	}
-	for _, name := range []string{"mysql", "information_schema", "_pelorus"} {
+	for _, name := range []string{"mysql", "information_schema"} {
 		first.wantError("DROP DATABASE "+name, errno.DatabaseAccessDenied)
+	}
+	for _, verb := range []string{"CREATE", "DROP"} {
+		if _, err := first.Exec(fx.t.Context(), verb+" DATABASE _pelorus"); err == nil {
+			fx.t.Errorf("%s DATABASE _pelorus succeeds", verb)
+		}
 	}
 }
 
@@ -215,6 +222,23 @@ func testCreatedAgain(fx *fixture) {
 	if shards := fx.shardsWith("app", "again"); len(shards) != 1 || d.VSchema != "" {
 		fx.t.Errorf("the last database is on the shards %v with the vschema %q", shards, d.VSchema)
 	}
+}
+
+func testMigrations(fx *fixture) {
+	root := fx.root()
+	root.createFilled("migrated", "")
+	root.exec("SET ddl_strategy = 'online --wait --postpone'")
+	id, err := root.rows("ALTER TABLE migrated.t ADD n INT")
+	fx.must(err)
+	_, err = root.Exec(fx.t.Context(), "DROP DATABASE migrated")
+	if !strings.Contains(fmt.Sprint(err), errcode.DatabaseInUse.String()) {
+		fx.t.Fatalf("dropping the database before the cutover: %v", err)
+	}
+	fx.Pelorus("migration", "cutover", id, "--wait")
+
+	// The migration is now in its revert window.
+	root.exec("SET ddl_strategy = ''", "DROP DATABASE migrated", "CREATE DATABASE migrated")
+	root.want("SHOW PELORUS MIGRATIONS LIKE "+value.String(id), "")
 }
 
 func testFirstDatabase(fx *fixture) {

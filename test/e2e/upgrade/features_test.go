@@ -66,6 +66,33 @@ func (fx *fixture) waitForError(want string, args ...string) {
 	})
 }
 
+// wantDatabasesRefused checks that nothing is stored that needs upgrade.Databases.
+func (fx *fixture) wantDatabasesRefused() {
+	fx.t.Helper()
+	db := fx.open(fx.process(fx.gateways[0].name).Port, "root", "", keyspace)
+	defer db.Close()
+	for _, sql := range []string{"CREATE DATABASE tenant", "GRANT SELECT ON `tenant%`.* TO clerk"} {
+		if _, err := db.Exec(sql); !strings.Contains(fmt.Sprint(err), errcode.NotFinalized.String()) {
+			fx.t.Errorf("%s: %v", sql, err)
+		}
+	}
+}
+
+// wantDatabases checks that servers which the last release has set up accept a further database.
+func (fx *fixture) wantDatabases() {
+	fx.t.Helper()
+	db := fx.open(fx.process(fx.gateways[0].name).Port, "root", "", keyspace)
+	defer db.Close()
+	for _, sql := range []string{
+		"CREATE DATABASE tenant", "CREATE TABLE tenant.t (id INT PRIMARY KEY)", "INSERT INTO tenant.t VALUES (1)",
+		"DROP DATABASE tenant",
+	} {
+		if _, err := db.Exec(sql); err != nil {
+			fx.t.Errorf("%s: %v", sql, err)
+		}
+	}
+}
+
 // createClerk creates a user with a grant on one table. The server account of such a user has other
 // grants, and so another password, once upgrade.GuardedLookups is active.
 func (fx *fixture) createClerk() {

@@ -66,6 +66,7 @@ func TestUpgrade(t *testing.T) {
 				t.Fatalf("after a dry run: %v", status)
 			}
 			fx.wantFeedTokenIgnored()
+			fx.wantDatabasesRefused()
 
 			fx.Pelorus("upgrade", "finalize")
 			status := fx.upgradeStatus()
@@ -75,6 +76,7 @@ func TestUpgrade(t *testing.T) {
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
 			fx.wantFeedRole()
 			fx.wantClerkServed(false)
+			fx.wantDatabases()
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)
