@@ -52,9 +52,9 @@ type Definition struct {
 	Keyspace string
 	Sharding topov1.Sharding
 	Options  []*topov1.DatabaseOption
-	// Predecessor is the record of a database that the caller has just dropped, or nil. If it had the
-	// same name and keyspace, the new one gets its home. The views and foreign keys of that shard's
-	// other databases then work again, as they do on a server after a dump is loaded.
+	// Predecessor is the record of a database that the caller has just dropped, or nil. If it had
+	// the same name and keyspace, the new one gets its home. The views and foreign keys of that
+	// shard's other databases then work again, as they do on a server after a dump is loaded.
 	Predecessor *topov1.Database
 }
 

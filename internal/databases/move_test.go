@@ -21,19 +21,19 @@ func TestDDLDuringMove(t *testing.T) {
 	}
 	const runs, waits, refused = "runs", "waits for a cutover", "refused"
 	for sql, want := range map[string]string{
-		"CREATE TABLE t (id INT)":       waits,
-		"ALTER TABLE wide ADD c INT":    waits,
-		"RENAME TABLE wide TO wider":    waits,
-		"CREATE VIEW v AS SELECT 1":     waits,
-		"ALTER DATABASE CHARSET latin1": waits,
-		"ALTER TABLE t ADD c INT":       refused,
-		"TRUNCATE TABLE shop.t":         refused,
-		"DROP TABLE wide, t":            refused,
-		"CREATE INDEX i ON t (c)":       refused,
-		"DROP TRIGGER g":                refused,
-		"ANALYZE TABLE t":               runs,
-		"DROP TEMPORARY TABLE t":        runs,
-		"DROP TABLE other.t":            runs,
+		"CREATE TABLE t (id INT)":     waits,
+		"ALTER TABLE wide ADD c INT":  waits,
+		"RENAME TABLE wide TO wider":  waits,
+		"CREATE VIEW v AS SELECT 1":   waits,
+		"ALTER SCHEMA COLLATE binary": waits,
+		"ALTER TABLE t ADD c INT":     refused,
+		"TRUNCATE TABLE shop.t":       refused,
+		"DROP TABLE wide, t":          refused,
+		"CREATE INDEX i ON t (c)":     refused,
+		"DROP TRIGGER g":              refused,
+		"ANALYZE TABLE t":             runs,
+		"DROP TEMPORARY TABLE t":      runs,
+		"DROP TABLE other.t":          runs,
 
 		"CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET NEW.c = 1": refused,
 	} {
