@@ -115,22 +115,22 @@ func (s *Sessions) pressingStaleness(ctx context.Context) (Staleness, error) {
 	return stale, nil
 }
 
-// patience says how awaitDatabases waits.
-type patience struct {
+// waitPolicy says how awaitDatabases waits.
+type waitPolicy struct {
 	timeout, interval time.Duration
 	// staleness returns the tables to wait for.
 	staleness func(*Sessions, context.Context) (Staleness, error)
 }
 
-// whileServing is the patience before writes are stopped.
-func (j *Job) whileServing() patience {
-	return patience{j.maxLag(), recopyPollInterval, (*Sessions).pressingStaleness}
+// whileServing is the waitPolicy before writes are stopped.
+func (j *Job) whileServing() waitPolicy {
+	return waitPolicy{j.maxLag(), recopyPollInterval, (*Sessions).pressingStaleness}
 }
 
 // awaitDatabases adapts a reshard to the further databases in scope, and to those that were
 // created, dropped or spread, until none of their tables is missing or stale. It adds the databases
 // that join to scope.
-func (j *Job) awaitDatabases(ctx context.Context, w *run.Work, scope databaseSet, wait patience) error {
+func (j *Job) awaitDatabases(ctx context.Context, w *run.Work, scope databaseSet, wait waitPolicy) error {
 	adapter, ok := j.Adapter.(TableAdapter)
 	if !ok || w.Dry() {
 		return nil
@@ -267,7 +267,7 @@ func (j *Job) settleDatabases(
 			w.Progress()
 		}
 	}()
-	wait := patience{w.Stretch(lateTimeout), 10 * pollInterval, (*Sessions).Staleness}
+	wait := waitPolicy{w.Stretch(lateTimeout), 10 * pollInterval, (*Sessions).Staleness}
 	if err := j.awaitDatabases(limited, w, changed, wait); err != nil {
 		return nil, nil, fmt.Errorf("copy the last changes of the databases: %w", err)
 	}

@@ -151,7 +151,7 @@ func (c *cursor) applyMarker(s *changev1.ShardPosition, marker *changev1.Marker)
 		return false, nil
 	case c.GetCompact() && moved != nil && isValid(moved):
 		c.Home = marker.GetHome()
-		c.handOver(s, &changev1.ShardPosition{Shard: moved.Shard, Position: moved.Position, Since: s.Since})
+		c.replaceHome(s, &changev1.ShardPosition{Shard: moved.Shard, Position: moved.Position, Since: s.Since})
 		return true, nil
 	case c.GetCompact():
 		return false, nil
@@ -165,8 +165,8 @@ func (c *cursor) applyMarker(s *changev1.ShardPosition, marker *changev1.Marker)
 	return c.waits(s), nil
 }
 
-// handOver replaces the one shard of a compact database with another that has all the same rows.
-func (c *cursor) handOver(s, next *changev1.ShardPosition) {
+// replaceHome replaces the one shard of a compact database with another that has all the same rows.
+func (c *cursor) replaceHome(s, next *changev1.ShardPosition) {
 	next.Snapshot = s.GetSnapshot()
 	c.Shards = []*changev1.ShardPosition{next}
 }
@@ -182,7 +182,7 @@ func (c *cursor) addSuccessor(s, successor *changev1.ShardPosition) bool {
 	if c.GetCompact() {
 		hasHome := keyRangeOf(successor).Contains(c.home())
 		if hasHome {
-			c.handOver(s, successor)
+			c.replaceHome(s, successor)
 		}
 		return hasHome
 	}

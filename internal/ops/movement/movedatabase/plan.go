@@ -122,7 +122,7 @@ func (j *job) checkTarget(ctx context.Context, db *movement.Database, m *reshard
 				return err
 			}
 			return preflight.Obstacle("shard "+p.Path(), "its servers already have a database "+db.DBName,
-				"check that nobody needs that copy, and drop it on the shard's primary")
+				"check that the copy is not needed, and drop it on the shard's primary")
 		}
 		var errs []error
 		for _, name := range movement.TableNames(m) {
