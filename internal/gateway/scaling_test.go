@@ -46,6 +46,10 @@ var scalingSchema = []string{
 	"CREATE TABLE badges (id bigint PRIMARY KEY, code bigint UNIQUE)",
 	"CREATE TABLE country (id int PRIMARY KEY, v int)",
 	"INSERT INTO country VALUES (1, 0)",
+	"CREATE TABLE members (id bigint PRIMARY KEY) SHARD BY (id)",
+	"CREATE TABLE docs (id bigint PRIMARY KEY, member_id bigint, v int, " +
+		"FOREIGN KEY (member_id) REFERENCES members (id)) SHARD BY (id)",
+	"INSERT INTO members VALUES (1)",
 }
 
 // oneRowOperation is a client's operation and its highest cost, which it has when its rows, index
@@ -136,6 +140,13 @@ func oneRowOperations(shards int) []oneRowOperation {
 	const upsert = "INSERT INTO accounts VALUES (:other, :email, 0) ON DUPLICATE KEY UPDATE v = v + 1"
 	add("upsert of a new email", "", upsert, cost(7, 2, 2), cost(7, 2, 2))
 	add("upsert of an existing email", accountRow, upsert, cost(7, 1, 3), cost(7, 1, 3))
+
+	// The parent's shard gets BEGIN, a locking read, the proof of its lock and a COMMIT without a
+	// write. An update that assigns the key its old value needs none of them.
+	add("insert with a parent on another shard", "INSERT INTO members VALUES (:other)",
+		"INSERT INTO docs VALUES (:id, :other, 0)", cost(7, 1, 2), cost(7, 1, 2))
+	add("update that keeps the parent", "INSERT INTO docs VALUES (:id, 1, 0)",
+		"UPDATE docs SET member_id = 1, v = 1 WHERE id = :id", cost(1, 1, 1), cost(3, 1, 1))
 
 	// Each shard of an atomic commit gets BEGIN and its write.
 	add("insert with a lookup vindex", "", "INSERT INTO badges VALUES (:id, :other)", atomic(4, 2), atomic(4, 2))

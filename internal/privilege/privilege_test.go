@@ -122,3 +122,30 @@ func FuzzDefiner(f *testing.F) {
 		}
 	})
 }
+
+func TestRemoteForeignKeys(t *testing.T) {
+	const shop = `{"sharded": true, "tables": {
+		"doc": {"foreign_keys": [{"name": "a", "columns": ["m"], "parent_table": "member", "parent_columns": ["id"],
+			"on_delete": "CASCADE"}]},
+		"line": {"foreign_keys": [{"name": "b", "columns": ["d"], "parent_table": "doc", "parent_columns": ["id"]}]}}}`
+	links := NewLinks(map[string]vschema.Input{"shop": {JSON: shop}}, "")
+	for _, c := range []struct {
+		table     string
+		privilege grant.Privilege
+		guarded   string
+	}{
+		{"line", grant.Insert, "doc"}, {"member", grant.Delete, "doc line member"},
+		{"member", grant.Select | grant.Insert, ""}, {"", DML, ""},
+	} {
+		grants := grant.Set{{Database: "shop", Table: c.table}: c.privilege}
+		a := ForUser(grant.Name{User: "u"}, grants, 0, "shop", links, true)
+		for _, table := range []string{"doc", "line", "member"} {
+			if a.Guarded.Has("shop", "shop", table) != strings.Contains(c.guarded, table) {
+				t.Errorf("with %s on %q, %q is guarded, want %s", c.privilege, c.table, a.Guarded, c.guarded)
+			}
+			if got := a.Grants.On("shop", table) & DML; got != grants.On("shop", table) {
+				t.Errorf("%s on %q gives the account %s on %s", c.privilege, c.table, got, table)
+			}
+		}
+	}
+}
