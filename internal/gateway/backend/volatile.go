@@ -68,7 +68,7 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	if assignsVariables(pl) {
 		p.markRead(v.Written, true)
 	} else if w.Rows {
-		p.markRead(pl.Tables, pl.ReadsServerFilled)
+		p.markRead(pl.OwnTables(), pl.ReadsServerFilled)
 	}
 }
 

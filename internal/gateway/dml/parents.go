@@ -292,6 +292,7 @@ func (ins *inserter) writeOrphan(ctx context.Context, row *insertRow, key *vsche
 		return err
 	}
 
+	totals.returned.cols = ins.returned.cols // RETURNING has columns even if all rows are skipped
 	ins.insertTotals = totals
 	ins.auto.skip()
 	ins.records++
