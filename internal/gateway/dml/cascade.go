@@ -541,7 +541,8 @@ func (a *action) asParentError(err error) error {
 	}
 	key := strings.TrimPrefix(parseDuplicate(server.Message).key, a.table.Name+".")
 	return wire.Errorf(errno.CascadeDuplicate,
-		"Foreign key constraint for table '%s', record '%.192s' would lead to a duplicate entry in table '%s', key '%s'",
+		"Foreign key constraint for table '%s', record '%.192s' "+
+			"would lead to a duplicate entry in table '%s', key '%s'",
 		top.table.table.Name, strings.Join(record, "-"), a.table.Name, key)
 }
 
