@@ -53,8 +53,9 @@ func (l DDLLog) with(q tailer.Statement) DDLLog {
 	// The topology tells of a dropped database, and a test runner's would displace all others.
 	if x := parse.ParseHeader([]byte(q.Text), q.Mode()); x != nil && x.Verb == "DROP" && x.Object == "DATABASE" {
 		dropped := func(name string) bool {
-			return slices.ContainsFunc(x.Tables,
-				func(t parse.TableName) bool { return strings.EqualFold(t.Name.Name, name) })
+			return slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+				return strings.EqualFold(t.Name.Name, name)
+			})
 		}
 		databases = slices.DeleteFunc(databases, dropped)
 	}

@@ -96,8 +96,7 @@ func (p *comparisonPass) compareAll(ctx context.Context) error {
 // or changing.
 func (p *comparisonPass) compareFurther(ctx context.Context, part *reshardv1.Movement, pending map[string]bool) error {
 	for attempt := 1; ; attempt++ {
-		maps.DeleteFunc(pending, func(name string,
-			_ bool) bool {
+		maps.DeleteFunc(pending, func(name string, _ bool) bool {
 			return p.stale.reason(move.TableID(part, name)) != ""
 		})
 		names, err := p.withRows(ctx, part, sortedNames(pending))

@@ -270,8 +270,8 @@ func (j *Job) syncDatabases(
 			case present.has(e):
 				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database, Collation: &want})
 			case options[i] != nil:
-				requests = append(requests, &tabletv1.ApplyObjectsRequest{Database: e.Database,
-					CreateDatabase: options[i]})
+				create := &tabletv1.ApplyObjectsRequest{Database: e.Database, CreateDatabase: options[i]}
+				requests = append(requests, create)
 			}
 		}
 		return j.applyOn(ctx, find, m.GetTargets()[at], revision, requests)

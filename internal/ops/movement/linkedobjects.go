@@ -86,8 +86,8 @@ func FindOnServers(m *reshardv1.Movement, dbName string) *reshardv1.Movement {
 	}
 	for _, d := range m.GetDatabases() {
 		if d.GetDbName() == dbName {
-			return move.PartOf(m, &reshardv1.MovedDatabase{Name: d.Name, DbName: d.DbName, Home: d.Home,
-				Spread: d.Spread})
+			bare := &reshardv1.MovedDatabase{Name: d.Name, DbName: d.DbName, Home: d.Home, Spread: d.Spread}
+			return move.PartOf(m, bare)
 		}
 	}
 	return nil

@@ -284,8 +284,8 @@ func (j *Job) settleDatabases(
 // new one starts during a cutover.
 func (j *Job) checkNoOpenDDL(ctx context.Context, m *reshardv1.Movement, timeout time.Duration) error {
 	began := time.Now()
-	for _, keyspace := range slices.Compact([]string{m.GetSources()[0].GetKeyspace(),
-		m.GetTargets()[0].GetKeyspace()}) {
+	keyspaces := []string{m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace()}
+	for _, keyspace := range slices.Compact(keyspaces) {
 		for {
 			open, err := j.Topo.OpenDDL(ctx, keyspace, "")
 			if err != nil {

@@ -234,8 +234,7 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 	}
 	eventsOf := func(part *reshardv1.Movement) []*stored.Object {
 		return recorded(part, func(r *reshardv1.MovedObject) bool {
-			return r.GetKind() == stored.Event &&
-				!r.GetGone()
+			return r.GetKind() == stored.Event && !r.GetGone()
 		})
 	}
 	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return len(eventsOf(part)) == 0 })
