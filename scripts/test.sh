@@ -22,7 +22,7 @@ declare -A areas=(
   [sim]="./test/sim/..."
   [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
     ./test/e2e/manyshards ./test/e2e/databases"
-  [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl"
+  [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [matrix]="./test/e2e/matrix"
   [console]="./internal/web ./test/e2e/console"

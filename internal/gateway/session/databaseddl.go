@@ -297,9 +297,12 @@ func (s *Session) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire
 		}
 		s.stmt.conditions = append(s.stmt.conditions, r.Warnings...)
 	}
-	// Its next table will be sharded.
-	if db := snap.VSchema.Database(name); x.Sharding == "AUTO" && db != nil && !db.Sharded {
-		if err := s.spreadDatabase(name); err != nil {
+	// Its next table will be sharded. That statement spreads the database if this one cannot, and on
+	// one shard needs no control node for it.
+	db := snap.Databases[name]
+	lacksShards := db != nil && len(db.Shards) < len(db.Keyspace.Shards)
+	if x.Sharding == "AUTO" && lacksShards {
+		if err := s.spreadDatabase(name); err != nil && !errcode.Has(err, errcode.NoControlNode) {
 			return wire.OK{}, err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
@@ -17,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -300,5 +302,42 @@ func TestCondition(t *testing.T) {
 		if got := c.state.condition(idle, change(c.record), "-80").GetState(); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
+	}
+}
+
+// TestMoveOperations checks which steps each command runs for a change of placement.
+func TestMoveOperations(t *testing.T) {
+	spec, err := anypb.New(&migrationv1.Spec{Keyspace: new("shop"), Sql: new("ALTER TABLE t SHARD BY (id)")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ stage, operation, first, last string }{
+		{"", run.FirstOperation, "check", "replace indexes"},
+		{Ready, CutOver, "copy", "replace indexes"},
+		{Ready, run.CancelOperation, "drop shadow tables", "restore foreign keys"},
+		// Nothing is kept in the revert window, so these start from the beginning.
+		{Switched, Revert, "check", "replace indexes"},
+		{Reverted, CutOver, "check", "replace indexes"},
+		{Switched, Complete, "end", "end"},
+	} {
+		op, err := kind{}.Operation(&workflowv1.Workflow{Id: new("shop.t-1"), Spec: spec, Stage: &c.stage}, c.operation,
+			nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if first, last := op.Steps[0].Name, op.Steps[len(op.Steps)-1].Name; first != c.first || last != c.last {
+			t.Errorf("%s in stage %q: runs from %q to %q", c.operation, c.stage, first, last)
+		}
+	}
+}
+
+func TestUnreplicated(t *testing.T) {
+	inputs := map[string]vschema.Input{"shop": {JSON: `{"sharded": true, "moving": {
+		"copying": {"workflow": "w"}, "switching": {"switching": true, "unreplicated": "1"},
+		"new": {"unreplicated": "2"}, "known": {"unreplicated": "3"}}}`}}
+	known := &replication{table: "known"}
+	found := unreplicated(inputs, map[string]*replication{"3": known, "settled": {}})
+	if len(found) != 2 || found["2"].table != "new" || found["3"] != known {
+		t.Errorf("got %v", found)
 	}
 }

@@ -55,6 +55,8 @@ type mover struct {
 	database  string
 	// reverts is true if the operation moves the table back.
 	reverts bool
+	// cutsOver is true in the cutover step, whose lock the moves of other tables need too.
+	cutsOver bool
 }
 
 // movesTable returns the statement of a spec if it changes a placement, and otherwise nil.
@@ -409,6 +411,9 @@ func (m *mover) awaitCopy(ctx context.Context, w *run.Work) error {
 		isRunning, err := m.deps.syncStreams(ctx, m.ID, w.Fence()...)
 		if err != nil {
 			return err
+		}
+		if !isRunning && m.cutsOver {
+			return errPaused // the lock is free until the next attempt
 		}
 		if isRunning {
 			// Other errors are part of the workflow's condition, as is a stream that does not

@@ -49,6 +49,7 @@ func (m *mover) cutOver(ctx context.Context, w *run.Work) error {
 	if c.GetPaused() {
 		return errPaused
 	}
+	m.cutsOver = true
 	err = m.tryCutover(ctx, w)
 	if errors.Is(err, errNotEmpty) {
 		if err = m.startStreams(ctx, w); err == nil {
