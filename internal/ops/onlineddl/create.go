@@ -485,7 +485,7 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 		if err == nil {
 			err = server.Remove(ctx)
 		}
-		if err != nil && w.Attempt() >= patientAttempts && ctx.Err() == nil {
+		if err != nil && w.Attempt() >= cleanupAttempts && ctx.Err() == nil {
 			w.Note(shard, "its agent will drop the helper tables: "+prose.OneLine(err.Error()))
 			return nil
 		}

@@ -45,8 +45,8 @@ const (
 	factVerified = "verified copy"
 )
 
-// patientAttempts is how often a cleanup step tries a shard before it goes on without it.
-const patientAttempts = 4
+// cleanupAttempts is how often a cleanup step tries a shard before it goes on without it.
+const cleanupAttempts = 4
 
 // mover holds the state of one operation of a migration that changes a placement.
 type mover struct {

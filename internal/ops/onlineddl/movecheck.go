@@ -129,7 +129,8 @@ func (m *mover) planHold(s constraint.Schema, r route) (*placement.Change, error
 // checkKeysAndEvents returns the obstacles that concern the way of moving, and not the result.
 func checkKeysAndEvents(s constraint.Schema, planned *placement.Move) error {
 	var errs []error
-	table, db := planned.From.Name, planned.From.Database
+	table := planned.From.Name
+	db := planned.From.Database
 	if def := s.Catalog.Table(db.Name, table); def != nil {
 		for _, key := range def.ForeignKeys {
 			isRemote := func(remote *vschema.ForeignKey) bool { return remote.Name == key.Name }

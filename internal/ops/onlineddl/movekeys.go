@@ -87,7 +87,7 @@ func (m *mover) releaseKeys(ctx context.Context, w *run.Work) error {
 	}
 	if t := db.Table(table); t != nil && len(t.ForeignKeys)+len(t.Children) > 0 {
 		err := m.returnKeys(ctx, w, table)
-		givesUp := run.IsPermanent(err) || w.Attempt() >= patientAttempts
+		givesUp := run.IsPermanent(err) || w.Attempt() >= cleanupAttempts
 		if err == nil || !givesUp || ctx.Err() != nil {
 			return err
 		}

@@ -23,9 +23,9 @@ import (
 const (
 	// replicaWait is how long a workflow waits for the replicas. A control node goes on afterwards.
 	replicaWait, replicaPollInterval = 500 * time.Millisecond, 20 * time.Millisecond
-	// replicaPatience is how long a tablet that does not serve or answer keeps the reads of a moved
-	// table on the primaries. One that returns later lags too much for gateways to choose it.
-	replicaPatience = 15 * time.Minute
+	// absentTabletTimeout is how long a tablet that does not serve or answer keeps the reads of a
+	// moved table on the primaries. One that returns later lags too much for gateways to choose it.
+	absentTabletTimeout = 15 * time.Minute
 )
 
 // replication follows one switch of placement to the replicas. See vschema.MoveDoc.Unreplicated.
@@ -85,7 +85,7 @@ func (d Deps) checkReplicas(ctx context.Context, r *replication, view *topo.Shar
 		}
 		swap, _ = r.positions.LoadOrStore(key, position)
 	}
-	isPatient := time.Since(r.began) < replicaPatience
+	mayReturnSoon := time.Since(r.began) < absentTabletTimeout
 	return forEach(slices.Collect(maps.Values(view.Tablets)), func(_ int, t *topov1.Tablet) error {
 		if t.GetAlias() == primary.GetAlias() {
 			return nil
@@ -96,7 +96,7 @@ func (d Deps) checkReplicas(ctx context.Context, r *replication, view *topo.Shar
 		}
 		serves := t.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA ||
 			t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY
-		if isPatient || serves && err == nil {
+		if mayReturnSoon || serves && err == nil {
 			return fmt.Errorf("%s may lack the swap", t.GetAlias())
 		}
 		return nil

@@ -412,7 +412,7 @@ func (j *job) endSpread(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if err := databases.RemoveShards(ctx, j.Topo, db.Name, db.Record.GetExtraShards()); err != nil {
-		if w.Attempt() < patientAttempts || ctx.Err() != nil {
+		if w.Attempt() < cleanupAttempts || ctx.Err() != nil {
 			return err
 		}
 		w.Note(db.Name, "some shards may keep an empty copy: "+prose.OneLine(err.Error()))

@@ -67,7 +67,7 @@ func shardBy(column string) parse.ShardBy {
 	return parse.ShardBy{Columns: []parse.Ident{{Name: column}}}
 }
 
-func newFamily(t *testing.T, action string) *cluster {
+func newParentAndChild(t *testing.T, action string) *cluster {
 	c := newCluster(t, catalogtest.MySQL, `{"sharded": true}`)
 	c.mustRun(t, "CREATE TABLE p (id INT PRIMARY KEY)",
 		"CREATE TABLE c (id INT PRIMARY KEY, p INT, CONSTRAINT k FOREIGN KEY (p) REFERENCES p (id) "+action+")")
@@ -75,7 +75,7 @@ func newFamily(t *testing.T, action string) *cluster {
 }
 
 func TestKeysFollowOneMoveAfterAnother(t *testing.T) {
-	c := newFamily(t, "")
+	c := newParentAndChild(t, "")
 	parent := c.mover(t, "p", shardBy("id"))
 	parent.hold("k remote")
 	parent.hold("k remote") // a server may still have it
@@ -89,7 +89,7 @@ func TestKeysFollowOneMoveAfterAnother(t *testing.T) {
 }
 
 func TestKeyStaysRemoteUntilBothMovesEnd(t *testing.T) {
-	c := newFamily(t, "ON DELETE CASCADE")
+	c := newParentAndChild(t, "ON DELETE CASCADE")
 	parent, child := c.mover(t, "p", shardBy("id")), c.mover(t, "c", shardBy("p"))
 	parent.hold("k remote")
 	child.hold("k remote")
@@ -100,7 +100,7 @@ func TestKeyStaysRemoteUntilBothMovesEnd(t *testing.T) {
 }
 
 func TestCanceledMoveRestoresTheVSchema(t *testing.T) {
-	c := newFamily(t, "")
+	c := newParentAndChild(t, "")
 	before := c.VSchema.Database("shop").Document().Encode()
 	parent := c.mover(t, "p", shardBy("id"))
 	parent.hold("k remote")
