@@ -1,39 +1,79 @@
 package suggest
 
 import (
+	"cmp"
+	"encoding/hex"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// design is a vschema with the objects that it is judged by, on an imagined pair of shards.
+// imaginedShards returns the shards on which a design is judged. On one, every query is cheap.
+func imaginedShards() []string { return []string{"-80", "80-"} }
+
+// design is a vschema with the objects that it is judged by.
 type design struct {
-	doc    *vschema.Document
-	source *catalog.Database
-	tables map[string]*catalog.Table
-	// routines replaces those of source if partial is set.
+	// cluster has the vschema and the other databases. If it is empty, doc is the only vschema.
+	cluster constraint.Schema
+	doc     *vschema.Document
+
+	source   *catalog.Database
+	tables   map[string]*catalog.Table
 	routines []*catalog.Routine
-	partial  bool
+}
+
+// whole returns the design with all objects of the database in s.
+func (p *problem) whole(s constraint.Schema) *design {
+	db := s.Catalog.Database(p.source.Name)
+	return &design{cluster: s, source: db, tables: definitions(db), routines: db.Routines()}
+}
+
+// definitions returns the application's tables and views, as if all shards agreed on them.
+func definitions(db *catalog.Database) map[string]*catalog.Table {
+	defs := map[string]*catalog.Table{}
+	for _, t := range db.Tables() {
+		if !Hidden(t.Name) {
+			defs[t.Name] = new(*t)
+			defs[t.Name].Drift = nil
+		}
+	}
+	return defs
 }
 
 func (d *design) schema() constraint.Schema {
-	cluster, _ := vschema.NewCluster( // an invalid entry makes its table's statements fail
-		map[string]vschema.Input{d.source.Name: {JSON: d.doc.Encode(), Shards: []string{"-80", "80-"}}}, "", 0)
-	shard := &catalog.Shard{Properties: d.source.Properties, Tables: maps.Clone(d.tables), Routines: d.routines}
-	if !d.partial {
-		shard.Routines = d.source.Routines()
+	s := constraint.Schema{VSchema: d.cluster.VSchema, Mode: constraint.ModeOf(d.source)}
+	var databases []*catalog.Database
+	if s.VSchema == nil {
+		inputs := map[string]vschema.Input{d.source.Name: {JSON: d.doc.Encode(), Shards: imaginedShards()}}
+		s.VSchema, _ = vschema.NewCluster(inputs, "", 0) // an invalid entry makes its table's statements fail
+	} else {
+		databases = d.cluster.Catalog.Databases()
 	}
-	shard.Routines = slices.Clone(shard.Routines)
-	return constraint.Schema{VSchema: cluster, Catalog: catalog.New(0, catalog.Merge(d.source.Name, shard))}
+	shard := &catalog.Shard{
+		Properties: d.source.Properties, Tables: maps.Clone(d.tables), Routines: slices.Clone(d.routines),
+	}
+	// The later of two databases with one name replaces the earlier.
+	s.Catalog = catalog.New(0, append(databases, catalog.Merge(d.source.Name, shard))...)
+	return s
 }
 
-func (d *design) faults() []*constraint.Fault { return d.schema().Faults(d.source.Name) }
+// fault returns why an object cannot work, or nil if all can.
+func (d *design) fault() *constraint.Fault {
+	for _, f := range d.schema().Faults(d.source.Name) {
+		if !f.Deferred {
+			return f
+		}
+	}
+	return nil
+}
 
 // env returns the planner's view of the design, once all its global indexes have been built.
 func (d *design) env(mode parse.Mode) plan.Env {
@@ -55,4 +95,100 @@ func (d *design) env(mode parse.Mode) plan.Env {
 
 func describe(f *constraint.Fault) string {
 	return f.Object + ": " + f.Reason + ". Fix: " + f.Fix + "."
+}
+
+// spread returns s with the database spread over several shards, and without routing rules. The
+// tables keep their placements.
+func spread(s constraint.Schema, database string) (constraint.Schema, error) {
+	text, err := placement.SpreadDocument(s.VSchema, database)
+	if err != nil {
+		return s, err
+	}
+	inputs := map[string]vschema.Input{}
+	for _, db := range s.VSchema.Databases() {
+		in := db.Input()
+		if db.Name == database {
+			in.JSON = text
+			in.RequireEntries = false
+			if len(in.Shards) < 2 {
+				in.Shards = imaginedShards()
+			}
+		}
+		inputs[db.Name] = in
+	}
+	s.VSchema, _ = s.VSchema.Recompile(inputs, "", 0) // other databases' problems do not matter here
+	return s, s.VSchema.Database(database).Err()
+}
+
+// with returns the present schema with another vschema for the database.
+func (p *problem) with(doc *vschema.Document) constraint.Schema {
+	s := p.present
+	s.VSchema, _ = s.VSchema.With(map[string]string{p.source.Name: doc.Encode()}) // as in design.schema
+	return s
+}
+
+// document returns a vschema with only the placements of some tables, and the user's own opt-outs.
+func (p *problem) document(a assignment, tables []int) *vschema.Document {
+	doc := &vschema.Document{
+		Sharded: true, Vindexes: map[string]vschema.VindexDoc{}, Tables: map[string]vschema.TableDoc{},
+		ShardLocal: p.current.ShardLocal, ShardLocalRoutines: p.current.ShardLocalRoutines,
+	}
+	for _, i := range tables {
+		name := p.tables[i].def.Name
+		target := p.tables[i].options[a[i]].target
+		entry := vschema.TableDoc{Pinned: target.Pinned, ShardLocal: p.current.Tables[name].ShardLocal}
+		switch {
+		case target.Reference:
+			entry.Type = vschema.TypeReference
+		case len(target.Columns) > 0:
+			entry.ColumnVindexes = []vschema.ColumnVindexDoc{addVindex(doc, target)}
+		case entry.Pinned == "" && len(entry.ShardLocal) == 0:
+			continue
+		}
+		doc.Tables[name] = entry
+	}
+	return doc
+}
+
+// addVindex defines the vindex of a sharded table in doc.
+func addVindex(doc *vschema.Document, target placement.Target) vschema.ColumnVindexDoc {
+	v := target.Vindex
+	if v.Params["table"] != "" { // doc lacks the lookup table
+		v = vschema.VindexDoc{Type: "xxhash"}
+	}
+	name := v.Type
+	if len(v.Params) > 0 {
+		name = cmp.Or(target.VindexName, v.Type)
+	}
+	doc.Vindexes[name] = v
+	if len(target.Columns) == 1 {
+		return vschema.ColumnVindexDoc{Name: name, Column: target.Columns[0]}
+	}
+	return vschema.ColumnVindexDoc{Name: name, Columns: target.Columns}
+}
+
+// importDocument returns the vschema for another keyspace. With pins, it has an entry for each
+// unsharded table too, as release 0.3 requires.
+func (p *problem) importDocument(a assignment, pins bool) *vschema.Document {
+	doc := p.document(a, slices.Sorted(maps.Values(p.index)))
+	for i, t := range p.tables {
+		old := p.current.Tables[t.def.Name]
+		entry, exists := doc.Tables[t.def.Name]
+		// The servers lack the remote keys, so only the vschema can bring them along.
+		entry.ForeignKeys = old.ForeignKeys
+		if old.AutoIncrement != nil { // the sequence stays in its database
+			entry.AutoIncrement = new(*old.AutoIncrement)
+			if !strings.Contains(entry.AutoIncrement.Sequence, ".") {
+				entry.AutoIncrement.Sequence = p.source.Name + "." + entry.AutoIncrement.Sequence
+			}
+		}
+		if pins && t.options[a[i]].placement() == Unsharded {
+			entry.Pinned = cmp.Or(entry.Pinned, hex.EncodeToString(vschema.DefaultHome()))
+		}
+		hasSettings := entry.Pinned != "" || entry.AutoIncrement != nil || len(entry.ForeignKeys) > 0
+		if exists || hasSettings {
+			doc.Tables[t.def.Name] = entry
+		}
+	}
+	return doc
 }

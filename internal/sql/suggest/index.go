@@ -3,6 +3,8 @@ package suggest
 import (
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -13,42 +15,97 @@ const (
 	minIndexGain = 0.01
 	// maxRowsPerValue limits a non-unique global index. With more rows, it selects most shards.
 	maxRowsPerValue = 4
+	// maxChildren is that limit for a foreign key. It is higher, because a delete without the index
+	// also takes locks on all shards, and fails while any of them is down.
+	maxChildren = 16
 )
 
-// Index is a proposed global index. A unique key needs no proposal, because it gets one by itself.
-type Index struct {
-	Table, Column string
-	Create        string // the CREATE GLOBAL INDEX statement, without a database
-	Reason        string
-}
-
-// addIndexes adds the global indexes that save more on reads than they cost on writes.
-func (p *problem) addIndexes(d *design, a assignment) (out []Index) {
+// indexQueries adds to d the global indexes that save more on reads than they cost on writes.
+func (p *problem) indexQueries(d *design, a assignment) (out []Statement) {
 	for i, t := range p.tables {
 		own := t.options[a[i]]
-		for _, o := range t.options {
-			otherKey := own.placement == Sharded && o.placement == Sharded && o != own
-			isSelective := t.size.Rows <= maxRowsPerValue*t.size.Distinct[o.column]
-			if !otherKey || !isSelective || len(t.terms) == 0 {
+		if own.placement() != Sharded {
+			continue
+		}
+		for _, c := range t.keys {
+			isSelective := t.size.Rows <= maxRowsPerValue*t.size.Distinct[c.Name]
+			if own.key() == c.Name || !isSelective || p.calls == 0 {
 				continue
 			}
 			// An index that gateways could not keep complete is not built, and so gains nothing.
-			def := d.tables[t.def.Name]
-			index := globalindex.On(def.Column(o.column))
-			next := d.withIndex(def, index)
+			next, create := d.withIndex(t.def.Name, globalindex.On(c))
 			gain, routed := p.compare(t, d, next)
 			if gain < minIndexGain {
 				continue
 			}
-			reason := fmt.Sprintf("%s of the calls find rows by %s, and would otherwise need all shards.",
-				p.percent(routed), o.column)
-			out = append(out, Index{
-				Table: def.Name, Column: o.column, Create: globalindex.DeclareSQL("", def, index), Reason: reason,
-			})
+			create.Reasons = []string{fmt.Sprintf("%s of the calls find rows by %s, and would otherwise need all shards.",
+				p.percent(routed), c.Name)}
+			out = append(out, create)
 			*d = *next
 		}
 	}
 	return out
+}
+
+// indexForeignKeys adds to d the global indexes by which the delete of a parent finds its children.
+func (p *problem) indexForeignKeys(d *design) (out []Statement) {
+	db := d.cluster.VSchema.Database(p.source.Name)
+	for _, t := range p.tables {
+		child := db.Resolve(t.def.Name)
+		if child.Primary() == nil {
+			continue
+		}
+		for _, key := range child.ForeignKeys {
+			def := d.tables[t.def.Name]
+			inKey := func(name string) bool {
+				return slices.ContainsFunc(key.Columns, func(c string) bool { return strings.EqualFold(c, name) })
+			}
+			finds := func(x catalog.Index) bool {
+				return (x.Global || x.Unique) &&
+					!slices.ContainsFunc(x.Parts, func(part catalog.IndexPart) bool { return !inKey(part.Column) })
+			}
+			hasShardingKey := !slices.ContainsFunc(child.Primary().Columns, func(name string) bool { return !inKey(name) })
+			if hasShardingKey || slices.ContainsFunc(def.Indexes, finds) {
+				continue
+			}
+
+			index := catalog.Index{Type: "BTREE"}
+			var values int64
+			for _, name := range key.Columns {
+				if c := def.Column(name); c != nil {
+					index.Parts = append(index.Parts, globalindex.On(c).Parts...)
+					values = max(values, t.size.Distinct[c.Name])
+				}
+			}
+			// Without observed queries, a cascade is the only sign that parents are ever deleted.
+			isDeleted := p.calls == 0 && key.OnDelete == catalog.Cascade
+			if parent, ok := p.index[key.ParentTable]; ok && key.Parent.Database == db {
+				isDeleted = isDeleted || p.losesRows(p.tables[parent], map[*table]bool{})
+			}
+			isSelective := values > 0 && t.size.Rows <= maxChildren*values
+			if !isDeleted || !isSelective || globalindex.Obstacle(d.schema(), child, index) != "" {
+				continue
+			}
+			next, create := d.withIndex(def.Name, index)
+			create.Reasons = []string{fmt.Sprintf("A delete from %s would otherwise ask all shards for the children "+
+				"of foreign key %s.", key.ParentTable, key.Name)}
+			out = append(out, create)
+			*d = *next
+		}
+	}
+	return out
+}
+
+// losesRows reports whether an observed statement deletes rows of t, directly or by cascades.
+func (p *problem) losesRows(t *table, seen map[*table]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	return t.deletes > 0 || slices.ContainsFunc(t.terms, func(x *term) bool {
+		cascades := x.key != nil && x.key.child == t && x.key.OnDelete == catalog.Cascade
+		return cascades && p.losesRows(x.key.parent, seen)
+	})
 }
 
 // compare returns the cost that next saves on the queries of t, and the calls that it improves.
@@ -67,10 +124,13 @@ func (p *problem) compare(t *table, d, next *design) (gain float64, improved uin
 	return gain, improved
 }
 
-// withIndex returns a copy of d in which a table also has a global index.
-func (d *design) withIndex(def *catalog.Table, index catalog.Index) *design {
+// withIndex returns a copy of d in which a table also has a global index, and the statement for it.
+func (d *design) withIndex(table string, index catalog.Index) (*design, Statement) {
+	def := globalindex.Declare(d.tables[table], index)
 	next := *d
 	next.tables = maps.Clone(d.tables)
-	next.tables[def.Name] = globalindex.Declare(def, index)
-	return &next
+	next.tables[table] = def
+	return &next, Statement{
+		SQL: globalindex.DeclareSQL("", d.tables[table], index), Table: table, Index: def.Indexes[len(def.Indexes)-1].Name,
+	}
 }

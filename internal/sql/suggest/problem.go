@@ -1,19 +1,23 @@
 package suggest
 
 import (
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // problem is the input as a sum of terms over the tables' options.
 type problem struct {
-	source  *catalog.Database
-	mode    parse.Mode
+	present   constraint.Schema // the result of spread
+	source    *catalog.Database
+	current   *vschema.Document
+	forImport bool
+	mode      parse.Mode
+
 	defs    map[string]*catalog.Table // the tables and views, without drift
 	tables  []*table
 	index   map[string]int // of tables, by name
@@ -24,85 +28,99 @@ type problem struct {
 	work    int // done by the current search, in units of one cached evaluation
 }
 
-// assignment holds the index of the chosen option for each table.
+// assignment holds the index of the chosen option for each table. Zero is the present placement.
 type assignment []byte
 
-// term is a query or a stored object. Its value depends only on the options of its tables.
+// term is a query, a foreign key or stored code. Its value depends only on the options of its
+// tables.
 type term struct {
 	tables []int
 	// objects has the tables, without their foreign keys and triggers, and the views and routines
-	// that the term uses. It also has the term's own foreign key or trigger.
+	// that the term uses. It also has the term's own trigger.
 	objects design
-	query   *statement // nil for a stored object
-	// gravity multiplies faultCost. If some object must break, a routine is the least harmful.
-	gravity float64
+	query   *statement
+	key     *foreignKey
 	known   map[string]verdict
+}
+
+// foreignKey is a local or remote key between two tables of the database.
+type foreignKey struct {
+	catalog.ForeignKey
+	child, parent *table
+	isRemote      bool // at present
+	// ifRemote is why gateways could not enforce the key, or nil. It is valid once checked is set.
+	ifRemote *constraint.Fault
+	checked  bool
 }
 
 // verdict is the value of a term under some options.
 type verdict struct {
-	reach Reach
-	fault *constraint.Fault
+	reach  Reach
+	remote bool // a foreign key spans shards
+	fault  *constraint.Fault
 }
 
 func newProblem(in Input) (*problem, error) {
-	defs, err := applicationTables(in)
+	present, err := spread(in.Schema, in.Database)
 	if err != nil {
 		return nil, err
 	}
+	source := present.Catalog.Database(in.Database)
 	p := &problem{
-		source: in.Catalog, mode: constraint.ModeOf(in.Catalog), index: map[string]int{},
-		defs: map[string]*catalog.Table{},
+		present: present, source: source, current: present.VSchema.Database(in.Database).Document(),
+		forImport: in.ForImport, mode: constraint.ModeOf(source), index: map[string]int{}, defs: definitions(source),
 	}
 	p.mode.IgnoreSpace = true // the servers' digests have a space after each function name
-	for _, t := range in.Catalog.Tables() {
-		if !Hidden(t.Name) {
-			p.defs[t.Name] = new(*t)
-			p.defs[t.Name].Drift = nil
-		}
+	defs, err := applicationTables(in, source, p.current)
+	if err != nil {
+		return nil, err
 	}
-	var rows, bytes float64
 	for i, def := range defs {
-		size := in.Sizes[def.Name]
-		p.tables, p.index[def.Name] = append(p.tables, &table{def: p.defs[def.Name], size: size}), i
-		rows = rows + float64(size.Rows+1)
-		bytes = bytes + float64(size.Bytes+1)
+		p.tables = append(p.tables, &table{def: p.defs[def.Name], size: in.Sizes[def.Name]})
+		p.index[def.Name] = i
 	}
 	uses := map[string]float64{}
 	p.addObjects(uses)
 	p.addQueries(in.Queries, uses)
+	p.findLarge(in)
 	for _, t := range p.tables {
-		share := float64(t.size.Rows+1) / rows
-		if bytes > 64<<20 { // smaller sizes are mostly empty pages
-			share = (share + float64(t.size.Bytes+1)/bytes) / 2
-		}
-		if err := t.setOptions(in.Catalog, share, in.Fixed[t.def.Name], uses); err != nil {
+		if err := p.setOptions(t, in.Fixed[t.def.Name], uses); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
 }
 
+// addKey adds a term for a foreign key. It leaves one into another database to package placement.
+func (p *problem) addKey(child *table, key catalog.ForeignKey, isRemote bool, uses map[string]float64) {
+	parent, exists := p.index[key.ParentTable]
+	if key.ParentDatabase != "" || !exists {
+		return
+	}
+	x := p.newTerm()
+	x.key = &foreignKey{ForeignKey: key, child: child, parent: p.tables[parent], isRemote: isRemote}
+	p.include(x, child.def.Name)
+	p.include(x, key.ParentTable)
+	p.add(x)
+	for _, column := range slices.Concat(key.Columns, key.ParentColumns) {
+		uses[strings.ToLower(column)] = 2
+	}
+}
+
 // addObjects adds a term for each foreign key, trigger, routine and event.
 func (p *problem) addObjects(uses map[string]float64) {
 	for _, t := range p.tables {
 		for _, key := range t.def.ForeignKeys {
-			x := p.newTerm()
-			p.include(x, t.def.Name)
-			p.include(x, key.ParentTable)
-			x.objects.tables[t.def.Name].ForeignKeys = []catalog.ForeignKey{key}
-			x.gravity = 100
-			p.add(x)
-			for _, column := range slices.Concat(key.Columns, key.ParentColumns) {
-				uses[strings.ToLower(column)] = 2
-			}
+			p.addKey(t, key, false, uses)
+		}
+		for _, key := range p.current.Tables[t.def.Name].ForeignKeys {
+			p.addKey(t, key.Definition(), true, uses)
 		}
 		for _, trigger := range t.def.Triggers {
 			x := p.newTerm()
 			p.include(x, t.def.Name)
 			p.includeText(x, trigger.Body)
 			x.objects.tables[t.def.Name].Triggers = []catalog.Trigger{trigger}
-			x.gravity = 10
 			p.add(x)
 			p.countUses(trigger.Body, 0.01, uses)
 		}
@@ -127,8 +145,8 @@ func (p *problem) countUses(text string, weight float64, uses map[string]float64
 
 func (p *problem) newTerm() *term {
 	return &term{
-		objects: design{source: p.source, tables: map[string]*catalog.Table{}, partial: true},
-		known:   map[string]verdict{}, gravity: 1,
+		objects: design{source: p.source, tables: map[string]*catalog.Table{}},
+		known:   map[string]verdict{},
 	}
 }
 
@@ -178,5 +196,3 @@ func (p *problem) includeText(x *term, text string) {
 		p.includeRoutine(x, p.source.Procedure(word.Name))
 	}
 }
-
-func (p *problem) everyTable() []int { return slices.Sorted(maps.Values(p.index)) }

@@ -24,6 +24,8 @@ const maxQueries = 1000
 type Query struct {
 	Text  string
 	Calls uint64
+	// RowsPerDay is the steady rate at which it affects rows, or 0 if that is unknown.
+	RowsPerDay float64
 }
 
 // statement is a Query that can be planned.
@@ -107,6 +109,7 @@ func (p *problem) addQueries(queries []Query, uses map[string]float64) {
 			bySample[normal.Sample], all = s, append(all, s)
 		}
 		s.Calls += q.Calls
+		s.RowsPerDay += q.RowsPerDay
 	}
 	slices.SortStableFunc(all, func(a, b *statement) int { return cmp.Compare(b.Calls, a.Calls) })
 	for _, s := range all {
@@ -117,9 +120,33 @@ func (p *problem) addQueries(queries []Query, uses map[string]float64) {
 		p.queries = append(p.queries, s)
 		p.calls = p.calls + s.Calls
 		p.add(s.term)
+		p.countWrite(s)
 	}
 	for _, s := range p.queries {
 		p.countUses(string(s.sql), float64(s.Calls)/float64(p.calls), uses)
+	}
+}
+
+// countWrite adds a statement to the figures of the table that it writes, which is the first that
+// it names.
+func (p *problem) countWrite(s *statement) {
+	if len(s.term.tables) == 0 {
+		return
+	}
+	t := p.tables[s.term.tables[0]]
+	switch stmt := s.tree.(type) {
+	case *parse.InsertStmt:
+		t.writes += s.Calls
+		// An upsert affects rows without adding any.
+		if !stmt.Replace && len(stmt.OnDuplicate) == 0 {
+			t.rowsPerDay += s.RowsPerDay
+		}
+	case *parse.UpdateStmt:
+		t.writes += s.Calls
+	case *parse.DeleteStmt:
+		t.writes += s.Calls
+		t.deletes += s.Calls
+		t.rowsPerDay -= s.RowsPerDay
 	}
 }
 
@@ -157,12 +184,8 @@ func (p *problem) prepare(s *statement) (ok bool) {
 	s.term.query = s
 	p.includeText(s.term, string(s.sql))
 	together := s.term.objects
-	together.doc = newDocument()
-	for _, i := range s.term.tables {
-		place(together.doc, p.tables[i].def.Name, option{placement: Pinned})
-	}
-	_, isCall := s.tree.(*parse.CallStmt)
-	return isCall || s.reach(together.env(p.mode)) != Refused
+	together.doc = p.document(nil, nil)
+	return s.reach(together.env(p.mode)) != Refused
 }
 
 // requalify replaces the database's name on the servers with that for clients.

@@ -15,7 +15,7 @@ type Reach uint8
 // Values of Reach. The first two count as reaching one shard.
 const (
 	OneShard    Reach = iota // its values select the shard, or any shard can run it
-	PinnedShard              // always the shard of the pinned tables
+	PinnedShard              // always the shard of the unsharded tables
 	AfterLookup              // a unique index or lookup vindex finds its one shard, or it maintains one
 	SomeShards               // its values select several shards
 	Probing                  // it writes to some shards, and checks a unique key on all others
@@ -33,9 +33,9 @@ func (r Reach) String() string {
 	}[r]
 }
 
-// cost weighs a call, relative to one that all shards run. A pinned shard is cheap for one call,
-// but its load does not shrink with more shards.
-func (r Reach) cost() float64 { return [...]float64{0, 0.6, 0.25, 0.3, 0.7, 1, 1.5, 2, 5}[r] }
+// cost weighs a call, relative to one that all shards run. A call on the home shard is free, so
+// that no small table is sharded merely because it is used.
+func (r Reach) cost() float64 { return [...]float64{0, 0, 0.25, 0.3, 0.7, 1, 1.5, 2, 5}[r] }
 
 func (s *statement) reach(env plan.Env) Reach {
 	p, err := planner.Build(s.sql, s.slots, s.tree, env)

@@ -1,33 +1,38 @@
 package suggest
 
 import (
+	"maps"
 	"slices"
-	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
+// Costs. A cost of 1 equals that of sending every query to all shards. Each of the first four
+// outweighs all that follow.
 const (
-	// faultCost is the cost of a stored object that would not work. It exceeds all other costs.
-	faultCost = 1000
-	// relaxedFaultCost replaces it to find out what the user would gain by changing objects.
-	relaxedFaultCost = 0.02
-	// worthReporting is the gain from which such changes are reported.
-	worthReporting = 0.1
+	// faultCost is for an object that would not work, and for a move that would be refused.
+	faultCost = 1e6
+	// unmetCost is for a table that the user has named, and that stays as it is.
+	unmetCost = 1e4
+	// refusalCost is for an observed query that would fail, however rare it is.
+	refusalCost = 1e3
+	// largeCost is for a large table that stays unsharded.
+	largeCost = 10
+	// remoteCost multiplies the child's share of the data if a key between large tables spans
+	// shards. It exceeds the usual differences between the costs of sharding keys.
+	remoteCost = 0.3
+	// A small table moves only if that saves this much. Sharding is the cheaper way, because it
+	// stays right when the table grows or is written more often.
+	followCost, referenceCost = 0.02, 0.03
+)
+
+const (
 	// maxWork ends a search after a few seconds. A term that must be computed counts as missWork.
 	maxWork, missWork = 60_000_000, 2_000
 	// minGain is the smallest difference between costs that is not a rounding error.
-	minGain = 1e-9
+	minGain = 1e-7
 )
-
-// document returns the vschema for some of the tables.
-func (p *problem) document(a assignment, tables []int) *vschema.Document {
-	doc := newDocument()
-	for _, i := range tables {
-		place(doc, p.tables[i].def.Name, p.tables[i].options[a[i]])
-	}
-	return doc
-}
 
 // judge returns the value of a term. It asks the planner or the constraint checker only once for
 // each combination of options.
@@ -43,62 +48,96 @@ func (p *problem) judge(x *term, a assignment) verdict {
 	}
 	d := x.objects
 	d.doc = p.document(a, x.tables)
-	if x.query != nil {
+	switch {
+	case x.query != nil:
 		v.reach = x.query.reach(d.env(p.mode))
-	} else if faults := d.faults(); len(faults) > 0 {
-		v.fault = faults[0]
+	case x.key != nil:
+		s := d.schema()
+		v.remote = !s.FitsServers(s.VSchema.Database(p.source.Name).Resolve(x.key.child.def.Name), &x.key.ForeignKey)
+		if v.remote {
+			v.fault = p.faultIfRemote(x.key)
+		}
+	default:
+		v.fault = d.fault()
 	}
-	x.known[string(key)], p.work = v, p.work+missWork
+	x.known[string(key)] = v
+	p.work += missWork
 	return v
 }
 
-func (p *problem) cost(x *term, a assignment, perFault float64) float64 {
+// faultIfRemote returns what breaks if gateways must enforce a key, such as a trigger that inserts
+// its children. That does not depend on where the tables are.
+func (p *problem) faultIfRemote(k *foreignKey) *constraint.Fault {
+	if k.checked || k.isRemote {
+		return k.ifRemote
+	}
+	k.checked = true
+	child := k.child.def.Name
+	if p.forImport {
+		k.ifRemote = &constraint.Fault{
+			Object: "foreign key " + k.Name + " of table " + child,
+			Reason: "it would span shards, which movetables does not allow", Fix: "shard the table after the move",
+		}
+		return k.ifRemote
+	}
+	doc := *p.current
+	doc.Tables = map[string]vschema.TableDoc{}
+	maps.Copy(doc.Tables, p.current.Tables)
+	entry := doc.Tables[child]
+	entry.ForeignKeys = append(slices.Clip(entry.ForeignKeys), vschema.ForeignKeyDoc{
+		Name: k.Name, Columns: k.Columns, ParentTable: k.ParentTable, ParentColumns: k.ParentColumns,
+		OnDelete: k.OnDelete, OnUpdate: k.OnUpdate,
+	})
+	doc.Tables[child] = entry
+	if faults := p.present.NewFaults(p.with(&doc), p.source.Name); len(faults) > 0 {
+		k.ifRemote = faults[0]
+	}
+	return k.ifRemote
+}
+
+// breaks reports whether a term works at present, and would not under a.
+func (p *problem) breaks(x *term, a assignment) bool {
+	fails := func(v verdict) bool { return v.fault != nil || v.reach == Refused }
+	return fails(p.judge(x, a)) && !fails(p.judge(x, make(assignment, len(a))))
+}
+
+func (p *problem) cost(x *term, a assignment) float64 {
 	switch v := p.judge(x, a); {
+	case v.reach == Refused && p.breaks(x, a):
+		return refusalCost
+	case v.fault != nil && p.breaks(x, a):
+		return faultCost
 	case x.query != nil:
 		return v.reach.cost() * float64(x.query.Calls) / float64(p.calls)
-	case v.fault != nil && perFault == faultCost:
-		return faultCost * x.gravity
-	case v.fault != nil && strings.Contains(v.fault.Reason, "may need other shards"):
-		return 2 * perFault // code that uses other shards must be rewritten, which is more work
-	case v.fault != nil:
-		return perFault
+	// A foreign key alone is no reason to move a small table.
+	case v.remote && x.key.child.belongsOnShards() && x.key.parent.belongsOnShards():
+		return remoteCost * x.key.child.share
 	}
 	return 0
 }
 
-func (p *problem) total(a assignment, perFault float64) (sum float64) {
+func (p *problem) total(a assignment) (sum float64) {
 	for i, t := range p.tables {
 		sum += t.options[a[i]].cost
 	}
 	for _, x := range p.terms {
-		sum += p.cost(x, a, perFault)
+		sum += p.cost(x, a)
 	}
 	return sum
 }
 
-// solve returns the cheapest assignment that it finds. It starts with all tables pinned, which
-// satisfies nearly every object, and again with all tables copied.
-func (p *problem) solve(perFault float64) assignment {
-	var best assignment
-	for start := range 2 {
-		a := make(assignment, len(p.tables))
-		for i, t := range p.tables {
-			a[i] = byte(min(start, len(t.options)-1))
-		}
-		p.work = 0
-		if a = p.descend(a, perFault); best == nil || p.total(a, perFault) < p.total(best, perFault)-minGain {
-			best = a
-		}
-	}
-	return best
-}
-
-// descend applies the best move of each table in turn, until no move lowers the cost.
-func (p *problem) descend(a assignment, perFault float64) assignment {
-	cost := p.total(a, perFault)
+// solve returns the cheapest assignment that it finds. From the present placement, it applies the
+// best move of each table in turn, until no move lowers the cost.
+func (p *problem) solve() assignment {
+	p.work = 0
+	a := make(assignment, len(p.tables))
+	cost := p.total(a)
 	for improved := true; improved; {
 		improved = false
 		for i, t := range p.tables {
+			if !p.mayGain(a, i) {
+				continue
+			}
 			from := a
 			for o := range t.options {
 				if p.work > maxWork {
@@ -106,9 +145,11 @@ func (p *problem) descend(a assignment, perFault float64) assignment {
 				}
 				alone := slices.Clone(from)
 				alone[i] = byte(o)
-				for _, next := range []assignment{alone, p.propagate(from, i, byte(o), perFault)} {
-					if c := p.total(next, perFault); c < cost-minGain {
-						a, cost, improved = next, c, true
+				for _, next := range []assignment{alone, p.propagate(from, i, byte(o))} {
+					if c := p.total(next); c < cost-minGain {
+						a = next
+						cost = c
+						improved = true
 					}
 				}
 			}
@@ -117,10 +158,19 @@ func (p *problem) descend(a assignment, perFault float64) assignment {
 	return a
 }
 
+// mayGain reports whether another option for table i can lower the cost. It cannot for a small
+// table among unsharded ones, and most tables are such.
+func (p *problem) mayGain(a assignment, i int) bool {
+	t := p.tables[i]
+	hasLeft := func(j int) bool { return p.tables[j].options[a[j]].placement() != Unsharded }
+	return t.options[a[i]].cost > 0 ||
+		slices.ContainsFunc(t.terms, func(x *term) bool { return slices.ContainsFunc(x.tables, hasLeft) })
+}
+
 // propagate returns a copy of from in which table first has option o and the related tables follow.
 // A single change rarely helps, because a parent and its children must change together. Each
 // neighbor of a changed table therefore takes the option that best suits the tables changed so far.
-func (p *problem) propagate(from assignment, first int, o byte, perFault float64) assignment {
+func (p *problem) propagate(from assignment, first int, o byte) assignment {
 	a := slices.Clone(from)
 	settled := make([]bool, len(from))
 	a[first], settled[first] = o, true
@@ -132,7 +182,7 @@ func (p *problem) propagate(from assignment, first int, o byte, perFault float64
 					continue
 				}
 				asked[i] = true
-				p.follow(a, i, settled, perFault)
+				p.follow(a, i, settled)
 				if a[i] != from[i] {
 					settled[i], queue = true, append(queue, i)
 				}
@@ -143,7 +193,7 @@ func (p *problem) propagate(from assignment, first int, o byte, perFault float64
 }
 
 // follow gives table i its best option. It ignores the terms that have a table that may yet change.
-func (p *problem) follow(a assignment, i int, settled []bool, perFault float64) {
+func (p *problem) follow(a assignment, i int, settled []bool) {
 	t := p.tables[i]
 	terms := slices.DeleteFunc(slices.Clone(t.terms), func(x *term) bool {
 		return slices.ContainsFunc(x.tables, func(j int) bool { return j != i && !settled[j] })
@@ -153,7 +203,7 @@ func (p *problem) follow(a assignment, i int, settled []bool, perFault float64) 
 		a[i] = o
 		sum := t.options[o].cost
 		for _, x := range terms {
-			sum += p.cost(x, a, perFault)
+			sum += p.cost(x, a)
 		}
 		return sum
 	}

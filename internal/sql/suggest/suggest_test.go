@@ -8,15 +8,20 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // input builds a database from lines: "ROWS definition", "fk child.column parent.column [RULE]",
-// "trigger table body", "procedure name body" with the parameter k, and "CALLS: query".
+// "trigger table body", "procedure name body" with the parameter k, "myisam table", and
+// "CALLS: query".
 func input(text string) Input {
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop")
-	in := Input{Sizes: map[string]Size{}}
+	in := Input{Database: "shop", Sizes: map[string]Size{}}
 	for line := range strings.Lines(strings.TrimSpace(text)) {
 		first, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		name, body, _ := strings.Cut(rest, " ")
@@ -32,21 +37,27 @@ func input(text string) Input {
 		case first == "trigger":
 			shard.Tables[name].Triggers = append(shard.Tables[name].Triggers,
 				catalog.Trigger{Name: name + "_trigger", Timing: "AFTER", Event: "UPDATE", Body: body})
+		case first == "myisam":
+			shard.Tables[name].Engine = "MyISAM"
 		case first == "procedure":
 			shard.Routines = append(shard.Routines, &catalog.Routine{
 				Name: name, Kind: catalog.Procedure, Body: body,
 				Params: []catalog.Param{{Name: "k", Mode: "IN", Type: catalog.ParseType("bigint", "")}},
 			})
 		case strings.HasSuffix(first, ":"):
-			in.Queries = append(in.Queries, Query{rest, uint64(n)})
+			in.Queries = append(in.Queries, Query{Text: rest, Calls: uint64(n)})
 		default:
-			shard.Tables[name], in.Sizes[name] = catalogtest.Table(rest), Size{Rows: n, Distinct: map[string]int64{}}
+			shard.Tables[name] = catalogtest.Table(rest)
+			in.Sizes[name] = Size{Rows: n, Bytes: 100 * n, Distinct: map[string]int64{}}
 		}
 	}
-	in.Catalog = catalog.Merge("shop", shard)
+	db := catalog.Merge("shop", shard)
+	vschemas, _ := vschema.NewCluster(map[string]vschema.Input{"shop": {Shards: []string{"-"}}}, "", 0)
+	in.Schema = constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0, db), Mode: constraint.ModeOf(db)}
 	return in
 }
 
+// suggest also returns the tables that change and the indexes, in the order of their names.
 func suggest(t *testing.T, in Input) (*Result, string) {
 	t.Helper()
 	r, err := Suggest(in)
@@ -55,10 +66,14 @@ func suggest(t *testing.T, in Input) (*Result, string) {
 	}
 	var out []string
 	for _, table := range r.Tables {
-		out = append(out, table.Name+"="+strings.TrimPrefix(table.Placement+table.Column, Sharded))
+		if table.Changes {
+			out = append(out, table.Name+"="+strings.TrimPrefix(table.Placement+table.Column, Sharded))
+		}
 	}
-	for _, x := range r.Indexes {
-		out = append(out, "+"+x.Create)
+	for _, s := range r.Statements {
+		if s.Index != "" {
+			out = append(out, "+"+s.Table+"."+s.Index)
+		}
 	}
 	slices.Sort(out)
 	return r, strings.Join(out, " ")
@@ -77,87 +92,169 @@ fk orders.customer_id customer.id CASCADE
 fk orders.product_id product.id
 `
 
-const byCustomer = "country=reference customer=id orders=customer_id product=reference"
+const chain = `
+200 member (id bigint primary key, name varchar(20))
+50000 purchase (id bigint primary key, member_id bigint not null)
+200000 line (id bigint primary key, purchase_id bigint not null)
+fk purchase.member_id member.id
+fk line.purchase_id purchase.id CASCADE
+`
+
+const logged = `
+9000 account (id bigint primary key)
+9000 log (at bigint not null, account_id bigint not null)
+trigger account INSERT INTO log VALUES (1, NEW.id)
+`
 
 func TestPlacements(t *testing.T) {
-	for _, c := range []struct{ name, in, want, obstacle, warning string }{
-		{name: "foreign keys alone", in: shopKeys, want: byCustomer},
-		{name: "queries alone", want: byCustomer, in: shop + `
+	for _, c := range []struct {
+		name, in, want string
+		stays          string // part of the reason why a large table stays
+		forImport      bool
+	}{
+		{name: "small tables stay", in: "900 a (id bigint primary key)\n99: SELECT * FROM a WHERE id = 1"},
+		{name: "foreign keys alone", in: shopKeys, want: "customer=id orders=customer_id"},
+		{name: "joins alone", want: "country=reference customer=id orders=customer_id product=reference", in: shop + `
 			9: SELECT * FROM orders o JOIN product p ON p.id = o.product_id WHERE o.customer_id = 4
 			5: SELECT * FROM customer c JOIN orders o ON o.customer_id = c.id WHERE c.id = ?
 			3: SELECT * FROM customer c JOIN country ON country.id = c.cid WHERE c.id = ?`[1:]},
-		{name: "unique keys need no proposal", want: byCustomer, in: shopKeys[:strings.Index(
-			shopKeys, " CASCADE")] + `
-			fk orders.product_id product.id
-			50: SELECT * FROM customer c JOIN orders o ON o.customer_id = c.id WHERE c.id = ?
-			9: SELECT id FROM customer WHERE email = 'a'
-			9: SELECT * FROM orders WHERE id = 1`},
-		{name: "a frequent read by the primary key", want: byCustomer, in: shopKeys + `
-			50: SELECT * FROM orders WHERE customer_id = ?
-			9: SELECT * FROM orders WHERE id = 1`[1:]},
-		{name: "a grandchild lacks the key", obstacle: "foreign key", in: shopKeys + `
-			300000 item (order_id bigint not null, n int not null, primary key (order_id, n))
-			fk item.order_id orders.id CASCADE
-			9: UPDATE customer SET cid = 1 WHERE id = 2
-			50: SELECT * FROM item WHERE order_id = 3`[1:],
-			want: "country=reference customer=reference item=order_id orders=id product=reference"},
-		{name: "a trigger decides", want: "account=id log=account_id", in: `
-			100 account (id bigint primary key)
-			900 log (at bigint not null, account_id bigint not null)
-			trigger account INSERT INTO log VALUES (1, NEW.id)`},
-		{name: "a trigger needs a counter", want: "account=pinned log=pinned", obstacle: "AUTO_INCREMENT",
-			warning: "no table is sharded", in: `
-			100 account (id bigint primary key)
-			900 log (id bigint primary key auto_increment, account_id bigint not null)
-			trigger account INSERT INTO log (account_id) VALUES (NEW.id)`},
+		{name: "a written table is not copied", want: "customer=id orders=customer_id", in: shopKeys + `
+			50: SELECT * FROM orders WHERE customer_id = 4
+			30: SELECT * FROM orders o JOIN product p ON p.id = o.product_id WHERE o.customer_id = 4
+			3: UPDATE product SET id = id WHERE id = 1`[1:]},
+		{name: "a chain", in: chain, want: "line=purchase_id purchase=id"},
+		{name: "the users are not copied", want: "line=purchase_id purchase=id", in: chain + `
+			90: SELECT * FROM purchase p JOIN line l ON l.purchase_id = p.id WHERE p.id = 4
+			30: SELECT * FROM purchase p JOIN member m ON m.id = p.member_id WHERE p.id = 4`[1:]},
+		{name: "a small parent follows a join", want: "blog=id post=blog_id", in: `
+			300 blog (id bigint primary key)
+			9000 post (id bigint primary key, blog_id bigint not null)
+			9: SELECT * FROM blog b JOIN post p ON p.blog_id = b.id WHERE b.id = 1`},
+		{name: "a parent's delete", want: "+tag.by_b a=id b=id tag=a", in: `
+			9000 a (id bigint primary key)
+			8000 b (id bigint primary key)
+			30000 tag (a bigint not null, b bigint not null, primary key (a, b))
+			fk tag.a a.id
+			fk tag.b b.id
+			900: SELECT * FROM tag WHERE a = 1
+			1: DELETE FROM b WHERE id = 1`},
 		{name: "a procedure decides", want: "t=owner", in: `
-			100 t (id bigint primary key, owner bigint not null)
+			9000 t (id bigint primary key, owner bigint not null)
 			procedure p SELECT * FROM t WHERE owner = k`},
-		{name: "dynamic SQL", want: "t=id", warning: "opts out", in: `
-			100 t (id bigint primary key)
+		{name: "a procedure needs the reference table first", want: "rate=reference t=owner", in: `
+			9000 t (id bigint primary key, owner bigint not null)
+			9 rate (id bigint primary key)
+			procedure p SELECT * FROM t JOIN rate WHERE owner = k`},
+		{name: "dynamic SQL gets no opt-out", stays: "procedure shop.p", in: `
+			9000 t (id bigint primary key)
 			procedure p PREPARE s FROM @text`},
-		{name: "a foreign key outweighs a procedure", want: "c=pinned g=pinned p=pinned",
-			warning: "no table is sharded", obstacle: "foreign key", in: `
-			900 p (id bigint primary key)
-			900 c (id bigint primary key, p bigint not null)
-			900 g (id bigint primary key, c bigint not null)
-			fk c.p p.id
-			fk g.c c.id
-			trigger p DELETE FROM c WHERE p = NEW.id
-			trigger c UPDATE p SET v = 1 WHERE id = NEW.p
-			trigger g UPDATE c SET v = 1 WHERE id = NEW.c
-			procedure x PREPARE s FROM @text`},
-		{name: "no key", want: "t=pinned", in: "100 t (at datetime, v double)", warning: "no table is sharded"},
+		{name: "nor in an import", stays: "procedure shop.p", forImport: true, in: `
+			9000 t (id bigint primary key)
+			procedure p PREPARE s FROM @text`},
+		{name: "two tables cannot move at once", in: logged, stays: "ALTER TABLE `log` SHARD BY (`account_id`)"},
+		{name: "except in an import", in: logged, forImport: true, want: "account=id log=account_id"},
+		{name: "an import keeps foreign keys on the servers", in: shopKeys, forImport: true,
+			want: "country=reference customer=id orders=customer_id product=reference"},
+		{name: "or leaves their tables", in: chain, forImport: true, stays: "movetables"},
+		{name: "stored code writes a child", stays: "procedure shop.add", in: `
+			90 member (id bigint primary key)
+			9000 t (id bigint primary key, m bigint not null)
+			fk t.m member.id
+			procedure add INSERT INTO t VALUES (k, 1)`},
+		{name: "nothing follows a table that stays", stays: "MyISAM", in: `
+			9000 t (id bigint primary key, r bigint not null)
+			9 rate (id bigint primary key)
+			myisam t
+			9: SELECT * FROM t JOIN rate ON rate.id = t.r WHERE t.id = 1`},
+		{name: "no key", in: "9000 t (at datetime, v double)", stays: "No column"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			in := input(c.in)
+			in.ForImport = c.forImport
 			r, got := suggest(t, in)
 			if got != c.want {
 				t.Errorf("got  %s\nwant %s", got, c.want)
 			}
-			for want, list := range map[*string][]string{&c.obstacle: r.Obstacles, &c.warning: r.Warnings} {
-				if text := strings.Join(list, "\n"); !strings.Contains(text, *want) || *want == "" && text != "" {
-					t.Errorf("got %q, want %q", text, *want)
+			var stays string
+			for _, table := range r.Tables {
+				if !table.Changes {
+					stays += strings.Join(table.Reasons, "\n")
 				}
 			}
-			checkAccepted(t, in, r)
+			if !strings.Contains(stays, c.stays) || c.stays == "" && stays != "" {
+				t.Errorf("tables stay because of %q, want %q", stays, c.stays)
+			}
+			if _, again := suggest(t, apply(t, in, r)); again != "" {
+				t.Errorf("a second run proposes %s", again)
+			}
 		})
 	}
 }
 
-func checkAccepted(t *testing.T, in Input, r *Result) {
+// apply returns the input after a proposal, which must be accepted.
+func apply(t *testing.T, in Input, r *Result) Input {
 	t.Helper()
-	d := design{doc: r.VSchema, source: in.Catalog, tables: map[string]*catalog.Table{}}
-	for _, def := range in.Catalog.Tables() {
-		d.tables[def.Name] = def
-	}
-	for _, table := range d.schema().VSchema.Database("shop").Tables() {
-		if table.Err() != nil {
-			t.Error(table.Err())
+	if in.ForImport {
+		text := r.VSchema.Encode()
+		var problems []error
+		in.Schema.VSchema, problems = vschema.NewCluster(
+			map[string]vschema.Input{"shop": {JSON: text, Shards: imaginedShards()}}, "", 0)
+		if faults := in.Schema.Faults("shop"); len(faults)+len(problems) > 0 || strings.Contains(text, "shard_local") {
+			t.Errorf("%s has the problems %v and the faults %v", text, problems, faults)
 		}
 	}
-	for _, f := range d.faults() {
-		t.Error(f.Err())
+	for _, s := range r.Statements {
+		sql := []byte(ddl.RewriteGlobal(s.SQL, in.Schema.Mode))
+		tree, err := parse.Parse(sql, in.Schema.Mode)
+		if err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+		change, err := placement.Plan(in.Schema, placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: "shop"})
+		if err == nil {
+			err = change.Check(func(string, string) (map[string][]string, error) { return nil, nil })
+		}
+		if err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+		in.Schema = change.After
+	}
+	return in
+}
+
+func TestLargeTables(t *testing.T) {
+	const tables = `
+		900000 big (id bigint primary key)
+		9000 medium (id bigint primary key)
+		10 tiny (id bigint primary key)`
+	insert := Query{Text: "INSERT INTO tiny VALUES (?)", Calls: 9, RowsPerDay: 50_000}
+	for _, c := range []struct {
+		want   string
+		change func(*Input)
+	}{
+		{"big=id", func(*Input) {}},
+		{"big=id medium=id", func(in *Input) { in.MinBytes = 900_000 }},
+		{"", func(in *Input) { in.MinBytes = 1 << 30 }},
+		{"tiny=id", func(in *Input) { in.Tables = []string{"tiny"} }},
+		{"tiny=reference", func(in *Input) { in.Fixed = map[string]string{"big": Unsharded, "tiny": Reference} }},
+		{"big=id tiny=id", func(in *Input) { in.Queries = []Query{insert} }},
+		{"big=id", func(in *Input) { in.Queries = []Query{insert, {"DELETE FROM tiny WHERE id < ?", 1, 50_000}} }},
+	} {
+		in := input(tables)
+		c.change(&in)
+		if _, got := suggest(t, in); got != c.want {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
+
+// Until an upgrade is finalized, every table of a sharded keyspace needs an entry.
+func TestImportBeforeFinalize(t *testing.T) {
+	in := input("9000 big (id bigint primary key)\n9 small (id bigint primary key)")
+	in.ForImport = true
+	in.Schema.VSchema, _ = vschema.NewCluster(
+		map[string]vschema.Input{"shop": {Shards: []string{"-"}, RequireEntries: true}}, "", 0)
+	if r, got := suggest(t, in); got != "big=id" || r.VSchema.Tables["small"].Pinned != "00" {
+		t.Errorf("got %s", r.VSchema.Encode())
 	}
 }
 
@@ -187,7 +284,7 @@ func TestReach(t *testing.T) {
 	} {
 		in := input(shop + "1: " + query)
 		in.NoIndexes = true
-		in.Fixed = map[string]string{"orders": "customer_id", "customer": "id", "product": Reference, "country": Pinned}
+		in.Fixed = map[string]string{"orders": "customer_id", "customer": "id", "product": Reference, "country": Unsharded}
 		if r, _ := suggest(t, in); len(r.Queries) != 1 || r.Queries[0].Reach != want {
 			t.Errorf("%s: got %v, want %v", query, r.Queries, want)
 		}
@@ -199,12 +296,12 @@ func TestIndexProposal(t *testing.T) {
 		50: SELECT * FROM t WHERE id = 1
 		9: SELECT * FROM t WHERE code = 1`)
 	for distinct, want := range map[int64]string{
-		3000: "+CREATE GLOBAL INDEX `by_code` ON `t` (`code`) t=id",
+		3000: "+t.by_code t=id",
 		100:  "t=id", // each value is on most shards
 	} {
 		in.Sizes["t"].Distinct["code"] = distinct
 		r, got := suggest(t, in)
-		if got != want || (r.Queries[1].Reach == SomeShards) != (len(r.Indexes) == 1) {
+		if got != want || (r.Queries[1].Reach == SomeShards) != (len(r.Statements) == 2) {
 			t.Errorf("%d values: got %s with %v, want %s", distinct, got, r.Queries, want)
 		}
 	}
@@ -220,15 +317,6 @@ func TestUnindexedKeyProbes(t *testing.T) {
 	}
 }
 
-func TestNoOptOutOfForeignKeys(t *testing.T) {
-	in := input(shopKeys)
-	in.Fixed = map[string]string{"orders": "id", "customer": "id"}
-	if r, _ := suggest(t, in); strings.Contains(r.VSchema.Encode(), "shard_local") ||
-		!strings.Contains(strings.Join(r.Warnings, ""), "is refused until") {
-		t.Errorf("got %s with the warnings %q", r.VSchema.Encode(), r.Warnings)
-	}
-}
-
 func TestQueriesThatDoNotCount(t *testing.T) {
 	in := input(shop)
 	var err error
@@ -239,8 +327,8 @@ func TestQueriesThatDoNotCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, _ := suggest(t, in)
-	if want := []Outcome{{Query{"SELECT * FROM orders WHERE id = ?", 8}, OneShard}}; !slices.Equal(r.Queries, want) ||
-		r.Skipped != 2 {
+	want := []Outcome{{Query{Text: "SELECT * FROM orders WHERE id = ?", Calls: 8}, OneShard}}
+	if !slices.Equal(r.Queries, want) || r.Skipped != 2 {
 		t.Errorf("got %v and %d skipped", r.Queries, r.Skipped)
 	}
 }
@@ -283,21 +371,21 @@ func TestSearchIsNearTheOptimum(t *testing.T) {
 	for range rounds {
 		in := randomSchema(random, 5)
 		p, _ := newProblem(in)
-		found := p.total(p.solve(faultCost), faultCost)
+		found := p.total(p.solve())
 		least, a := found, make(assignment, len(p.tables))
 		for i := 0; i < len(a); {
-			least = min(least, p.total(a, faultCost))
+			least = min(least, p.total(a))
 			for i = 0; i < len(a); i++ {
 				if a[i] = (a[i] + 1) % byte(len(p.tables[i].options)); a[i] > 0 {
 					break
 				}
 			}
 		}
-		if found > least+worthReporting {
+		if found > least+0.1 {
 			missed++
 		}
 		r, _ := suggest(t, in)
-		checkAccepted(t, in, r)
+		apply(t, in, r)
 	}
 	t.Logf("%d of %d missed", missed, rounds)
 	if missed > rounds/5 {
@@ -309,7 +397,7 @@ func TestLargeSchema(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	in := randomSchema(testenv.Rand(t).IntN, 300)
 	r, _ := suggest(t, in)
-	checkAccepted(t, in, r)
+	apply(t, in, r)
 }
 
 func FuzzQueries(f *testing.F) {

@@ -3,22 +3,20 @@ package suggest
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 )
 
-// Costs of a placement, as multiples of the table's share of the data. A cost of 1 equals that of
-// sending every query to all shards.
+// Costs of a sharding key, as multiples of the table's share of the data.
 const (
-	pinnedCost    = 1.0
-	referenceCost = 1.5
 	// A key with n different values costs skewCost/n, because the shards get unequal parts.
-	skewCost = 4.0
+	skewCost, maxSkewCost = 4.0, 0.5
 	// All rows whose key is NULL are on one shard.
 	nullableCost = 0.1
 	// A unique key without the sharding column needs a global index, which each insert writes.
@@ -32,34 +30,76 @@ const (
 	maxKeys = 8
 	// A column with fewer than minDistinct values, each in many rows, is never proposed.
 	minDistinct = 16
-	// largeRows is the size from which a table that is not sharded gets a warning.
-	largeRows = 100_000
-	// pinnedID is the keyspace ID of all pinned tables.
-	pinnedID = "00"
+	// skewedRows is the size from which a key with few values gets a warning.
+	skewedRows = 100_000
+	// A reference table has at most maxReferenceRows and maxReferenceBytes, and at most this share
+	// of the calls that use it are writes.
+	maxReferenceRows, maxReferenceBytes, maxReferenceWrites = 100_000, 64 << 20, 0.05
 )
 
 // option is one way to place a table.
 type option struct {
-	placement      string
-	column, vindex string
-	cost           float64
+	target placement.Target
+	cost   float64
 }
 
-func (o option) String() string {
-	switch o.placement {
-	case Sharded:
-		return "sharded by " + o.column
-	case Reference:
-		return "a reference table"
+func (o option) placement() string {
+	switch {
+	case o.target.Reference:
+		return Reference
+	case len(o.target.Columns) > 0:
+		return Sharded
 	}
-	return "pinned"
+	return Unsharded
+}
+
+// key returns the sharding columns, separated by commas.
+func (o option) key() string { return strings.Join(o.target.Columns, ", ") }
+
+// clause returns the SHARD BY clause. It names no vindex, so that package placement gives related
+// tables the same one.
+func (o option) clause() *parse.ShardBy {
+	by := &parse.ShardBy{Reference: o.target.Reference}
+	for _, name := range o.target.Columns {
+		by.Columns = append(by.Columns, parse.Ident{Name: name})
+	}
+	return by
 }
 
 type table struct {
-	def     *catalog.Table
-	size    Size
-	options []option
+	def   *catalog.Table
+	size  Size
+	share float64 // of the database's data, from 0 to 1
+	// large says why the table should be sharded. It is empty for a small table.
+	large   string
+	isNamed bool // by Input.Tables
+	isFixed bool // by Input.Fixed
+
+	writes, deletes uint64  // observed calls
+	rowsPerDay      float64 // inserted minus deleted
+
+	keys    []*catalog.Column // those that could be the sharding key, best first
+	options []option          // the first is the present placement
 	terms   []*term
+	// obstacles says why the first move that the search has chosen would be refused.
+	obstacles []string
+}
+
+// belongsOnShards reports whether the table is sharded already, or should be.
+func (t *table) belongsOnShards() bool {
+	return t.large != "" || t.options[0].placement() == Sharded || t.isFixed && t.wants() == Sharded
+}
+
+// wants returns the placement that the user has fixed.
+func (t *table) wants() string { return t.options[len(t.options)-1].placement() }
+
+// alter returns the statement that gives the table one of its options.
+func (t *table) alter(option byte) string {
+	o := t.options[option]
+	key := map[string]string{
+		Sharded: "(" + catalog.Idents(o.target.Columns) + ")", Reference: "REFERENCE", Unsharded: "NONE",
+	}[o.placement()]
+	return "ALTER TABLE " + value.Ident(t.def.Name) + " SHARD BY " + key
 }
 
 // CanBeKey reports whether the type of a column suits a sharding key. Dates, flags and measurements
@@ -69,7 +109,7 @@ func CanBeKey(c *catalog.Column) bool {
 	suitableType := wholeDecimal || slices.Contains([]string{
 		"smallint", "mediumint", "int", "bigint", "char", "varchar", "binary", "varbinary", "uuid",
 	}, c.Base)
-	return suitableType && c.Generated == ""
+	return suitableType && placement.Unfit(c) == ""
 }
 
 // isUnique reports whether a column alone is a unique key.
@@ -90,9 +130,9 @@ func position(x catalog.Index, column string) int {
 func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 	if distinct := t.size.Distinct[c.Name]; !isUnique(t.def, c.Name) && distinct > 0 {
 		if distinct < minDistinct && t.size.Rows >= 10*distinct {
-			return pinnedCost, false
+			return 0, false
 		}
-		cost += min(skewCost/float64(distinct), pinnedCost/2)
+		cost += min(skewCost/float64(distinct), maxSkewCost)
 	}
 	if c.Nullable {
 		cost += nullableCost
@@ -118,96 +158,122 @@ func (t *table) keyCost(c *catalog.Column) (cost float64, ok bool) {
 	return cost + float64(rank)*tieCost, true
 }
 
-// setOptions lists the placements that the search may choose. The first is the fallback. uses
-// weighs each lower-case column name by its use in foreign keys, stored code and queries.
-func (t *table) setOptions(db *catalog.Database, share float64, fixed string, uses map[string]float64) error {
-	key := func(c *catalog.Column, cost float64) option {
-		return option{Sharded, c.Name, vindexFor(db, t.def, c), cost * share}
-	}
-	pinned := option{placement: Pinned, cost: pinnedCost * share}
-	reference := option{placement: Reference, cost: referenceCost * share}
-	switch c := t.def.Column(fixed); {
-	case fixed == Pinned:
-		t.options = []option{pinned}
-	case fixed == Reference:
-		t.options = []option{reference}
-	case fixed != "" && (c == nil || c.Generated != ""):
-		return fmt.Errorf("table %s has no column %s that can be a sharding key", t.def.Name, fixed)
-	case fixed != "":
-		t.options = []option{key(c, 0)}
-	}
-	if fixed != "" {
-		return nil
-	}
-	var keys []option
+// setKeys lists the columns that could be the sharding key. uses weighs each lower-case column name
+// by its use in foreign keys, stored code and queries.
+func (t *table) setKeys(uses map[string]float64) {
+	costs := map[*catalog.Column]float64{}
 	for i := range t.def.Columns {
 		c := &t.def.Columns[i]
 		if cost, ok := t.keyCost(c); ok && CanBeKey(c) {
-			keys = append(keys, key(c, cost))
+			t.keys = append(t.keys, c)
+			costs[c] = cost
 		}
 	}
-	slices.SortStableFunc(keys, func(a, b option) int {
-		return cmp.Or(cmp.Compare(uses[strings.ToLower(b.column)], uses[strings.ToLower(a.column)]),
-			cmp.Compare(a.cost, b.cost))
+	slices.SortStableFunc(t.keys, func(a, b *catalog.Column) int {
+		return cmp.Or(cmp.Compare(uses[strings.ToLower(b.Name)], uses[strings.ToLower(a.Name)]),
+			cmp.Compare(costs[a], costs[b]))
 	})
-	t.options = append([]option{pinned, reference}, keys[:min(len(keys), maxKeys)]...)
-	return nil
+	t.keys = t.keys[:min(len(t.keys), maxKeys)]
 }
 
-// vindexFor returns the type of vindex under which equal values of a column have one keyspace ID.
-// If there is none, it returns the one that routes most values.
-func vindexFor(db *catalog.Database, t *catalog.Table, c *catalog.Column) string {
-	const bytes, loose = "xxhash", "unicode_loose_xxhash"
-	if strings.HasSuffix(c.Base, "int") {
-		return "hash"
+// setOptions lists the placements that the search may choose. fixed is the user's choice, or "".
+func (p *problem) setOptions(t *table, fixed string, uses map[string]float64) error {
+	t.setKeys(uses)
+	present := option{target: placement.TargetOf(p.present.VSchema.Database(p.source.Name).Resolve(t.def.Name))}
+	t.options = []option{present}
+	// resolve adds the vindex that SHARD BY would choose.
+	resolve := func(o option) (_ option, err error) {
+		o.target, err = placement.Resolve(p.present, p.source.Name, t.def.Name, o.clause())
+		return o, err
 	}
-	d := design{doc: newDocument(), source: db, tables: map[string]*catalog.Table{t.Name: t}}
-	place(d.doc, t.Name, option{placement: Sharded, column: c.Name, vindex: bytes})
-	s := d.schema()
-	placed := s.VSchema.Database(db.Name).Table(t.Name)
-	hasVindex := placed != nil && placed.Primary() != nil
-	if c.Kind == value.KindString && hasVindex &&
-		!shardkey.New(s.Catalog, placed, placed.Primary(), s.Session).Exact() {
-		return loose
-	}
-	return bytes
-}
-
-func newDocument() *vschema.Document {
-	return &vschema.Document{
-		Sharded: true, Vindexes: map[string]vschema.VindexDoc{}, Tables: map[string]vschema.TableDoc{},
-	}
-}
-
-// place adds a table to a document. A functional vindex is named after its type.
-func place(doc *vschema.Document, name string, o option) {
-	switch o.placement {
-	case Pinned:
-		doc.Tables[name] = vschema.TableDoc{Pinned: pinnedID}
-	case Reference:
-		doc.Tables[name] = vschema.TableDoc{Type: vschema.TypeReference}
-	default:
-		doc.Vindexes[o.vindex] = vschema.VindexDoc{Type: o.vindex}
-		doc.Tables[name] = vschema.TableDoc{
-			ColumnVindexes: []vschema.ColumnVindexDoc{{Column: o.column, Name: o.vindex}},
+	if fixed != "" {
+		t.isFixed = true
+		wanted := option{target: placement.Target{Reference: fixed == Reference}}
+		// Release 0.3 called an unsharded table pinned.
+		if !slices.Contains([]string{Reference, Unsharded, "pinned"}, fixed) {
+			wanted.target.Columns = []string{fixed}
 		}
-	}
-}
-
-func (t *table) warnings(o option) []string {
-	if t.size.Rows < largeRows {
+		wanted, err := resolve(wanted)
+		if err != nil {
+			return fmt.Errorf("table %s: %w", t.def.Name, err)
+		}
+		if wanted.placement() != present.placement() || wanted.key() != present.key() {
+			t.options[0].cost = unmetCost
+			t.options = append(t.options, wanted)
+		}
 		return nil
 	}
-	name := t.def.Name
-	distinct := t.size.Distinct[o.column]
-	fewValues := distinct > 0 && distinct < 1000
+	// Someone has chosen this placement, and another would copy all rows again for an estimated
+	// gain. Estimates also change with the placement, so two runs could undo each other.
+	if present.placement() != Unsharded {
+		return nil
+	}
+
+	moveCost := 0.0
+	isRelated := slices.ContainsFunc(t.terms, func(x *term) bool { return len(x.tables) > 1 })
 	switch {
-	case o.placement != Sharded:
-		return []string{fmt.Sprintf("table %s has about %d rows but is %s, so shards do not divide it", name,
-			t.size.Rows, o)}
-	case fewValues && !isUnique(t.def, o.column):
-		return []string{fmt.Sprintf("%s.%s has only about %d values; check that none of them has most of the rows",
-			name, o.column, distinct)}
+	case t.isNamed:
+		t.options[0].cost = unmetCost
+	case t.large != "":
+		t.options[0].cost = largeCost
+	case !isRelated:
+		return nil
+	default:
+		moveCost = followCost
+	}
+	for _, c := range t.keys {
+		cost, _ := t.keyCost(c)
+		o, err := resolve(option{target: placement.Target{Columns: []string{c.Name}}, cost: moveCost + cost*t.share})
+		if err != nil {
+			return fmt.Errorf("table %s: %w", t.def.Name, err)
+		}
+		t.options = append(t.options, o)
+	}
+	if t.suitsReference() {
+		t.options = append(t.options, option{target: placement.Target{Reference: true}, cost: referenceCost})
 	}
 	return nil
+}
+
+var (
+	accountTable  = regexp.MustCompile(`(?i)(^|_)(user|member|account|customer|person|people|session)s?$`)
+	accountColumn = regexp.MustCompile(`(?i)passw|(^|_)(pass|pwd)$|e_?mail|login|user_?name`)
+)
+
+// suitsReference reports whether the table is small and rarely written.
+func (t *table) suitsReference() bool {
+	isSmall := t.size.Rows <= maxReferenceRows && t.size.Bytes <= maxReferenceBytes
+	if t.large != "" || !isSmall {
+		return false
+	}
+	// The table of users grows with the application, and each login may write it, even if none of
+	// that was observed. Only its names can tell it from a list of countries.
+	hasAccounts := slices.ContainsFunc(t.def.Columns, func(c catalog.Column) bool {
+		return accountColumn.MatchString(c.Name)
+	})
+	if hasAccounts || accountTable.MatchString(t.def.Name) {
+		return false
+	}
+	var calls uint64
+	for _, x := range t.terms {
+		if x.query != nil {
+			calls += x.query.Calls
+		}
+	}
+	return float64(t.writes) <= maxReferenceWrites*float64(calls)
+}
+
+// warnings returns the risks of giving the table one of its options.
+func (t *table) warnings(option byte) []string {
+	o := t.options[option]
+	if o.cost == unmetCost {
+		return []string{"table " + t.def.Name + " cannot be placed as you asked"}
+	}
+	distinct := t.size.Distinct[o.key()]
+	hasFewValues := distinct > 0 && distinct < 1000 && !isUnique(t.def, o.key())
+	if option == 0 || t.size.Rows < skewedRows || !hasFewValues {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s.%s has only about %d values; check that none of them has most of the rows",
+		t.def.Name, o.key(), distinct)}
 }
