@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -10,25 +11,39 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
-// listedQueries is the number of expensive statements in the report of `vschema suggest`.
-const listedQueries = 10
+// The report of `vschema suggest` lists this many expensive statements, and tables that stay.
+const listedQueries, listedTables = 10, 10
 
 func (a *app) vschemaSuggest() *cobra.Command {
 	var queries, output, indexOutput string
-	req := &controlv1.SuggestVSchemaRequest{Source: new(""), NoLookups: new(false)}
+	var apply, wait bool
+	req := &controlv1.SuggestVSchemaRequest{Source: new(""), NoLookups: new(false), MinBytes: new(int64(0))}
 	cmd := &cobra.Command{
-		Use: "suggest KEYSPACE", Short: "Propose a sharded vschema from keys, table sizes and observed queries",
-		Long: "Propose a sharded vschema from keys, table sizes and observed queries.\n\n" +
-			"The command changes nothing. It prints the vschema on standard output, and its reasons on\n" +
-			"standard error. With --output, it prints the reasons on standard output.",
-		Example: "  pelorus vschema suggest legacy --output vschema.json\n" +
-			"  pelorus vschema suggest legacy --queries queries.sql --place orders=customer_id",
-		Args: exactArgs("KEYSPACE"),
+		Use: "suggest DATABASE", Short: "Propose which tables to shard, from their sizes, keys and observed queries",
+		Long: "Propose which tables to shard, from their sizes, keys and observed queries.\n\n" +
+			"The command prints ALTER TABLE ... SHARD BY and CREATE GLOBAL INDEX statements, with its\n" +
+			"reasons as SQL comments. It changes nothing without --apply. With --apply, a workflow runs\n" +
+			"the statements online, one after another, and goes on if the command ends.\n\n" +
+			"With --output, it proposes a vschema for another keyspace instead, to which\n" +
+			"`pelorus movetables` can move the database.",
+		Example: "  pelorus vschema suggest shop\n" +
+			"  pelorus vschema suggest shop --min-size 10GiB --apply --wait\n" +
+			"  pelorus vschema suggest shop --queries queries.sql --place orders=customer_id\n" +
+			"  pelorus vschema suggest legacy --output vschema.json",
+		Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case apply && output != "":
+				return usagef("--apply and --output exclude each other")
+			case wait && !apply:
+				return usagef("--wait needs --apply")
+			}
 			req.Keyspace = &args[0]
+			req.InPlace = new(output == "")
 			if queries != "" {
 				text, err := a.readFile(queries)
 				if err != nil {
@@ -40,44 +55,42 @@ func (a *app) vschemaSuggest() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			document, creates := strings.TrimSpace(res.GetVschema())+"\n", ""
-			for _, x := range res.GetIndexes() {
-				creates += x.GetCreateIndex() + ";\n"
+			ignoredInPlace := req.GetInPlace() && res.Vschema != nil
+			if ignoredInPlace || len(res.GetLookups()) > 0 {
+				return errors.New("the control node is of release 0.3, which proposes only a vschema file with " +
+					"lookup vindexes; upgrade it, or pass --output and --no-indexes")
 			}
-			if len(res.GetLookups()) > 0 {
-				return errors.New("the control node is of release 0.3, and has proposed lookup vindexes; " +
-					"upgrade it, or pass --no-indexes")
+			if err := writeSuggestion(res, output, indexOutput); err != nil {
+				return err
 			}
-			for _, file := range [][2]string{{output, document}, {indexOutput, creates}} {
-				if file[0] == "" {
-					continue
-				}
-				if err := os.WriteFile(file[0], []byte(file[1]), 0o644); err != nil {
-					return err
-				}
-			}
-			switch {
-			case a.JSON:
-				return a.printProto(res)
-			case output != "":
+			if !a.JSON {
 				printSuggestion(a.Out, res)
-			default:
-				printSuggestion(a.Err, res)
-				_, err = io.WriteString(a.Out, document)
 			}
 			a.warn(res.GetWarnings()...)
+			if apply && len(res.GetStatements()) > 0 {
+				res.Workflow, err = a.applySuggestion(cmd, args[0], res.GetStatements(), wait)
+			}
+			if a.JSON {
+				err = cmp.Or(err, a.printProto(res))
+			}
 			return err
 		},
 	}
 	a.jsonFlag(cmd)
 	f := cmd.Flags()
-	f.StringVar(&output, "output", "", "file to write the vschema to")
+	f.BoolVar(&apply, "apply", false, "run the statements")
+	f.BoolVar(&wait, "wait", false, "with --apply, wait until all statements have finished")
+	f.Var(newSizeValue(req.MinBytes), "min-size",
+		"size from which a table is sharded (default: 1GiB, or 5,000 rows and 5% of the database)")
+	f.StringSliceVar(&req.Tables, "tables", nil,
+		"comma-separated tables to shard, whatever their size; other tables then count as large only by --min-size")
+	f.StringVar(&output, "output", "", "propose a vschema for an import into another keyspace, and write it to this file")
 	f.StringVar(&indexOutput, "index-output", "", "file to write the CREATE GLOBAL INDEX statements to")
 	f.StringVar(&queries, "queries", "", "file of the application's SQL statements, or - for standard input")
 	f.StringVar(req.Source, "source", "",
 		"whose query digests to use: gateways, servers or none (default: those that saw the application)")
 	f.StringToStringVar(&req.Placements, "place", nil,
-		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=pinned (repeatable)")
+		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=unsharded (repeatable)")
 	f.BoolVar(req.NoLookups, "no-indexes", false, "propose no non-unique global indexes")
 	// These are the names of release 0.3.
 	f.StringVar(&indexOutput, "lookup-output", "", "same as --index-output")
@@ -87,6 +100,109 @@ func (a *app) vschemaSuggest() *cobra.Command {
 	return cmd
 }
 
+// writeSuggestion writes the vschema and the statements for indexes to those files that are named.
+func writeSuggestion(res *controlv1.SuggestVSchemaResponse, output, indexOutput string) error {
+	var creates string
+	for _, s := range res.GetStatements() {
+		if s.GetIndex() != "" {
+			creates += s.GetSql() + ";\n"
+		}
+	}
+	for _, file := range [][2]string{{output, strings.TrimSpace(res.GetVschema()) + "\n"}, {indexOutput, creates}} {
+		if file[0] == "" {
+			continue
+		}
+		if err := os.WriteFile(file[0], []byte(file[1]), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applySuggestion starts the workflow that runs the statements, and returns its latest record.
+func (a *app) applySuggestion(
+	cmd *cobra.Command, database string, statements []*controlv1.SuggestedStatement, wait bool,
+) (*workflowv1.Workflow, error) {
+	req := &controlv1.ApplySuggestionRequest{Database: &database, By: new(currentUser())}
+	for _, s := range statements { // the journal need not store the reasons
+		req.Statements = append(req.Statements, &controlv1.SuggestedStatement{Sql: s.Sql, Table: s.Table, Index: s.Index})
+	}
+	res, err := call(cmd.Context(), a, a.control().Advisor.ApplySuggestion, req)
+	if err != nil {
+		return nil, err
+	}
+	w := res.GetWorkflow()
+	if !wait {
+		fmt.Fprintf(a.Err, "workflow %s runs the statements; follow it with `pelorus workflow show %[1]s --wait`\n",
+			w.GetId())
+		return w, nil
+	}
+	if w, err = a.follow(cmd, w); err != nil {
+		return w, err
+	}
+	// outcomeError would say that everything was rolled back.
+	if op := w.GetOperation(); op.GetRollback() {
+		return w, fmt.Errorf("workflow %s: %s (the earlier statements stay in effect; repeat the command for the rest)",
+			w.GetId(), cmp.Or(op.GetError(), "it was canceled"))
+	}
+	return w, outcomeError(w, false)
+}
+
+// comment prints text as SQL comments. A name or a query in it may have line breaks.
+func comment(w io.Writer, format string, args ...any) {
+	for line := range strings.Lines(fmt.Sprintf(format, args...)) {
+		fmt.Fprintln(w, strings.TrimRight("-- "+line, " \n"))
+	}
+}
+
+// printSuggestion prints a proposal as a script of SQL statements.
+func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
+	explain := func(reasons []string, format string, args ...any) {
+		comment(w, format, args...)
+		for _, reason := range reasons {
+			comment(w, "  %s", reason)
+		}
+	}
+	isImport := res.Vschema != nil
+	var small []string
+	var stuck []*controlv1.SuggestedTable
+	for _, t := range res.GetTables() {
+		// Release 0.3 leaves out the field, and places every table.
+		changes := t.GetChanges() || t.Changes == nil
+		switch {
+		case changes && isImport:
+			explain(t.GetReasons(), "%s: %s", t.GetName(), placementText(t))
+			fmt.Fprintln(w)
+		case changes:
+		case len(t.GetReasons()) > 0:
+			stuck = append(stuck, t)
+		case t.GetPlacement() == "unsharded":
+			small = append(small, t.GetName())
+		}
+	}
+	for _, s := range res.GetStatements() {
+		if isImport {
+			explain(s.GetReasons(), "%s, in the new keyspace after the move:", s.GetTable())
+		} else {
+			explain(s.GetReasons(), "%s:", s.GetTable())
+		}
+		fmt.Fprintf(w, "%s;\n\n", s.GetSql())
+	}
+	for _, t := range stuck {
+		explain(t.GetReasons(), "%s (about %s) stays %s:", t.GetName(), prose.Count(t.GetRows(), "row"),
+			placementText(t))
+		fmt.Fprintln(w)
+	}
+	if !isImport && len(res.GetStatements()) == 0 {
+		comment(w, "There is nothing to change.")
+	}
+	if len(small) > 0 {
+		comment(w, "%s no sharding: %s.", prose.Count(len(small), "table")+prose.Pick(len(small), " needs", " need"),
+			prose.List(small, listedTables))
+	}
+	printReaches(w, res)
+}
+
 func placementText(t *controlv1.SuggestedTable) string {
 	if t.Column != nil {
 		return fmt.Sprintf("sharded by %s(%s)", t.GetVindex(), t.GetColumn())
@@ -94,45 +210,21 @@ func placementText(t *controlv1.SuggestedTable) string {
 	return t.GetPlacement()
 }
 
-func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
-	for _, t := range res.GetTables() {
-		fmt.Fprintf(w, "%s (about %s): %s\n", t.GetName(), prose.Count(t.GetRows(), "row"), placementText(t))
-		for _, reason := range t.GetReasons() {
-			fmt.Fprintln(w, "  "+reason)
-		}
-	}
-	for _, x := range res.GetIndexes() {
-		fmt.Fprintf(w, "%s: global index on %s\n  %s\n  After moving the tables, run in the new keyspace: %s\n",
-			x.GetTable(), x.GetColumn(), x.GetReason(), x.GetCreateIndex())
-	}
-	printReaches(w, res)
-	if len(res.GetObstacles()) > 0 {
-		fmt.Fprintln(w, "\nThese objects rule out a better vschema:")
-		for _, obstacle := range res.GetObstacles() {
-			fmt.Fprintln(w, "  "+obstacle)
-		}
-		fmt.Fprintln(w, "Without them, these tables would be placed differently:")
-		for _, t := range res.GetUnobstructed() {
-			fmt.Fprintf(w, "  %s: %s\n", t.GetName(), placementText(t))
-		}
-	}
-}
-
 func printReaches(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 	if res.GetSkippedCalls() > 0 {
-		defer fmt.Fprintf(w, "Another %s could not be planned and %s not counted.\n",
+		defer comment(w, "Another %s could not be planned and %s not counted.",
 			prose.Count(res.GetSkippedCalls(), "call"), prose.Pick(res.GetSkippedCalls(), "is", "are"))
 	}
 	if res.OneShardShare == nil {
-		fmt.Fprintln(w, "\nNo queries were observed, so the proposal rests on keys and sizes alone.\n"+
-			"Run the application through a gateway first, or pass its statements with --queries.")
+		comment(w, "No queries were observed (source: %s), so the proposal rests on keys and sizes alone.\n"+
+			"Run the application through a gateway first, or pass its statements with --queries.", res.GetSource())
 		return
 	}
 	line := func(q *controlv1.QueryReach) {
-		fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("  %5.1f%%  %-16s  %.200s",
-			100*float64(q.GetCalls())/float64(res.GetCalls()), q.GetReach(), q.GetText()), " "))
+		comment(w, "  %5.1f%%  %-16s  %.200s", 100*float64(q.GetCalls())/float64(res.GetCalls()), q.GetReach(),
+			q.GetText())
 	}
-	fmt.Fprintf(w, "\n%.1f%% of %s would reach one shard (source: %s).\n", 100*res.GetOneShardShare(),
+	comment(w, "%.1f%% of %s would reach one shard (source: %s).", 100*res.GetOneShardShare(),
 		prose.Count(res.GetCalls(), "observed call"), res.GetSource())
 	for _, sum := range res.GetReaches() {
 		line(sum)
@@ -144,7 +236,7 @@ func printReaches(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 		}
 		listed++
 		if listed == 1 {
-			fmt.Fprintln(w, "The most frequent statements that need more:")
+			comment(w, "The most frequent statements that need more:")
 		}
 		line(q)
 	}

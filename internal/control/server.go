@@ -89,6 +89,8 @@ type Parts struct {
 	Name     string
 	Log      *slog.Logger
 	Security Security
+	// Suggestions is the kind of workflow that New completes with the API's handlers. It may be nil.
+	Suggestions *advisor.Applier
 }
 
 // Server implements the control API.
@@ -128,6 +130,9 @@ func New(parts Parts) *Server {
 	if s.Backups != nil {
 		s.Backups.Control = backups.Control{Workflows: s.Workflows, InitShard: s.initShard, Steps: apiSteps}
 		s.registry.MustRegister(s.Backups)
+	}
+	if s.Suggestions != nil {
+		*s.Suggestions = s.applier()
 	}
 	return s
 }

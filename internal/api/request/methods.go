@@ -51,7 +51,7 @@ func ClassOf(method string) Class {
 		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RebuildIndexes",
 		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic",
 		"RevertMigration", "SwitchTraffic", "MoveDatabase",
-		"Verify", "VerifyBackup", "VerifyReshard":
+		"ApplySuggestion", "Verify", "VerifyBackup", "VerifyReshard":
 		return ChangesWorkflow
 	case "InitShard", "ReparentEmergency", "ReparentPlanned":
 		return AwaitsWorkflow

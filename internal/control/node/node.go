@@ -183,8 +183,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
 		Sealer:  creds.Sealer(),
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
+		Suggestions: &o.suggestions,
 	})
-	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
+	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions
 	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
 	wg.Go(func() { srv.Migrations().Run(ctx) })
 	wg.Go(func() { srv.ServeCalls(ctx) })

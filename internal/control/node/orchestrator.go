@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -52,6 +53,8 @@ type orchestrator struct {
 	loop      *orch.Orchestrator
 	hooks     *hooks.Hooks
 	backups   *backups.Manager
+	// suggestions is completed by control.New.
+	suggestions advisor.Applier
 	observe   bool
 }
 
@@ -92,7 +95,7 @@ func newOrchestrator(
 	}
 	o.workflows, err = run.New(run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
-		Kinds:            append(kinds, o.backups.Kinds()...),
+		Kinds:            slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions}),
 		Sealer:           n.accounts.Sealer(),
 		SealsCheckpoints: func() bool { return n.clusterVersion.Active(upgrade.SealedCheckpoints) },
 		Admit:            o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,

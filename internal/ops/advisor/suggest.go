@@ -1,6 +1,6 @@
-// Package advisor gathers what the schema tools need from a running keyspace: definitions, sizes
-// and observed queries. It suggests a vschema with package sql/suggest, and compares shards with
-// one another and with a schema file with package sql/schemadiff. It changes nothing.
+// Package advisor gathers what the schema tools need from a running database: definitions, sizes
+// and observed queries. It suggests placements with package sql/suggest, and compares shards with
+// one another and with a schema file with package sql/schemadiff. Only an Applier changes anything.
 package advisor
 
 import (
@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -27,16 +28,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/suggest"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Sources of observed queries.
 const fromGateways, fromServers, fromFile, fromNone = "gateways", "servers", "file", "none"
 
-// sampledRows is the number of rows per table and shard in which different values are counted.
-const sampledRows = 10_000
+const (
+	// sampledRows is the number of rows per table and shard in which different values are counted.
+	sampledRows = 10_000
+	// steadyAfter is how long a statement must have been recurring to count toward a table's growth.
+	// Otherwise one bulk load would be extrapolated over weeks.
+	steadyAfter = time.Hour
+	// The gateways are asked up to digestAttempts times, since a busy one can miss a deadline or
+	// lose its registration for a moment.
+	digestAttempts, digestRetryDelay = 3, time.Second
+)
 
-// Advisor answers the requests of the schema tools. The keyspace of a request must exist.
+// Advisor answers the requests of the schema tools. The database of a request must exist.
 type Advisor struct {
 	schema.Client
 	// Definitions returns the client that reads CREATE statements from a tablet's agent.
@@ -50,27 +59,25 @@ func (a Advisor) SuggestVSchema(
 	ctx context.Context, m *controlv1.SuggestVSchemaRequest,
 ) (*controlv1.SuggestVSchemaResponse, error) {
 	name := m.GetKeyspace()
-	primaries, shards, err := a.servingPrimaries(ctx, name)
+	primaries, err := a.Primaries(ctx, name, nil)
 	if err != nil {
 		return nil, err
 	}
-	in := suggest.Input{Fixed: m.GetPlacements(), NoIndexes: m.GetNoLookups(), Sizes: map[string]suggest.Size{}}
-	if in.Catalog, err = a.ReadCatalog(ctx, name, shards...); err != nil {
+	in := suggest.Input{
+		Database: name, Sizes: map[string]suggest.Size{}, MinBytes: m.GetMinBytes(), Tables: m.GetTables(),
+		Fixed: m.GetPlacements(), NoIndexes: m.GetNoLookups(), ForImport: !m.GetInPlace(),
+	}
+	if in.Schema, err = a.ReadRelated(ctx, name); err != nil {
 		return nil, err
 	}
-	current, _, err := a.Topo.VSchema(ctx, name)
-	if err != nil && !errors.Is(err, topo.ErrNotFound) {
-		return nil, err
-	}
-	if in.Current, err = vschema.Parse(current.GetJson()); err != nil {
-		return nil, err
-	}
+	db := in.Schema.Catalog.Database(name)
+	placed := in.Schema.VSchema.Database(name)
 	out := new(controlv1.SuggestVSchemaResponse)
-	if in.Queries, err = a.observedQueries(ctx, m, in.Catalog, primaries, out); err != nil {
+	if in.Queries, err = a.observedQueries(ctx, m, db, primaries, out); err != nil {
 		return nil, err
 	}
 	for _, p := range primaries {
-		if err := a.addSizes(ctx, p, in.Catalog, in.Sizes); err != nil {
+		if err := a.addSizes(ctx, p, db, placed.Document(), in.Sizes); err != nil {
 			return nil, fmt.Errorf("measure the tables of %s/%s: %w", name, p.Shard, err)
 		}
 	}
@@ -78,28 +85,16 @@ func (a Advisor) SuggestVSchema(
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("suggest a vschema for %s: %w", name, err))
 	}
-	if in.Current.Sharded {
-		out.Warnings = append(out.Warnings, name+" is already sharded; apply the vschema to a new keyspace and "+
-			"move the tables there")
+	if m.GetInPlace() && len(result.Statements) > 0 {
+		if placed.RequireEntries {
+			out.Warnings = append(out.Warnings, "the statements are refused until `pelorus upgrade finalize`")
+		}
+		if len(placed.Input().Shards) == 1 {
+			out.Warnings = append(out.Warnings, "the keyspace has one shard, so the rows spread only with a reshard")
+		}
 	}
 	describeSuggestion(result, out)
 	return out, nil
-}
-
-// servingPrimaries returns the primaries and names of a keyspace's serving shards.
-func (a Advisor) servingPrimaries(ctx context.Context, keyspace string) ([]schema.Primary, []string, error) {
-	shards, err := a.Topo.Shards(ctx, keyspace)
-	if err != nil {
-		return nil, nil, err
-	}
-	var names []string
-	for _, shard := range shards {
-		if shard.GetServing() {
-			names = append(names, shard.GetName())
-		}
-	}
-	primaries, err := a.Primaries(ctx, keyspace, names)
-	return primaries, names, err
 }
 
 // observedQueries returns the queries of the requested source. It sets the source and warnings in
@@ -125,54 +120,100 @@ func (a Advisor) observedQueries(
 	case source == fromServers:
 		return a.serverDigests(ctx, db, primaries)
 	}
-	queries, err := a.gatewayDigests(ctx, db.Name, out)
-	if err != nil || m.GetSource() == fromGateways {
-		return queries, err
-	}
-	// The servers also count what the gateways send them, so the two sources cannot be added.
+
 	out.Source = new(fromGateways)
+	queries, coverage, err := a.gatewayDigests(ctx, db.Name)
+	if err != nil {
+		return nil, fmt.Errorf("read the query digests of the gateways: %w", err)
+	}
+	gaps := gapsIn(coverage)
+	hasGateways := len(coverage.GetAnswered())+len(coverage.GetMissing()) > 0
+	// A proposal without the queries looks as plausible as one with them, and is much worse.
+	unreadable := errcode.Refused("the query digests cannot be read: %s; repeat the command, or pass --queries, "+
+		"--source servers, --source none, or --source gateways to use those that report", strings.Join(gaps, "; "))
+	out.Warnings = append(out.Warnings, gaps...)
+	switch {
+	case m.GetSource() == fromGateways && len(coverage.GetAnswered()) > 0:
+		return queries, nil
+	case m.GetSource() == fromGateways, hasGateways && len(gaps) > 0:
+		return nil, unreadable
+	}
+
+	// The servers also count what the gateways send them, so the two sources cannot be added.
 	direct, err := a.serverDigests(ctx, db, primaries)
 	switch seen := suggest.Calls(db, queries); {
-	case err != nil && seen == 0:
-		out.Warnings = append(out.Warnings, err.Error())
 	case err == nil && suggest.Calls(db, direct) > 2*seen*uint64(len(primaries)):
 		out.Source = new(fromServers)
 		queries = direct
+	case !hasGateways:
+		return nil, unreadable
+	case err != nil && seen == 0:
+		out.Warnings = append(out.Warnings, err.Error())
 	}
 	return queries, nil
 }
 
-// gatewayDigests returns the statements of sessions in the keyspace, and of others that name it.
+// gapsIn says why the gateways' digests are incomplete. It returns nil if they are complete.
+func gapsIn(coverage *controlv1.GatewayCoverage) (gaps []string) {
+	for _, g := range coverage.GetMissing() {
+		gaps = append(gaps, "gateway "+g.GetName()+" did not report: "+g.GetReason())
+	}
+	// A starved gateway loses its registration, and is then not even missing.
+	if len(gaps) == 0 && len(coverage.GetAnswered()) == 0 {
+		return []string{"no gateway is registered"}
+	}
+	return gaps
+}
+
+// gatewayDigests returns the statements of sessions in the database, and of others that name it.
 func (a Advisor) gatewayDigests(
-	ctx context.Context, keyspace string, out *controlv1.SuggestVSchemaResponse,
-) (queries []suggest.Query, _ error) {
-	for i, filter := range []*controlv1.ListDigestsRequest{{Keyspace: &keyspace}, {Search: &keyspace}} {
+	ctx context.Context, database string,
+) (queries []suggest.Query, coverage *controlv1.GatewayCoverage, _ error) {
+	for i, filter := range []*controlv1.ListDigestsRequest{{Keyspace: &database}, {Search: &database}} {
 		filter.Order = controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum()
 		filter.Limit = new(uint32(insight.MaxListed))
 		res, err := a.Gateways.Digests(ctx, filter, nil)
+		for attempt := 1; attempt < digestAttempts && gapsIn(res.GetGateways()) != nil; attempt++ {
+			_ = retry.Sleep(ctx, digestRetryDelay) // the call checks ctx
+			res, err = a.Gateways.Digests(ctx, filter, nil)
+		}
 		if err != nil {
-			return nil, err
+			return nil, nil, err
+		}
+		if gapsIn(coverage) == nil || i == 0 {
+			coverage = res.GetGateways()
 		}
 		for _, d := range res.GetDigests() {
-			if i == 0 || d.GetKeyspace() != keyspace &&
-				strings.Contains(strings.ReplaceAll(d.GetText(), "`", ""), " "+keyspace+".") {
-				queries = append(queries, suggest.Query{Text: d.GetText(), Calls: d.GetCalls() - d.GetErrors()})
-			}
-		}
-		for _, g := range res.GetGateways().GetMissing() {
-			if i == 0 {
-				out.Warnings = append(out.Warnings, "gateway "+g.GetName()+" did not report: "+g.GetReason())
+			namesDatabase := strings.Contains(strings.ReplaceAll(d.GetText(), "`", ""), " "+database+".")
+			if i == 0 || d.GetKeyspace() != database && namesDatabase {
+				first := d.GetFirstSeen().AsTime()
+				queries = append(queries, suggest.Query{
+					Text: d.GetText(), Calls: d.GetCalls() - d.GetErrors(),
+					RowsPerDay: rowsPerDay(d.GetRowsAffected(), d.GetLastSeen().AsTime().Sub(first), time.Since(first)),
+				})
 			}
 		}
 	}
-	return queries, nil
+	return queries, coverage, nil
+}
+
+// rowsPerDay returns suggest.Query.RowsPerDay for a statement that first ran age ago, and for the
+// last time active later.
+func rowsPerDay(rows uint64, active, age time.Duration) float64 {
+	if active < steadyAfter {
+		return 0
+	}
+	// The age comes from two clocks.
+	return float64(rows) * 24 / max(age, active).Hours()
 }
 
 // serverDigests returns the statements that the primaries' performance_schema has counted.
 func (a Advisor) serverDigests(
 	ctx context.Context, db *catalog.Database, primaries []schema.Primary,
 ) (queries []suggest.Query, _ error) {
-	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS FROM performance_schema.events_statements_summary_by_digest " +
+	sql := "SELECT DIGEST_TEXT, COUNT_STAR - SUM_ERRORS, SUM_ROWS_AFFECTED, " +
+		"TIMESTAMPDIFF(SECOND, FIRST_SEEN, LAST_SEEN), TIMESTAMPDIFF(SECOND, FIRST_SEEN, NOW()) " +
+		"FROM performance_schema.events_statements_summary_by_digest " +
 		"WHERE SCHEMA_NAME = " + value.String(db.DBName) + " ORDER BY COUNT_STAR DESC, DIGEST"
 	for _, p := range primaries {
 		on := false
@@ -184,7 +225,12 @@ func (a Advisor) serverDigests(
 		}
 		if err == nil {
 			err = a.QueryPages(ctx, p, sql, func(row []string) {
-				queries = append(queries, suggest.Query{Text: row[0], Calls: uint64(number(row[1]))})
+				active := time.Duration(number(row[3])) * time.Second
+				age := time.Duration(number(row[4])) * time.Second
+				queries = append(queries, suggest.Query{
+					Text: row[0], Calls: uint64(number(row[1])),
+					RowsPerDay: rowsPerDay(uint64(number(row[2])), active, age),
+				})
 			})
 		}
 		if err != nil {
@@ -203,10 +249,11 @@ func number(field string) int64 {
 // addSizes adds the estimates of one shard to sizes. The server's statistics can be out of date,
 // and the first rows of a table can be untypical. Each figure is the greater of the two.
 func (a Advisor) addSizes(
-	ctx context.Context, p schema.Primary, db *catalog.Database, sizes map[string]suggest.Size,
+	ctx context.Context, p schema.Primary, db *catalog.Database, doc *vschema.Document, sizes map[string]suggest.Size,
 ) error {
 	agent := a.Agents.Agent(p.Tablet)
-	tables, err := agent.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{SizesOnly: new(true)}))
+	tables, err := agent.GetSchema(ctx, 
+		connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &db.DBName, SizesOnly: new(true)}))
 	if err != nil {
 		return err
 	}
@@ -220,6 +267,10 @@ func (a Advisor) addSizes(
 		def := db.Table(t.GetName())
 		ordinary := def != nil && def.View == nil && !def.Sequence
 		if !ordinary || suggest.Hidden(def.Name) {
+			continue
+		}
+		// Only a sharded table has other rows on another shard.
+		if sizes[def.Name].Rows > 0 && doc.Placement(def.Name) != vschema.Sharded {
 			continue
 		}
 		var columns []string
@@ -240,8 +291,11 @@ func (a Advisor) addSizes(
 		if err != nil || len(fields) != len(columns)+1 {
 			return fmt.Errorf("table %s: %w", def.Name, cmp.Or(err, errors.New("the server returned no counts")))
 		}
-		size := sizes[def.Name]
 		rows := number(fields[0])
+		if rows == 0 { // the empty copies of an unsharded table do not add to its size
+			continue
+		}
+		size := sizes[def.Name]
 		if size.Distinct == nil {
 			size.Distinct = map[string]int64{}
 		}
@@ -251,39 +305,46 @@ func (a Advisor) addSizes(
 		}
 		for i, column := range columns {
 			distinct := number(fields[i+1])
+			// Values that hardly repeat in the sample are unlikely to do so in the other rows, or on
+			// other shards. Other values may be the same everywhere.
+			if isNearlyUnique := 10*distinct >= 9*rows; isNearlyUnique {
+				size.Distinct[column] += int64(float64(estimate) * float64(distinct) / float64(rows))
+				continue
+			}
 			if rows == sampledRows {
 				distinct = max(distinct, indexed[[2]string{def.Name, column}])
 			}
-			size.Distinct[column] = max(size.Distinct[column], distinct, min(rows, 1))
+			size.Distinct[column] = max(size.Distinct[column], distinct, 1)
 		}
-		size.Rows, size.Bytes = size.Rows+estimate, size.Bytes+int64(t.GetDataBytes())
+		size.Rows += estimate
+		size.Bytes += int64(t.GetDataBytes())
 		sizes[def.Name] = size
 	}
 	return nil
 }
 
 func describeSuggestion(r *suggest.Result, out *controlv1.SuggestVSchemaResponse) {
-	tables := func(list []suggest.Table) (converted []*controlv1.SuggestedTable) {
-		for _, t := range list {
-			entry := &controlv1.SuggestedTable{
-				Name: &t.Name, Placement: &t.Placement, Rows: &t.Size.Rows, Bytes: &t.Size.Bytes, Reasons: t.Reasons,
-			}
-			if t.Placement == suggest.Sharded {
-				entry.Column, entry.Vindex = &t.Column, &t.Vindex
-			}
-			converted = append(converted, entry)
+	for _, t := range r.Tables {
+		entry := &controlv1.SuggestedTable{
+			Name: &t.Name, Placement: &t.Placement, Rows: &t.Size.Rows, Bytes: &t.Size.Bytes, Reasons: t.Reasons,
+			Changes: &t.Changes,
 		}
-		return converted
+		if t.Placement == suggest.Sharded {
+			entry.Column = &t.Column
+			entry.Vindex = &t.Vindex
+		}
+		out.Tables = append(out.Tables, entry)
 	}
-	out.Vschema = new(r.VSchema.Encode())
-	out.Tables = tables(r.Tables)
-	out.Unobstructed = tables(r.Unobstructed)
+	if r.VSchema != nil {
+		out.Vschema = new(r.VSchema.Encode())
+	}
 	out.Warnings = append(out.Warnings, r.Warnings...)
-	out.Obstacles = r.Obstacles
-	for _, x := range r.Indexes {
-		out.Indexes = append(out.Indexes, &controlv1.SuggestedIndex{
-			Table: &x.Table, Column: &x.Column, CreateIndex: &x.Create, Reason: &x.Reason,
-		})
+	for _, s := range r.Statements {
+		statement := &controlv1.SuggestedStatement{Sql: &s.SQL, Table: &s.Table, Reasons: s.Reasons}
+		if s.Index != "" {
+			statement.Index = &s.Index
+		}
+		out.Statements = append(out.Statements, statement)
 	}
 	var calls uint64
 	byReach := map[suggest.Reach]uint64{}

@@ -109,7 +109,7 @@ func ControlRules() Rules {
 	}, {
 		service:  "Advisor",
 		operator: "SuggestVSchema",
-		admin:    "DiffSchema",
+		admin:    "ApplySuggestion DiffSchema",
 	}, {
 		service: "Console",
 		viewer:  "GetSession GetClusterMap GetSizes GetLagHistory",
