@@ -8,4 +8,3 @@ keyspaces:
     shards: ["-80", "80-"]
     replicas: 2
     schema: shop.sql
-    vschema: shop.json

@@ -1,6 +1,6 @@
 // Command shop loads the sample shop database and runs seven queries against it. It is an ordinary
 // gateway client: it uses the standard Go MySQL driver and is unaware of sharding. The files
-// cluster.yaml, shop.sql and shop.json define its cluster.
+// cluster.yaml and shop.sql define its cluster.
 //
 //	pelorus up --detach --config examples/shop/cluster.yaml
 //	go run ./examples/shop

@@ -5,13 +5,13 @@ CREATE TABLE customer (
   city VARCHAR(50) NOT NULL,
   created_at DATETIME NOT NULL,
   KEY city (city)
-);
+) SHARD BY (id);
 CREATE TABLE product (
   id BIGINT NOT NULL PRIMARY KEY,
   name VARCHAR(100) NOT NULL,
   category VARCHAR(50) NOT NULL,
   price DECIMAL(10,2) NOT NULL
-);
+) SHARD BY REFERENCE;
 CREATE TABLE orders (
   id BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
   customer_id BIGINT NOT NULL,
@@ -19,7 +19,7 @@ CREATE TABLE orders (
   status VARCHAR(20) NOT NULL,
   total DECIMAL(12,2) NOT NULL,
   KEY customer (customer_id, placed_at)
-);
+) SHARD BY (customer_id);
 CREATE TABLE order_item (
   order_id BIGINT NOT NULL,
   line INT NOT NULL,
@@ -29,4 +29,4 @@ CREATE TABLE order_item (
   price DECIMAL(10,2) NOT NULL,
   PRIMARY KEY (order_id, line),
   KEY customer (customer_id)
-);
+) SHARD BY (customer_id);

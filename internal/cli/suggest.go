@@ -84,7 +84,8 @@ func (a *app) vschemaSuggest() *cobra.Command {
 		"size from which a table is sharded (default: 1GiB, or 5,000 rows and 5% of the database)")
 	f.StringSliceVar(&req.Tables, "tables", nil,
 		"comma-separated tables to shard, whatever their size; other tables then count as large only by --min-size")
-	f.StringVar(&output, "output", "", "propose a vschema for an import into another keyspace, and write it to this file")
+	f.StringVar(&output, "output", "",
+		"propose a vschema for an import into another keyspace, and write it to this file")
 	f.StringVar(&indexOutput, "index-output", "", "file to write the CREATE GLOBAL INDEX statements to")
 	f.StringVar(&queries, "queries", "", "file of the application's SQL statements, or - for standard input")
 	f.StringVar(req.Source, "source", "",
@@ -125,7 +126,8 @@ func (a *app) applySuggestion(
 ) (*workflowv1.Workflow, error) {
 	req := &controlv1.ApplySuggestionRequest{Database: &database, By: new(currentUser())}
 	for _, s := range statements { // the journal need not store the reasons
-		req.Statements = append(req.Statements, &controlv1.SuggestedStatement{Sql: s.Sql, Table: s.Table, Index: s.Index})
+		req.Statements = append(req.Statements,
+			&controlv1.SuggestedStatement{Sql: s.Sql, Table: s.Table, Index: s.Index})
 	}
 	res, err := call(cmd.Context(), a, a.control().Advisor.ApplySuggestion, req)
 	if err != nil {

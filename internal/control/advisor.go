@@ -9,9 +9,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
-	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 )
 
 // advisorService implements AdvisorService.

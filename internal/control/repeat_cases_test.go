@@ -182,6 +182,13 @@ func repeatCases() []repeatCase {
 			setup: with(other), withoutID: exists,
 		},
 		{method: "MoveDatabase", body: `{"name":"other","to_shard":"80-"}`, setup: with(other), needsID: true},
+		{
+			method: "ApplySuggestion", body: `{"database":"other","statements":[{"sql":"ALTER TABLE t SHARD BY (a)"}]}`,
+			needsID: true, setup: with(other, func(r *rig) {
+				_, err := r.topo.Txn(r.t.Context(), nil, []topo.Op{clusterversion.Put(upgrade.Own())})
+				r.check(err)
+			}),
+		},
 		{method: "BackfillLookup", body: `{"keyspace":"shop","vindex":"v"}`, needsID: true},
 		{method: "PauseReshard", body: move, setup: with(idle("reshard")), needsID: true},
 		{method: "ResumeReshard", body: move, setup: with(idle("reshard")), needsID: true},

@@ -89,7 +89,7 @@ type Parts struct {
 	Name     string
 	Log      *slog.Logger
 	Security Security
-	// Suggestions is the kind of workflow that New completes with the API's handlers. It may be nil.
+	// Suggestions is a kind of workflow that New completes with the API's handlers. It may be nil.
 	Suggestions *advisor.Applier
 }
 

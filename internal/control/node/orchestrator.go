@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
+	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -26,7 +27,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
-	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -55,7 +55,7 @@ type orchestrator struct {
 	backups   *backups.Manager
 	// suggestions is completed by control.New.
 	suggestions advisor.Applier
-	observe   bool
+	observe     bool
 }
 
 // identity holds the identity and settings of this control node.

@@ -30,7 +30,8 @@ const Kind = "suggestion"
 const (
 	// statementAttempts lets a statement outlast a reparent, or another change of its table.
 	statementAttempts = 6
-	// stepTimeout is only a backstop. A migration limits its own steps, and an operator may pause it.
+	// stepTimeout is only a backstop. A migration limits its own steps, and an operator may pause
+	// it.
 	stepTimeout = 30 * 24 * time.Hour
 )
 
@@ -67,13 +68,16 @@ func (a *Applier) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (
 			"it has no operation "+name)
 	}
 	j := applyJob{Applier: a, id: w.GetId(), spec: spec}
-	// An operation has a limited number of steps, so those of a long proposal take several statements.
+	// An operation has a limited number of steps, so those of a long proposal take several
+	// statements.
 	perStep := len(spec.GetStatements())/workflow.MaxSteps + 1
 	for batch := range slices.Chunk(spec.GetStatements(), perStep) {
-		each := func(fn func(context.Context, *controlv1.SuggestedStatement) error) func(context.Context, *run.Work) error {
+		each := func(fn func(context.Context, *controlv1.SuggestedStatement) error) func(context.Context,
+			*run.Work) error {
 			return func(ctx context.Context, work *run.Work) error {
 				for _, s := range batch {
-					err := work.Act(ctx, s.GetTable(), s.GetSql(), func(ctx context.Context) error { return fn(ctx, s) })
+					err := work.Act(ctx, s.GetTable(), s.GetSql(),
+						func(ctx context.Context) error { return fn(ctx, s) })
 					if err != nil {
 						return err
 					}

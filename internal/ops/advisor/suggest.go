@@ -24,11 +24,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/suggest"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Sources of observed queries.
@@ -37,8 +37,8 @@ const fromGateways, fromServers, fromFile, fromNone = "gateways", "servers", "fi
 const (
 	// sampledRows is the number of rows per table and shard in which different values are counted.
 	sampledRows = 10_000
-	// steadyAfter is how long a statement must have been recurring to count toward a table's growth.
-	// Otherwise one bulk load would be extrapolated over weeks.
+	// steadyAfter is how long a statement must have been recurring to count toward a table's
+	// growth. Otherwise one bulk load would be extrapolated over weeks.
 	steadyAfter = time.Hour
 	// The gateways are asked up to digestAttempts times, since a busy one can miss a deadline or
 	// lose its registration for a moment.
@@ -252,7 +252,7 @@ func (a Advisor) addSizes(
 	ctx context.Context, p schema.Primary, db *catalog.Database, doc *vschema.Document, sizes map[string]suggest.Size,
 ) error {
 	agent := a.Agents.Agent(p.Tablet)
-	tables, err := agent.GetSchema(ctx, 
+	tables, err := agent.GetSchema(ctx,
 		connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &db.DBName, SizesOnly: new(true)}))
 	if err != nil {
 		return err
@@ -305,8 +305,8 @@ func (a Advisor) addSizes(
 		}
 		for i, column := range columns {
 			distinct := number(fields[i+1])
-			// Values that hardly repeat in the sample are unlikely to do so in the other rows, or on
-			// other shards. Other values may be the same everywhere.
+			// Values that hardly repeat in the sample are unlikely to do so in the other rows, or
+			// on other shards. Other values may be the same everywhere.
 			if isNearlyUnique := 10*distinct >= 9*rows; isNearlyUnique {
 				size.Distinct[column] += int64(float64(estimate) * float64(distinct) / float64(rows))
 				continue

@@ -165,7 +165,7 @@ func (db *Database) PlacementAs(
 	switch {
 	case lacksEntry && !listed:
 		return refuse("it is not in the vschema of "+db.Name+", so its rows cannot be routed",
-			"add it with `pelorus vschema apply`; `pelorus vschema suggest` proposes an entry")
+			"add it with `pelorus vschema apply`; `pelorus vschema suggest --output` proposes an entry")
 	case lacksEntry:
 		return refuse("it has no primary vindex in the vschema of "+db.Name, "add one with `pelorus vschema apply`")
 	case out == nil, move.IsPinned(out):

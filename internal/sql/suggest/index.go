@@ -38,8 +38,8 @@ func (p *problem) indexQueries(d *design, a assignment) (out []Statement) {
 			if gain < minIndexGain {
 				continue
 			}
-			create.Reasons = []string{fmt.Sprintf("%s of the calls find rows by %s, and would otherwise need all shards.",
-				p.percent(routed), c.Name)}
+			create.Reasons = []string{fmt.Sprintf(
+				"%s of the calls find rows by %s, and would otherwise need all shards.", p.percent(routed), c.Name)}
 			out = append(out, create)
 			*d = *next
 		}
@@ -64,7 +64,8 @@ func (p *problem) indexForeignKeys(d *design) (out []Statement) {
 				return (x.Global || x.Unique) &&
 					!slices.ContainsFunc(x.Parts, func(part catalog.IndexPart) bool { return !inKey(part.Column) })
 			}
-			hasShardingKey := !slices.ContainsFunc(child.Primary().Columns, func(name string) bool { return !inKey(name) })
+			hasShardingKey := !slices.ContainsFunc(child.Primary().Columns,
+				func(name string) bool { return !inKey(name) })
 			if hasShardingKey || slices.ContainsFunc(def.Indexes, finds) {
 				continue
 			}
@@ -131,6 +132,7 @@ func (d *design) withIndex(table string, index catalog.Index) (*design, Statemen
 	next.tables = maps.Clone(d.tables)
 	next.tables[table] = def
 	return &next, Statement{
-		SQL: globalindex.DeclareSQL("", d.tables[table], index), Table: table, Index: def.Indexes[len(def.Indexes)-1].Name,
+		SQL: globalindex.DeclareSQL("", d.tables[table], index), Table: table,
+		Index: def.Indexes[len(def.Indexes)-1].Name,
 	}
 }

@@ -57,7 +57,8 @@ func (p *problem) findLarge(in Input) {
 		case t.isNamed:
 			t.large = "You named this table."
 		case isLarge && t.rowsPerDay >= 1:
-			t.large = fmt.Sprintf("It grows by about %.0f rows a day, and in %d days will have %s, or %.0f%% of the data.",
+			t.large = fmt.Sprintf(
+				"It grows by about %.0f rows a day, and in %d days will have %s, or %.0f%% of the data.",
 				t.rowsPerDay, growthDays, humanize.IBytes(uint64(bytes)), 100*t.share)
 		case isLarge:
 			t.large = fmt.Sprintf("It has about %d rows in %s, or %.0f%% of the data.", t.size.Rows,

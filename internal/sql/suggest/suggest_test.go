@@ -284,7 +284,8 @@ func TestReach(t *testing.T) {
 	} {
 		in := input(shop + "1: " + query)
 		in.NoIndexes = true
-		in.Fixed = map[string]string{"orders": "customer_id", "customer": "id", "product": Reference, "country": Unsharded}
+		in.Fixed = map[string]string{"orders": "customer_id", "customer": "id", "product": Reference,
+			"country": Unsharded}
 		if r, _ := suggest(t, in); len(r.Queries) != 1 || r.Queries[0].Reach != want {
 			t.Errorf("%s: got %v, want %v", query, r.Queries, want)
 		}

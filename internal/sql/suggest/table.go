@@ -87,11 +87,11 @@ type table struct {
 
 // belongsOnShards reports whether the table is sharded already, or should be.
 func (t *table) belongsOnShards() bool {
-	return t.large != "" || t.options[0].placement() == Sharded || t.isFixed && t.wants() == Sharded
+	if t.isFixed { // the user's choice is the last option
+		return t.options[len(t.options)-1].placement() == Sharded
+	}
+	return t.large != "" || t.options[0].placement() == Sharded
 }
-
-// wants returns the placement that the user has fixed.
-func (t *table) wants() string { return t.options[len(t.options)-1].placement() }
 
 // alter returns the statement that gives the table one of its options.
 func (t *table) alter(option byte) string {

@@ -4,13 +4,16 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -73,8 +76,8 @@ func application(n int) []string {
 	}
 }
 
-// TestSuggest moves a keyspace with the suggested vschema, and compares the predicted share with
-// the shards that the gateway then uses.
+// TestSuggest follows the tutorial, and then shards an application as suggested: in place, and by
+// an import.
 func TestSuggest(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	t.Setenv("PELORUS_TABLET_PERFORMANCE_SCHEMA", "true")
@@ -83,44 +86,124 @@ func TestSuggest(t *testing.T) {
 			c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: `keyspaces:
   - {name: legacy, shards: ["-"], replicas: 0}
   - {name: shop, shards: ["-80", "80-"], replicas: 0}`})
-			c.Pelorus("schema", "apply", "legacy", "--sql", legacySchema)
-			db := c.DB("legacy")
-			var customers []string
-			for n := range 300 {
-				customers = append(customers, fmt.Sprintf("('c%d')", n+1))
-			}
-			run(t, db, "INSERT INTO product VALUES (1, 'a'), (2, 'b')",
-				"INSERT INTO customer (email) VALUES "+strings.Join(customers, ","),
-				"INSERT INTO orders (customer_id, product_id) SELECT c.id, p.id FROM customer c, product p")
-			for n := range 100 {
-				run(t, db, application(n+1)...)
-			}
-			file := writeFile(t, strings.Join(application(1), ";\n"))
-			for source, args := range map[string][]string{
-				"gateways": nil, "servers": {"--source", "servers"}, "file": {"--queries", file},
-			} {
-				var res controlv1.SuggestVSchemaResponse
-				ask(t, c, &res, append([]string{"vschema", "suggest", "legacy"}, args...)...)
-				got := res.GetSource()
-				for _, table := range res.GetTables() {
-					got += " " + table.GetPlacement() + ":" + table.GetColumn()
+			t.Run("tutorial", func(t *testing.T) { followTutorial(t, c.For(t)) })
+			t.Run("in place", func(t *testing.T) { applyInPlace(t, c.For(t)) })
+			t.Run("import", func(t *testing.T) { importLegacy(t, c.For(t)) })
+			t.Run("gateway down", func(t *testing.T) {
+				c := c.For(t)
+				for name := range c.Running() {
+					if strings.HasPrefix(name, "gateway") {
+						c.Kill(name)
+					}
 				}
-				for _, x := range res.GetIndexes() {
-					got += " " + x.GetCreateIndex()
+				out, err := c.Try("vschema", "suggest", "shop", "--source", "gateways")
+				if err == nil || !strings.Contains(out, "digests cannot be read") {
+					t.Errorf("got %v and %s", err, out)
 				}
-				if share := res.GetOneShardShare(); share < 0.69 || share > 0.71 || res.GetSkippedCalls() > 0 ||
-					got != source+" sharded:customer_id sharded:id reference:" {
-					t.Errorf("%s: got %s\n%v", source, got, &res)
-				}
-			}
-			moveAndMeasure(t, c)
+			})
 		})
 	}
 }
 
-func moveAndMeasure(t *testing.T, c *cluster.Cluster) {
+// followTutorial runs the SQL of the page on getting started. A statement must fail only if a
+// comment in it says so.
+func followTutorial(t *testing.T, c *cluster.Cluster) {
+	page, err := os.ReadFile("../../../docs/getting-started.md")
+	must(t, err)
+	run(t, c.DB("shop"), "CREATE DATABASE commerce")
+	db := c.DB("commerce")
+	blocks := regexp.MustCompile("(?s)```sql\n(.*?)```").FindAllSubmatch(page, -1)
+	if len(blocks) == 0 {
+		t.Fatal("the page has no SQL")
+	}
+	for _, block := range blocks {
+		for statement := range strings.SplitSeq(strings.TrimSuffix(string(block[1]), ";\n"), ";\n") {
+			_, err := db.ExecContext(t.Context(), statement)
+			server, _ := errors.AsType[*mysql.MySQLError](err)
+			isExpected := server != nil && strings.Contains(statement, fmt.Sprint("error ", server.Number))
+			if !isExpected && (err != nil || strings.Contains(statement, "error ")) {
+				t.Fatalf("%s: got %v", statement, err)
+			}
+		}
+	}
+}
+
+// install creates the application's tables with plain DDL, fills them, and runs its queries.
+func install(t *testing.T, db *sql.DB) {
+	run(t, db, strings.Split(strings.TrimSuffix(legacySchema, ";"), ";")...)
+	var customers []string
+	for n := range 6000 {
+		customers = append(customers, fmt.Sprintf("('c%d')", n+1))
+	}
+	run(t, db, "INSERT INTO product VALUES (1, 'a'), (2, 'b')",
+		"INSERT INTO customer (email) VALUES "+strings.Join(customers, ","),
+		"INSERT INTO orders (customer_id, product_id) SELECT c.id, p.id FROM customer c, product p")
+	for n := range 100 {
+		run(t, db, application(n+1)...)
+	}
+}
+
+func statementsOf(res *controlv1.SuggestVSchemaResponse) (all string) {
+	for _, s := range res.GetStatements() {
+		all += strings.ReplaceAll(s.GetSql(), "`", "") + "; "
+	}
+	return all
+}
+
+func applyInPlace(t *testing.T, c *cluster.Cluster) {
+	run(t, c.DB("shop"), "CREATE DATABASE tenant")
+	db := c.DB("tenant")
+	install(t, db)
+	run(t, db, "CREATE TABLE setting (name VARCHAR(20) PRIMARY KEY)",
+		"CREATE TABLE parcel (id BIGINT PRIMARY KEY, code INT NOT NULL)",
+		"INSERT INTO parcel SELECT id, id FROM customer")
+	for n := range 100 {
+		run(t, db, fmt.Sprint("SELECT * FROM parcel WHERE id = ", n), fmt.Sprint("DELETE FROM parcel WHERE id = ", -n))
+		if n%2 == 0 {
+			run(t, db, fmt.Sprint("SELECT * FROM parcel WHERE code = ", n))
+		}
+	}
+	var first, second controlv1.SuggestVSchemaResponse
+	ask(t, c, &first, "vschema", "suggest", "tenant", "--apply")
+	const want = "ALTER TABLE product SHARD BY REFERENCE; ALTER TABLE orders SHARD BY (customer_id); " +
+		"ALTER TABLE customer SHARD BY (id); ALTER TABLE parcel SHARD BY (id); " +
+		"CREATE GLOBAL INDEX by_code ON parcel (code); "
+	if got := statementsOf(&first); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+	// The command has ended, and the workflow goes on.
+	t.Log(c.PelorusWithin(20*time.Minute, "workflow", "show", first.GetWorkflow().GetId(), "--wait"))
+	ask(t, c, &second, "vschema", "suggest", "tenant", "--apply", "--wait")
+	if got := statementsOf(&second); got != "" {
+		t.Errorf("a second run proposes %s", got)
+	}
+	var orders int
+	must(t, db.QueryRow("SELECT COUNT(*) FROM orders o JOIN customer c ON c.id = o.customer_id").Scan(&orders))
+	if orders != 12_100 {
+		t.Errorf("%d orders are left", orders)
+	}
+}
+
+// importLegacy moves a keyspace with the suggested vschema, and compares the predicted share with
+// the shards that the gateway then uses.
+func importLegacy(t *testing.T, c *cluster.Cluster) {
+	install(t, c.DB("legacy"))
 	vschema := writeFile(t, "")
-	t.Log(c.Pelorus("vschema", "suggest", "legacy", "--output", vschema))
+	file := writeFile(t, strings.Join(application(1), ";\n"))
+	for source, args := range map[string][]string{
+		"gateways": nil, "servers": {"--source", "servers"}, "file": {"--queries", file},
+	} {
+		var res controlv1.SuggestVSchemaResponse
+		ask(t, c, &res, append([]string{"vschema", "suggest", "legacy", "--output", vschema}, args...)...)
+		got := res.GetSource() + statementsOf(&res)
+		for _, table := range res.GetTables() {
+			got += " " + table.GetPlacement() + ":" + table.GetColumn()
+		}
+		if share := res.GetOneShardShare(); share < 0.69 || share > 0.71 || res.GetSkippedCalls() > 0 ||
+			got != source+" sharded:customer_id sharded:id reference:" {
+			t.Errorf("%s: got %s\n%v", source, got, &res)
+		}
+	}
 	c.Pelorus("vschema", "apply", "shop", "--file", vschema)
 	c.Pelorus("movetables", "create", "shop.all", "--source", "legacy", "--all-tables", "--wait")
 	c.Pelorus("movetables", "switch-traffic", "shop.all", "--wait")

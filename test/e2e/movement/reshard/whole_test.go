@@ -119,7 +119,8 @@ func (fx *wholeFixture) checkPreflight() {
 func (fx *wholeFixture) applySuggestedVSchema() {
 	fx.waitForWrites(200)
 	file := filepath.Join(fx.t.TempDir(), "vschema.json")
-	fx.expect(0, "vschema suggest books --output "+file, `customer .*: sharded by`)
+	fx.expect(0, "vschema suggest books --tables=customer,reminder --place=country=reference --output "+file,
+		`customer: sharded by`, `article: sharded by`)
 	if text, err := os.ReadFile(file); err != nil || strings.Contains(string(text), "shard_local") {
 		fx.t.Fatalf("the suggestion opts out of a check: %s (%v)", text, err)
 	}
