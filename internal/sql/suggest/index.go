@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 const (
@@ -52,24 +53,11 @@ func (p *problem) indexForeignKeys(d *design) (out []Statement) {
 	db := d.cluster.VSchema.Database(p.source.Name)
 	for _, t := range p.tables {
 		child := db.Resolve(t.def.Name)
-		if child.Primary() == nil {
-			continue
-		}
 		for _, key := range child.ForeignKeys {
 			def := d.tables[t.def.Name]
-			inKey := func(name string) bool {
-				return slices.ContainsFunc(key.Columns, func(c string) bool { return strings.EqualFold(c, name) })
-			}
-			finds := func(x catalog.Index) bool {
-				return (x.Global || x.Unique) &&
-					!slices.ContainsFunc(x.Parts, func(part catalog.IndexPart) bool { return !inKey(part.Column) })
-			}
-			hasShardingKey := !slices.ContainsFunc(child.Primary().Columns,
-				func(name string) bool { return !inKey(name) })
-			if hasShardingKey || slices.ContainsFunc(def.Indexes, finds) {
+			if routesChildren(def, key) {
 				continue
 			}
-
 			index := catalog.Index{Type: "BTREE"}
 			var values int64
 			for _, name := range key.Columns {
@@ -95,6 +83,22 @@ func (p *problem) indexForeignKeys(d *design) (out []Statement) {
 		}
 	}
 	return out
+}
+
+// routesChildren reports whether a remote key's value selects the shards of its children, whose
+// table has the definition def.
+func routesChildren(def *catalog.Table, key *vschema.ForeignKey) bool {
+	if key.Child.Primary() == nil || def == nil {
+		return true
+	}
+	isOutside := func(name string) bool {
+		return !slices.ContainsFunc(key.Columns, func(c string) bool { return strings.EqualFold(c, name) })
+	}
+	finds := func(x catalog.Index) bool {
+		hasOthers := slices.ContainsFunc(x.Parts, func(part catalog.IndexPart) bool { return isOutside(part.Column) })
+		return (x.Global || x.Unique) && !hasOthers
+	}
+	return !slices.ContainsFunc(key.Child.Primary().Columns, isOutside) || slices.ContainsFunc(def.Indexes, finds)
 }
 
 // losesRows reports whether an observed statement deletes rows of t, directly or by cascades.

@@ -62,7 +62,7 @@ func reachOfOp(op plan.Op, env plan.Env) (r Reach) {
 	case *plan.Route:
 		return reachOfRoute(o)
 	case *plan.Insert:
-		r = reachOfInsert(o, env)
+		r = max(reachOfInsert(o, env), reachOfKeys(o.KeyWork, env))
 	case *plan.Modify:
 		return reachOfModify(o, env)
 	case *plan.Broadcast:
@@ -116,6 +116,19 @@ func reachOfInsert(in *plan.Insert, env plan.Env) Reach {
 	return OneShard
 }
 
+// reachOfKeys returns what the remote foreign keys add to a write.
+func reachOfKeys(work plan.KeyWork, env plan.Env) Reach {
+	for _, key := range work.Children {
+		if !routesChildren(env.Catalog.Table(key.Child.Database.Name, key.Child.Name), key) {
+			return AllShards
+		}
+	}
+	if work.Empty() {
+		return OneShard
+	}
+	return AfterLookup
+}
+
 // probes reports whether a write of the keys must ask all shards, because one has no global index.
 func probes(env plan.Env, t *vschema.Table, keys []plan.UniqueKey) bool {
 	indexes := env.GlobalIndexes(t)
@@ -135,6 +148,7 @@ func reachOfModify(m *plan.Modify, env plan.Env) Reach {
 	}
 	r := reachOf(m.Select, env)
 	for _, t := range m.Targets {
+		r = max(r, reachOfKeys(t.KeyWork, env))
 		switch {
 		case t.Table.Reference:
 			r = max(r, AllCopies)

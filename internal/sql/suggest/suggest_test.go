@@ -292,6 +292,17 @@ func TestReach(t *testing.T) {
 	}
 }
 
+func TestReachOfRemoteKeys(t *testing.T) {
+	for query, want := range map[string]Reach{
+		"INSERT INTO purchase VALUES (?, ?)": AfterLookup,
+		"DELETE FROM member WHERE id = ?":    AllShards,
+	} {
+		if r, _ := suggest(t, input(chain+"1: "+query)); r.Queries[0].Reach != want {
+			t.Errorf("%s: got %v, want %v", query, r.Queries[0].Reach, want)
+		}
+	}
+}
+
 func TestIndexProposal(t *testing.T) {
 	in := input(`9000 t (id bigint primary key, code int not null)
 		50: SELECT * FROM t WHERE id = 1
