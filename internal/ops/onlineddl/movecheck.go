@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -69,7 +68,7 @@ func (m *mover) check(ctx context.Context, w *run.Work) error {
 	// A table that cannot even be given its new entry has no placement to check the rows against.
 	var found error
 	if to := change.Move.To; to != nil && to.Err() == nil {
-		found = errors.Join(m.checkRows(ctx, change), checkKeysAndEvents(s, change.Move))
+		found = errors.Join(m.checkRows(ctx, change), checkCascades(s, change.Move))
 	}
 	if len(change.Spread) > 0 {
 		found = errors.Join(found, m.checkSpread(ctx))
@@ -126,8 +125,8 @@ func (m *mover) planHold(s constraint.Schema, r route) (*placement.Change, error
 	return change, cmp.Or(checkRoute(r, change), reportObstacles(change, nil))
 }
 
-// checkKeysAndEvents returns the obstacles that concern the way of moving, and not the result.
-func checkKeysAndEvents(s constraint.Schema, planned *placement.Move) error {
+// checkCascades returns the obstacles that concern the way of moving, and not the result.
+func checkCascades(s constraint.Schema, planned *placement.Move) error {
 	var errs []error
 	table := planned.From.Name
 	db := planned.From.Database
@@ -139,14 +138,6 @@ func checkKeysAndEvents(s constraint.Schema, planned *placement.Move) error {
 					"only the servers can enforce it, and the binlog does not show what its cascades change",
 					"drop it for the move, or remove it from shard_local"))
 			}
-		}
-	}
-	after := s
-	after.VSchema, _ = s.VSchema.With(map[string]string{db.Name: planned.To.Database.Document().Encode()})
-	for _, r := range s.Catalog.Database(db.Name).Routines() {
-		if r.Kind == catalog.Event && s.EventAtHome(db, r) != after.EventAtHome(after.VSchema.Database(db.Name), r) {
-			errs = append(errs, preflight.Obstacle("event "+r.Name, "it would have to run on other shards than now",
-				"drop it, and create it again after the move"))
 		}
 	}
 	return errors.Join(errs...)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -178,6 +179,16 @@ func (p *planner) findObstacles() {
 			p.addObstacle(object, fmt.Sprintf(sequenceReason, c.Name), sequenceFix)
 		}
 		p.addReaders(func(_, database, table string) bool { return p.named(database, table) == n })
+	}
+	after := p.change.After
+	for _, r := range p.shards[n.database].Routines {
+		if r.Kind != catalog.Event {
+			continue
+		}
+		if p.before.EventAtHome(from.Database, r) != after.EventAtHome(after.VSchema.Database(n.database), r) {
+			p.addObstacle("event "+r.Name, "it would have to run on other shards than now",
+				"drop it, and create it again after the move")
+		}
 	}
 	p.addFaults()
 }

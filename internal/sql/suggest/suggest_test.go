@@ -17,8 +17,8 @@ import (
 )
 
 // input builds a database from lines: "ROWS definition", "fk child.column parent.column [RULE]",
-// "trigger table body", "procedure name body" with the parameter k, "myisam table", and
-// "CALLS: query".
+// "trigger table body", "procedure name body" with the parameter k, "myisam table",
+// "event name body", and "CALLS: query".
 func input(text string) Input {
 	shard := catalogtest.Shard(catalogtest.MySQL, "shop")
 	in := Input{Database: "shop", Sizes: map[string]Size{}}
@@ -37,6 +37,8 @@ func input(text string) Input {
 		case first == "trigger":
 			shard.Tables[name].Triggers = append(shard.Tables[name].Triggers,
 				catalog.Trigger{Name: name + "_trigger", Timing: "AFTER", Event: "UPDATE", Body: body})
+		case first == "event":
+			shard.Routines = append(shard.Routines, &catalog.Routine{Name: name, Kind: catalog.Event, Body: body})
 		case first == "myisam":
 			shard.Tables[name].Engine = "MyISAM"
 		case first == "procedure":
@@ -166,6 +168,9 @@ func TestPlacements(t *testing.T) {
 			9 rate (id bigint primary key)
 			myisam t
 			9: SELECT * FROM t JOIN rate ON rate.id = t.r WHERE t.id = 1`},
+		{name: "an event would leave the home", stays: "event purge", in: `
+			9000 t (id bigint primary key)
+			event purge DELETE FROM t WHERE id < 5`},
 		{name: "no key", in: "9000 t (at datetime, v double)", stays: "No column"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
