@@ -126,7 +126,7 @@ func (f *fetcher) read(rows Rows, add func([][]byte) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.rows += count
-	f.ok = addOK(f.ok, rows.OK())
+	f.ok = f.ok.Add(rows.OK())
 }
 
 // fetchAll is like fetch but returns the rows.

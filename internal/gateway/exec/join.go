@@ -74,7 +74,7 @@ func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 	}
 	// The left stream supplies the join's Columns and OK.
 	left.cols = cols
-	left.ok = addOK(left.ok, right.ok)
+	left.ok = left.ok.Add(right.ok)
 	return join, nil
 }
 

@@ -111,7 +111,7 @@ func (m *mergeStream) Close() error {
 	err := closeAll(m.rows)
 	// A shard's warning count follows its last row, which LIMIT may have left unread until now.
 	for _, result := range m.rows {
-		m.ok = addOK(m.ok, result.OK())
+		m.ok = m.ok.Add(result.OK())
 	}
 	return cmp.Or(m.err, err)
 }

@@ -130,7 +130,7 @@ func (c *concatStream) Next() bool {
 		// The shard's connection goes back to its pool now, and not at the end of the statement.
 		c.err = c.current.Err()
 		if c.err == nil {
-			c.ok = addOK(c.ok, c.current.OK())
+			c.ok = c.ok.Add(c.current.OK())
 			c.err = c.current.Close()
 		}
 		if c.err != nil || c.next == len(c.targets) {

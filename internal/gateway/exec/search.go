@@ -437,7 +437,7 @@ func (e *Executor) writeByIndex(ctx context.Context, route *plan.Route, sink Sin
 			return slices.ContainsFunc(targets, func(done Target) bool { return done.Shard == other.Shard })
 		})
 		more, err := e.writeAll(ctx, rest, sink)
-		ok = addOK(ok, more)
+		ok = ok.Add(more)
 		return err
 	})
 	if err != nil {

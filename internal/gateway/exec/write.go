@@ -1,7 +1,6 @@
 package exec
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"strings"
@@ -123,45 +122,9 @@ func FinishWrite(rows Rows, sink Sink) (wire.OK, error) {
 
 func sumOK(oks []wire.OK) (sum wire.OK) {
 	for _, ok := range oks {
-		sum = addOK(sum, ok)
+		sum = sum.Add(ok)
 	}
 	return sum
-}
-
-// addOK combines the OK packets of two shards.
-func addOK(a, b wire.OK) wire.OK {
-	a.Affected += b.Affected
-	a.Warnings += b.Warnings
-	a.Status |= b.Status
-	// A shard that has written no row reports no insert ID.
-	a.InsertID = cmp.Or(a.InsertID, b.InsertID)
-	a.Info = addInfo(a.Info, b.Info)
-	return a
-}
-
-// addInfo sums the numbers in two info strings such as "Rows matched: 1  Changed: 1  Warnings: 0".
-// If their words differ, it returns a.
-func addInfo(a, b string) string {
-	if a == "" || b == "" {
-		return cmp.Or(a, b)
-	}
-	// The words depend on the statement and on lc_messages, so they are copied and not interpreted.
-	// Splitting at single spaces keeps the double ones.
-	wordsA, wordsB := strings.Split(a, " "), strings.Split(b, " ")
-	if len(wordsA) != len(wordsB) {
-		return a
-	}
-	for i := range wordsA {
-		x, errA := strconv.ParseUint(wordsA[i], 10, 64)
-		y, errB := strconv.ParseUint(wordsB[i], 10, 64)
-		switch {
-		case errA == nil && errB == nil:
-			wordsA[i] = strconv.FormatUint(x+y, 10)
-		case wordsA[i] != wordsB[i]:
-			return a
-		}
-	}
-	return strings.Join(wordsA, " ")
 }
 
 // InfoCounts returns the first two numbers of the info string in an OK packet. They are Records and

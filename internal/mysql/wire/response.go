@@ -1,7 +1,9 @@
 package wire
 
 import (
+	"cmp"
 	"encoding/binary"
+	"strconv"
 	"strings"
 )
 
@@ -11,6 +13,42 @@ type OK struct {
 	Status, Warnings   uint16
 	Info               string
 	State              []byte // session state entries, see WalkState; a slice of the packet when parsed
+}
+
+// Add combines the OK packets with which two servers have answered one statement.
+func (ok OK) Add(other OK) OK {
+	ok.Affected += other.Affected
+	ok.Warnings += other.Warnings
+	ok.Status |= other.Status
+	// A server that has written no row reports no insert ID.
+	ok.InsertID = cmp.Or(ok.InsertID, other.InsertID)
+	ok.Info = addInfo(ok.Info, other.Info)
+	return ok
+}
+
+// addInfo sums the numbers in two info strings such as "Rows matched: 1  Changed: 1  Warnings: 0".
+// If their words differ, it returns a.
+func addInfo(a, b string) string {
+	if a == "" || b == "" {
+		return cmp.Or(a, b)
+	}
+	// The words depend on the statement and on lc_messages, so they are copied and not interpreted.
+	// Splitting at single spaces keeps the double ones.
+	wordsA, wordsB := strings.Split(a, " "), strings.Split(b, " ")
+	if len(wordsA) != len(wordsB) {
+		return a
+	}
+	for i := range wordsA {
+		x, errA := strconv.ParseUint(wordsA[i], 10, 64)
+		y, errB := strconv.ParseUint(wordsB[i], 10, 64)
+		switch {
+		case errA == nil && errB == nil:
+			wordsA[i] = strconv.FormatUint(x+y, 10)
+		case wordsA[i] != wordsB[i]:
+			return a
+		}
+	}
+	return strings.Join(wordsA, " ")
 }
 
 // AppendOK appends an OK packet payload using the negotiated capabilities caps. With eofHeader it

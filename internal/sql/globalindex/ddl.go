@@ -19,6 +19,14 @@ import (
 // index table that the Change does not name stays as it is. PlanDDL fails with
 // errcode.GlobalIndexRefused if the statement declares a global index that would be of no use.
 func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt) (*Change, error) {
+	return PlanPlacedDDL(s, s.VSchema, database, src, x)
+}
+
+// PlanPlacedDDL is PlanDDL for a statement that also replaces s.VSchema with next. Gateways must
+// not write a table whose entry is new until they have next.
+func PlanPlacedDDL(
+	s constraint.Schema, next *vschema.Cluster, database string, src []byte, x *parse.DDLStmt,
+) (*Change, error) {
 	db := s.VSchema.Database(database)
 	current := s.Catalog.Database(database)
 	if db == nil || current == nil || x.Temporary {
@@ -32,7 +40,7 @@ func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt)
 	if slices.Contains([]string{"ANALYZE", "CHECK", "CHECKSUM", "OPTIMIZE"}, x.Verb) {
 		return &Change{}, nil
 	}
-	d := newDDLPlanner(s, db, src, x)
+	d := newDDLPlanner(s, db, next, src, x)
 	change := &Change{Tables: d.names}
 
 	// Removing rows invalidates no entry. So these two keep the indexes if they fail, as they do
@@ -47,9 +55,10 @@ func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt)
 	}
 
 	creates := x.Verb == "CREATE" && x.Object == "TABLE"
-	var t *vschema.Table
+	var old, t *vschema.Table
 	if len(d.names) > 0 {
-		t = db.Table(d.names[0])
+		old = db.Table(d.names[0])
+		t = d.next.Table(d.names[0])
 	}
 	isAbsent := creates && d.before.def(t) == nil
 	startsEmpty := isAbsent && x.Query == nil
@@ -59,8 +68,7 @@ func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt)
 	for _, table := range current.IndexTables() {
 		isNamed := slices.Contains(named, table)
 		isBypassed := slices.ContainsFunc(table.Identities, func(id catalog.IndexIdentity) bool {
-			t := db.Table(id.Table)
-			return d.before.bypasses.Affects(t) || d.after.bypasses.Affects(t)
+			return d.before.bypasses.Affects(db.Table(id.Table)) || d.after.bypasses.Affects(d.next.Table(id.Table))
 		})
 		// Another client may be creating the same table, and may be the one that succeeds.
 		isOfRival := isNamed && startsEmpty && table.State == catalog.Building
@@ -92,7 +100,7 @@ func PlanDDL(s constraint.Schema, database string, src []byte, x *parse.DDLStmt)
 		change.Proof = EmptyAfter
 	}
 
-	_, refusedBefore := d.before.wanted(t)
+	_, refusedBefore := d.before.wanted(old)
 	for _, r := range refused {
 		isNew := !slices.ContainsFunc(refusedBefore, func(old Refusal) bool { return old.Name == r.Name })
 		// A dump must load again into a database that still has its routines.
@@ -150,19 +158,22 @@ func (d *ddlPlanner) voided() (out []catalog.IndexIdentity) {
 
 // ddlPlanner compares a database before and after one statement.
 type ddlPlanner struct {
-	database      *vschema.Database
-	before, after *survey
-	origins       map[string]*ddl.Origin
-	names         []string // of the tables that the statement acts on, as it spells them
+	// database and next are the vschemas of before and after.
+	database, next *vschema.Database
+	before, after  *survey
+	origins        map[string]*ddl.Origin
+	names          []string // of the tables that the statement acts on, as it spells them
 	// uncertain is true if those tables may get rows or values that the draft does not show.
 	uncertain bool
 	lenient   bool // a value that does not fit its new type is changed and not rejected
 }
 
-func newDDLPlanner(s constraint.Schema, db *vschema.Database, src []byte, x *parse.DDLStmt) *ddlPlanner {
+func newDDLPlanner(
+	s constraint.Schema, db *vschema.Database, next *vschema.Cluster, src []byte, x *parse.DDLStmt,
+) *ddlPlanner {
 	current := s.Catalog.Database(db.Name)
 	d := &ddlPlanner{
-		database: db, before: newSurvey(s, db),
+		database: db, next: next.Database(db.Name), before: newSurvey(s, db),
 		uncertain: len(x.Opaque) > 0 || slices.ContainsFunc(x.Clauses, bringsRows),
 		lenient:   s.Session.Lenient || x.Ignore,
 	}
@@ -194,7 +205,8 @@ func newDDLPlanner(s constraint.Schema, db *vschema.Database, src []byte, x *par
 	}
 	d.origins = draft.Origins
 	s.Catalog = catalog.New(0, append(s.Catalog.Databases(), catalog.Merge(db.Name, &draft.Shard))...)
-	d.after = newSurvey(s, db)
+	s.VSchema = next
+	d.after = newSurvey(s, d.next)
 	return d
 }
 
@@ -253,7 +265,7 @@ func (d *ddlPlanner) follow(table *catalog.IndexTable, isNamed bool) (from, to *
 // successor returns the wanted index that has the entries of from after the statement, or nil.
 func (d *ddlPlanner) successor(from *Index) *Index {
 	for _, name := range append([]string{from.Table.Name}, d.names...) {
-		t := d.database.Table(name)
+		t := d.next.Table(name)
 		def := d.after.def(t)
 		if def == nil {
 			continue
@@ -307,7 +319,7 @@ func (d *ddlPlanner) keepsEntries(from, to *Index, origin *ddl.Origin) bool {
 // canServeBoth reports whether an index table stays complete while the shards run the statement one
 // after another. Meanwhile a gateway can write to a shard with a definition from another.
 func (d *ddlPlanner) canServeBoth(from, to *Index) bool {
-	if from.Table == to.Table {
+	if from.Table.Name == to.Table.Name {
 		// If the statement passes a column's name on, the gateway would claim the other's values.
 		for i, a := range from.Parts {
 			if a.Column < 0 {

@@ -1,0 +1,220 @@
+package ddljournal
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// This file hands statements over to the workflows of control nodes.
+
+// maxSmallRows is the number of rows per shard up to which a table is tried and altered while its
+// statements wait.
+const maxSmallRows = 20_000
+
+// errHasRows means that a table got rows after it was found to be empty.
+var errHasRows = errors.New("the table is no longer empty")
+
+// delegate runs the statement as a migration if it needs one, and then returns true.
+func (x *execution) delegate(ctx context.Context, d *decision) (done bool, _ error) {
+	spreads, err := x.needsSpreading(ctx, d)
+	if err != nil {
+		return false, err
+	}
+	switch {
+	case d.Move != nil && (len(spreads) > 0 || x.movesRows(ctx, d)):
+		return true, x.move(ctx, d)
+	case len(spreads) > 0:
+		return false, x.spread(ctx, spreads)
+	case d.Move == nil && ddl.AltersTable(x.ddl):
+		return x.alterOnline(ctx, d)
+	}
+	return false, nil
+}
+
+// needsSpreading returns the databases that must first be defined on more shards.
+func (x *execution) needsSpreading(ctx context.Context, d *decision) (databases []string, _ error) {
+	ctx, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 1+len(d.Spread))
+	defer cancel()
+	for _, database := range d.Spread {
+		shards, err := x.runner.Topo.Shards(ctx, d.before.VSchema.Database(database).Keyspace)
+		if err != nil {
+			return nil, x.withoutEtcd(err)
+		}
+		serving := 0
+		for _, shard := range shards {
+			if shard.GetServing() {
+				serving++
+			}
+		}
+		if serving > 1 {
+			databases = append(databases, database)
+		}
+	}
+	return databases, nil
+}
+
+// spread has a control node spread the databases, and returns ErrRestart.
+func (x *execution) spread(ctx context.Context, databases []string) error {
+	for _, database := range databases {
+		limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 3)
+		stored, err := x.runner.Topo.ResolveDatabase(limited, database)
+		cancel()
+		if err != nil {
+			return x.withoutEtcd(err)
+		}
+		if stored.Spread { // this process has yet to learn of that
+			return errStale
+		}
+		if err := x.migrate(ctx, &migrationv1.Spec{Keyspace: &database, Spread: new(true)}, ""); err != nil {
+			return err
+		}
+	}
+	return ErrRestart
+}
+
+// movesRows reports whether a change of placement needs the workflow that moves rows.
+func (x *execution) movesRows(ctx context.Context, d *decision) bool {
+	if len(d.db.Shards) == 1 {
+		return false
+	}
+	// The workflow adds its own obstacles, so that the client gets them all in one report.
+	if len(d.Obstacles) > 0 {
+		return x.hasControlNode(ctx)
+	}
+	// The workflow also reports why the table cannot be read.
+	largest, err := x.largestShard(ctx, d, 1)
+	return largest > 0 || err != nil
+}
+
+// largestShard returns the number of rows, up to limit, on the fullest shard of the table.
+func (x *execution) largestShard(ctx context.Context, d *decision, limit int) (int, error) {
+	counts, err := countRows(ctx, x.client, x.database, shardNames(d.db), []string{d.nameOf(x.objects[0]).Table}, limit)
+	return slices.Max(append(counts, 0)), err
+}
+
+func (x *execution) move(ctx context.Context, d *decision) error {
+	if x.HoldsLocks { // the cutover would wait for the session itself
+		return ddl.Refuse("the session holds table locks")
+	}
+	// The variables of SET STATEMENT are left out. They would limit a server's statement, and no
+	// server runs this one.
+	sql := x.SQL
+	if _, hasSettings := x.Tree.(*parse.SetStmt); hasSettings {
+		sql = sql[x.ddl.Start:]
+	}
+	return x.migrate(ctx, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql))}, d.Move.From.Name)
+}
+
+// migrate runs a migration after the statements that have its table. table may be empty.
+func (x *execution) migrate(ctx context.Context, spec *migrationv1.Spec, table string) error {
+	if !x.hasControlNode(ctx) {
+		return errcode.New(errcode.NoControlNode)
+	}
+	claims := []string{claimOf(name{spec.GetKeyspace(), table})}
+	if _, err := x.awaitClaims(ctx, claims); err != nil {
+		return err
+	}
+	err := x.client.Migrate(ctx, spec, table)
+	if !errcode.Has(err, errcode.WorkflowConflict) {
+		return err
+	}
+	// Another statement may have come first. It may even have finished already.
+	usable, waitErr := x.awaitClaims(ctx, claims)
+	switch {
+	case waitErr != nil:
+		return waitErr
+	case slices.Equal(usable, claims) && x.Progress.restarts < maxRestarts:
+		return errStale
+	}
+	return err
+}
+
+// alterOnline runs an ALTER TABLE as an online schema change if the journal would stall its table
+// for long, or could not get it right. It returns false if the journal must run it.
+func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ error) {
+	table := d.nameOf(x.objects[0]).Table
+	def := d.before.Catalog.Table(x.database, table)
+	t := d.db.Resolve(table)
+	// One server alters an unsharded table as it sees fit.
+	if def == nil || t == nil || t.Placement() == vschema.Unsharded {
+		return false, nil
+	}
+	largest, err := x.largestShard(ctx, d, maxSmallRows+1)
+	if err != nil || largest == 0 { // the journal reports a shard that is down
+		return false, nil
+	}
+	d.isLarge = largest > maxSmallRows
+
+	// The workflow takes the client's text, and can store no other change of a vschema than the
+	// new name of a column.
+	onlyAlters := bytes.Equal(d.SQL, x.SQL) && len(d.Conversions)+len(d.Validate) == 0
+	if !onlyAlters || x.Direct || len(d.db.Shards) == 1 {
+		return false, nil
+	}
+	sql, tree := x.SQL, x.Tree
+	if set, ok := tree.(*parse.SetStmt); ok && onlyLimitsTime(set) {
+		sql = sql[x.ddl.Start:]
+		tree, _ = parse.Parse(sql, x.Mode) // AlterOf refuses nil
+	}
+	alter, err := ddl.AlterOf(sql, tree, x.Mode)
+	if err != nil {
+		return false, nil
+	}
+	assessment := alter.Assess(x.database, def)
+	trial := ddl.TrialOf(parse.NewSource(x.SQL, x.Mode), x.ddl, x.checksKeys)
+	readsRows := d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
+	isSlow := d.isLarge && (readsRows || ddl.RedefinesColumns(x.ddl))
+	if !isSlow && !assessment.Numbers && trial.Obstacle == "" {
+		return false, nil
+	}
+
+	err = x.onlineObstacle(ctx, table, assessment)
+	if err == nil {
+		err = x.migrate(ctx, &migrationv1.Spec{Keyspace: &x.database, Sql: new(string(sql)), Plain: new(true)}, table)
+	}
+	isRefused := errcode.Has(err, errcode.NotOnline) || errcode.Has(err, errcode.NoControlNode)
+	if !isRefused {
+		return true, err
+	}
+	if assessment.Numbers {
+		x.onlineErr = err
+	}
+	return false, nil
+}
+
+// onlyLimitsTime reports whether SET STATEMENT only carries a driver's query timeout.
+func onlyLimitsTime(set *parse.SetStmt) bool {
+	return len(set.Items) == 1 && set.Items[0].Var.Name == "max_statement_time"
+}
+
+// onlineObstacle returns errcode.NotOnline if the workflow would refuse the table.
+func (x *execution) onlineObstacle(ctx context.Context, table string, assessment ddl.Assessment) error {
+	if assessment.Obstacle != "" {
+		return ddl.Refuse(assessment.Obstacle)
+	}
+	if x.HoldsLocks { // the cutover would wait for the session itself
+		return ddl.Refuse("the session holds table locks")
+	}
+	ctx, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 1)
+	defer cancel()
+	movements, err := x.runner.Topo.Movements(ctx)
+	if err != nil {
+		return x.withoutEtcd(err)
+	}
+	at := slices.IndexFunc(movements, func(m *reshardv1.Movement) bool { return move.WritesTable(m, x.database, table) })
+	if at >= 0 {
+		return ddl.Refuse("workflow " + movements[at].GetWorkflow() + " is moving the table")
+	}
+	return nil
+}

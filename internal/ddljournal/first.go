@@ -1,0 +1,259 @@
+package ddljournal
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// This file chooses the shard that runs a statement first. If the statement would fail on any
+// shard, it must be one of those. The client then gets the server's own error for its own
+// statement, and nothing has to be undone.
+
+// choice is the shard that decides.
+type choice struct {
+	*target
+	// isDoomed is true if the statement is expected to fail there.
+	isDoomed bool
+}
+
+// chooseFirst needs the definitions and the connections of all targets of the client's statement.
+func (j *job) chooseFirst(ctx context.Context) (choice, error) {
+	targets := j.targets[0]
+	home := targets[max(0, slices.Index(shardsOf(targets), j.plan.Home))]
+	for _, t := range append([]*target{home}, targets...) {
+		if t.lacksPrecondition() {
+			return choice{t, true}, nil
+		}
+	}
+	if len(targets) == 1 {
+		return choice{target: home}, nil
+	}
+
+	src := parse.NewSource(home.SQL, j.plan.Mode)
+	tree, err := parse.Parse(home.SQL, j.plan.Mode)
+	x := ddl.Of(tree)
+	if err != nil || x == nil {
+		return choice{}, errcode.New(errcode.InternalFault, "the statement for the servers is not DDL")
+	}
+	if !ddl.AltersTable(x) {
+		usesColumns := x.Query != nil || x.Object == "TRIGGER" && x.Verb == "CREATE"
+		if table := differingColumns(targets, x.Object == "TRIGGER"); usesColumns && table != "" {
+			return choice{}, errcode.New(errcode.DDLUnprovable, table, differsHint)
+		}
+		return choice{target: home}, nil
+	}
+
+	// The empty copies of an unsharded table follow its home, whatever they are like.
+	table := home.Objects[0]
+	differs := table.Home == "" && slices.ContainsFunc(targets, func(t *target) bool {
+		return t.definitions[0].text != home.definitions[0].text
+	})
+	filled, err := j.filledTargets(ctx)
+	if err != nil {
+		return choice{}, err
+	}
+	candidates := filled
+	switch {
+	case differs:
+		candidates = targets
+	case len(filled) == 0:
+		return choice{target: home}, nil
+	case len(filled) == 1, j.plan.SameRows:
+		return choice{target: filled[0]}, nil
+	}
+
+	trial := ddl.TrialOf(src, x, j.plan.ChecksKeys)
+	if trial.Obstacle != "" && len(filled) > 0 {
+		return choice{}, errcode.New(errcode.DDLUnprovable, table.Name, trial.Obstacle)
+	}
+	doomed, err := j.tryAll(ctx, trial, candidates, filled)
+	switch {
+	case err != nil:
+		return choice{}, err
+	case doomed != nil:
+		return choice{doomed, true}, nil
+	case differs && trial.IsPartial:
+		return choice{}, errcode.New(errcode.DDLUnprovable, table.Name, differsHint)
+	}
+	return choice{target: home}, nil
+}
+
+const differsHint = "its definition differs between the shards; see pelorus schema diff"
+
+// lacksPrecondition reports whether the statement must fail because an object exists or is missing.
+func (t *target) lacksPrecondition() bool {
+	for i, o := range t.Objects {
+		exists := t.definitions[i].exists()
+		// Stored code can create an unsharded table on its home alone. The copies are made later.
+		isCopy := o.Home != "" && o.Home != t.shard
+		if o.MustExist == fact.False && exists || o.MustExist == fact.True && !exists && !isCopy {
+			return true
+		}
+	}
+	return false
+}
+
+// differingColumns returns a table that a statement reads, or else also one that it changes, whose
+// columns differ between the shards. It returns "" if there is none.
+func differingColumns(targets []*target, withTargets bool) string {
+	for i, o := range targets[0].Objects {
+		if o.Home != "" || o.IsTarget && !withTargets {
+			continue
+		}
+		columns := targets[0].definitions[i].columns()
+		if slices.ContainsFunc(targets, func(t *target) bool { return !slices.Equal(t.definitions[i].columns(), columns) }) {
+			return o.Name
+		}
+	}
+	return ""
+}
+
+// filledTargets returns the targets with rows on which the statement can fail.
+func (j *job) filledTargets(ctx context.Context) (filled []*target, _ error) {
+	if !j.plan.ReadsRows && !j.plan.NeedsEmptyTable {
+		return nil, nil
+	}
+	main := j.plan.main()
+	var tables []string
+	for _, o := range main.Objects {
+		if o.IsTarget && o.IsTable && o.Database == main.Database {
+			tables = append(tables, o.Name)
+		}
+	}
+	counts, err := countRows(ctx, j.cluster, main.Database, main.Shards, tables, 1)
+	for i, t := range j.targets[0] {
+		if counts[i] > 0 {
+			filled = append(filled, t)
+		}
+	}
+	return filled, err
+}
+
+// errOrphan is the failure of a trial that has found a row without a parent.
+var errOrphan = errors.New("a row has no parent")
+
+// tryAll runs a trial on the candidates, with the rows of those that are filled. It returns one on
+// which the trial has failed, or nil.
+func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled []*target) (*target, error) {
+	failures := make([]error, len(candidates))
+	err := eachShard(shardsOf(candidates), func(i int, _ string) (err error) {
+		t := candidates[i]
+		failures[i], err = t.try(ctx, trial, slices.Contains(filled, t))
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Any other failure may be due to the copy, and the statement itself may then succeed.
+	for _, isRelevant := range []func(error) bool{isAboutRows, func(err error) bool { return err != nil }} {
+		if i := slices.IndexFunc(failures, isRelevant); i >= 0 {
+			return candidates[i], nil
+		}
+	}
+	return nil, nil
+}
+
+func isAboutRows(err error) bool {
+	return errors.Is(err, errOrphan) || errno.Is(err, errno.CheckViolated) ||
+		errno.InClass(err, errno.ClassData, errno.ClassConstraint, errno.ClassWarning)
+}
+
+// try runs a trial with the client's account, and returns its failure. err means that the trial has
+// no result.
+func (t *target) try(ctx context.Context, trial *ddl.Trial, withRows bool) (failure, err error) {
+	def := t.definitions[0].table
+	if def == nil { // the statement itself reports a view or a damaged table
+		return nil, nil
+	}
+	c := t.conn
+	if c.Watch != nil {
+		defer c.Watch()()
+	}
+	unprovable := func(err error) error {
+		if !isRefusal(err) {
+			return err
+		}
+		return errcode.New(errcode.DDLUnprovable, def.Name.Name.Name,
+			rowdata.Sprintf("a trial on a temporary copy is not possible (%s)", rowdata.Message(err)))
+	}
+	// The connection may be the session's own. With autocommit off, a transaction would keep its
+	// metadata locks. COMMIT keeps those of LOCK TABLES.
+	defer func() {
+		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+		defer cancel()
+		if failed := c.ExecAll(cleanup,
+			"COMMIT AND NO CHAIN NO RELEASE", "DROP TEMPORARY TABLE IF EXISTS "+ddl.TrialTable); failed != nil {
+			t.disconnect(false)
+			err = cmp.Or(err, failed)
+		}
+	}()
+
+	if trial.AltersCopy() {
+		if err := t.makeCopy(ctx, trial, def, withRows); err != nil {
+			return nil, unprovable(err)
+		}
+	}
+	if sql := trial.AlterSQL(def); sql != "" {
+		if _, err := c.Exec(ctx, sql); isRefusal(err) {
+			return err, nil
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	if !withRows {
+		return nil, nil
+	}
+	for _, sql := range trial.OrphanSQL() {
+		_, rows, err := c.QueryAll(ctx, sql)
+		switch {
+		case len(rows) > 0:
+			return errOrphan, nil
+		case errno.Is(err, errno.BadField, errno.NoSuchTable): // the key itself is wrong
+			return err, nil
+		case err != nil:
+			return nil, unprovable(err)
+		}
+	}
+	return nil, nil
+}
+
+// makeCopy creates the temporary table of a trial.
+func (t *target) makeCopy(ctx context.Context, trial *ddl.Trial, def *ddl.Definition, withRows bool) (err error) {
+	c := t.conn
+	_, settings, err := c.QueryAll(ctx,
+		"SELECT @@session.sql_mode, @@session.character_set_client, @@session.collation_connection LIMIT 1")
+	if err != nil {
+		return err
+	}
+	defer func() {
+		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+		defer cancel()
+		_, failed := c.Exec(cleanup, "SET SESSION sql_mode = "+value.String(settings[0][0].String())+
+			", character_set_client = "+value.String(settings[0][1].String())+
+			", collation_connection = "+value.String(settings[0][2].String()))
+		if failed != nil {
+			_ = c.Kill() // it must not serve the session with other settings
+			err = cmp.Or(err, failed)
+		}
+	}()
+	// The copy must accept all that the table has, such as zero dates and an ID of 0.
+	statements := []string{
+		"SET SESSION sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', character_set_client = utf8mb4, " +
+			"collation_connection = utf8mb4_general_ci",
+		trial.CreateSQL(def),
+	}
+	if withRows {
+		statements = append(statements, trial.FillSQL(def))
+	}
+	return c.ExecAll(ctx, statements...)
+}

@@ -1,0 +1,166 @@
+package ddljournal
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+)
+
+// This file keeps clients from seeing some shards before a statement and others after it, and keeps
+// their transactions from making it fail on a later shard.
+
+const (
+	// announceTimeout limits the wait for the gateways while a table is stalled. A dead one never
+	// answers.
+	announceTimeout = time.Second
+	// maxHoldTime is how long reads wait for a statement. It is also the interval at which a hold
+	// on writes is renewed.
+	maxHoldTime = 5 * time.Second
+)
+
+// lockRetryDelay returns the pause after an attempt to lock a table, in which its traffic runs.
+func lockRetryDelay(attempt int) time.Duration {
+	return retry.Backoff{Min: 250 * time.Millisecond, Max: 4 * time.Second}.Delay(attempt)
+}
+
+// hold is a period in which gateways buffer the statements on the tables.
+type hold struct {
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	// hasEnded is true once the gateways were told to resume. It may be read after stop.
+	hasEnded bool
+}
+
+// stop ends the announcements, so that none follows the caller's.
+func (h *hold) stop() {
+	h.cancel()
+	h.wg.Wait()
+}
+
+// awaitLocks repeats tryLocks for as long as the statement may wait. It then returns the server's
+// own error.
+func (j *job) awaitLocks(ctx context.Context) error {
+	for attempt := 1; ; attempt++ {
+		err := j.tryLocks(ctx, j.targets[0])
+		if !errno.IsLockConflict(err) {
+			return err
+		}
+		remaining := time.Until(j.lockDeadline(ctx))
+		if remaining <= 0 {
+			return err
+		}
+		if retry.Sleep(ctx, min(lockRetryDelay(attempt), remaining)) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// tryLocks returns nil if the targets are reachable and no transaction uses their tables. None can
+// begin to use them until release, or for maxHoldTime. An attempt stalls the tables for about a
+// second.
+func (j *job) tryLocks(ctx context.Context, targets []*target) error {
+	j.release(ctx)
+	if len(j.plan.Buffered) == 0 {
+		return j.probe(ctx, targets)
+	}
+	// Open transactions must be able to finish first. One that reaches a table between the two
+	// phases is found by the second probe.
+	for _, phase := range []bus.Phase{bus.Buffer, bus.Hold} {
+		j.announcePhase(ctx, phase)
+		if err := j.probe(ctx, targets); err != nil {
+			j.announcePhase(ctx, bus.Resume)
+			return err
+		}
+	}
+
+	// The hold spans several steps.
+	holding, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	h := &hold{cancel: cancel}
+	j.hold = h
+	// A write could add a row that does not fit to a shard that has yet to run the statement. A
+	// single server blocks writes while it copies a table too.
+	holdsWrites := j.plan.ReadsRows
+	h.wg.Go(func() {
+		for retry.Sleep(holding, maxHoldTime) == nil {
+			if !holdsWrites {
+				j.announcePhase(holding, bus.Resume)
+				h.hasEnded = true
+				return
+			}
+			j.announcePhase(holding, bus.HoldWrites)
+		}
+	})
+	return nil
+}
+
+// release lets the gateways go on, if they buffer statements.
+func (j *job) release(ctx context.Context) {
+	if j.hold == nil {
+		return
+	}
+	j.hold.stop()
+	if !j.hold.hasEnded {
+		j.announcePhase(ctx, bus.Resume)
+	}
+	j.hold = nil
+}
+
+// abandonHold ends the hold when the statement may have reached only some shards. If a write could
+// keep the others from following, gateways are left to end it by themselves. Another attempt, or a
+// control node, can usually go on before they do.
+func (j *job) abandonHold(ctx context.Context) {
+	if j.hold == nil || !j.plan.ReadsRows {
+		j.release(ctx)
+		return
+	}
+	j.hold.stop()
+	j.announcePhase(ctx, bus.HoldWrites)
+	j.hold = nil
+	j.leftHold = true
+}
+
+// announcePhase tells the gateways about a phase, even if ctx is done. One that misses it can see
+// the shards differ, and then applies its rules for drift.
+func (j *job) announcePhase(ctx context.Context, phase bus.Phase) {
+	ctx, cancel := j.topo.WithTimeout(context.WithoutCancel(ctx), announceTimeout, 5)
+	defer cancel()
+	for database, tables := range byDatabase(j.plan.Buffered) {
+		_ = j.cluster.Announce(ctx, bus.SchemaChange{Database: database, Object: "TABLE", Names: tables, Phase: phase})
+	}
+}
+
+// probe takes the metadata locks that the statement needs on each target, and releases them at
+// once. Keeping them would deadlock with transactions that span shards.
+func (j *job) probe(ctx context.Context, targets []*target) error {
+	// The session's own locks would be in the way. It can alter only the tables that it has locked.
+	holdsLocks := j.first != nil && j.first.HoldsLocks
+	return eachTarget(targets, func(t *target) error {
+		return j.withSystem(ctx, t.Database, t.shard, func(c *Conn) error {
+			var locks []string
+			for _, o := range t.Objects {
+				// MySQL locks the parent of a new foreign key, and MariaDB does not.
+				isLocked := o.IsTarget || o.IsParent && !c.IsMariaDB()
+				if o.IsTable && isLocked {
+					locks = append(locks, o.sql()+" WRITE")
+				}
+			}
+			if len(locks) == 0 || holdsLocks {
+				return c.Ping(ctx)
+			}
+			_, err := c.Exec(ctx, "LOCK TABLES "+strings.Join(locks, ", "))
+			if err == nil {
+				_, err = c.Exec(ctx, "UNLOCK TABLES")
+			}
+			// The statement itself reports a table that is missing or damaged.
+			if isRefusal(err) {
+				return nil
+			}
+			return err
+		})
+	})
+}
