@@ -87,7 +87,13 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 	// This owner has not prepared the index tables, and a control node may have built some from the
 	// old rows since the first one did.
 	if j.indexes == nil {
-		if err := j.dropIndexes(ctx, j.plan.Reindexed); err != nil {
+		if err := j.dropIndexes(ctx, j.spec.GetDatabase(), j.plan.Reindexed); err != nil {
+			return err
+		}
+	}
+	// An index table does not follow its table into another database.
+	for database, tables := range byDatabase(j.plan.Foreign) {
+		if err := j.dropIndexes(ctx, database, tables); err != nil {
 			return err
 		}
 	}
@@ -158,27 +164,26 @@ func (j *job) runRest(ctx context.Context, w *run.Work, statement int) error {
 // unsharded tables at their home alone, so their empty copies can be out of date. It replaces those.
 func (j *job) repairCopies(ctx context.Context, t *target, cause error) error {
 	isCopy := func(o object) bool { return o.Kind == ddl.TableKind && o.Home != "" && o.Home != t.shard }
-	var changed []object
+	// isDone stays true if the statement changes only copies, and these are as on their homes.
+	isDone, anyReplaced := len(t.Objects) > 0, false
 	for _, o := range t.Objects {
 		if !isCopy(o) {
+			isDone = isDone && !o.IsTarget
 			continue
 		}
-		replaced, err := j.replaceCopy(ctx, t, o)
+		replaced, matches, err := j.replaceCopy(ctx, t, o)
 		if err != nil {
 			return fmt.Errorf("%w; replace its copy of table %s: %s", cause, o.Name, err.Error())
 		}
-		if replaced {
-			changed = append(changed, o)
-		}
+		anyReplaced = anyReplaced || replaced
+		isDone = isDone && (matches || !o.IsTarget)
 	}
-	if len(changed) == 0 {
-		return cause
-	}
-	// The new copies of its own tables already show the effect of the statement.
-	onlyChangesCopies := !slices.ContainsFunc(t.Objects, func(o object) bool { return o.IsTarget && !isCopy(o) })
-	if onlyChangesCopies && t.Object != "VIEW" {
+	if isDone {
 		t.progress = done
 		return nil
+	}
+	if !anyReplaced {
+		return cause
 	}
 	if t.conn == nil {
 		return errors.New("the connection was lost")
@@ -186,30 +191,31 @@ func (j *job) repairCopies(ctx context.Context, t *target, cause error) error {
 	return j.exec(ctx, t)
 }
 
-// replaceCopy makes the copy of an unsharded table like its home, and reports whether it differed.
-func (j *job) replaceCopy(ctx context.Context, t *target, o object) (replaced bool, _ error) {
+// replaceCopy makes the copy of an unsharded table like its home, if both are base tables.
+// matches is true if they are alike afterward.
+func (j *job) replaceCopy(ctx context.Context, t *target, o object) (replaced, matches bool, _ error) {
 	var original, own definition
 	for shard, d := range map[string]*definition{o.Home: &original, t.shard: &own} {
 		if err := j.withSystem(ctx, t.Database, shard, func(c *Conn) (err error) {
 			*d, err = readDefinition(ctx, c, o)
 			return err
 		}); err != nil {
-			return false, err
+			return false, false, err
 		}
 	}
 	// Only its definer can create a view.
 	isTableOrAbsent := func(d definition) bool { return d.table != nil || !d.exists() }
 	if own.text == original.text || !isTableOrAbsent(own) || !isTableOrAbsent(original) {
-		return false, nil
+		return false, own.text == original.text, nil
 	}
 	counts, err := countRows(ctx, j.cluster, o.Database, []string{t.shard}, []string{o.Name}, 1)
 	if err != nil {
-		return false, err
+		return false, false, err
 	}
 	if counts[0] > 0 {
-		return false, errors.New("it has rows")
+		return false, false, errors.New("it has rows")
 	}
-	return true, j.withSystem(ctx, o.Database, t.shard, func(c *Conn) error {
+	return true, true, j.withSystem(ctx, o.Database, t.shard, func(c *Conn) error {
 		statements := []string{"DROP TABLE IF EXISTS " + o.sql()}
 		if original.exists() {
 			statements = append(statements, original.table.WithoutCounter())
@@ -275,7 +281,7 @@ func (j *job) announce(ctx context.Context, succeeded bool, indexTables []string
 	main := j.plan.main()
 	// TRUNCATE changes no definition, and gateways do not load events.
 	if main.Verb == "TRUNCATE" || main.Object == "EVENT" || len(main.SQL) == 0 {
-		j.announceIndexTables(ctx, indexTables)
+		j.announceIndexTables(ctx, j.spec.GetDatabase(), indexTables)
 		return
 	}
 	for database, names := range main.targetNames() {
@@ -288,12 +294,10 @@ func (j *job) announce(ctx context.Context, succeeded bool, indexTables []string
 	}
 }
 
-func (j *job) announceIndexTables(ctx context.Context, tables []string) {
-	var names []name
-	for _, table := range tables {
-		names = append(names, name{j.spec.GetDatabase(), table})
+func (j *job) announceIndexTables(ctx context.Context, database string, tables []string) {
+	if len(tables) > 0 {
+		_ = j.cluster.Announce(ctx, bus.SchemaChange{Database: database, Object: "TABLE", Names: tables})
 	}
-	j.announceTables(ctx, names)
 }
 
 func (j *job) announceTables(ctx context.Context, tables []name) {
@@ -346,16 +350,16 @@ func (j *job) dropIndexesOnce(ctx context.Context) error {
 	if j.indexes != nil {
 		return nil
 	}
-	return j.dropIndexes(ctx, j.plan.Reindexed)
+	return j.dropIndexes(ctx, j.spec.GetDatabase(), j.plan.Reindexed)
 }
 
 // dropIndexes drops all global indexes of some tables, which is always safe. A control node builds
 // them again.
-func (j *job) dropIndexes(ctx context.Context, tables []string) error {
+func (j *job) dropIndexes(ctx context.Context, database string, tables []string) error {
 	if len(tables) == 0 {
 		return nil
 	}
-	servers, err := j.cluster.IndexServers(ctx, j.spec.GetDatabase())
+	servers, err := j.cluster.IndexServers(ctx, database)
 	if err != nil {
 		return err
 	}
@@ -375,7 +379,7 @@ func (j *job) dropIndexes(ctx context.Context, tables []string) error {
 	if err != nil {
 		return err
 	}
-	j.announceIndexTables(ctx, operation.End(ctx, false))
+	j.announceIndexTables(ctx, database, operation.End(ctx, false))
 	return nil
 }
 
@@ -457,7 +461,7 @@ func (j *job) dropNewTable(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if err := j.dropIndexes(ctx, []string{table.Name}); err != nil || len(j.plan.Reverts) == 0 {
+	if err := j.dropIndexes(ctx, table.Database, []string{table.Name}); err != nil || len(j.plan.Reverts) == 0 {
 		return err
 	}
 	if err := j.store(ctx, w, j.plan.Reverts); err != nil {

@@ -68,6 +68,12 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	if len(j.plan.Buffered) == 0 {
 		return j.probe(ctx, targets)
 	}
+	// Connecting to a shard that is down takes long, and the tables must be usable meanwhile.
+	if err := eachTarget(targets, func(t *target) error {
+		return j.withSystem(ctx, t.Database, t.shard, func(c *Conn) error { return c.Ping(ctx) })
+	}); err != nil {
+		return err
+	}
 	// Open transactions must be able to finish first. One that reaches a table between the two
 	// phases is found by the second probe.
 	for _, phase := range []bus.Phase{bus.Buffer, bus.Hold} {

@@ -57,7 +57,9 @@ type plan struct {
 	NewKeys     []ForeignKey
 	// Reindexed has the tables whose global indexes the statement may invalidate.
 	Reindexed []string
-	Counters  []name
+	// Foreign has the tables of other databases that the statement renames or drops.
+	Foreign  []name
+	Counters []name
 }
 
 // shardStatement is a statement for all shards of a database.
@@ -345,6 +347,11 @@ func (o *firstOwner) planIndexes(d *decision, p *plan, x *parse.DDLStmt) (err er
 	}
 	if o.indexes, err = globalindex.PlanPlacedDDL(d.before, d.After.VSchema, o.database, d.SQL, x); err != nil {
 		return err
+	}
+	for _, object := range p.main().Objects {
+		if object.IsTarget && object.Database != o.database {
+			p.Foreign = append(p.Foreign, name{object.Database, object.Name})
+		}
 	}
 	if len(o.indexes.Drop) > 0 || o.indexes.Voids() {
 		p.Reindexed = slices.Clone(o.indexes.Tables)

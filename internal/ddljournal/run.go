@@ -76,7 +76,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		if err := d.Check(x.query(ctx)); err != nil {
 			return nil, err
 		}
-		return &Result{Remaining: d.SQL, Notices: d.Warnings}, nil
+		return &Result{Remaining: d.SQL}, nil
 	}
 	if x.NotUTF8 && !d.hasASCIINames() {
 		return nil, errcode.New(errcode.Unsupported, "a name with non-ASCII characters in this character set",

@@ -365,7 +365,7 @@ func (j *job) stop(ctx context.Context) {
 	j.chosen = nil
 	j.disconnect()
 	if j.indexes != nil {
-		j.announceIndexTables(ctx, j.indexes.End(ctx, false))
+		j.announceIndexTables(ctx, j.spec.GetDatabase(), j.indexes.End(ctx, false))
 		j.indexes = nil
 	}
 	j.release(ctx)

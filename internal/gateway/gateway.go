@@ -20,10 +20,10 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
 	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
@@ -357,6 +357,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Fence:          gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
 		Sealer:         g.creds.Sealer(),
+		DDL:            &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(), Log: g.log},
 		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
 	return nil

@@ -176,7 +176,7 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 			p, err = s.planWithCatalog(t, needs, env)
 		}
 	}
-	if err != nil {
+	if err = cmp.Or(s.awaitMarks(env, needs, p), err); err != nil {
 		return nil, err
 	}
 	// Planning may have loaded a newer catalog, in which a name denotes a view or another column.

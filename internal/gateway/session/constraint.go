@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -17,63 +16,91 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// admitDDL refuses DDL that would break a constraint, hide rows or make replicas diverge.
-func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
+// beginDDL refuses DDL that would break a constraint, hide rows or make replicas diverge. It returns
+// the result if the journal has run q. Otherwise the caller must run q, which may have a new text
+// and plan, and then call publishDDL. It does nothing for other statements.
+func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	// An event runs without a gateway, and can call any procedure, so this cannot wait for a CALL.
-	if _, isDDL := stmt.(*parse.DDLStmt); isDDL && props.UsesXA(sql, s.back.Mode) {
-		return backend.RefuseXA()
-	}
-	if err := s.checkConstraints(snap, p, stmt, sql); err != nil {
-		return err
+	if ddl.Of(q.tree) != nil && props.UsesXA(q.sql, s.back.Mode) {
+		return nil, backend.RefuseXA()
 	}
 	if s.back.Mode.MariaDB {
-		return ddl.CheckReplicable(stmt)
+		if err := ddl.CheckReplicable(q.tree); err != nil {
+			return nil, err
+		}
 	}
-	return nil
+	if s.usesJournal(q) {
+		if result, err := s.runJournaled(q); result != nil || err != nil {
+			return result, err
+		}
+	} else if err := s.checkConstraints(q); err != nil {
+		return nil, err
+	}
+	s.noteCounters(q)
+	if err := s.beginIndexDDL(q); err != nil {
+		return nil, err
+	}
+	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
+	return nil, nil
 }
 
-// checkConstraints refuses DDL that would break a constraint or hide rows, and notes the counters
-// that it resets. A session that targets one shard is not checked.
-func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
-	x, ok := stmt.(*parse.DDLStmt)
-	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
+// checkedDatabase returns the database of a DDL statement if the gateway's rules apply to the
+// statement, and otherwise nil. A session that targets one shard is not checked.
+func (s *Session) checkedDatabase(q *query) *vschema.Database {
+	x := ddl.Of(q.tree)
+	if x == nil || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" {
 		return nil
 	}
 	// Of the DDL that stays on one shard, only that of an event defines anything permanent. Its
 	// tables have no counters.
-	if p.Temporary || p.StaysOnPinnedShard() && x.Object != "EVENT" {
+	if q.plan.Temporary || q.plan.StaysOnPinnedShard() && x.Object != "EVENT" {
 		return nil
 	}
-	name := s.databaseOfDDL(x, p)
-	db := snap.VSchema.Database(name)
+	return q.snap.VSchema.Database(s.databaseOfDDL(x, q.plan))
+}
+
+// checkConstraints refuses DDL that would break a constraint or hide rows. The journal has checks
+// of its own.
+func (s *Session) checkConstraints(q *query) error {
+	db := s.checkedDatabase(q)
 	// Without a rule of the gateway's own, the server's checks are enough.
 	if db == nil || !constraint.Applies(db) && db.ForeignKeyMode != "disallow" {
 		return nil
 	}
-	if x.Verb == "CREATE" || x.Verb == "ALTER" || x.Verb == "RENAME" {
-		// The check compares the statement with the current tables, so it needs a fresh catalog.
-		if err := s.loadDatabase(name, true); err != nil {
-			return err
-		}
-		var suspects shardschema.Changes
-		for _, t := range append(slices.Clip(x.Tables), x.Name) {
-			suspects.Names = append(suspects.Names, strings.Clone(t.Name.Name))
-		}
-		s.shared.Schemas.Check(s.back.WaitContext(), name, suspects)
-		if err := s.env(s.back.Route.Snapshot()).Schema().CheckDDL(name, []string{string(sql)},
-			s.queryShards); err != nil {
-			return s.back.HandleError(err)
-		}
-	}
-	if !constraint.Applies(db) {
+	x := ddl.Of(q.tree)
+	if x.Verb != "CREATE" && x.Verb != "ALTER" && x.Verb != "RENAME" {
 		return nil
 	}
-	for _, table := range ddl.ResetTables(stmt) {
-		// The copies of a reference table share the counter of its source.
-		t := cmp.Or(db.Table(table), &vschema.Table{Database: db, Name: table})
-		s.stmt.counters = append(s.stmt.counters, cmp.Or(t.Source, t))
+	// The check compares the statement with the current tables, so it needs a fresh catalog.
+	if err := s.loadDatabase(db.Name, true); err != nil {
+		return err
+	}
+	var suspects shardschema.Changes
+	for _, t := range append(slices.Clip(x.Tables), x.Name) {
+		suspects.Names = append(suspects.Names, strings.Clone(t.Name.Name))
+	}
+	s.shared.Schemas.Check(s.back.WaitContext(), db.Name, suspects)
+	err := s.env(s.back.Route.Snapshot()).Schema().CheckDDL(db.Name, []string{string(q.sql)}, s.queryShards)
+	if err != nil {
+		return s.back.HandleError(err)
 	}
 	return nil
+}
+
+// noteCounters notes the counters that q resets; see resetCounters.
+func (s *Session) noteCounters(q *query) {
+	if db := s.checkedDatabase(q); db != nil && constraint.Applies(db) {
+		for _, table := range ddl.ResetTables(ddl.Of(q.tree)) {
+			s.stmt.counters = append(s.stmt.counters, counterOwner(db, table))
+		}
+	}
+}
+
+// counterOwner returns the table whose AUTO_INCREMENT counter a table uses. The copies of a
+// reference table share that of its source.
+func counterOwner(db *vschema.Database, table string) *vschema.Table {
+	t := cmp.Or(db.Table(table), &vschema.Table{Database: db, Name: table})
+	return cmp.Or(t.Source, t)
 }
 
 // databaseOfDDL returns the database that a planned statement changes.

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -25,30 +26,31 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		}
 		create = create[:op.ColumnsAt] + columns + create[op.ColumnsAt:]
 	}
-	_, r, err := s.runStep([]byte(create))
+	var ok wire.OK
+	var filled *backend.Statement
+	fill := func() (err error) {
+		s.stmt.journal.fill = nil
+		ok, filled, err = s.fillNewTable(q, op)
+		return err
+	}
+	s.stmt.journal.fill = fill
+	_, created, err := s.runStep([]byte(create))
+	s.stmt.journal.fill = nil
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
 	// With IF NOT EXISTS, an existing table gets no rows.
-	at := slices.IndexFunc(r.Warnings, func(w backend.Warning) bool { return w.Code == errno.TableExists })
+	at := slices.IndexFunc(created.Warnings, func(w backend.Warning) bool { return w.Code == errno.TableExists })
 	if at >= 0 {
-		s.last.setWarnings(r.Warnings[at])
+		s.last.setWarnings(created.Warnings[at])
 		s.last.rowCount = 0
 		return s.resp.OK(wire.OK{Warnings: 1}, s.stmt.more)
 	}
-	ok, r, err := s.runStep([]byte(op.Insert))
-	if err == nil && op.Copy != "" {
-		ok, r, err = s.runStep([]byte(op.Copy))
-	}
-	if err == nil && op.Copy != "" {
-		_, _, err = s.runStep([]byte(op.Drop))
-	}
-	// DDL commits its own work, even with autocommit off.
-	if err == nil && rewrite.EndsTransaction(q.tree) {
-		err = s.back.Commit()
+	// The journal has filled its table, or has dropped it again.
+	if !s.stmt.journal.hasRun {
+		err = fill()
 	}
 	if err != nil {
-		err = s.back.HandleError(err)
 		// On a single server, a failed statement leaves no table behind.
 		if _, _, failed := s.runStep([]byte(op.Drop)); failed != nil {
 			s.back.RollbackIfAborted()
@@ -56,6 +58,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		}
 		return s.fail(err)
 	}
+	r := cmp.Or(filled, created) // a table that only some shards had is completed, but not filled
 	pending := s.awaitIndexes()
 	ok.Warnings += uint16(len(pending))
 	s.last.setWarnings(append(r.Warnings, pending...)...)
@@ -66,11 +69,38 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	return s.sendServerOK(ok)
 }
 
+// fillNewTable runs and commits the steps of CREATE TABLE ... SELECT that follow the first.
+func (s *Session) fillNewTable(q *query, op *plan.CreateSelect) (wire.OK, *backend.Statement, error) {
+	ok, r, err := s.runStep([]byte(op.Insert))
+	if err == nil && op.Copy != "" {
+		ok, r, err = s.runStep([]byte(op.Copy))
+	}
+	if err == nil && op.Copy != "" {
+		_, _, err = s.runStep([]byte(op.Drop))
+	}
+	isDDL := rewrite.EndsTransaction(q.tree)
+	// DDL commits its own work, even with autocommit off.
+	if err == nil && isDDL {
+		err = s.back.Commit()
+	}
+	if err == nil {
+		return ok, r, nil
+	}
+	err = s.back.HandleError(err)
+	if isDDL { // the transaction would keep the table from being dropped
+		s.back.Rollback()
+	}
+	return ok, r, err
+}
+
 // runStep runs a statement without a result set as a part of the client's statement. It sends
 // nothing to the client.
 func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
 	for {
 		ok, r, err := s.attemptStep(sql)
+		if errors.Is(err, errRestart) {
+			continue
+		}
 		// The earlier steps have had their effects, so only this one can start again. It has been
 		// undone, and its next plan is current.
 		if !planIsStale(err) {
@@ -79,7 +109,9 @@ func (s *Session) runStep(sql []byte) (wire.OK, *backend.Statement, error) {
 		if err := s.back.HandleError(err); !planIsStale(err) {
 			return wire.OK{}, nil, err
 		}
-		r.RepeatStep()
+		if r != nil { // otherwise the step has not begun to run
+			r.RepeatStep()
+		}
 	}
 }
 
@@ -97,25 +129,25 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	if err != nil {
 		return wire.OK{}, nil, err
 	}
-	snap := q.snap
 	// See runUncacheable for the reasons of these steps.
 	if rewrite.EndsTransaction(q.tree) {
 		if err := s.back.Commit(); err != nil {
 			return wire.OK{}, nil, err
 		}
 	}
-	if err := s.admitDDL(snap, q.plan, q.tree, q.sql); err != nil {
+	journaled, err := s.beginDDL(q)
+	if err != nil {
 		return wire.OK{}, nil, err
+	}
+	r := s.back.Statement(q.snap)
+	if journaled != nil {
+		r.Warnings = journaled.warnings
+		return journaled.ok, r, nil
 	}
 	if rewrite.IsTemporaryDDL(q.tree) {
 		s.back.ReserveConn()
 	}
-	if err := s.beginIndexDDL(q); err != nil {
-		return wire.OK{}, nil, err
-	}
-	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	s.noteTemporaryChanges(q)
-	r := s.back.Statement(snap)
 	defer s.back.LeaveFence()
 	if err := s.enterFence(q, planned); err != nil {
 		s.publishDDL(false) // it undoes the work on index tables

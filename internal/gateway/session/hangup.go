@@ -12,7 +12,10 @@ const hangUpInterval = time.Second
 
 // killOnHangUp ends the session if its client disconnects before stop is called. An abandoned query
 // would otherwise keep its temporary tables and connections until it produced a row.
-func (s *Session) killOnHangUp() (stop func()) {
+func (s *Session) killOnHangUp() (stop func()) { return s.onHangUp(func() { s.Kill(false) }) }
+
+// onHangUp calls f in another goroutine if the client disconnects before stop is called.
+func (s *Session) onHangUp(f func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	// The timer spares short statements a goroutine.
 	timer := time.AfterFunc(hangUpInterval, func() {
@@ -21,7 +24,7 @@ func (s *Session) killOnHangUp() (stop func()) {
 				return
 			}
 		}
-		s.Kill(false)
+		f()
 	})
 	return func() {
 		timer.Stop()

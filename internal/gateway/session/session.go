@@ -25,6 +25,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
@@ -98,6 +99,8 @@ type Shared struct {
 
 	// Fence is for statements that change a vschema.
 	Fence gatewayfence.Fence
+	// DDL may be nil, in which case statements run on all shards at once.
+	DDL *ddljournal.Runner
 
 	FingerprintSeed uint64 // random; see parse.Mode
 

@@ -64,6 +64,7 @@ type statement struct {
 	ddl        *bus.SchemaChange // see publishDDL
 	counters   []*vschema.Table  // to reset if the DDL succeeds
 	indexes    indexWork         // see beginIndexDDL
+	journal    journalState      // see runJournaled
 	audited    []audit.Entry     // see endAudit
 	digest     digests.Statement // its Shape is nil until the query rules were applied
 	ticket     rules.Ticket
@@ -450,15 +451,15 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			return true, s.submitMigration(online, p, st.sql)
 		}
 	}
-	if err := s.admitDDL(st.snap, p, st.tree, st.sql); err != nil {
+	journaled, err := s.beginDDL(&st.query)
+	if err != nil {
 		return true, s.fail(err)
 	}
-	if err := s.beginIndexDDL(&st.query); err != nil {
-		return true, s.fail(err)
+	if journaled != nil {
+		return true, s.respondToDDL(p, journaled)
 	}
-	st.ddl = s.schemaChange(st.tree, p)
 	// Only the rewrite stage finds these uses, so such a plan is never cached.
-	if needsPinnedConn(st.uses, p) {
+	if needsPinnedConn(st.uses, st.plan) {
 		return true, s.runPinned(st)
 	}
 	return false, nil

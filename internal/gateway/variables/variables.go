@@ -94,6 +94,11 @@ func (v *Variables) SkipsForeignKeyChecks() bool {
 	return v.isSetTo("foreign_key_checks", "0", "OFF", "FALSE")
 }
 
+// AllowsNonStandardKeys reports whether the session has turned restrict_fk_on_non_standard_key off.
+func (v *Variables) AllowsNonStandardKeys() bool {
+	return v.isSetTo("restrict_fk_on_non_standard_key", "0", "OFF", "FALSE")
+}
+
 // IsReadOnly reports whether the session has made all its transactions read-only.
 func (v *Variables) IsReadOnly() bool {
 	on := []string{"1", "ON", "TRUE"}

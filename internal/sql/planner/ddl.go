@@ -131,15 +131,19 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 	if database == nil {
 		return nil, errcode.New(errcode.NoSuchDatabase, b.defaultAmong(list))
 	}
+	onlyMovesNames := x.Object == "TABLE" && (x.Verb == "RENAME" || x.Verb == "DROP")
+	isJournaled := database.Sharded && !database.RequireEntries
 	for _, name := range list {
 		other := b.database(name)
 		switch {
 		case other == database:
 		case other == nil:
 			return nil, errcode.New(errcode.NoSuchDatabase, name)
-		// The tables of a spread database have definitions and placements that must change with
-		// them.
-		case other.Keyspace != database.Keyspace || other.Sharded || database.Sharded:
+		case other.Keyspace != database.Keyspace:
+			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
+		// Both are on all shards, and the vschema entries follow the tables.
+		case onlyMovesNames && other.Sharded && isJournaled:
+		case other.Sharded || database.Sharded:
 			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 		case !isWherever(other, database):
 			return nil, errcode.New(errcode.NotBeside, x.Verb+" "+x.Object+" in "+database.Name, "database "+name,

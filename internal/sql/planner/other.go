@@ -230,7 +230,10 @@ func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if inner.Fast == nil { // generated queries would lack the prefix
+	// DDL keeps its text. Only the checks of the journal look inside SET STATEMENT.
+	op, isBroadcast := inner.Root.(*plan.Broadcast)
+	keepsPrefix := isBroadcast && inner.Class == plan.DDL && !b.database(op.Database).RequireEntries
+	if inner.Fast == nil && !keepsPrefix { // generated queries would lack it
 		return nil, errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement",
 			"set the variables with SET SESSION first")
 	}
