@@ -29,8 +29,9 @@ type onlineFlags struct {
 
 func (f *onlineFlags) register(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&f.strategy, "strategy", ddl.Direct, "how to run ALTER TABLE: direct (as it is, on each shard), "+
-		"online (with a shadow table) or auto (instant DDL if possible, otherwise online)")
+	flags.StringVar(&f.strategy, "strategy", ddl.Atomic, "how to run ALTER TABLE: atomic (on all shards or on none), "+
+		"direct (on each shard by itself), online (with a shadow table) or auto (instant DDL if possible, "+
+		"otherwise online)")
 	flags.BoolVar(&f.wait, "wait", false, "wait until an online change has been cut over or, with --postpone, is ready")
 	flags.BoolVar(&f.postpone, "postpone", false,
 		"copy the table, but leave the cutover to \"pelorus migration cutover\"")
@@ -46,17 +47,17 @@ func (f *onlineFlags) isOnline(cmd *cobra.Command) (bool, error) {
 	excluded := []string{"shards", "reassign-definers"}
 	switch f.strategy {
 	case ddl.Auto, ddl.Online:
-	case ddl.Direct:
+	case ddl.Atomic, ddl.Direct:
 		excluded = []string{"postpone", "no-throttle", "revert-window", "time-zone"}
 	default:
-		return false, usagef("--strategy must be direct, auto or online")
+		return false, usagef("--strategy must be atomic, direct, auto or online")
 	}
 	for _, name := range excluded {
 		if cmd.Flags().Changed(name) {
 			return false, usagef("--strategy %s excludes --%s", f.strategy, name)
 		}
 	}
-	return f.strategy != ddl.Direct, nil
+	return f.strategy == ddl.Auto || f.strategy == ddl.Online, nil
 }
 
 // applyOnline runs statements in order. Those that alter a table become migrations, and direct runs

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -180,19 +181,19 @@ func (a *app) schemaApply() *cobra.Command {
 	var dryRun, reassign bool
 	var online onlineFlags
 	cmd := &cobra.Command{
-		Use: "apply KEYSPACE", Short: "Run DDL statements on the primary of every shard",
-		Long: "Run DDL statements on the primary of every shard.\n\n" +
-			"With the direct strategy, the command checks that all primaries accept writes and then\n" +
-			"changes the shards in parallel. The change is not atomic: each shard stops at its first\n" +
-			"error. The output shows how far each shard got; use --shards to retry on those that failed.\n" +
+		Use: "apply DATABASE", Short: "Run DDL statements on all shards of a database",
+		Long: "Run DDL statements on all shards of a database.\n\n" +
+			"The statements run in order, as they would through a gateway: each changes all shards and\n" +
+			"the vschema, or nothing. The command stops at the first error, and shows how far it got.\n" +
 			"A command that is repeated with the same --request-id skips the statements that have run.\n" +
 			"The command returns when the global indexes that the statements add are readable.\n\n" +
+			"With --strategy direct or --shards, each shard succeeds or fails by itself. --shards also\n" +
+			"skips all checks and leaves the vschema alone; use it to repair shards that differ.\n\n" +
 			"With --strategy auto or online, each ALTER TABLE, CREATE INDEX and DROP INDEX becomes a\n" +
-			"migration, which changes all shards or none while applications keep writing. Other\n" +
-			"statements run directly. See `pelorus migration`.",
+			"migration, which can run in the background and be reverted. See `pelorus migration`.",
 		Example: "  pelorus schema apply commerce --file schema.sql\n" +
 			"  pelorus schema apply commerce --strategy auto --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
-		Args: exactArgs("KEYSPACE"),
+		Args: exactArgs("DATABASE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
 			if reassign && sql+file != "" {
@@ -203,6 +204,7 @@ func (a *app) schemaApply() *cobra.Command {
 			direct := func(text string) error {
 				return a.applyDirect(cmd, &controlv1.ApplySchemaRequest{
 					Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
+					Direct: flagIfSet(cmd, "strategy", online.strategy == ddl.Direct),
 				})
 			}
 			switch isOnline, err := online.isOnline(cmd); {
@@ -240,7 +242,7 @@ func (a *app) applyDirect(cmd *cobra.Command, req *controlv1.ApplySchemaRequest)
 		err = a.printSchemaResults(res)
 	}
 	if err == nil && !req.GetDryRun() && !res.GetComplete() {
-		err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement",
+		err = fmt.Errorf("schema change of %s is incomplete: a statement has failed",
 			req.GetKeyspace())
 	}
 	return err

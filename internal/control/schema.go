@@ -51,16 +51,27 @@ func (s keyspaceService) ApplySchema(
 	ctx context.Context, req *connect.Request[controlv1.ApplySchemaRequest],
 ) (*connect.Response[controlv1.ApplySchemaResponse], error) {
 	m := req.Msg
-	ks, err := s.keyspace(ctx, m.GetKeyspace())
+	d, err := s.database(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
 	if m.GetReassignDefiners() {
 		return respond(s.schemas().ReassignDefiners(ctx, m))
 	}
-	return respond(s.schemas().Apply(ctx, ks, m))
+	return respond(s.schemas().Apply(ctx, d, m))
 }
 
 func (s *Server) schemas() schema.Client {
-	return schema.Client{Topo: s.Topo, Agents: s.Agents, Streams: s.Streams, DBA: s.DBA, Log: s.Log}
+	return schema.Client{
+		Topo: s.Topo, Agents: s.Agents, Streams: s.Streams, DBA: s.DBA, App: s.App, Log: s.Log,
+		DDL: s.ddl, CreateMigration: s.createMigration,
+	}
+}
+
+func (s *Server) createMigration(ctx context.Context, req *controlv1.CreateMigrationRequest) (id string, _ error) {
+	resp, err := s.Migrations().CreateMigration(ctx, connect.NewRequest(req))
+	if err != nil {
+		return "", err
+	}
+	return resp.Msg.GetWorkflow().GetId(), nil
 }

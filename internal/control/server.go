@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/control/sizes"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -74,6 +75,8 @@ type Parts struct {
 	Streams credentials.Login
 	// DBA is the MySQL account used to inspect a primary whose agent is down.
 	DBA credentials.Login
+	// App is the MySQL account of gateways, with which schema apply reads and locks tables.
+	App credentials.Login
 	// Sealer opens the row values in errors and results for admins.
 	Sealer rowdata.Sealer
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
@@ -98,6 +101,7 @@ type Server struct {
 	Parts
 	// Lags is the history that the console charts. The owner of the Server runs its Sample.
 	Lags     laghistory.History
+	ddl      *ddljournal.Runner
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
 	sizes    sizes.Cache
@@ -115,6 +119,8 @@ func New(parts Parts) *Server {
 			Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
 		}, []string{"procedure", "code"}),
 	}
+	// The name differs from that under which this node would take the statement over.
+	s.ddl = &ddljournal.Runner{Topo: s.Topo, Owner: s.Name + " (schema apply)", Sealer: s.Sealer, Log: s.Log}
 	// A scrape has no context of its own, but needs the TLS policy to reach servers.
 	scrape := s.Security.Node.WithServerPolicy(context.Background())
 	openWorkflows := func() ([]*workflowv1.Workflow, error) { return s.openWorkflows(scrape, "") }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
@@ -83,6 +84,11 @@ func (s keyspaceService) ApplyVSchema(
 		}
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))
+	}
+	if current, invalid := vschema.Parse(stored.GetJson()); invalid == nil {
+		if err := ddljournal.CheckMarks(ctx, s.Topo, current, doc); err != nil {
+			return nil, err
+		}
 	}
 	// The other shards need the database's definitions first, also with --force.
 	spreads, err := s.needsSpreading(ctx, m.GetKeyspace(), doc)

@@ -130,8 +130,8 @@ type Statement struct {
 
 	// Direct leaves a statement that changes no vschema to the caller.
 	Direct bool
-	// Name, if set, is the name of the workflow after topo.DDLWorkflowID. RequestDigest goes into
-	// its spec.
+	// Name, if set, starts the names of the statement's workflows; see topo.DDLWorkflowID. A hyphen
+	// follows it. RequestDigest goes into their specs.
 	Name          string
 	RequestDigest []byte
 	// Fill, if set, inserts and commits the rows of a new table. If it fails, or the caller dies

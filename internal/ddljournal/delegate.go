@@ -125,7 +125,9 @@ func (x *execution) migrate(ctx context.Context, spec *migrationv1.Spec, table s
 	if _, err := x.awaitClaims(ctx, claims); err != nil {
 		return err
 	}
-	err := x.client.Migrate(ctx, spec, table)
+	waiting, cancel := x.interruptible(ctx)
+	defer cancel()
+	err := x.client.Migrate(waiting, spec, table)
 	if !errcode.Has(err, errcode.WorkflowConflict) {
 		return err
 	}
@@ -212,7 +214,10 @@ func (x *execution) onlineObstacle(ctx context.Context, table string, assessment
 	if err != nil {
 		return x.withoutEtcd(err)
 	}
-	at := slices.IndexFunc(movements, func(m *reshardv1.Movement) bool { return move.WritesTable(m, x.database, table) })
+	at := slices.IndexFunc(movements, func(m *reshardv1.Movement) bool {
+		return move.WritesTable(m, x.database,
+			table)
+	})
 	if at >= 0 {
 		return ddl.Refuse("workflow " + movements[at].GetWorkflow() + " is moving the table")
 	}

@@ -161,7 +161,8 @@ func (j *job) runRest(ctx context.Context, w *run.Work, statement int) error {
 }
 
 // repairCopies handles a shard that has refused the statement with cause. Stored code runs DDL on
-// unsharded tables at their home alone, so their empty copies can be out of date. It replaces those.
+// unsharded tables at their home alone, so their empty copies can be out of date. It replaces
+// those.
 func (j *job) repairCopies(ctx context.Context, t *target, cause error) error {
 	isCopy := func(o object) bool { return o.Kind == ddl.TableKind && o.Home != "" && o.Home != t.shard }
 	// isDone stays true if the statement changes only copies, and these are as on their homes.

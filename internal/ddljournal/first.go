@@ -111,7 +111,10 @@ func differingColumns(targets []*target, withTargets bool) string {
 			continue
 		}
 		columns := targets[0].definitions[i].columns()
-		if slices.ContainsFunc(targets, func(t *target) bool { return !slices.Equal(t.definitions[i].columns(), columns) }) {
+		if slices.ContainsFunc(targets, func(t *target) bool {
+			return !slices.Equal(t.definitions[i].columns(),
+				columns)
+		}) {
 			return o.Name
 		}
 	}

@@ -7,11 +7,12 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move/keycheck"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -19,64 +20,45 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// ForeignKey is a new remote foreign key. It need not be in a stored vschema yet.
-type ForeignKey struct {
-	// ParentDatabase is the name that clients use, and empty for Database.
-	catalog.ForeignKey
-	Database, Table string
-	// Shards and ParentShards are the serving shards that can have rows of the child and of the
-	// parent. One stands for all copies of a reference table.
-	Shards, ParentShards []string
+// foreignKey is a new remote foreign key. It need not be in a stored vschema yet.
+type foreignKey struct {
+	keycheck.Key
 	// Definition is the key as the servers would print it.
 	Definition string
 }
 
-func foreignKeyOf(key *vschema.ForeignKey, f *flavor.Flavor) ForeignKey {
-	return ForeignKey{
-		ForeignKey: key.ForeignKey, Database: key.Child.Database.Name, Table: key.Child.Name,
-		Shards: shardsWithRows(key.Child), ParentShards: shardsWithRows(key.Parent), Definition: key.ForeignKey.SQL(f),
-	}
-}
-
-func shardsWithRows(t *vschema.Table) []string {
-	switch t.Placement() {
-	case vschema.Sharded:
-		return shardNames(t.Database)
-	case vschema.Reference:
-		return []string{shardOf(t.Database, t.Database.Home)}
-	}
-	return []string{shardOf(t.Database, t.KeyspaceID())}
+func foreignKeyOf(key *vschema.ForeignKey, f *flavor.Flavor) foreignKey {
+	return foreignKey{Key: keycheck.KeyOf(key), Definition: key.ForeignKey.SQL(f)}
 }
 
 // hasOrphan reports whether a row of the key's child has no parent. Applications write both tables
-// meanwhile. An error with a code is final.
-func hasOrphan(ctx context.Context, cluster Cluster, key ForeignKey) (bool, error) {
-	var filled []string
-	for _, column := range key.Columns {
-		filled = append(filled, value.Ident(column)+" IS NOT NULL")
-	}
-	sql := "SELECT 1 FROM " + rowsOf(key.Table) + " WHERE " + strings.Join(filled, " AND ") + " LIMIT 1"
-	return false, eachShard(key.Shards, func(_ int, shard string) error {
-		return withConn(ctx, cluster, AsReader, Session{}, key.Database, shard, func(c *Conn) error {
-			_, rows, err := c.QueryAll(ctx, sql)
-			if len(rows) > 0 {
-				return errcode.New(errcode.Unsupported, "checking existing rows against a foreign key across shards",
-					"check them yourself, and add the key with foreign_key_checks = 0")
+// meanwhile.
+func hasOrphan(ctx context.Context, cluster Cluster, key foreignKey) (bool, error) {
+	return keycheck.HasOrphan(ctx, key.Key,
+		func(ctx context.Context, database, shard string) (*client.Conn, func(), error) {
+			c, err := cluster.Connect(ctx, AsReader, Session{}, database, shard)
+			if err != nil {
+				return nil, nil, err
 			}
-			return err
+			return c.Conn, func() { c.Release(false) }, nil
 		})
-	})
 }
 
 // violation returns the error of a server for rows that violate a new key.
-func violation(key ForeignKey) error {
-	return wire.Errorf(errno.NoParentRow, "Cannot add or update a child row: a foreign key constraint fails (%s.%s, %s)",
+func violation(key foreignKey) error {
+	return wire.Errorf(errno.NoParentRow,
+		"Cannot add or update a child row: a foreign key constraint fails (%s.%s, %s)",
 		value.Ident(key.Database), value.Ident(key.Table), key.Definition)
 }
 
 // checkNewKeys looks for orphans before anything changes. The check after the decision could remove
 // the key again, but not its index or the effects of the statement's other clauses.
 func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) error {
+	// The scan needs connections of its own, which would wait for the session's locks.
+	if o.HoldsLocks && len(p.NewKeys) > 0 {
+		return errcode.New(errcode.Unsupported, "checking a foreign key across shards under LOCK TABLES",
+			"run UNLOCK TABLES first, or add the key with foreign_key_checks = 0")
+	}
 	for i, key := range p.NewKeys {
 		compiled := d.Validate[i]
 		// A column that the statement adds or converts has no values to check yet.
@@ -119,7 +101,7 @@ func (j *job) validateKeys(ctx context.Context) (rejection, err error) {
 			return violation(key), nil
 		case j.interruption() != nil && err != nil:
 			return j.interruption(), nil
-		case errcode.Has(err, errcode.Unsupported):
+		case errno.Is(err, errno.LockWaitTimeout):
 			return err, nil
 		case err != nil:
 			return nil, err

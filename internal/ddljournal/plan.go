@@ -54,7 +54,7 @@ type plan struct {
 	Reverts     []edit
 	Fences      []gatewayfence.Change
 	Conversions []placement.Conversion
-	NewKeys     []ForeignKey
+	NewKeys     []foreignKey
 	// Reindexed has the tables whose global indexes the statement may invalidate.
 	Reindexed []string
 	// Foreign has the tables of other databases that the statement renames or drops.

@@ -40,7 +40,8 @@ var errStale = errors.New("the schema keeps changing, or this process cannot loa
 
 // Run plans a statement, and runs it unless Result.Remaining is set. An error other than
 // errcode.DDLOutcomeUnknown means that the statement has had the effect of a failure on a single
-// server, which is usually none. A server's error is returned as it is. ctx must outlast the client.
+// server, which is usually none. A server's error is returned as it is. ctx must outlast the
+// client.
 func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, error) {
 	if st.Progress.began.IsZero() {
 		st.Progress.began = time.Now()
@@ -117,7 +118,7 @@ func (x *execution) journal(ctx context.Context, d *decision) (*Result, error) {
 	if errors.Is(j.failure, ErrNoBinlog) && x.hasControlNode(ctx) {
 		waiting, cancel := context.WithTimeout(x.Interrupt, clientTimeout)
 		defer cancel()
-		last, _ := runner.Journal().Follow(waiting, w.GetId(), isSettled) // the error is that of the wait
+		last, _ := runner.Journal().Follow(waiting, w.GetId(), IsSettled) // the error is that of the wait
 		w = cmp.Or(last, w)
 	}
 
@@ -129,11 +130,17 @@ func (x *execution) journal(ctx context.Context, d *decision) (*Result, error) {
 	return x.outcome(ctx, j, w)
 }
 
-func isSettled(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing }
+// IsSettled reports whether a workflow is final or needs an operator.
+func IsSettled(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing }
+
+// HasSucceeded reports whether the client of a DDL workflow got, or would have got, no error.
+func HasSucceeded(w *workflowv1.Workflow) bool {
+	return w.GetState() == workflowv1.State_STATE_DONE && recordedRejection(w) == nil
+}
 
 // create records the statement. If it has to wait for a claim, it returns ErrRestart afterward.
 func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision) (*workflowv1.Workflow, error) {
-	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405-")+strings.ToLower(rand.Text()[:10]))
+	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405")) + "-" + strings.ToLower(rand.Text()[:10])
 	request := run.Request{
 		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: d.title(), By: x.By, Claims: d.claims(),
 		Spec: &ddlv1.Spec{

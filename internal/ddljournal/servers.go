@@ -31,7 +31,8 @@ const (
 	statementLockWait = 5
 	// releaseTimeout limits the cleanup of a connection.
 	releaseTimeout = 5 * time.Second
-	// runningPollInterval is how often an owner looks whether its predecessor's statement has ended.
+	// runningPollInterval is how often an owner looks whether its predecessor's statement has
+	// ended.
 	runningPollInterval = 100 * time.Millisecond
 )
 
@@ -97,7 +98,8 @@ func countRows(
 		return withConn(ctx, cluster, AsReader, Session{}, database, shard, func(c *Conn) error {
 			for _, table := range tables {
 				_, rows, err := c.QueryAll(ctx,
-					fmt.Sprintf("SELECT COUNT(*) FROM (SELECT 1 FROM %s LIMIT %d) sample LIMIT 1", rowsOf(table), limit))
+					fmt.Sprintf("SELECT COUNT(*) FROM (SELECT 1 FROM %s LIMIT %d) sample LIMIT 1", rowsOf(table),
+						limit))
 				if errno.IsMissingTable(err) { // the copy of an unsharded table can be missing
 					continue
 				}

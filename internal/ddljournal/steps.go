@@ -62,8 +62,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		CancelHint: "let it finish, and then run the opposite statement",
 		Close:      j.close,
 		Steps: []run.Step{{
-			Step: workflow.Step{Name: "check", Changes: "waits for the tables, and tries the statement where it can fail"},
-			Do:   j.attempt(j.check), Undo: j.attempt(j.undo),
+			Step: workflow.Step{Name: "check",
+				Changes: "waits for the tables, and tries the statement where it can fail"},
+			Do: j.attempt(j.check), Undo: j.attempt(j.undo),
 		}, {
 			Step: workflow.Step{
 				Name: "decide", Changes: "runs the statement on one shard, and then on the others",
@@ -71,8 +72,9 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			},
 			Do: j.attempt(j.decide), Done: j.isDecided,
 		}, {
-			Step: workflow.Step{Name: "finish", Changes: "completes all shards, stores the vschemas and tells the gateways"},
-			Do:   j.attempt(j.finish),
+			Step: workflow.Step{Name: "finish",
+				Changes: "completes all shards, stores the vschemas and tells the gateways"},
+			Do: j.attempt(j.finish),
 		}},
 	}, nil
 }

@@ -123,7 +123,7 @@ func (x *execution) await(
 	for time.Now().Before(deadline) {
 		waiting, cancel := context.WithTimeout(x.Interrupt, min(orphanTimeout, time.Until(deadline)))
 		last, err := journal.Follow(waiting, w.GetId(), func(w *workflowv1.Workflow) bool {
-			return !isInTheWay(w) || isSettled(w)
+			return !isInTheWay(w) || IsSettled(w)
 		})
 		timedOut := waiting.Err() != nil
 		cancel()

@@ -355,9 +355,10 @@ func (g *gateway) initShared(ctx context.Context) error {
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
-		Fence:          gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
-		Sealer:         g.creds.Sealer(),
-		DDL:            &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(), Log: g.log},
+		Fence:  gatewayfence.Fence{Topo: g.topo, Dial: g.dialPrimary},
+		Sealer: g.creds.Sealer(),
+		DDL: &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(),
+			Log: g.log},
 		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
 	return nil

@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
-		"databases", "indexbuild", "indexddl", "gatewayfence",
+		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence",
 	},
 	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},

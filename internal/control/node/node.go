@@ -182,7 +182,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
 		Sealer:  creds.Sealer(),
-		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
+		Streams: creds.Stream, DBA: creds.DBA, App: creds.App, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 		Suggestions: &o.suggestions,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions

@@ -42,6 +42,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
+// ddlStartTimeout is how long a process may take to start a DDL statement that it has recorded.
+const ddlStartTimeout = 3 * time.Second
+
 // orchestrator groups the background components of a control node. They monitor all tablets, divide
 // shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
@@ -127,7 +130,9 @@ func workflowKinds(
 	n identity, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet, log *slog.Logger,
 ) []run.Kind {
 	compiled := tp.CompileVSchemas
-	schemas := schema.Client{Topo: tp, Agents: dialer, Streams: n.accounts.Stream, DBA: n.accounts.DBA, Log: log}
+	schemas := schema.Client{
+		Topo: tp, Agents: dialer, Streams: n.accounts.Stream, DBA: n.accounts.DBA, App: n.accounts.App, Log: log,
+	}
 	// A cutover must not block or kill the connections that carry it out.
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
@@ -155,6 +160,7 @@ func workflowKinds(
 			EditVSchemas: schemas.MigrationVSchemas, ResetCounters: schemas.ResetCounters,
 			DropIndexes: schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
+		[]run.Kind{schemas.DDLKind(log)},
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{
@@ -191,6 +197,11 @@ func (n identity) admin() fence.Account {
 // shouldTakeOver reports whether this node should take over a workflow that no node is running. It
 // takes over workflows on its own shards and those that the shard's owner leaves unattended.
 func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration) bool {
+	// The process that has received the statement is about to start it, and only that can plan it.
+	isUnstartedDDL := w.GetKind() == topo.DDLKind && w.GetState() == workflowv1.State_STATE_PENDING
+	if isUnstartedDDL && idle < ddlStartTimeout {
+		return false
+	}
 	ownershipKey := w.GetId()
 	for _, claim := range w.GetClaims() {
 		if shard, ok := policy.ParseShardClaim(claim); ok {

@@ -16,9 +16,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// beginDDL refuses DDL that would break a constraint, hide rows or make replicas diverge. It returns
-// the result if the journal has run q. Otherwise the caller must run q, which may have a new text
-// and plan, and then call publishDDL. It does nothing for other statements.
+// beginDDL refuses DDL that would break a constraint, hide rows or make replicas diverge. It
+// returns the result if the journal has run q. Otherwise the caller must run q, which may have a
+// new text and plan, and then call publishDDL. It does nothing for other statements.
 func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	// An event runs without a gateway, and can call any procedure, so this cannot wait for a CALL.
 	if ddl.Of(q.tree) != nil && props.UsesXA(q.sql, s.back.Mode) {

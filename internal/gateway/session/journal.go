@@ -61,8 +61,8 @@ func (s *Session) usesJournal(q *query) bool {
 	return !staysOnShard && upgrade.Placement.Require(q.snap.ClusterVersion) == nil && ddljournal.Applies(q.tree)
 }
 
-// runJournaled has the journal plan q. It returns nil if the caller must run q, which may have a new
-// text and plan. It fails with errRestart if q must be planned again.
+// runJournaled has the journal plan q. It returns nil if the caller must run q, which may have a
+// new text and plan. It fails with errRestart if q must be planned again.
 func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	x := ddl.Of(q.tree)
 	if err := s.checkNoTemporary(q, x); err != nil {
@@ -297,7 +297,8 @@ func (c journalClient) Query(_ context.Context, database, sql string) (map[strin
 	if err != nil {
 		err = c.s.back.HandleError(err)
 	}
-	// With autocommit off, the query has begun a transaction, whose locks would block the statement.
+	// With autocommit off, the query has begun a transaction, whose locks would block the
+	// statement.
 	return answers, cmp.Or(err, c.s.back.Commit())
 }
 
@@ -311,7 +312,8 @@ func (c journalClient) Translate(_ context.Context, sql []byte) (list []ddljourn
 	switch op, isBroadcast := q.plan.Root.(*plan.Broadcast); {
 	case isBroadcast:
 		for _, next := range append([]*plan.Broadcast{op}, op.Then...) {
-			list = append(list, ddljournal.ShardSQL{Database: next.Database, SQL: next.Text.Append(nil, q.sql, q.slots)})
+			list = append(list, ddljournal.ShardSQL{Database: next.Database,
+				SQL: next.Text.Append(nil, q.sql, q.slots)})
 		}
 	case q.plan.Fast == nil: // the database has just been spread
 		return nil, ddljournal.ErrRestart

@@ -18,23 +18,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
 // maxStatements limits the number of statements in a schema change.
 const maxStatements = 1000
 
-// Apply runs DDL directly on the primaries of a keyspace, after it has checked what it can. Shards
-// succeed or fail independently; the response has the outcome on each. An error means that this
-// attempt has run no statement. If a call with a request ID is repeated, each agent skips the
-// statements that it has run, and waits for the one that it is running.
+// Apply runs statements on the primaries of a database, after it has checked what it can. The
+// response has the outcome on each shard. An error means that this attempt has run no statement. If
+// a call with a request ID is repeated, it skips the statements that have run, and waits for the
+// one that is running.
+//
+// A DDL statement changes all shards or none. Shards succeed or fail independently if the request
+// is direct or names shards, and until upgrade.Placement is active.
 func (c Client) Apply(
-	ctx context.Context, keyspace *topov1.Keyspace, m *controlv1.ApplySchemaRequest,
+	ctx context.Context, d *topo.Database, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
 	name := m.GetKeyspace()
 	statements, err := splitStatements(m.GetSql())
@@ -55,13 +58,18 @@ func (c Client) Apply(
 	if err != nil {
 		return nil, err
 	}
+	db := vschemas.Database(name)
 	// An operator names shards to repair a schema that differs between them. The checks assume one
 	// schema for the whole keyspace.
+	isRepair := len(m.GetShards()) > 0
+	needsJournal := !isRepair && db != nil && !db.RequireEntries
+	hasAccounts := c.DBA.User != "" && c.App.User != ""
+	usesJournal := needsJournal && hasAccounts
 	var current *catalog.Database
-	if len(m.GetShards()) == 0 {
-		current, err = c.checkDDL(ctx, vschemas, name, statements)
+	if isRepair || usesJournal {
+		err = c.checkIndexSyntax(ctx, db, statements)
 	} else {
-		err = c.checkIndexSyntax(ctx, vschemas.Database(name), statements)
+		current, err = c.checkDDL(ctx, vschemas, name, statements)
 	}
 	if err != nil {
 		return nil, err
@@ -73,28 +81,36 @@ func (c Client) Apply(
 			return nil, err
 		}
 	}
-	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
-	if m.GetDryRun() {
-		return resp, nil
-	}
 
 	call := request.From(ctx)
 	// Even a call that cannot be repeated gets an ID, for which the agents let a statement finish
 	// after the caller has left.
 	call.ID = cmp.Or(call.ID, request.NewID())
-	database := cmp.Or(keyspace.GetDbName(), name)
-	b := &batch{Client: c, call: call, database: database, primaries: primaries, statements: statements}
+	b := &batch{Client: c, call: call, database: d.DBName, primaries: primaries, statements: slices.Clone(statements)}
 	for _, p := range primaries {
 		b.results = append(b.results, &controlv1.ShardSchemaResult{
 			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
 		})
 	}
-	if len(m.GetShards()) == 0 {
-		if err := b.placeEvents(ctx, vschemas, vschemas.Database(name)); err != nil {
+	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
+	if usesJournal {
+		if err := newScript(b, d, vschemas, m.GetDirect()).apply(ctx, m.GetDryRun(), resp); err != nil {
+			return nil, err
+		}
+		return resp, nil
+	}
+	if needsJournal && db.Sharded {
+		resp.Warnings = []string{"this control node has no --credentials, so each shard runs the statements by itself"}
+	}
+	if m.GetDryRun() {
+		return resp, nil
+	}
+	if !isRepair {
+		if err := b.placeEvents(ctx, vschemas, db); err != nil {
 			return nil, err
 		}
 	}
-	indexes, err := c.newIndexedBatch(ctx, b, vschemas, name, current, len(m.GetShards()) > 0)
+	indexes, err := c.newIndexedBatch(ctx, b, vschemas, name, current, isRepair)
 	switch {
 	case err != nil:
 		return nil, err
@@ -110,17 +126,17 @@ func (c Client) Apply(
 	for _, r := range resp.Results {
 		ran = max(ran, int(r.GetStatementsDone()))
 	}
-	c.resetCounters(ctx, vschemas.Database(name), database, statements[:ran])
+	c.resetCounters(ctx, db, d.DBName, statements[:ran])
 	// Gateways must also learn of a change that reached only some shards.
 	change := changeOf(name, statements)
-	change.Succeeded = !b.hasFailed() && len(m.GetShards()) == 0
+	change.Succeeded = !b.hasFailed() && !isRepair
 	if indexes != nil {
 		change.Names = append(change.Names, indexes.changed...)
 	}
 	c.announce(ctx, change)
 	resp.Complete = new(!b.hasFailed())
 	if indexes != nil && resp.GetComplete() {
-		resp.Warnings = indexes.await(ctx)
+		resp.Warnings = append(resp.Warnings, indexes.await(ctx)...)
 	}
 	return resp, nil
 }
@@ -200,11 +216,23 @@ func (b *batch) runOn(ctx context.Context, p Primary, out *controlv1.ShardSchema
 	out.Duration = durationpb.New(out.GetDuration().AsDuration() + time.Since(began))
 }
 
+// skipTo records that all primaries have run the first n statements.
+func (b *batch) skipTo(n int) {
+	for _, r := range b.results {
+		r.StatementsDone = new(uint32(n))
+	}
+}
+
 // stop makes err the outcome of the primaries that have not failed yet.
 func (b *batch) stop(err error) {
 	for _, r := range b.results {
-		if r.Error == nil {
-			setError(r, err)
+		if r.Error != nil {
+			continue
+		}
+		setError(r, err)
+		// An agent seals the row values of its errors, and this one is from a server itself.
+		if b.DDL != nil {
+			r.Error = new(b.DDL.Sealer.Seal(err))
 		}
 	}
 }

@@ -37,6 +37,11 @@ func (c Client) resetCounters(ctx context.Context, db *vschema.Database, dbName 
 		stmt, _ := parse.Parse([]byte(sql), parse.Mode{})
 		tables = append(tables, ddl.ResetTables(stmt)...)
 	}
+	c.resetCountersOf(ctx, db, dbName, tables)
+}
+
+// resetCountersOf sorts tables, and resets their counters. db may be nil.
+func (c Client) resetCountersOf(ctx context.Context, db *vschema.Database, dbName string, tables []string) {
 	if !constraint.HasCounters(db) || len(tables) == 0 {
 		return
 	}

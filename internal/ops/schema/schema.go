@@ -10,8 +10,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -39,6 +41,12 @@ type Client struct {
 	Streams credentials.Login
 	// DBA is the account with which a fence lists and ends connections.
 	DBA credentials.Login
+	// App is the gateways' account. Journaled DDL needs it, and derives those of users from it.
+	App credentials.Login
+	// Only Apply needs these two. CreateMigration returns the ID of the workflow.
+	DDL             *ddljournal.Runner
+	CreateMigration func(context.Context, *controlv1.CreateMigrationRequest) (string, error)
+
 	Log *slog.Logger
 }
 

@@ -1,0 +1,563 @@
+package schema
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/api/request"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// scriptAuthor is the author of the workflows of Apply.
+const scriptAuthor = "schema apply"
+
+// script runs the statements of one call of Apply through the journal, one after the other. Those
+// that the journal leaves to its caller go to the batch. It implements ddljournal.Client.
+type script struct {
+	cluster
+	batch    *batch
+	db       *topo.Database
+	isDirect bool
+	mode     parse.Mode
+
+	// vschemas is nil if they must be read.
+	vschemas *vschema.Cluster
+	catalogs catalogs
+	// next is the index of the running statement.
+	next int
+
+	// first is the schema before the first statement that has needed the database's catalog.
+	first *constraint.Schema
+	// indexed names the tables that may have come to lack global indexes.
+	indexed []string
+	// unannounced has the statements that the batch has run, and indexTables what they changed.
+	unannounced, indexTables []string
+	warnings                 []string
+}
+
+func newScript(b *batch, d *topo.Database, vschemas *vschema.Cluster, isDirect bool) *script {
+	return &script{
+		cluster: cluster{b.Client}, batch: b, db: d, isDirect: isDirect, vschemas: vschemas,
+		catalogs: catalogs{Client: b.Client},
+	}
+}
+
+// apply is the rest of Client.Apply.
+func (s *script) apply(ctx context.Context, dryRun bool, resp *controlv1.ApplySchemaResponse) (err error) {
+	b := s.batch
+	if s.mode, err = s.c.modeOf(ctx, b.primaries[0], s.db.DBName); err != nil {
+		return err
+	}
+	if s.next, err = s.resumeAt(ctx); err != nil {
+		return err
+	}
+	// The statements that an earlier attempt has run would be predicted wrongly.
+	if s.next == 0 && !b.call.Retry {
+		if err := s.preview(ctx); err != nil {
+			return err
+		}
+	}
+	if dryRun {
+		return nil
+	}
+
+	began := time.Now()
+	b.onlyOn = map[int]string{}
+	b.skipTo(s.next)
+	for ; s.next < len(b.statements) && !b.hasFailed(); s.next++ {
+		if err := s.runStatement(ctx); err != nil {
+			b.stop(err)
+		}
+	}
+	for _, r := range b.results {
+		r.Duration = durationpb.New(time.Since(began))
+	}
+	resp.Results = b.results
+	resp.Complete = new(!b.hasFailed())
+	s.finish(ctx)
+	resp.Warnings = s.warnings
+	return nil
+}
+
+// finish does for the statements of the batch what the journal does for its own, and waits for the
+// global indexes of all.
+func (s *script) finish(ctx context.Context) {
+	succeeded := !s.batch.hasFailed()
+	schema, err := s.Schema(ctx, nil, nil)
+	if len(s.unannounced) > 0 {
+		if err == nil {
+			s.c.resetCounters(ctx, schema.VSchema.Database(s.db.Name), s.db.DBName, s.unannounced)
+		}
+		change := changeOf(s.db.Name, s.unannounced)
+		change.Succeeded = succeeded
+		change.Names = append(change.Names, s.indexTables...)
+		s.c.announce(ctx, change)
+	}
+	if err != nil || !succeeded || s.first == nil {
+		return
+	}
+	if may, _ := s.c.mayHaveIndexes(ctx, schema.VSchema.Database(s.db.Name)); may && len(s.indexed) > 0 {
+		slices.Sort(s.indexed)
+		s.warnings = append(s.warnings,
+			s.c.awaitIndexes(ctx, *s.first, schema.VSchema, s.db.Name, slices.Compact(s.indexed)...)...)
+	}
+}
+
+// parse returns a statement as the servers get it, and its tree or nil.
+func (s *script) parse(text string) ([]byte, parse.Statement) {
+	sql := []byte(text)
+	// The account of schema apply can name no other definer.
+	if d, ok := privilege.FindDefiner(sql, s.mode); ok {
+		sql = d.Replace(sql, "CURRENT_USER")
+	}
+	tree, err := parse.Parse(sql, s.mode)
+	if err != nil { // the servers report it
+		return sql, nil
+	}
+	return sql, tree
+}
+
+// preview refuses a script with a statement that Pelorus would refuse, as far as that can be known
+// before the earlier ones have run. Each is checked again in its turn.
+func (s *script) preview(ctx context.Context) error {
+	schema, err := s.previewSchema(ctx)
+	if err != nil {
+		return err
+	}
+	if schema.Catalog.Database(s.db.Name) != nil {
+		if err := globalindex.CheckDeclarations(schema, s.db.Name, s.batch.statements); err != nil {
+			return err
+		}
+	}
+	schema.NumbersRows = !s.isDirect // an online schema change does that
+	changed := map[string]bool{}
+	anyRowsChanged := false
+	for _, text := range s.batch.statements {
+		sql, tree := s.parse(text)
+		if !ddljournal.Applies(tree) {
+			_, isSet := tree.(*parse.SetStmt)
+			anyRowsChanged = anyRowsChanged || !isSet
+			continue
+		}
+		x := ddl.Of(tree)
+		if err := s.checkDatabase(x); err != nil {
+			return err
+		}
+		hasOwnRows := !anyRowsChanged
+		for _, o := range ddl.Objects(x, s.db.Name) {
+			hasOwnRows = hasOwnRows && !changed[o.Name]
+			changed[o.Name] = changed[o.Name] || o.IsTarget
+		}
+		statement := placement.Statement{
+			SQL: sql, Tree: x, Database: s.db.Name,
+			ShowCreate: func(string, string) (string, error) { return "", errors.ErrUnsupported },
+		}
+		change, err := placement.Plan(schema, statement)
+		// A server's error is reported in its turn. What follows a workflow cannot be predicted.
+		if _, isOwn := errcode.Of(err); err != nil && !isOwn {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if change.Move != nil || len(change.Spread) > 0 {
+			return nil
+		}
+		err = change.Check(func(database, sql string) (map[string][]string, error) {
+			if !hasOwnRows {
+				return nil, nil
+			}
+			return s.Query(ctx, database, sql)
+		})
+		if errno.IsMissingTable(err) || errno.Is(err, errno.BadField) { // an earlier statement adds it
+			err = nil
+		}
+		if err != nil {
+			return err
+		}
+		schema = s.predict(schema, statement, change)
+	}
+	return nil
+}
+
+// predict returns the schema after a statement.
+func (s *script) predict(schema constraint.Schema, st placement.Statement, change *placement.Change) constraint.Schema {
+	current := schema.Catalog.Database(s.db.Name)
+	if len(placement.Databases(schema.VSchema, st)) > 0 || current == nil {
+		schema.VSchema = change.After.VSchema
+		schema.Catalog = change.After.Catalog
+		return schema
+	}
+	// Plan leaves out what cannot affect a vschema, such as views and DROP TRIGGER.
+	draft := ddl.NewDraft(current, s.mode)
+	draft.Apply(st.SQL, st.Tree)
+	schema.Catalog = catalog.New(0, append(schema.Catalog.Databases(), catalog.Merge(s.db.Name, &draft.Shard))...)
+	return schema
+}
+
+// previewSchema returns the schema with all catalogs that the statements may need.
+func (s *script) previewSchema(ctx context.Context) (constraint.Schema, error) {
+	var databases []string
+	db := s.vschemas.Database(s.db.Name)
+	if constraint.Applies(db) || db.ForeignKeyMode == "disallow" {
+		databases = []string{db.Name}
+	}
+	for _, text := range s.batch.statements {
+		if sql, tree := s.parse(text); ddljournal.Applies(tree) {
+			statement := placement.Statement{SQL: sql, Tree: ddl.Of(tree), Database: db.Name}
+			databases = append(databases, placement.Databases(s.vschemas, statement)...)
+		}
+	}
+	slices.Sort(databases)
+	return s.Schema(ctx, slices.Compact(databases), nil)
+}
+
+// checkDatabase refuses a statement that changes another database than that of the call.
+func (s *script) checkDatabase(x *parse.DDLStmt) error {
+	var names []string
+	for _, o := range ddl.Objects(x, s.db.Name) {
+		if o.IsTarget {
+			names = append(names, o.Database)
+		}
+	}
+	if x.Object == "DATABASE" && len(x.Tables) > 0 {
+		names = append(names, x.Tables[0].Name.Name)
+	}
+	for _, name := range names {
+		if name != s.db.Name {
+			return errcode.Refused("a statement for database %s changes %s; leave the name of the database out, "+
+				"or send the statement to a gateway", s.db.Name, name)
+		}
+	}
+	if x.Sharding != "" {
+		return errcode.Refused("send ALTER DATABASE ... SHARDING to a gateway")
+	}
+	return nil
+}
+
+// runStatement returns an error if the statement has changed no shard, or if that is unknown.
+func (s *script) runStatement(ctx context.Context) error {
+	b := s.batch
+	sql, tree := s.parse(b.statements[s.next])
+	if !ddljournal.Applies(tree) {
+		return s.runInBatch(ctx, tree)
+	}
+	x := ddl.Of(tree)
+	if err := s.checkDatabase(x); err != nil {
+		return err
+	}
+	if isDone, err := s.awaitEarlierMigration(ctx, x); isDone || err != nil {
+		return err
+	}
+	if err := s.placeEvent(ctx); err != nil {
+		return err
+	}
+	fillsEachShard, err := s.checkCreateSelect(ctx, sql, x)
+	if err != nil {
+		return err
+	}
+	statement := &ddljournal.Statement{
+		SQL: sql, Tree: tree, Mode: s.mode, Database: s.db.Name, By: scriptAuthor,
+		Direct: s.isDirect || fillsEachShard || b.onlyOn[s.next] != "",
+		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
+		Interrupt: ctx, Progress: new(ddljournal.Progress),
+	}
+	result, err := s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
+	for errors.Is(err, ddljournal.ErrRestart) {
+		s.vschemas = nil
+		s.catalogs.suspect(shardschema.Changes{All: true})
+		result, err = s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
+	}
+	if err != nil {
+		return err
+	}
+	if result.Remaining != nil {
+		b.statements[s.next] = string(result.Remaining)
+		return s.runInBatch(ctx, tree)
+	}
+
+	s.noteChange(x)
+	s.indexed = append(s.indexed, result.Tables...)
+	for _, notice := range result.Notices {
+		// The next statement may rely on this one.
+		if errcode.Has(notice, errcode.DDLUnfinished) {
+			return notice
+		}
+		s.warnings = append(s.warnings, notice.Error())
+	}
+	b.skipTo(s.next + 1)
+	return nil
+}
+
+// placeEvent is batch.placeEvents for the running statement. The earlier ones may have sharded the
+// tables of an event.
+func (s *script) placeEvent(ctx context.Context) error {
+	schema, err := s.Schema(ctx, nil, nil)
+	if err != nil {
+		return err
+	}
+	one := &batch{Client: s.c, call: s.batch.call, statements: s.batch.statements[s.next : s.next+1]}
+	err = one.placeEvents(ctx, schema.VSchema, schema.VSchema.Database(s.db.Name))
+	s.batch.onlyOn[s.next] = one.onlyOn[0]
+	return err
+}
+
+// checkCreateSelect refuses a CREATE TABLE ... SELECT that could put rows on the wrong shards. Each
+// shard fills its part of the table from its own rows. fillsEachShard is true if it may find some.
+func (s *script) checkCreateSelect(ctx context.Context, sql []byte, x *parse.DDLStmt) (fillsEachShard bool, _ error) {
+	if x.Object != "TABLE" || x.Query == nil {
+		return false, nil
+	}
+	schema, err := s.Schema(ctx, []string{s.db.Name}, nil)
+	if err != nil {
+		return false, err
+	}
+	db := schema.VSchema.Database(s.db.Name)
+	getsPlacement := x.ShardBy != nil || db.AutoShard
+	var source []byte // the keyspace ID of all rows that the query reads
+	if db.Sharded {
+		source = schema.KeyspaceIDOf(db, string(x.Query.Range().Text(sql)), false)
+	}
+	switch {
+	case len(db.Shards) == 1 && (db.Sharded || !getsPlacement):
+		return false, nil
+	case getsPlacement:
+	// The operator has declared the table, and so has chosen where its rows belong.
+	case db.Table(x.Tables[0].Name.Name) != nil:
+		return true, nil
+	case source != nil && bytes.Equal(source, db.Home):
+		return false, nil
+	}
+	return false, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT across shards in schema apply",
+		"send it to a gateway")
+}
+
+// runInBatch has the agents run the statement. tree may be nil.
+func (s *script) runInBatch(ctx context.Context, tree parse.Statement) error {
+	b := s.batch
+	schema, err := s.Schema(ctx, nil, nil)
+	if err != nil {
+		return err
+	}
+	var indexes *indexedBatch
+	if db := schema.VSchema.Database(s.db.Name); db != nil && db.Sharded {
+		if schema, err = s.Schema(ctx, []string{db.Name}, nil); err != nil {
+			return err
+		}
+		s.placeWrite(schema, db, tree)
+		indexes, err = s.c.newIndexedBatch(ctx, b, schema.VSchema, db.Name, schema.Catalog.Database(db.Name), false)
+		if err != nil {
+			return err
+		}
+	}
+
+	if indexes == nil {
+		b.runUntil(ctx, s.next+1)
+	} else {
+		if err := indexes.runStatement(ctx, s.next); err != nil {
+			return err
+		}
+		s.indexed = append(s.indexed, indexes.tables...)
+		s.indexTables = append(s.indexTables, indexes.changed...)
+	}
+	s.unannounced = append(s.unannounced, b.statements[s.next])
+	if x := ddl.Of(tree); x != nil {
+		s.noteChange(x)
+	}
+	return nil
+}
+
+// placeWrite keeps a write to unsharded tables away from their empty copies.
+func (s *script) placeWrite(schema constraint.Schema, db *vschema.Database, tree parse.Statement) {
+	switch tree.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+	default:
+		return
+	}
+	b := s.batch
+	id := schema.KeyspaceIDOf(db, b.statements[s.next], false)
+	if at := vschema.Locate(db.Shards, id); id != nil && at >= 0 {
+		b.onlyOn[s.next] = db.Shards[at].Name
+	}
+}
+
+// noteChange has the objects of a statement read again before the next one.
+func (s *script) noteChange(x *parse.DDLStmt) {
+	var names []string
+	for _, o := range ddl.Objects(x, s.db.Name) {
+		names = append(names, o.Name)
+	}
+	s.catalogs.suspect(shardschema.ChangesOf(x.Object, names))
+}
+
+// namePrefix returns how the names of the call's workflows start. The index of the statement
+// follows.
+func (s *script) namePrefix() string {
+	sum := sha256.Sum256([]byte(s.batch.call.ID))
+	return fmt.Sprintf("%x-", sum[:8])
+}
+
+// resumeAt returns the index of the statement after the last that an earlier attempt of the call
+// has run through the journal. It waits for one that is still running.
+func (s *script) resumeAt(ctx context.Context) (next int, _ error) {
+	// In this order, a workflow that finishes in between is found twice and not missed.
+	open, err := s.c.Topo.OpenDDL(ctx, s.db.Keyspace, s.namePrefix())
+	finished, finishedErr := s.c.Topo.FinishedDDL(ctx, s.db.Keyspace, s.namePrefix())
+	if err := cmp.Or(err, finishedErr); err != nil {
+		return 0, err
+	}
+	for _, entry := range append(open, finished...) {
+		w, spec := entry.Record, new(ddlv1.Spec)
+		if w.GetSpec().UnmarshalTo(spec) != nil || !bytes.Equal(spec.GetRequestDigest(), s.batch.call.Digest) {
+			return 0, fmt.Errorf("%w, on workflow %s: %w", request.ErrReused, w.GetId(), topo.ErrInvalid)
+		}
+		if !workflow.Final(w.GetState()) {
+			if w, err = s.journal().Follow(ctx, w.GetId(), ddljournal.IsSettled); err != nil {
+				return 0, err
+			}
+			s.vschemas = nil
+		}
+		if !workflow.Final(w.GetState()) {
+			return 0, errcode.New(errcode.WorkflowConflict, "database "+s.db.Name, w.GetId())
+		}
+		rest := strings.TrimPrefix(w.GetId(), topo.DDLWorkflowID(s.db.Keyspace, s.namePrefix()))
+		digits, _, _ := strings.Cut(rest, "-")
+		if index, err := strconv.Atoi(digits); err == nil && ddljournal.HasSucceeded(w) {
+			next = max(next, index+1)
+		}
+	}
+	_, err = s.Schema(ctx, nil, nil) // the caller uses s.vschemas
+	return next, err
+}
+
+func (s *script) journal() *run.Journal { return run.NewJournal(s.c.Topo, s.c.Log) }
+
+// awaitEarlierMigration reports whether an earlier attempt of the call has had a migration run the
+// statement. It waits for one that is still running.
+func (s *script) awaitEarlierMigration(ctx context.Context, x *parse.DDLStmt) (isDone bool, _ error) {
+	if !ddl.AltersTable(x) {
+		return false, nil
+	}
+	w, err := s.journal().Requested(request.With(ctx, s.statementCall()), s.db.Keyspace)
+	if err != nil || w == nil {
+		return false, err
+	}
+	if s.awaitMigration(ctx, w.GetId()) != nil { // it has changed nothing, or goes on and has the table's claim
+		return false, ctx.Err()
+	}
+	s.noteChange(x)
+	s.batch.skipTo(s.next + 1)
+	return true, nil
+}
+
+// statementCall returns the identity under which the running statement starts a migration.
+func (s *script) statementCall() request.Call {
+	call := s.batch.call.Part(s.next)
+	call.Digest = s.batch.call.Digest
+	return call
+}
+
+// Migrate implements ddljournal.Client.
+func (s *script) Migrate(ctx context.Context, spec *migrationv1.Spec, table string) error {
+	// Only the migration that runs the statement stands for it in a repeated call.
+	call := request.Call{}
+	if !spec.GetSpread() {
+		call = s.statementCall()
+	}
+	id, err := s.c.CreateMigration(request.With(ctx, call),
+		&controlv1.CreateMigrationRequest{Spec: spec, By: new(scriptAuthor)})
+	if err != nil {
+		return err
+	}
+	if table != "" {
+		s.indexed = append(s.indexed, table)
+	}
+	return s.awaitMigration(ctx, id)
+}
+
+// awaitMigration returns the outcome of a migration's first operation.
+func (s *script) awaitMigration(ctx context.Context, id string) error {
+	w, err := s.journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return len(w.GetHistory()) > 0 })
+	s.vschemas = nil
+	switch history := w.GetHistory(); {
+	case len(history) == 0:
+		return fmt.Errorf("stopped waiting for migration %s, which continues: %w", id, cmp.Or(err, context.Canceled))
+	case history[0].GetEnd() == workflowv1.End_END_DONE:
+		return nil
+	default:
+		return fmt.Errorf("migration %s: %w", id, cmp.Or(apierr.From(history[0]), errors.New("it was canceled")))
+	}
+}
+
+// Schema implements ddljournal.Client.
+func (s *script) Schema(ctx context.Context, databases, suspects []string) (_ constraint.Schema, err error) {
+	if s.vschemas == nil {
+		if s.vschemas, err = s.c.Topo.CompileVSchemas(ctx); err != nil {
+			return constraint.Schema{}, err
+		}
+	}
+	s.catalogs.suspect(shardschema.Changes{Names: suspects})
+	schema := constraint.Schema{VSchema: s.vschemas, Mode: s.mode}
+	if schema.Catalog, err = s.catalogs.read(ctx, s.vschemas, databases); err != nil {
+		return constraint.Schema{}, err
+	}
+	if s.first == nil && slices.Contains(databases, s.db.Name) {
+		s.first = new(schema)
+	}
+	return schema, nil
+}
+
+// Fence implements ddljournal.Cluster.
+func (s *script) Fence(ctx context.Context, changes ...gatewayfence.Change) error {
+	s.vschemas = nil
+	// Keys of other tables may be converted.
+	if len(changes) > 1 || slices.ContainsFunc(changes, func(c gatewayfence.Change) bool { return len(c.Tables) > 1 }) {
+		s.catalogs.suspect(shardschema.Changes{All: true})
+	}
+	return s.cluster.Fence(ctx, changes...)
+}
+
+// Query implements ddljournal.Client.
+func (s *script) Query(ctx context.Context, database, sql string) (map[string][]string, error) {
+	schema, err := s.Schema(ctx, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	return s.c.shardQuery(ctx, schema.VSchema)(database, sql)
+}
+
+// Translate implements ddljournal.Client. The statements of schema apply go to the servers as they
+// are.
+func (s *script) Translate(_ context.Context, sql []byte) ([]ddljournal.ShardSQL, error) {
+	return []ddljournal.ShardSQL{{Database: s.db.Name, SQL: sql}}, nil
+}
