@@ -165,11 +165,17 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	if db == nil {
 		return nil, errcode.New(errcode.NoSuchDatabase, x.database)
 	}
+	// That workflow copies the definitions to other shards. It has marked the vschema before it
+	// looked for open statements.
+	if workflow := db.Document().Spreading; workflow != "" {
+		return nil, fmt.Errorf("%w: workflow %s is spreading the database", errStale, workflow)
+	}
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others.
 	isDirect := x.Direct || x.NotUTF8 && !d.hasASCIINames()
-	d.needsJournal = changesVSchemas || len(db.Shards) > 1 && !isDirect && change.SQL != nil
+	changesShards := len(db.Shards) > 1 && change.SQL != nil
+	d.needsJournal = changesVSchemas || changesShards && !isDirect
 	return d, nil
 }
 
@@ -270,7 +276,8 @@ func (d *decision) isNewKey(key *vschema.ForeignKey) bool {
 func (d *decision) marksTargets() bool {
 	x := d.x.ddl
 	createsTable := x.Verb == "CREATE" && x.Object == "TABLE"
-	return len(d.Documents) > 0 && (createsTable || ddl.Renames(x) || d.Move != nil)
+	placesRows := createsTable || ddl.Renames(x) || d.Move != nil
+	return len(d.Documents) > 0 && placesRows
 }
 
 // marks returns the tables on which gateways may run no statement until the vschemas are stored.

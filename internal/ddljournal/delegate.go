@@ -73,7 +73,9 @@ func (x *execution) spread(ctx context.Context, databases []string) error {
 		if err != nil {
 			return x.withoutEtcd(err)
 		}
-		if stored.Spread { // this process has yet to learn of that
+		// stored.Spread is also true for a first database that merely is on several shards.
+		doc, invalid := vschema.Parse(stored.VSchema)
+		if invalid == nil && doc.Sharded { // this process has yet to learn of that
 			return errStale
 		}
 		if err := x.migrate(ctx, &migrationv1.Spec{Keyspace: &database, Spread: new(true)}, ""); err != nil {

@@ -96,7 +96,9 @@ func (t *target) lacksPrecondition() bool {
 		exists := t.definitions[i].exists()
 		// Stored code can create an unsharded table on its home alone. The copies are made later.
 		isCopy := o.Home != "" && o.Home != t.shard
-		if o.MustExist == fact.False && exists || o.MustExist == fact.True && !exists && !isCopy {
+		isInTheWay := o.MustExist == fact.False && exists
+		isMissing := o.MustExist == fact.True && !exists && !isCopy
+		if isInTheWay || isMissing {
 			return true
 		}
 	}

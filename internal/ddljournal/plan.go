@@ -317,9 +317,11 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	}
 
 	// Statements need not wait while a large table gets an index, which no plan depends on.
-	isHarmless := d.isLarge && !p.ReadsRows && !ddl.RedefinesColumns(x) && !ddl.Renames(x)
+	changesPlans := ddl.RedefinesColumns(x) || ddl.Renames(x)
+	isHarmless := d.isLarge && !p.ReadsRows && !changesPlans
+	isOnOneServer := p.isUnsharded() || len(main.Shards) == 1
 	// The client's own locks keep other sessions away, and one server changes its tables at once.
-	isAtomic := d.x.HoldsLocks || len(p.Marked) == 0 && (p.isUnsharded() || len(main.Shards) == 1)
+	isAtomic := d.x.HoldsLocks || len(p.Marked) == 0 && isOnOneServer
 	if isHarmless || isAtomic {
 		return
 	}

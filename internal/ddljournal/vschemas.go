@@ -141,7 +141,9 @@ func (j *job) editVSchemas(
 			if err != nil {
 				return errcode.Wrap(errcode.InvalidVSchema, err, database)
 			}
-			doc.Sharded = d.Spread // a keyspace can have several shards and no document
+			if d.VSchema == "" { // a keyspace can have several shards and no document
+				doc.Sharded = d.Spread
+			}
 			doc.Tables = orEmpty(doc.Tables)
 			doc.Vindexes = orEmpty(doc.Vindexes)
 			doc.Changing = orEmpty(doc.Changing)

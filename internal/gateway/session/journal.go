@@ -337,6 +337,9 @@ func (c journalClient) Translate(_ context.Context, sql []byte) (list []ddljourn
 
 func (c journalClient) Migrate(_ context.Context, spec *migrationv1.Spec, table string) error {
 	s := c.s
+	if spec.GetSpread() {
+		return s.spreadDatabase(spec.GetKeyspace())
+	}
 	x := &ddl.Alter{Table: table}
 	if spec.GetPlain() {
 		var err error

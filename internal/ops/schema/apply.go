@@ -86,12 +86,8 @@ func (c Client) Apply(
 	// Even a call that cannot be repeated gets an ID, for which the agents let a statement finish
 	// after the caller has left.
 	call.ID = cmp.Or(call.ID, request.NewID())
-	b := &batch{Client: c, call: call, database: d.DBName, primaries: primaries, statements: slices.Clone(statements)}
-	for _, p := range primaries {
-		b.results = append(b.results, &controlv1.ShardSchemaResult{
-			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
-		})
-	}
+	b := &batch{Client: c, call: call, database: d.DBName, statements: slices.Clone(statements)}
+	b.setPrimaries(primaries)
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
 	if usesJournal {
 		if err := newScript(b, d, vschemas, m.GetDirect()).apply(ctx, m.GetDryRun(), resp); err != nil {
@@ -180,6 +176,17 @@ type batch struct {
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
 	// onlyOn has the shard of each statement that the other shards skip, by the statement's index.
 	onlyOn map[int]string
+}
+
+// setPrimaries starts new results.
+func (b *batch) setPrimaries(primaries []Primary) {
+	b.primaries = primaries
+	b.results = nil
+	for _, p := range primaries {
+		b.results = append(b.results, &controlv1.ShardSchemaResult{
+			Shard: &p.Shard, Tablet: p.Tablet.Alias, StatementsDone: proto.Uint32(0), Duration: durationpb.New(0),
+		})
+	}
 }
 
 // runUntil has each primary go on until it has run the first end statements, or one has failed.

@@ -268,6 +268,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if err := s.followTopology(ctx); err != nil {
+		return err
+	}
 	sql, tree := s.parse(b.statements[s.next])
 	if !ddljournal.Applies(tree) {
 		return s.runInBatch(ctx, tree)
@@ -296,6 +299,9 @@ func (s *script) runStatement(ctx context.Context) error {
 	for errors.Is(err, ddljournal.ErrRestart) {
 		s.vschemas = nil
 		s.catalogs.suspect(shardschema.Changes{All: true})
+		if err := s.followTopology(ctx); err != nil {
+			return err
+		}
 		result, err = s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
 	}
 	if err != nil {
@@ -316,6 +322,30 @@ func (s *script) runStatement(ctx context.Context) error {
 		s.warnings = append(s.warnings, notice.Error())
 	}
 	b.skipTo(s.next + 1)
+	return nil
+}
+
+// followTopology adapts the script to a new vschema, new shards or new primaries. Its own
+// statements can spread the database.
+func (s *script) followTopology(ctx context.Context) error {
+	d, err := s.c.Topo.Database(ctx, s.db.Name)
+	if err != nil {
+		return err
+	}
+	primaries, err := s.c.Primaries(ctx, d.Name, nil)
+	if err != nil {
+		return err
+	}
+	sameShards := slices.Equal(shardsOf(primaries), shardsOf(s.batch.primaries))
+	if !sameShards {
+		s.catalogs.suspect(shardschema.Changes{All: true})
+	}
+	if !sameShards || d.VSchema != s.db.VSchema {
+		s.vschemas = nil
+	}
+	s.db = d
+	s.batch.setPrimaries(primaries)
+	s.batch.skipTo(s.next)
 	return nil
 }
 

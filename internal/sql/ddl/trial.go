@@ -186,7 +186,8 @@ func (t *Trial) AltersCopy() bool { return len(t.clauses) > 0 }
 // ReadsRows reports whether the trial, or its Obstacle, is about rows at all.
 func (t *Trial) ReadsRows() bool {
 	// ALTER IGNORE discards or adjusts what does not fit.
-	return t.Obstacle != "" || !t.x.Ignore && (t.AltersCopy() || len(t.keys) > 0)
+	hasChecks := t.AltersCopy() || len(t.keys) > 0
+	return t.Obstacle != "" || hasChecks && !t.x.Ignore
 }
 
 // CreateSQL returns the statement that creates the empty copy of a table. Like the definition, it
