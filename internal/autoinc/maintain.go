@@ -123,6 +123,17 @@ func (t *Table) raise(ctx context.Context, n uint64) error {
 	return errContended
 }
 
+// Last returns the highest value that may have been used, without changing the counter. If that has
+// yet to be created, or is a legacy counter, it reads the given shards instead.
+func (t *Table) Last(ctx context.Context, shards []string) (uint64, error) {
+	if !t.Legacy {
+		if s, err := t.read(ctx); err != nil || s.exists {
+			return s.last(), err
+		}
+	}
+	return t.highest(ctx, shards)
+}
+
 // Follow makes the counter continue above the values on one shard. It returns ErrNoCounter if there
 // is none.
 func (t *Table) Follow(ctx context.Context, shard string) error {

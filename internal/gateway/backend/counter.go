@@ -11,13 +11,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
-// resetTimeout limits how long DDL waits for the reset of one counter.
-const resetTimeout = 10 * time.Second
+const (
+	// resetTimeout limits how long DDL waits for the reset of one counter.
+	resetTimeout = 10 * time.Second
+	// readTimeout limits how long SHOW CREATE TABLE waits for the value of a counter.
+	readTimeout = 5 * time.Second
+)
 
 var counterSettings = &pool.Settings{SQL: autoinc.SessionSQL, Key: "counter"}
 
@@ -62,6 +68,35 @@ func (b *Backend) ResetCounter(database, table string) {
 	if err != nil || t.Legacy {
 		b.cfg.counters.Suspect(database, table, t.Servers.Shards())
 	}
+}
+
+// ReadCounter returns the highest value that a table's AUTO_INCREMENT column may have been given.
+// It does not wait for a shard that is known to be down.
+func (b *Backend) ReadCounter(table *vschema.Table, column *catalog.Column) (uint64, error) {
+	snap := b.cfg.Targets.Current()
+	t := autoinc.Table{
+		Database: table.Database.Name, Name: table.Name, Column: column.Name, Max: autoinc.Largest(&column.Type),
+	}
+	if err := b.locateCounter(snap, &t); err != nil {
+		return 0, err
+	}
+	db := snap.Databases[t.Database]
+	var reachable []string
+	for _, sh := range db.Shards {
+		if sh.Primary != nil && sh.Primary.Healthy() {
+			reachable = append(reachable, sh.Name)
+		} else if !t.Legacy && sh == db.Find(t.Location()) {
+			cause := errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
+			return 0, errcode.Wrap(errcode.CounterUnavailable, cause, t.Name)
+		}
+	}
+	ctx, cancel := context.WithTimeout(b.WaitContext(), readTimeout)
+	defer cancel()
+	last, err := t.Last(ctx, reachable)
+	if err != nil {
+		return 0, errcode.Wrap(errcode.CounterUnavailable, err, t.Name)
+	}
+	return last, nil
 }
 
 // NoteShardWrite must precede each plan. A write to a shard that the session has selected is not

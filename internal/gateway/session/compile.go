@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -227,7 +228,12 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		Conversion:  s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
 		Visible:     s.visibleIn(snap),
+		Privileges:  s.privilegesOn,
 
 		ClusterVersion: snap.ClusterVersion,
 	}
+}
+
+func (s *Session) privilegesOn(database, table string) grant.Privilege {
+	return s.user.account.Grants.On(database, table)
 }

@@ -104,8 +104,13 @@ func (s *Session) execute(st *statement) (result, error) {
 		return res, err
 	}
 	res.rows.names = resultNamesOf(st.snap, p)
+	var omissions []backend.Warning
 	if p.Class == plan.Show && s.parse(st.text) == nil {
 		res.rows.tableColumn, res.rows.listsTables = tableNameColumn(st.tree)
+		var err error
+		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {
+			return res, err
+		}
 	}
 	// A transaction loses its earlier statements with its primary, and a procedure may have
 	// committed part of its work. Both are known now, and not after the rollback.
@@ -149,6 +154,7 @@ func (s *Session) execute(st *statement) (result, error) {
 		return res, s.back.HandleError(err)
 	}
 	s.back.AfterPlan(p)
+	res.warn(omissions...)
 	return res, nil
 }
 

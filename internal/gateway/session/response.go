@@ -121,6 +121,8 @@ type rowWriter struct {
 	// listsTables omits the rows whose value at tableColumn names an internal table.
 	listsTables bool
 	tableColumn int
+	// definition is nil except for SHOW CREATE.
+	definition definitionEdit
 }
 
 // Started reports whether any part of the result has been written.
@@ -160,6 +162,9 @@ func (r *rowWriter) Row(values [][]byte) error {
 	if r.names.report {
 		values = r.names.row(r.cols, values)
 	}
+	if r.definition != nil {
+		values = r.definition.row(r.cols, values)
+	}
 	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {
 		var err error
@@ -175,7 +180,8 @@ func (r *rowWriter) Row(values [][]byte) error {
 // RawRow sends one row that is encoded as text already.
 func (r *rowWriter) RawRow(row []byte) error {
 	// Most rows are passed on as they are. These need their values.
-	if r.binary || r.names.report || r.listsTables {
+	isEdited := r.names.report || r.listsTables || r.definition != nil
+	if r.binary || isEdited {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
@@ -120,6 +121,17 @@ func (d *dependencies) addTable(database, table string, withLinked bool, env pla
 	}
 }
 
+// addRemoteKeys adds the databases from which information_schema describes the remote foreign keys
+// of db.
+func (d *dependencies) addRemoteKeys(db *vschema.Database, env plan.Env) {
+	for _, t := range db.Tables() {
+		for _, key := range t.ForeignKeys {
+			d.addDatabase(db.Name, env)
+			d.addDatabase(key.Parent.Database.Name, env)
+		}
+	}
+}
+
 // dependenciesOfFailure returns the parts of the catalog that may have caused a planning error.
 func dependenciesOfFailure(err error, needs []plan.Need, env plan.Env) (d dependencies) {
 	// The statement need not name this table: it can belong to a view or be a reference table's
@@ -148,6 +160,9 @@ func dependenciesOfPlan(p *plan.Plan, needs []plan.Need, env plan.Env) (d depend
 		readsMetadata = readsMetadata || table == "information_schema"
 		// The servers describe a database themselves. "*" stands for one as a whole.
 		onlyDescribes := table == "information_schema" || table == "*" && p.Class == plan.Show
+		if db != nil && db.HasForeignKeys && table == "information_schema" {
+			d.addRemoteKeys(db, env)
+		}
 		if db == nil || onlyDescribes {
 			continue
 		}

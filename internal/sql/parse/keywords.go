@@ -1,6 +1,9 @@
 package parse
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // wordFlags describes where a keyword is reserved.
 type wordFlags uint8
@@ -94,4 +97,21 @@ func lookupKeyword(text []byte) (string, wordFlags) {
 	}
 	e := words[string(upper[:len(text)])]
 	return e.word, e.flags
+}
+
+// otherReserved has the reserved words of either flavor that the parser has no use for.
+const otherReserved = `ACCESSIBLE ASENSITIVE CASCADE CONDITION CONTINUE CURRENT_ROLE CURSOR DELETE_DOMAIN_ID
+DETERMINISTIC DO_DOMAIN_IDS ELSEIF EXIT IGNORE_DOMAIN_IDS INOUT INSENSITIVE IO_AFTER_GTIDS IO_BEFORE_GTIDS MANUAL
+MASTER_BIND MASTER_DEMOTE_TO_REPLICA MASTER_DEMOTE_TO_SLAVE MASTER_SSL_VERIFY_SERVER_CERT MIDDLEINT MODIFIES
+OPTIMIZER_COSTS OUT PAGE_CHECKSUM PARALLEL PARSE_VCOL_EXPR READ_WRITE REF_SYSTEM_ID ROW_NUMBER SENSITIVE SPECIFIC
+SQLEXCEPTION SQLSTATE SQLWARNING SSL STATS_AUTO_RECALC STATS_PERSISTENT STATS_SAMPLE_PAGES USAGE`
+
+// NeedsQuotes reports whether a name is a keyword, or is more than ASCII letters, digits and
+// underscores that start with a letter. Any other name is valid without quotes.
+func NeedsQuotes(name string) bool {
+	word := upperASCII(name)
+	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
+	isPlain := strings.IndexAny(word, letters) == 0 && strings.Trim(word, letters+"0123456789_") == ""
+	_, isKeyword := words[word]
+	return !isPlain || isKeyword || slices.Contains(strings.Fields(otherReserved), word)
 }

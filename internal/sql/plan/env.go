@@ -4,6 +4,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -53,6 +54,9 @@ type Env struct {
 
 	// Visible reports whether information_schema may show a database to the user. Nil allows all.
 	Visible func(database string) bool
+	// Privileges returns those of the user on a table, which decide whether information_schema shows
+	// its remote foreign keys. Nil allows all.
+	Privileges func(database, table string) grant.Privilege
 	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
 	// statement may use; see upgrade.Feature.Require.
 	ClusterVersion fact.Fact[upgrade.Version]

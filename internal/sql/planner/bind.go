@@ -28,7 +28,7 @@ type builder struct {
 	seen             map[string]bool   // the tables used, as "database.table"
 	related          []string          // the tables that remote foreign keys lead to; may repeat
 	needsParamValues bool              // parameter values affect more than routing
-	private          bool              // the plan depends on Env.Visible or Env.Temporary
+	private          bool              // the plan depends on Env.Visible, Privileges or Temporary
 	readsMetadata    bool              // see plan.Plan
 	variesByShard    bool              // it calls a function that has opted out of the checks
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary

@@ -29,6 +29,8 @@ type editor struct {
 
 	b     *builder
 	edits []edit
+	// withKeys has the tables of information_schema to which the edits add remote foreign keys.
+	withKeys []*semantics.Source
 }
 
 // replace replaces the span with fixed text.

@@ -155,7 +155,7 @@ func (g *gatherer) shardTable(r *logical.Route, s *semantics.Source) *plan.Text 
 	ed := &editor{b: g.owner(s.Block.Unit), defaultDatabase: r.Target.Database}
 	if s.Kind == semantics.System {
 		// Each server must report only the databases that it serves; see routeSystem.
-		ed.filterDatabases(s, plan.SchemasText())
+		ed.filterDatabases(s, plan.SchemasText(), g.b.remoteKeyRows(s, g.metadata[s]))
 	} else {
 		ed.qualifyTable(s)
 	}

@@ -148,6 +148,13 @@ func (n *narrower) namesIn(database string, role schemaRole) []string {
 				}
 			}
 		}
+		for _, table := range n.b.database(database).Tables() {
+			for _, key := range table.ForeignKeys {
+				if key.ParentDatabase != "" && !slices.Contains(names, key.ParentDatabase) {
+					names = append(names, key.ParentDatabase)
+				}
+			}
+		}
 		n.parents[database] = names
 	}
 	return n.parents[database]

@@ -61,6 +61,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 		// Plans are shared between sessions.
 		p.Env.Variables = nil
 		p.Env.Visible = nil
+		p.Env.Privileges = nil
 		p.Env.Temporary = nil
 		if !b.private {
 			p.Env.Catalog = env.Catalog

@@ -75,15 +75,23 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 		if !hasUserTables {
 			shards = &routing{fast: a.b.anyShard(database), reason: "the condition names the keyspace"}
 		}
-		return shards, a.qualify()
+		names := []string{database}
+		lacksKeys := func(s *semantics.Source) bool { return len(a.b.remoteKeysIn(s, names)) == 0 }
+		switch withKeys := slices.DeleteFunc(tables, lacksKeys); {
+		case len(withKeys) == 0:
+			return shards, a.qualify()
+		case slices.ContainsFunc(withKeys, resistsFilter):
+			return nil, nil
+		default:
+			return shards, a.filterMetadata(withKeys, plan.FixedText(plan.NameList(names)), names)
+		}
 	}
 
 	databases := plan.SchemasText()
 	names := a.neededDatabases().all()
 	top := a.Root.Unparen().Block
 	switch {
-	case slices.ContainsFunc(tables, func(s *semantics.Source) bool { return s.Block.View != nil }):
-		// No edit of the statement can filter a table inside a view.
+	case slices.ContainsFunc(tables, resistsFilter):
 		return nil, nil
 	case len(names) <= 1:
 		if len(names) == 1 && names[0] != shards.database {
@@ -108,12 +116,21 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	default: // a join or subquery may combine the rows of several databases
 		return nil, nil
 	}
+	return shards, a.filterMetadata(tables, databases, names)
+}
 
+// resistsFilter reports whether no edit of the statement can replace a table with a derived one.
+// That is so inside a view, and in MySQL's TABLE statement.
+func resistsFilter(s *semantics.Source) bool { return s.Block.View != nil || s.Node != s.Ref }
+
+// filterMetadata returns the edits that apply filterDatabases to some tables, and qualify the
+// others. names has all databases that list can stand for.
+func (a *analysis) filterMetadata(tables []*semantics.Source, list *plan.Text, names []string) *editor {
 	ed := &editor{b: a.b}
 	done := map[parse.Node]bool{}
 	for _, s := range a.Sources {
 		if slices.Contains(tables, s) {
-			ed.filterDatabases(s, databases)
+			ed.filterDatabases(s, list, a.b.remoteKeyRows(s, names))
 		} else if s.Block.View == nil && !done[s.Node] {
 			done[s.Node] = ed.qualifyTable(s)
 		}
@@ -122,7 +139,7 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 	ed.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
 		return strings.EqualFold(t.Schema.Name, "information_schema")
 	})
-	return shards, ed
+	return ed
 }
 
 // isMetadataOfOneShard reports whether the query reads only system tables, and all the databases
@@ -237,31 +254,57 @@ func (a *analysis) onlyDatabase(tables []*semantics.Source) (database string) {
 }
 
 // filterDatabases replaces a table with a derived table that is restricted to the databases in
-// list.
-func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text) {
+// list. rows are further rows for it, from remoteKeyRows.
+func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text, rows []string) {
 	name := value.Ident(s.Ref.Table.Name.Name)
-	head := "(SELECT * FROM information_schema." + name + " WHERE " + databaseColumn(s) + " IN ("
-	table := plan.Wrap(head, list, "))")
+	where := " WHERE " + databaseColumn(s) + " IN ("
+	table := plan.Wrap("(SELECT * FROM information_schema."+name+where, list, ")")
+	if len(rows) > 0 {
+		// The inner condition keeps MariaDB from opening the tables of other databases. The outer one
+		// keeps several servers from returning the same keys.
+		table = plan.Wrap("(SELECT * FROM ", table, " UNION ALL "+strings.Join(rows, " UNION ALL ")+") AS "+name)
+		table.Add(plan.Wrap(where, list, ")"))
+		e.withKeys = append(e.withKeys, s)
+	}
+	table.AddFixed(")")
 	if s.Ref.Alias.Name == "" { // a derived table needs an alias
 		table.AddFixed(" AS " + name)
 	}
 	e.put(s.Ref.Table.Span, table)
 }
 
-// preserveColumnNames aliases result columns to the names that the client wrote, if filterDatabases
-// was applied. MariaDB would otherwise use the derived table's spelling. It must be called after
-// the texts of individual expressions have been compiled.
+// preserveColumnNames keeps the names of result columns if filterDatabases was applied. It must be
+// called after the texts of individual expressions have been compiled.
+//
+// MariaDB names a column of information_schema as the client wrote it, but that of a derived table
+// as it is defined. MySQL uses upper case, except for a derived table with UNION.
 func (a *analysis) preserveColumnNames(ed *editor) {
-	sel, isSelect := a.Root.Unparen().Node.(*parse.SelectStmt)
-	if !isSelect || !a.b.env.Mode.MariaDB {
-		return
+	var blocks []*semantics.Block
+	isFiltered := len(ed.edits) > 0 && len(a.metadataTables()) > 0
+	if top := a.Root.Unparen().Block; a.b.env.Mode.MariaDB && isFiltered && top != nil {
+		blocks = append(blocks, top)
 	}
-	if len(ed.edits) == 0 || len(a.metadataTables()) == 0 { // no table was filtered
-		return
+	for _, s := range ed.withKeys {
+		if !slices.Contains(blocks, s.Block) {
+			blocks = append(blocks, s.Block)
+		}
 	}
-	for _, item := range sel.Items {
-		if c, ok := item.Expr.(*parse.ColumnRef); ok && item.Alias.Name == "" {
-			ed.insert(item.End, " AS "+value.Ident(c.Name.Name))
+	for _, block := range blocks {
+		if block.Select == nil {
+			continue
+		}
+		for _, item := range block.Select.Items {
+			ref, isColumn := item.Expr.(*parse.ColumnRef)
+			if !isColumn || item.Alias.Name != "" {
+				continue
+			}
+			// The binder leaves most unqualified columns of information_schema unresolved.
+			switch bound := block.Unit.ColumnOf(ref); {
+			case a.b.env.Mode.MariaDB:
+				ed.insert(item.End, " AS "+value.Ident(ref.Name.Name))
+			case bound == nil || bound.Source.Kind == semantics.System:
+				ed.insert(item.End, " AS "+value.Ident(strings.ToUpper(ref.Name.Name)))
+			}
 		}
 	}
 }

@@ -1,0 +1,104 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/charmap"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// definitionEdit completes the statement in a result of SHOW CREATE, which column describes.
+type definitionEdit func(column *wire.Column, definition string) string
+
+// row returns a result row with the edit applied. The statement follows the object's name.
+func (edit definitionEdit) row(cols []wire.Column, values [][]byte) [][]byte {
+	if len(values) < 2 {
+		return values
+	}
+	values = slices.Clone(values)
+	values[1] = []byte(edit(&cols[1], string(values[1])))
+	return values
+}
+
+// showCreateEdit returns the edit that adds what the servers do not know to the result of SHOW
+// CREATE TABLE or DATABASE, or nil. The warnings name what it had to leave out.
+func (s *Session) showCreateEdit(q *query) (definitionEdit, []backend.Warning, error) {
+	tree := q.tree
+	if set, ok := tree.(*parse.SetStmt); ok { // MariaDB's SET STATEMENT ... FOR
+		tree = set.Body
+	}
+	show, isShow := tree.(*parse.ShowStmt)
+	scope := s.back.Route.Scope
+	// A session that has selected a shard sees that server as it is.
+	if !isShow || scope.Shard != "" || q.plan.Fast == nil {
+		return nil, nil, nil
+	}
+	// Without a default database, the planner has found the table by its name.
+	db := q.snap.VSchema.Database(cmp.Or(show.DB.Name, show.Table.Schema.Name, scope.Database, q.plan.Fast.Database))
+	if db == nil {
+		return nil, nil, nil
+	}
+	switch showKind(show) {
+	case "CREATE DATABASE", "CREATE SCHEMA":
+		if db.AutoShard {
+			return addAutoSharding, nil, nil
+		}
+	case "CREATE TABLE":
+		if t := db.Resolve(show.Table.Name.Name); t != nil {
+			return s.showTableEdit(q, t)
+		}
+	}
+	return nil, nil, nil
+}
+
+func addAutoSharding(_ *wire.Column, definition string) string {
+	return definition + " " + placement.Comment("SHARDING = AUTO")
+}
+
+func (s *Session) showTableEdit(q *query, t *vschema.Table) (_ definitionEdit, warnings []backend.Warning, _ error) {
+	isPlain := t.Placement() == vschema.Unsharded && len(t.ForeignKeys) == 0 && len(t.ReferencedBy) == 0
+	if isPlain && t.Source == nil && !t.Database.AutoShard {
+		return nil, nil, nil
+	}
+	// A dump must fail rather than lose the placement or a key.
+	if s.shared.Schemas != nil {
+		if err := s.loadDatabase(t.Database.Name, true); err != nil {
+			return nil, nil, err
+		}
+	}
+	env := s.env(s.withLoadedCatalog(q.snap))
+	supplement := placement.SupplementOf(env.Catalog, t)
+	supplement.ANSIQuotes = env.Mode.ANSIQuotes
+
+	// The copies of a reference table share the counter of its source.
+	counted := cmp.Or(t.Source, t)
+	if column := env.Counted(counted); column != nil {
+		// The definition stays available while the counter's shard is down. A dump needs that shard
+		// for its rows anyway.
+		last, err := s.back.ReadCounter(counted, column)
+		if err != nil {
+			warnings = append(warnings, warningOf(err))
+		}
+		supplement.AutoIncrement = last + 1
+	}
+	return func(column *wire.Column, definition string) string {
+		const latin1 = 8 // the collation latin1_swedish_ci
+		if column.Charset == latin1 {
+			supplement.Encode = toLatin1
+		}
+		return supplement.Apply(definition)
+	}, warnings, nil
+}
+
+// toLatin1 converts UTF-8 to the servers' latin1, which is Windows-1252.
+func toLatin1(text string) string {
+	out, _ := encoding.ReplaceUnsupported(charmap.Windows1252.NewEncoder()).String(text) // it cannot fail
+	return out
+}
