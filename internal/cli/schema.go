@@ -170,7 +170,8 @@ func (a *app) schemaShow() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().StringVar(&shard, "shard", "", "shard to read the schema from (default: the first shard)")
+	cmd.Flags().StringVar(&shard, "shard", "",
+		"shard whose own definitions to print, without SHARD BY and the foreign keys that gateways enforce")
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to show (default: all)")
 	return cmd
 }

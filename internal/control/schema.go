@@ -41,6 +41,12 @@ func (s keyspaceService) GetSchema(
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.Shard, p.Tablet.GetAlias(), err)
 	}
 	tables = slices.DeleteFunc(tables, func(t *tabletv1.TableSchema) bool { return catalog.IsIndexTable(t.GetName()) })
+	// As after USE KEYSPACE:SHARD, a named shard is shown as it is.
+	if m.GetShard() == "" {
+		if err := s.schemas().Supplement(ctx, d.Name, p.Shard, tables); err != nil {
+			return nil, err
+		}
+	}
 	return connect.NewResponse(&controlv1.GetSchemaResponse{
 		Keyspace: m.Keyspace, Shard: &p.Shard, Tablet: p.Tablet.Alias, Tables: tables,
 	}), nil

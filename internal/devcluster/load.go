@@ -161,12 +161,10 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 		if slices.Contains(s.Loaded, k.Name) {
 			continue
 		}
-		if k.Schema != "" {
-			if err := st.loadSchema(ctx, api, k); err != nil {
-				return fmt.Errorf("apply %s to keyspace %s: %w", k.Schema, k.Name, err)
-			}
-		}
-		if k.VSchema != "" {
+		// The vschema comes first, because DDL adds to it: the entries of SHARD BY, and the foreign
+		// keys that span shards. Applying it again in the middle of the schema would remove those.
+		isResuming := s.Loading != nil && s.Loading.Keyspace == k.Name
+		if k.VSchema != "" && !isResuming {
 			doc, err := readSchemaFile(k.VSchema)
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
@@ -178,6 +176,11 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			}
 			for _, w := range resp.GetWarnings() {
 				st.logf("warning: vschema of %s: %s", k.Name, w)
+			}
+		}
+		if k.Schema != "" {
+			if err := st.loadSchema(ctx, api, k); err != nil {
+				return fmt.Errorf("apply %s to keyspace %s: %w", k.Schema, k.Name, err)
 			}
 		}
 		s.Loaded = append(s.Loaded, k.Name)

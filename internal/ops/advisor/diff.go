@@ -67,7 +67,12 @@ func (a Advisor) DiffSchema(
 	}
 	current := schema.Defined(res.GetCurrent())
 	current.Objects = append(current.Objects, chosen.borrowed...)
-	changes, err := schemadiff.Diff(current, schema.Defined(res.GetFile()), chosen.mode)
+	placed, err := a.Placed(ctx, d.Name, chosen.primary.Shard)
+	if err != nil {
+		return nil, err
+	}
+	changes, err := schemadiff.DiffPlaced(placed, d.Name, current, schema.Defined(res.GetFile()), m.GetDesired(),
+		chosen.mode)
 	if err == nil && len(res.GetFile().GetObjects()) == 0 {
 		err = errors.New("the file defines nothing, so every object would be dropped")
 	}

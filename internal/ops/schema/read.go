@@ -11,9 +11,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
 
@@ -147,4 +149,40 @@ func (c Client) Describe(
 		})...)
 	}
 	return tables, nil
+}
+
+// Placed returns the vschemas together with the catalog of a database on one of its shards. The
+// catalog is empty if the vschema says nothing about any table.
+func (c Client) Placed(ctx context.Context, database, shard string) (constraint.Schema, error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return constraint.Schema{}, err
+	}
+	db := vschemas.Database(database)
+	if db == nil {
+		return constraint.Schema{}, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	if len(db.Tables()) == 0 && !db.AutoShard {
+		return constraint.Schema{VSchema: vschemas, Catalog: catalog.New(0)}, nil
+	}
+	current, err := c.ReadCatalog(ctx, database, shard)
+	if err != nil {
+		return constraint.Schema{}, err
+	}
+	return schemaOf(vschemas, current), nil
+}
+
+// Supplement adds the placement and the remote foreign keys to the definitions that Describe has
+// returned for a shard.
+func (c Client) Supplement(ctx context.Context, database, shard string, tables []*tabletv1.TableSchema) error {
+	s, err := c.Placed(ctx, database, shard)
+	if err != nil {
+		return err
+	}
+	for _, described := range tables {
+		if t := s.VSchema.Database(database).Resolve(described.GetName()); t != nil {
+			described.CreateStatement = new(placement.SupplementOf(s.Catalog, t).Apply(described.GetCreateStatement()))
+		}
+	}
+	return nil
 }

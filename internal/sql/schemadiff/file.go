@@ -64,7 +64,28 @@ func nameOf(x *parse.DDLStmt) string {
 
 type piece struct {
 	line int
+	// statement lacks the SHARD BY clause.
 	statement
+	shardBy shardBy
+}
+
+// newPiece takes a statement of a file apart.
+func newPiece(original string, line int, mode parse.Mode) (piece, error) {
+	s := newStatement(original, mode)
+	p := piece{line: line, statement: s}
+	if s.tree.Object != "TABLE" || s.err != nil {
+		return p, nil
+	}
+	// newStatement has removed the comments that servers skip, and with them a clause inside one.
+	stmt, err := parse.Parse([]byte(original), mode)
+	if err != nil {
+		return p, fmt.Errorf("line %d: %w", line, err)
+	}
+	if x := ddl.Of(stmt); x != nil && x.ShardBy != nil {
+		p.shardBy = shardBy{x.ShardBy, original[x.ShardBy.Start:x.ShardBy.End]}
+		p.statement = s.without(s.tree.PlacementSpans...)
+	}
+	return p, nil
 }
 
 // delimiterLine matches a command of the mysql client, which is not SQL.
@@ -86,9 +107,14 @@ func split(text string, mode parse.Mode) (out []piece, _ error) {
 			if err != nil {
 				return nil, fmt.Errorf("after line %d: %w", line, err)
 			}
-			if s := newStatement(ddl.RewriteGlobal(string(src[:end]), mode), mode); s.text != "" {
-				first := parse.Lexemes(src[:end], mode).At(0)
-				out = append(out, piece{line + bytes.Count(src[:first.Start], []byte("\n")), s})
+			first := parse.Lexemes(src[:end], mode).At(0)
+			firstLine := line + bytes.Count(src[:first.Start], []byte("\n"))
+			p, err := newPiece(ddl.RewriteGlobal(string(src[:end]), mode), firstLine, mode)
+			if err != nil {
+				return nil, err
+			}
+			if p.text != "" {
+				out = append(out, p)
 			}
 			line += bytes.Count(src[:after], []byte("\n"))
 			src = src[after:]
@@ -143,6 +169,7 @@ func prepare(s statement) (Statement, error) {
 		if err := checkTable(s); err != nil {
 			return Statement{}, err
 		}
+		s = s.withStandInParents()
 	}
 	if x.Verb != "CREATE" || !hasCode {
 		return Statement{SQL: s.text}, nil
@@ -175,11 +202,6 @@ func checkTable(s statement) error {
 	for _, span := range x.Opaque {
 		if s.tokens.Within(span).Has("SELECT", "REFERENCES", "DIRECTORY", "ENGINE") {
 			return fmt.Errorf("%w near %.60q", parse.ErrSyntax, s.textOf(span))
-		}
-	}
-	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
-		if database := key.Parent.Schema.Name; database != "" {
-			return fmt.Errorf("a foreign key refers to database %s, which is not the keyspace", database)
 		}
 	}
 	for _, o := range ddl.StorageOptions(x) {

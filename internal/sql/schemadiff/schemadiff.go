@@ -68,6 +68,7 @@ func read(s Schema, mode parse.Mode) objects {
 	out := objects{}
 	for _, o := range s.Objects {
 		create := newStatement(o.Create, mode).withoutDefiner().unqualified([]string{s.Database}, isObject)
+		create = create.withRealParents()
 		out[o.Kind] = append(out[o.Kind], &object{o, create, newStatement(o.Source, mode)})
 	}
 	return out

@@ -82,7 +82,7 @@ CREATE EVENT e ON SCHEDULE EVERY 1 DAY ENABLE COMMENT 'x' DO DELETE FROM shop.t`
 	}
 	for _, bad := range []string{
 		"GRANT ALL ON *.* TO x", "CREATE USER event", "ALTER EVENT e ENABLE", "CREATE TEMPORARY TABLE t (a INT)",
-		"CREATE TABLE t AS SELECT 1", "CREATE TABLE t (a INT REFERENCES other.t (a))", "CALL p()", "SELECT 1",
+		"CREATE TABLE t AS SELECT 1", "CREATE TABLE t (a INT) /*!999999 SHARD BY a */", "CALL p()", "SELECT 1",
 		"CREATE TABLE t (a INT) ENGINE='federated'", "CREATE TABLE t (a TEXT DEFAULT 'x",
 	} {
 		if got, err := ParseFile(bad, parse.Mode{}, "shop"); err == nil {

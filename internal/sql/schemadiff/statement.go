@@ -5,6 +5,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -120,6 +121,34 @@ func (s statement) unqualified(databases []string, isObject func(string) bool) s
 		hasThreeParts := tokens.At(i+3).Word == "."
 		if !isObject(x.Name) || hasThreeParts || isObject(object.Name) {
 			edits.Replace(parse.Span{Start: x.Start, End: object.Start}, "")
+		}
+	}
+	return s.edited(&edits)
+}
+
+// standInPrefix starts the name of a missing table in a scratch database that stands for a table of
+// another database. The database, a dot and the table follow. No database has a dot in its name.
+const standInPrefix = "_plr_"
+
+// withStandInParents keeps the foreign keys of a table from using other databases, on which the
+// account of the scratch database has no privilege.
+func (s statement) withStandInParents() statement {
+	var edits parse.Edits
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](s.tree.Elements()) {
+		if parent := key.Parent; parent.Schema.Name != "" {
+			edits.Replace(parent.Span, value.Ident(standInPrefix+parent.Schema.Name+"."+parent.Name.Name))
+		}
+	}
+	return s.edited(&edits)
+}
+
+// withRealParents undoes withStandInParents.
+func (s statement) withRealParents() statement {
+	var edits parse.Edits
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](s.tree.Elements()) {
+		qualified, isStandIn := strings.CutPrefix(key.Parent.Name.Name, standInPrefix)
+		if database, table, isQualified := strings.Cut(qualified, "."); isStandIn && isQualified {
+			edits.Replace(key.Parent.Span, value.Ident(database)+"."+value.Ident(table))
 		}
 	}
 	return s.edited(&edits)

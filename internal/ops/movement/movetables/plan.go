@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -211,7 +213,7 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 			}
 			for _, k := range t.ForeignKeys {
 				if moved(k.Child) || moved(k.Parent) {
-					errs = append(errs, checkRemoteKey(k, moved(k.Child), compiled.Database(move.TargetDatabase(m))))
+					errs = append(errs, checkRemoteKey(k, moved, compiled.Database(move.TargetDatabase(m))))
 				}
 			}
 			for _, cv := range t.ColumnVindexes {
@@ -227,18 +229,22 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 
 // checkRemoteKey rejects a foreign key that gateways enforce and that involves a moved table,
 // unless the target's vschema has it too. It is not on the servers, so it would not move.
-func checkRemoteKey(k *vschema.ForeignKey, childMoves bool, target *vschema.Database) error {
-	isSame := func(other *vschema.ForeignKey) bool { return other.Name == k.Name }
-	if child := target.Table(k.Child.Name); childMoves && child != nil &&
-		slices.ContainsFunc(child.ForeignKeys, isSame) {
+func checkRemoteKey(k *vschema.ForeignKey, moved func(*vschema.Table) bool, target *vschema.Database) error {
+	object := "foreign key " + k.Name + " of table " + k.Child.String()
+	drop := "ALTER TABLE " + value.Ident(k.Child.Name) + " DROP FOREIGN KEY " + value.Ident(k.Name)
+	// The copy of a key with one table would refer to a parent that the target lacks, or leave the
+	// parent with two children of which only one is current.
+	if !moved(k.Child) || !moved(k.Parent) {
+		return preflight.Obstacle(object, "it links that table to "+k.Parent.String()+", and only one of them moves",
+			"move both tables, or run "+drop)
+	}
+	isSame := func(other *vschema.ForeignKey) bool { return reflect.DeepEqual(other.ForeignKey, k.ForeignKey) }
+	if child := target.Table(k.Child.Name); child != nil && slices.ContainsFunc(child.ForeignKeys, isSame) {
 		return nil
 	}
-	fix := "drop it, and add it again after switching traffic"
-	if childMoves {
-		fix += ", or copy it into the vschema of " + target.Name
-	}
-	return preflight.Obstacle("foreign key "+k.Name+" of table "+k.Child.String(),
-		"gateways enforce it by the vschema, which does not move", fix)
+	return preflight.Obstacle(object, "gateways enforce it by the vschema, which does not move",
+		"copy the table's foreign_keys from `pelorus vschema show "+k.Child.Database.Name+"` into the vschema of "+
+			target.Name+", or run "+drop+" and add the key again after switching traffic")
 }
 
 // checkDependents rejects tables that a view, routine, event or trigger in any database of the

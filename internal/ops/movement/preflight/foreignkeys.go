@@ -8,7 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -77,11 +80,34 @@ func CheckKeys(
 			errs = append(errs, Obstacle("foreign key "+k.Name,
 				fmt.Sprintf("it links table %s to %s, and the vschema places their rows on different shards",
 					k.ChildTable, k.ParentTable),
-				"give both the same vindex on the key's columns, drop the key, or give the child "+
-					`"shard_local": ["foreign_keys"] in the vschema`))
+				remoteKeyFix(child, parent)))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// remoteKeyFix says how a key on the servers becomes one that gateways enforce. A stream cannot
+// convert it, because only DDL keeps a key enforced at every moment.
+func remoteKeyFix(child, parent *reshardv1.MovedTable) string {
+	var statements []string
+	for _, t := range slices.Compact([]*reshardv1.MovedTable{child, parent}) {
+		if proto.Equal(t.GetOnSources(), t.GetOnTargets()) {
+			continue
+		}
+		clause := "REFERENCE"
+		if columns := t.GetOnTargets().GetColumns(); len(columns) > 0 {
+			clause = "(" + catalog.Idents(columns) + ")"
+		} else if t.GetOnTargets() != nil {
+			continue // it stays unsharded
+		}
+		statements = append(statements, "ALTER TABLE "+value.Ident(t.GetName())+" SHARD BY "+clause)
+	}
+	const colocate = "give both the same vindex on the key's columns, or have gateways enforce the key: "
+	if len(statements) == 0 { // the vschema has been at odds with the key before
+		return colocate + "drop it and add it again through a gateway"
+	}
+	return colocate + "move the tables without entries in the target's vschema, and then run " +
+		strings.Join(statements, "; ")
 }
 
 // colocated reports whether child rows are on the same shard as their parents.

@@ -1,6 +1,7 @@
 // Package verify implements the workflow that compares each replica with its primary while both
 // stay online. In a spread database it also checks that every row is on the shard that the vschema
-// assigns to it, and has its entries in the global indexes.
+// assigns to it, and has its entries in the global indexes and a parent for each foreign key that
+// gateways enforce.
 //
 // The workflow repairs nothing but missing entries, and those only on request. It stores its
 // findings and a checkpoint in the workflow's facts, so another control node can resume it.
@@ -183,7 +184,11 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 			return errors.Join(err, b.setFacts())
 		}
 	}
-	if err := j.checkIndexes(ctx, w, b, databases); err != nil {
+	err = j.checkIndexes(ctx, w, b, databases)
+	if err == nil {
+		err = j.checkForeignKeys(ctx, w, b, databases)
+	}
+	if err != nil {
 		w.Explain(b.partialResult(j.scope()))
 		return errors.Join(err, b.setFacts())
 	}
