@@ -1,6 +1,6 @@
 // Package keycheck finds the orphans of a remote foreign key: child rows whose parent no shard has.
 // DDL uses it to validate a new key, and pelorus verify to check an existing one. Applications may
-// write both tables meanwhile. See docs/design/remote-keys-in-tools.md.
+// write both tables meanwhile. See docs/design/foreign-keys.md.
 //
 // A Checker reads the child in chunks, and looks its values up in batches without locks. It reports
 // a row only after it has seen, under locks on both tables, that the row exists and its parent does

@@ -119,7 +119,7 @@ func testCheck(t *testing.T, config client.Config) {
 		"by_id": "9000>3", "by_code": "9000>2", "no_table": "1>7 2>1 9000>2 4>1", "no_key": ">3",
 	} {
 		if got := f.orphans(t.Context(), name); got != want {
-			t.Errorf("%s: got %q, want %q", name, got, want)
+			t.Errorf("%s: got %.200q, want %q", name, got, want)
 		}
 		if found, err := HasOrphan(t.Context(), f.keys[name], f.dial); !found || err != nil {
 			t.Errorf("%s: HasOrphan returned %v, %v", name, found, err)
@@ -143,7 +143,7 @@ func testCheck(t *testing.T, config client.Config) {
 			_, err = writer.Exec(t.Context(), "COMMIT")
 		}
 		if got := <-result; got != "" || err != nil {
-			t.Errorf("during %s: got %q, %v", pending, got, err)
+			t.Errorf("during %s: got %.200q, %v", pending, got, err)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -74,8 +75,8 @@ func (s *scan) withoutIdenticalParent(ctx context.Context, shard int, rows []row
 			return nil, err
 		}
 		// The parent's columns need not be unique.
-		_, parents, err := conn.QueryAll(ctx, "SELECT DISTINCT "+s.parentColumns.Select()+" FROM "+s.parent.String()+
-			" WHERE "+s.parentColumns.In(values...))
+		_, parents, err := conn.QueryAll(ctx, "SELECT DISTINCT "+s.parentColumns.Select()+" FROM "+
+			value.Ident(s.parent.Name)+" WHERE "+s.parentColumns.In(values...))
 		if err != nil {
 			return nil, err
 		}
@@ -154,7 +155,8 @@ func (s *scan) lockParents(ctx context.Context, shard int, values []move.Key) (m
 	}
 	queries := make([]string, len(values))
 	for i, v := range values {
-		queries[i] = fmt.Sprintf("(SELECT %d FROM %s WHERE %s LIMIT 1%s)", i, s.parent, s.parentColumns.In(v), shareLock)
+		queries[i] = fmt.Sprintf("(SELECT %d FROM %s WHERE %s LIMIT 1%s)",
+			i, value.Ident(s.parent.Name), s.parentColumns.In(v), shareLock)
 	}
 	rows, err := conn.lock(ctx, strings.Join(queries, " UNION ALL "))
 	if err != nil {
