@@ -21,7 +21,8 @@ func TestRemoteKeysInTools(t *testing.T) {
 		t.Run("sharded tables", func(t *testing.T) {
 			plain := connect(t, single.Addr, "app")
 			c := b.dial(t, "app")
-			// The highest ID is on one shard only, and consecutive sessions prefer consecutive shards.
+			// The highest ID is on one shard only, and consecutive sessions prefer consecutive
+			// shards.
 			for table, column := range map[string]string{"member": "id", "doc": "id", "tag": "doc_id"} {
 				comment := " /*!999999 SHARD BY (`" + column + "`) */"
 				for _, line := range []string{"SHOW CREATE TABLE " + table, "@exec SHOW CREATE TABLE app." + table} {

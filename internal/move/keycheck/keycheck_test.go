@@ -135,7 +135,8 @@ func testCheck(t *testing.T, config client.Config) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		// InnoDB refreshes the table only if it has not been read for 0.1 seconds.
 		err := retry.Poll(ctx, 200*time.Millisecond, func() (bool, error) {
-			_, rows, err := admin.QueryAll(ctx, "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'")
+			_, rows, err := admin.QueryAll(ctx,
+				"SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'")
 			return len(rows) > 0 || len(result) > 0, err
 		})
 		cancel()

@@ -48,14 +48,14 @@ type Env struct {
 	// cached.
 	Variables map[string]string
 
-	// Temporary lists the session's temporary tables. One that hides nothing changes no plan, so the
-	// plan can still be shared.
+	// Temporary lists the session's temporary tables. One that hides nothing changes no plan, so
+	// the plan can still be shared.
 	Temporary []catalog.Temporary
 
 	// Visible reports whether information_schema may show a database to the user. Nil allows all.
 	Visible func(database string) bool
-	// Privileges returns those of the user on a table, which decide whether information_schema shows
-	// its remote foreign keys. Nil allows all.
+	// Privileges returns those of the user on a table, which decide whether information_schema
+	// shows its remote foreign keys. Nil allows all.
 	Privileges func(database, table string) grant.Privilege
 	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
 	// statement may use; see upgrade.Feature.Require.

@@ -88,7 +88,8 @@ func (b *builder) rowsOfKey(table string, key *vschema.ForeignKey) (rows []strin
 		return []string{head + texts(database, key.Child.Name, "FOREIGN KEY") + " /*!80016 , 'YES' */"}
 	case referentialConstraints:
 		index := "NULL"
-		if name := referencedIndex(b.env.Catalog.Table(parentDatabase, key.ParentTable), key.ParentColumns); name != "" {
+		if name := referencedIndex(b.env.Catalog.Table(parentDatabase, key.ParentTable),
+			key.ParentColumns); name != "" {
 			index = texts(name)
 		}
 		return []string{head + texts("def", parentDatabase) + ", " + index + ", " +

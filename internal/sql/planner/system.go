@@ -260,8 +260,8 @@ func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text, rows []st
 	where := " WHERE " + databaseColumn(s) + " IN ("
 	table := plan.Wrap("(SELECT * FROM information_schema."+name+where, list, ")")
 	if len(rows) > 0 {
-		// The inner condition keeps MariaDB from opening the tables of other databases. The outer one
-		// keeps several servers from returning the same keys.
+		// The inner condition keeps MariaDB from opening the tables of other databases. The outer
+		// one keeps several servers from returning the same keys.
 		table = plan.Wrap("(SELECT * FROM ", table, " UNION ALL "+strings.Join(rows, " UNION ALL ")+") AS "+name)
 		table.Add(plan.Wrap(where, list, ")"))
 		e.withKeys = append(e.withKeys, s)

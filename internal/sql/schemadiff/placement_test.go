@@ -36,7 +36,8 @@ func TestDiffPlaced(t *testing.T) {
 		"CREATE TABLE t (v int" + key + ") SHARD BY (v)": "ALTER TABLE t SHARD BY (v); ALTER TABLE t DROP COLUMN id",
 		"CREATE TABLE t (id int, v int, w int" + key + ") SHARD BY (w)": "ALTER TABLE t ADD COLUMN w int; " +
 			"ALTER TABLE t SHARD BY (w)",
-		table + "; CREATE TABLE n (a int) SHARD BY REFERENCE": "CREATE TABLE n ( a int ) /*!999999 SHARD BY REFERENCE */",
+		table +
+			"; CREATE TABLE n (a int) SHARD BY REFERENCE": "CREATE TABLE n ( a int ) /*!999999 SHARD BY REFERENCE */",
 	} {
 		statements, err := ParseFile(file, s.Mode, "db")
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -45,7 +46,7 @@ func testDumpWithPlacement(t *testing.T, c *cluster.Cluster) {
 			}
 		}
 	}
-	// describe returns the definitions and the rows as a dump has them, without the view's definer.
+	// describe returns the definitions of the tables, and the numbers of rows.
 	describe := func(db *sql.DB) (text string) {
 		t.Helper()
 		for _, table := range []string{"banner", "doc", "fee", "kind", "member", "trail", "authors"} {
@@ -77,9 +78,8 @@ func testDumpWithPlacement(t *testing.T, c *cluster.Cluster) {
 
 	plain := servers.Start(t, c.Flavor)
 	db := plainDB(t, plain)
-	// The view and the trigger name the account that has created them.
-	exec(db, "CREATE USER IF NOT EXISTS root@'%'", "GRANT SELECT ON dumped.* TO root@'%'")
-	run(t, c, text, load, append(clientArgs(plain.Addr), "dumped")...)
+	// As in any dump, the view and the trigger name an account that another server lacks.
+	run(t, c, regexp.MustCompile(`DEFINER=\S+@.%.`).ReplaceAll(text, nil), load, append(clientArgs(plain.Addr), "dumped")...)
 	if got := describe(db); strings.Count(got, "FOREIGN KEY") != 4 || !strings.Contains(got, "AUTO_INCREMENT=6") {
 		t.Errorf("the plain server has:\n%s", got)
 	}
