@@ -239,6 +239,10 @@ func (r *restore) differingObjects(ctx context.Context, d *topo.Database) (names
 	if len(shards) < 2 {
 		return nil, nil
 	}
+	// The others are compared with the first, which must therefore not be the home.
+	if d.IsHome(shards[0]) {
+		slices.Reverse(shards)
+	}
 	var first schemadiff.Schema
 	for i, shard := range shards {
 		t, err := r.primary(ctx, keyspace, shard, anyStatus)
@@ -254,6 +258,13 @@ func (r *restore) differingObjects(ctx context.Context, d *topo.Database) (names
 		if i == 0 {
 			first = current
 			continue
+		}
+		// An event that uses no sharded table exists only at the home.
+		if d.IsHome(shard) {
+			current.Objects = slices.DeleteFunc(current.Objects, func(o schemadiff.Object) bool {
+				isSame := func(other schemadiff.Object) bool { return other.Kind == o.Kind && other.Name == o.Name }
+				return o.Kind == schemadiff.Event && !slices.ContainsFunc(first.Objects, isSame)
+			})
 		}
 		fl, _, err := flavor.Detect(res.Msg.GetServerVersion())
 		if err != nil {

@@ -175,7 +175,9 @@ func testRestore(fx *fixture) {
 	root.exec("DROP DATABASE discarded")
 	root.createFilled("recent", "KEYSPACE app")
 	root.createFilled("wide", "KEYSPACE app SHARDING = AUTO")
-	root.exec("INSERT INTO wide.t (id) VALUES (2), (3), (4), (5), (6)")
+	root.exec("INSERT INTO wide.t (id) VALUES (2), (3), (4), (5), (6)",
+		// Only the home has it, which the restore must not take for a drift.
+		"CREATE EVENT wide.nightly ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY DO SET @n = 1")
 	// The other shard's last writes must precede the point by more than the precision of its times.
 	fx.command("backup verify --wait app")
 	root.exec("DROP DATABASE lost")
