@@ -115,9 +115,17 @@ func UnblockWritesSQL(database, table string) []string {
 
 // ListWriteBlocksSQL returns a query for the database, table and age in seconds of each write
 // block. It omits paused inserts on sidecar tables, which expire on their own.
-func ListWriteBlocksSQL() string {
+func ListWriteBlocksSQL() string { return listWriteBlocksSQL("") }
+
+// ListWriteBlocksInSQL is ListWriteBlocksSQL for one database. Without that restriction, MariaDB
+// visits every table of the server.
+func ListWriteBlocksInSQL(database string) string {
+	return listWriteBlocksSQL("event_object_schema = " + value.String(database) + " AND ")
+}
+
+func listWriteBlocksSQL(restriction string) string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
-		"information_schema.triggers WHERE LEFT(trigger_name, " +
+		"information_schema.triggers WHERE " + restriction + "LEFT(trigger_name, " +
 		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " +
 		value.String(flavor.Sidecar) + " AND NOT " + flavor.HasPrefixSQL("trigger_name", SchemaChangeBlockPrefix) +
 		" GROUP BY trigger_schema, event_object_table"

@@ -28,6 +28,8 @@ const (
 	// movement. A block that no workflow requires is removed after writeBlockGracePeriod. By then
 	// the cutover that created it has finished or crashed.
 	writeBlockCheckInterval, writeBlockGracePeriod = time.Second, 7 * time.Second
+	// A pass is followed by cleanupCostFactor times its duration without one.
+	cleanupCostFactor = 10
 	// maxInvalidateAttempts limits the attempts to rewrite a movement record that is being modified
 	// concurrently.
 	maxInvalidateAttempts, invalidateTimeout = 10, time.Second
@@ -43,7 +45,11 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 			if full {
 				last = time.Now()
 			}
+			began := time.Now()
 			lastMsg = m.logIfChanged(ctx, lastMsg, m.cleanupOnce(ctx, full))
+			// MariaDB visits every table to list the blocks, and a server can have tens of
+			// thousands. The select below checks ctx.
+			_ = retry.Sleep(ctx, min(cleanupCostFactor*time.Since(began), writeBlockGracePeriod/2))
 		}
 		select {
 		case <-retry.NextTick(writeBlockCheckInterval):
@@ -212,7 +218,7 @@ func (m *Streamer) unblockTable(
 		}
 	}
 	// A cutover may have recreated the block before the lock was granted, so its age is read again.
-	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
 	if err != nil {
 		return false, err
 	}

@@ -217,7 +217,7 @@ func (b Blocker) unblockTables(
 	ctx context.Context, w *run.Work, p *movement.Primary, conn *client.Conn, database string,
 	names []string, urgent bool,
 ) error {
-	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksInSQL(database))
 	if err != nil {
 		return err
 	}
