@@ -30,7 +30,8 @@ func (a *app) verifyCommand() *cobra.Command {
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
 			"where the checksums differ. It also finds the rows that a global\nindex lacks, unique values that " +
-			"two shards have, and rows that violate a foreign\nkey across shards.\n\nA keyspace stands for all its databases, or with --tables for its first." +
+			"two shards have, and rows that violate a foreign\nkey across shards." +
+			"\n\nA keyspace stands for all its databases, or with --tables for its first." +
 			"\n\nWithout --wait the command returns once the check has started. " +
 			"It runs as a " +
 			"background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a " +

@@ -41,8 +41,10 @@ func TestRemoteKeysInTools(t *testing.T) {
 			}
 		})
 		t.Run("new keys", func(t *testing.T) {
-			const add = "ALTER TABLE later ADD CONSTRAINT late FOREIGN KEY (region, code) REFERENCES member (region, code)"
-			const count = "SELECT COUNT(*) FROM information_schema.referential_constraints WHERE constraint_name = 'late'"
+			const add = "ALTER TABLE later ADD CONSTRAINT late FOREIGN KEY (region, code) " +
+				"REFERENCES member (region, code)"
+			const count = "SELECT COUNT(*) FROM information_schema.referential_constraints " +
+				"WHERE constraint_name = 'late'"
 			c := b.dial(t, "app")
 			runOrRefuse(t, c, `CREATE TABLE later (id INT PRIMARY KEY, region INT, code VARCHAR(9)) SHARD BY (id)
 				INSERT INTO later VALUES (1, 2, 'B'), (2, 9, NULL), (4, 3, 'a')

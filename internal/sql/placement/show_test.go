@@ -12,7 +12,8 @@ import (
 
 func TestSupplement(t *testing.T) {
 	const (
-		head  = "CREATE TABLE `c` (\n  `id` int DEFAULT NULL COMMENT 'a\\'),\\n CONSTRAINT',\n  KEY `k` (`id`) /*!80000 INVISIBLE */"
+		head = "CREATE TABLE `c` (\n  `id` int DEFAULT NULL COMMENT 'a\\'),\\n CONSTRAINT'," +
+			"\n  KEY `k` (`id`) /*!80000 INVISIBLE */"
 		local = ",\n  CONSTRAINT `b` FOREIGN KEY (`id`) REFERENCES `p` (`id`)"
 		check = ",\n  CONSTRAINT `a` CHECK (`id` > 0)"
 		tail  = "\n) ENGINE=InnoDB COMMENT='AUTO_INCREMENT=3'"

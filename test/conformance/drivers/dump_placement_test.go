@@ -79,7 +79,8 @@ func testDumpWithPlacement(t *testing.T, c *cluster.Cluster) {
 	plain := servers.Start(t, c.Flavor)
 	db := plainDB(t, plain)
 	// As in any dump, the view and the trigger name an account that another server lacks.
-	run(t, c, regexp.MustCompile(`DEFINER=\S+@.%.`).ReplaceAll(text, nil), load, append(clientArgs(plain.Addr), "dumped")...)
+	portable := regexp.MustCompile(`DEFINER=\S+@.%.`).ReplaceAll(text, nil)
+	run(t, c, portable, load, append(clientArgs(plain.Addr), "dumped")...)
 	if got := describe(db); strings.Count(got, "FOREIGN KEY") != 4 || !strings.Contains(got, "AUTO_INCREMENT=6") {
 		t.Errorf("the plain server has:\n%s", got)
 	}
