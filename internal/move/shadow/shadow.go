@@ -69,6 +69,9 @@ func (c Change) Target() string {
 // receivingNames returns the names that some columns of the serving definition have in the other
 // one. A name is empty if that lacks the column.
 func (c Change) receivingNames(names []string) []string {
+	if c.Moves() { // both definitions are equal, and the record pairs no columns
+		return names
+	}
 	out := make([]string, len(names))
 	for _, pair := range c.GetColumns() {
 		from, to := pair.GetOldName(), pair.GetNewName()

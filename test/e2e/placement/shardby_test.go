@@ -24,6 +24,7 @@ func TestShardBy(t *testing.T) {
 			f.run("empty and keyless", (*fixture).emptyAndKeyless)
 			f.run("dependents", (*fixture).dependents)
 			f.run("parent and child at once", (*fixture).parentAndChild)
+			f.run("keys that stay on the servers", (*fixture).localKeys)
 			f.run("revert", (*fixture).revert)
 			f.run("pause and cancel", (*fixture).pauseAndCancel)
 			f.run("refusals", (*fixture).refusals)
@@ -141,6 +142,25 @@ func (f *fixture) parentAndChild() {
 	onServers(1)
 	stopChecker()
 	f.wantNumber("SELECT COUNT(*) FROM c", rows)
+}
+
+// localKeys moves tables whose foreign keys fit the servers before and after, so that the swap must
+// carry them.
+func (f *fixture) localKeys() {
+	f.exec("CREATE TABLE kind (id int PRIMARY KEY, base int, FOREIGN KEY (base) REFERENCES kind (id))",
+		"CREATE TABLE item (id int PRIMARY KEY, kind int, FOREIGN KEY (kind) REFERENCES kind (id))",
+		"INSERT INTO kind VALUES (1, NULL), (2, 1)", "INSERT INTO item VALUES (1, 2), (4, 2)")
+	for _, s := range []string{"kind SHARD BY REFERENCE", "item SHARD BY (id)", "item SHARD BY NONE"} {
+		f.exec("ALTER TABLE " + s)
+		n := f.onShards("SELECT COUNT(*) FROM information_schema.referential_constraints WHERE " +
+			"constraint_schema = 'shop' AND referenced_table_name = 'kind' AND " +
+			"constraint_name IN ('kind_ibfk_1', 'item_ibfk_1')")
+		if n != [2]int64{2, 2} {
+			f.t.Errorf("after %s, the servers have %v keys, want 2 each", s, n)
+		}
+		f.wantError("INSERT INTO item VALUES (5, 9)", "1452")
+		f.wantError("DELETE FROM kind WHERE id = 2", "1451")
+	}
 }
 
 func (f *fixture) revert() {
