@@ -7,6 +7,13 @@ func (t *Txn) OnServers() bool {
 	return t.locked || slices.ContainsFunc(t.shardSessions, (*ShardSession).mayBeInTxn)
 }
 
+// OnReplicas reports whether the session holds a connection to a server that is not a primary.
+func (t *Txn) OnReplicas() bool {
+	return slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool {
+		return p.shard.Primary == nil || p.shard.Primary.Pool != p.server
+	})
+}
+
 // Abort rolls the transaction back on all shards and returns the error for the client.
 func (b *Backend) Abort(cause error) error {
 	b.abortErr = cause

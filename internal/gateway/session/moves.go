@@ -62,8 +62,9 @@ func (s *Session) awaitMovesIn(st *statement, db *vschema.Database) error {
 		if !s.shared.Moves.Reaches(s.objectsOf(st), db.Name, st.snap.Catalog.Database(db.Name), table) {
 			continue
 		}
-		// Its snapshot is from before the switch, or its connections are to replicas.
-		if s.back.Tx.OnServers() {
+		// Its snapshot is from before the switch, or it cannot leave the replicas. A transaction
+		// that an earlier statement on the table has sent to the primaries goes on there.
+		if s.back.Tx.OnServers() && (m.Switching || s.back.Tx.OnReplicas()) {
 			return s.back.Abort(errcode.New(errcode.TxnRolledBack, "table "+table+" was moved after it began"))
 		}
 		if m.Switching {
