@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
@@ -44,6 +46,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 			{"a deletion blocks new children", b.parentBlocksChild},
 			{"hot parent", b.hotParent},
 			{"killed connection", b.killedParentLock},
+			{"killed hold step", b.killedHoldStep},
 			{"fenced parent", b.fencedParent},
 			{"deadlock", b.parentDeadlock},
 			{"concurrent writes", b.concurrentChildren},
@@ -247,6 +250,40 @@ func (b *fixture) killedParentLock(t *testing.T) {
 	expectAll(t, c, "0 COMMIT")
 	finish("ok rows 0 affected 1 ")
 	expectAll(t, c, "SELECT COUNT(*) FROM restricting => 0")
+}
+
+// killedHoldStep leaves the servers as a KILL of two hold steps does: each has a redo record without
+// row locks. No agent replays them here.
+func (b *fixture) killedHoldStep(t *testing.T) {
+	c := b.dial(t, "fk")
+	meter := tally.New(t, tally.Of(b.servers...)...)
+	for sql, mark := range map[string]redo.Mark{
+		"INSERT INTO cascading VALUES (1, 1), (4, 1)": redo.AddsChildren,
+		"DELETE FROM p WHERE id IN (2, 6)":            redo.RemovesParents,
+	} {
+		got := meter.Count(t, func() { mustExec(t, c, sql) })
+		hasMark := func(s tally.Statement) bool { return strings.Contains(s.SQL, fmt.Sprintf("%x'", mark)) }
+		if !slices.ContainsFunc(got.Statements(tally.Foreground), hasMark) {
+			t.Errorf("%s: the transaction's ID does not end with %s\n%v", sql, mark, got)
+		}
+	}
+
+	// One transaction has deleted a parent on server 0, and the other added a child on server 1.
+	for i, mark := range []redo.Mark{redo.RemovesParents, redo.AddsChildren} {
+		server := connect(t, b.servers[i].Addr, "")
+		record := &redo.Record{TxnID: "0" + string(mark)}
+		mustExec(t, server, string(redo.InsertRecord(record)))
+		defer mustExec(t, server, redo.DeleteRecord(record.TxnID))
+	}
+	remover := b.dial(t, "fk")
+	response := make(chan string, 1)
+	go func() { response <- runLine(remover, "DELETE FROM p WHERE id = 4") }()
+	expectAll(t, c, "BEGIN", "INSERT INTO restricting VALUES (4, 1)", "1213 COMMIT")
+	if got := <-response; !strings.HasPrefix(got, "error 1205") {
+		t.Errorf("the deletion did not wait for the replay: %s", got)
+	}
+	// A record about children does not delay another child.
+	expectAll(t, c, "INSERT INTO restricting VALUES (1, 4)", "SELECT GROUP_CONCAT(id) FROM restricting => 1")
 }
 
 // fencedParent checks a failover of the parent's shard of which the gateway has not heard.

@@ -141,10 +141,11 @@ func oneRowOperations(shards int) []oneRowOperation {
 	add("upsert of a new email", "", upsert, cost(7, 2, 2), cost(7, 2, 2))
 	add("upsert of an existing email", accountRow, upsert, cost(7, 1, 3), cost(7, 1, 3))
 
-	// The parent's shard gets BEGIN, a locking read, the proof of its lock and a COMMIT without a
-	// write. An update that assigns the key its old value needs none of them.
+	// The parent's shard gets BEGIN, a locking read, the proof of its lock, a look at its redo
+	// records and a COMMIT without a write. An update that assigns the key its old value needs
+	// none of them.
 	add("insert with a parent on another shard", "INSERT INTO members VALUES (:other)",
-		"INSERT INTO docs VALUES (:id, :other, 0)", cost(7, 1, 2), cost(7, 1, 2))
+		"INSERT INTO docs VALUES (:id, :other, 0)", cost(8, 1, 2), cost(8, 1, 2))
 	add("update that keeps the parent", "INSERT INTO docs VALUES (:id, 1, 0)",
 		"UPDATE docs SET member_id = 1, v = 1 WHERE id = :id", cost(1, 1, 1), cost(3, 1, 1))
 

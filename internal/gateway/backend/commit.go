@@ -1,11 +1,9 @@
 package backend
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -90,72 +88,6 @@ func (b *Backend) commit() error {
 	// Only now may the locks go that the writes depended on.
 	b.commitReaders(true)
 	b.finishTxn()
-	return nil
-}
-
-// primaryProof returns a row unless the server is read-only. The values are 0 and OFF, as bytes, so
-// that no character set of the session changes them.
-const primaryProof = "SELECT 1 FROM DUAL WHERE CAST(@@GLOBAL.read_only AS BINARY) IN (x'30', x'4f4646') LIMIT 1"
-
-// proofTimeout keeps a server that has stopped responding from holding the locks of other shards.
-const proofTimeout = 10 * time.Second
-
-// proveKeyChecks rolls back the transaction unless each server on which it has checked a foreign
-// key still has the transaction, and is still writable. A writer's own commit proves that, unless
-// the writers commit in turn.
-//
-// checkRowLocks is not enough. It sends nothing, so it misses a lost connection whose end has not
-// arrived, and a failover of which the gateway has not heard. A loss after this proof is harmless:
-// all rows are written by now, and whoever deletes a parent waits for their locks.
-func (b *Backend) proveKeyChecks(inTurn bool) error {
-	needsProof := func(p *ShardSession) bool {
-		provenByCommit := p.wrote && !inTurn
-		return p.checkedKeys && p.mayBeInTxn() && !provenByCommit
-	}
-	if !slices.ContainsFunc(b.Tx.shardSessions, needsProof) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(b.ctx, proofTimeout)
-	defer cancel()
-	// All shards get the query before any response is read, so they share one round trip.
-	var requests []request
-	for _, p := range b.Tx.shardSessions {
-		if needsProof(p) {
-			requests = append(requests, request{p, p.Conn.Send(ctx, []byte(primaryProof))})
-		}
-	}
-	var failure error
-	for _, sent := range requests {
-		err := readProof(sent.Pending)
-		if err == nil && b.shardReplaced(sent.to.shard) {
-			err = errors.New("its rows have moved to other shards")
-		}
-		if err != nil && failure == nil {
-			failure = errcode.Wrap(errcode.TxnRolledBack, err, "its row locks on "+sent.to.Addr()+" were lost")
-		}
-	}
-	if failure != nil {
-		b.Rollback()
-	}
-	return failure
-}
-
-// readProof reads the response to primaryProof.
-func readProof(response client.Pending) error {
-	rows, err := response.Rows()
-	if err != nil {
-		return err
-	}
-	writable := rows.Next()
-	if err := cmp.Or(rows.Close(), rows.Err()); err != nil {
-		return err
-	}
-	switch {
-	case !writable: // a primary is fenced before its successor accepts a write
-		return errors.New("the server is read-only")
-	case rows.OK().Status&wire.StatusInTrans == 0:
-		return errors.New("the server has ended the transaction")
-	}
 	return nil
 }
 
@@ -257,7 +189,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 			return ep.Pool, nil
 		}
 	}
-	broken, err := b.cfg.Committer.Commit(b.ctx, list)
+	broken, err := b.cfg.Committer.Commit(b.ctx, list, b.Tx.marks()...)
 	// A connection can break even in a commit that succeeds.
 	for _, c := range broken {
 		for _, p := range slices.Clone(b.Tx.shardSessions) {

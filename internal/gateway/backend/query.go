@@ -126,6 +126,11 @@ func (x *shardQuery) send() (err error) {
 	if err != nil {
 		return err
 	}
+	if q.SeeksChildren {
+		if err := r.awaitAddedChildren(waitCtx, p); err != nil {
+			return err
+		}
+	}
 	// A read shares a round trip with START TRANSACTION. A write cannot, because it would
 	// autocommit if that statement failed.
 	if !q.Write && slices.Equal(b.beginStatements(p), plainBegin) {
@@ -138,6 +143,7 @@ func (x *shardQuery) send() (err error) {
 	b.NoteStatement(p, r.plan)
 	p.rowLocks = p.rowLocks || q.Lock
 	p.checkedKeys = p.checkedKeys || q.ChecksKey
+	p.lockedParents = p.lockedParents || q.ChecksKey && !q.SeeksChildren
 	b.txMu.Unlock()
 	b.track(p.Conn, true)
 	x.session, x.conn = p, p.Conn

@@ -43,6 +43,7 @@ type ShardSession struct {
 	rowLocks, tableLocks bool
 	namedLocks           []string
 	checkedKeys          bool // a query had exec.Query.ChecksKey
+	lockedParents        bool // one of those did not have SeeksChildren
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
 
 	// database is the name on the servers of the last statement's database. used has the databases
@@ -61,6 +62,7 @@ func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.unused = false, false, false
 	p.wrote, p.rowLocks = false, false
 	p.checkedKeys = false
+	p.lockedParents = false
 	p.redo, p.redoSettings = nil, nil
 	p.unsafeReason = ""
 	p.volatile = nil
@@ -88,6 +90,8 @@ type Txn struct {
 	firstWriter   *ShardSession
 	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
 	view          txnView
+
+	removedParents bool // see redo.RemovesParents
 }
 
 // Active reports whether statements must run on the transaction's connections.
@@ -526,6 +530,7 @@ func (b *Backend) finishTxn() {
 	t.savepoints, t.snapshot = nil, nil
 	t.redoBytes, t.firstWriter = 0, nil
 	t.view = txnView{}
+	t.removedParents = false
 	b.Fence.EndTransaction()
 	b.releaseConns()
 }

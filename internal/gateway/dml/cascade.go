@@ -84,6 +84,8 @@ func (c *cascade) follow(ctx context.Context, keys []*vschema.ForeignKey) error 
 		if l == nil {
 			continue
 		}
+		l.seeksChildren = true
+		l.session.NoteRemovedParent()
 		for batch := range slices.Chunk(l.distinct(parents), maxLookupValues) {
 			if err := c.newAction(l, batch).apply(ctx); err != nil {
 				return err

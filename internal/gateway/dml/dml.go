@@ -40,6 +40,9 @@ type Session interface {
 	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
 	// false if it cannot tell.
 	HasAllCommits(ctx context.Context, sh exec.ShardRef) bool
+	// NoteRemovedParent records that the transaction has deleted a parent of a remote foreign key,
+	// or changed its key.
+	NoteRemovedParent()
 	// HasPrivilegeOn reports whether the user has any privilege on a table.
 	HasPrivilegeOn(database, table string) bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.

@@ -28,6 +28,8 @@ type keyLookup struct {
 	from    *storedTable
 	sources []int
 	hint    string // selects the key's index; empty if it is unknown
+
+	seeksChildren bool // the searched table is the key's child
 }
 
 // maxLookupValues limits the values of a key in one query.
@@ -114,6 +116,16 @@ func hasNull(values [][]byte) bool {
 // condition matches the searched rows that have the value of one of the given rows. If identical is
 // set, strings must also have the same bytes.
 func (l *keyLookup) condition(rows []*storedRow, identical bool) (sql []byte, err error) {
+	if len(l.sources) == 1 {
+		values := make([][]byte, len(rows))
+		for i, row := range rows {
+			values[i] = row.values[l.sources[0]]
+		}
+		column := &catalog.Column{Name: l.columns[0], Type: l.from.def.Columns[l.sources[0]].Type}
+		if fitsList(column, values) {
+			return inList(column, values)
+		}
+	}
 	separator := ""
 	for _, row := range rows {
 		for i, at := range l.sources {
@@ -300,6 +312,7 @@ func (l *keyLookup) probe(ctx context.Context, shard exec.ShardRef, sql []byte, 
 	query := l.ownQuery(sql)
 	query.Lock = true
 	query.ChecksKey = true
+	query.SeeksChildren = l.seeksChildren
 	err := exec.ForEachRow(ctx, l.session, shard, query, f)
 	// As on a server, a key can name a table that does not exist. DDL may also be about to create
 	// the table or the column.

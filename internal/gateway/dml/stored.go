@@ -277,6 +277,11 @@ func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equa
 
 // match returns the condition that the columns have the values of one of the tuples.
 func (t *storedTable) match(columns []int, tuples ...[][]byte) (sql []byte, err error) {
+	if len(columns) == 1 {
+		if column, values := &t.def.Columns[columns[0]], slices.Concat(tuples...); fitsList(column, values) {
+			return inList(column, values)
+		}
+	}
 	// Without a unique key, a table can have one row with 'a' and another with 'A'.
 	identical := !t.rowKeyUnique
 	for n, tuple := range tuples {
@@ -298,6 +303,25 @@ func (t *storedTable) match(columns []int, tuples ...[][]byte) (sql []byte, err 
 		}
 	}
 	return sql, nil
+}
+
+// fitsList reports whether inList applies to the values of c.
+func fitsList(c *catalog.Column, values [][]byte) bool {
+	isInteger := c.Kind == value.KindInt || c.Kind == value.KindUint
+	return isInteger && len(values) > 1 && !hasNull(values)
+}
+
+// inList returns the condition that c has one of the values. It is a fraction of the size of a
+// comparison for each, so a large cascade stays within the limit of a redo record.
+func inList(c *catalog.Column, values [][]byte) (sql []byte, err error) {
+	separator := value.Ident(c.Name) + " IN ("
+	for _, v := range values {
+		if sql, err = exact.AppendLiteral(append(sql, separator...), v, &c.Type); err != nil {
+			return nil, err
+		}
+		separator = ","
+	}
+	return append(sql, ')'), nil
 }
 
 // appendEquals appends the condition that c has the value v from exact.Select. It can use an index

@@ -66,6 +66,8 @@ type Query struct {
 	// ChecksKey is true if a remote foreign key depends on the result of a locking read. The commit
 	// then proves that the server is still the primary and still has the locks.
 	ChecksKey bool
+	// SeeksChildren is true if that read looks for the children of rows, and not for their parents.
+	SeeksChildren bool
 }
 
 // Limits bounds the gateway memory that one statement may use.

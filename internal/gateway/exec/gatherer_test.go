@@ -133,6 +133,8 @@ func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQue
 
 func (f *serverSession) HasAllCommits(context.Context, exec.ShardRef) bool { return true }
 
+func (f *serverSession) NoteRemovedParent() {}
+
 func (f *serverSession) HasPrivilegeOn(string, string) bool { return true }
 
 func (f *serverSession) TablesLocked() bool { return false }

@@ -134,16 +134,22 @@ func (c *Committer) failpoint(step string) {
 	}
 }
 
-// Commit atomically commits the participants' open transactions.
+// Commit atomically commits the participants' open transactions. The marks become part of the
+// transaction's ID.
 //
 // A nil error means that every participant has committed. An error that wraps neither ErrInDoubt
 // nor ErrNotApplied means that nothing was committed, and the caller must roll back every
 // connection. The caller must always discard the connections in broken.
-func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*pool.Conn, err error) {
+func (c *Committer) Commit(
+	ctx context.Context, parts []Participant, marks ...redo.Mark,
+) (broken []*pool.Conn, err error) {
 	ctx = context.WithoutCancel(ctx) // a client disconnect must not interrupt the commit
 	id, err := newID()
 	if err != nil {
 		return nil, err
+	}
+	for _, mark := range marks {
+		id += string(mark)
 	}
 	if err := c.peers.mark(ctx, parts); err != nil {
 		return nil, err

@@ -1,0 +1,179 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+// The check of a remote foreign key relies on row locks, which a KILL or a failover can end. This
+// file keeps that from leaving an orphan. See "Lost locks" in docs/design/foreign-keys.md.
+
+// primaryProof returns a row unless the server is read-only. The values are 0 and OFF, as bytes, so
+// that no character set of the session changes them.
+const primaryProof = "SELECT 1 FROM DUAL WHERE CAST(@@GLOBAL.read_only AS BINARY) IN (x'30', x'4f4646') LIMIT 1"
+
+// proofTimeout keeps a server that has stopped responding from holding the locks of other shards.
+const proofTimeout = 10 * time.Second
+
+// proveKeyChecks rolls back the transaction unless each server on which it has checked a foreign
+// key still has the transaction, and is still writable. A writer's own commit proves that, unless
+// the writers commit in turn.
+//
+// checkRowLocks is not enough. It sends nothing, so it misses a lost connection whose end has not
+// arrived, and a failover of which the gateway has not heard. A loss after this proof is harmless:
+// all rows are written by now, and whoever deletes a parent waits for their locks or their replay.
+func (b *Backend) proveKeyChecks(inTurn bool) error {
+	needsProof := func(p *ShardSession) bool {
+		provenByCommit := p.wrote && !inTurn
+		return p.checkedKeys && p.mayBeInTxn() && !provenByCommit
+	}
+	hasChecked := func(p *ShardSession) bool { return p.checkedKeys }
+	if !slices.ContainsFunc(b.Tx.shardSessions, hasChecked) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, proofTimeout)
+	defer cancel()
+	// All shards get the query before any response is read, so they share one round trip.
+	var requests []request
+	for _, p := range b.Tx.shardSessions {
+		if needsProof(p) {
+			requests = append(requests, request{p, p.Conn.Send(ctx, []byte(primaryProof))})
+		}
+	}
+	failure := b.awaitRemovedParents(ctx) // during that round trip
+	for _, sent := range requests {
+		err := readProof(sent.Pending)
+		if err == nil && b.shardReplaced(sent.to.shard) {
+			err = errors.New("its rows have moved to other shards")
+		}
+		if err != nil && failure == nil {
+			failure = errcode.Wrap(errcode.TxnRolledBack, err, "its row locks on "+sent.to.Addr()+" were lost")
+		}
+	}
+	if failure != nil {
+		b.Rollback()
+	}
+	return failure
+}
+
+// readProof reads the response to primaryProof.
+func readProof(response client.Pending) error {
+	rows, err := response.Rows()
+	if err != nil {
+		return err
+	}
+	writable := rows.Next()
+	if err := cmp.Or(rows.Close(), rows.Err()); err != nil {
+		return err
+	}
+	switch {
+	case !writable: // a primary is fenced before its successor accepts a write
+		return errors.New("the server is read-only")
+	case rows.OK().Status&wire.StatusInTrans == 0:
+		return errors.New("the server has ended the transaction")
+	}
+	return nil
+}
+
+// recordWait limits the wait for the commits of other transactions. An agent begins to replay a
+// record within a second.
+const recordWait = 5 * time.Second
+
+// errRecordRemains means that another transaction's commit has not ended within recordWait.
+var errRecordRemains = errors.New("the commit of another transaction is unfinished; see pelorus transaction list")
+
+// awaitRecords waits until query no longer lists any of the redo records that it lists at first.
+// Later ones do not count, because a busy server always has some.
+func awaitRecords(ctx context.Context, server *pool.Pool, query string) error {
+	deadline := time.Now().Add(recordWait)
+	pending, err := listRecords(ctx, server, query)
+	for attempt := 1; err == nil && len(pending) > 0; attempt++ {
+		if time.Now().After(deadline) {
+			return errRecordRemains
+		}
+		delay := retry.Backoff{Min: time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)
+		if err := retry.Sleep(ctx, delay); err != nil {
+			return err
+		}
+		var current []string
+		current, err = listRecords(ctx, server, query)
+		pending = slices.DeleteFunc(pending, func(id string) bool { return !slices.Contains(current, id) })
+	}
+	return err
+}
+
+func listRecords(ctx context.Context, server *pool.Pool, query string) (ids []string, _ error) {
+	// The caller holds a session's connection, so waiting for another one could deadlock.
+	c, err := server.Acquire(ctx, pool.Request{Use: pool.Overflow})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Release()
+	_, rows, err := c.QueryAll(ctx, query)
+	for _, row := range rows {
+		ids = append(ids, row[0].String())
+	}
+	return ids, err
+}
+
+// awaitRemovedParents fails if a parent that the transaction has locked may be one that a committed
+// transaction has deleted before it lost its locks. The replay of that deletion waits for the
+// shared lock, so its record is still there.
+func (b *Backend) awaitRemovedParents(ctx context.Context) error {
+	var group errgroup.Group
+	for _, p := range b.Tx.shardSessions {
+		if !p.lockedParents {
+			continue
+		}
+		group.Go(func() error {
+			if err := awaitRecords(ctx, p.server, redo.SelectUnheld(redo.RemovesParents)); err != nil {
+				return errcode.Wrap(errcode.TxnRolledBack, err, "its parent rows on "+p.name()+" cannot be confirmed")
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}
+
+// awaitAddedChildren waits until p's server has every child whose transaction has released the
+// lock on its parent. A child that has lost its own lock is invisible until its replay.
+func (r *Statement) awaitAddedChildren(ctx context.Context, p *ShardSession) error {
+	// A hold step is not enough here: it could be killed while the search waits for its row.
+	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren))
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errRecordRemains):
+		return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", p.name(), err)
+	case ctx.Err() != nil:
+		return r.b.orInterrupted(err)
+	}
+	return r.handleTxnError(p, err, false)
+}
+
+// NoteRemovedParent implements dml.Session.
+func (r *Statement) NoteRemovedParent() { r.b.Tx.removedParents = true }
+
+// marks returns the marks for the transaction's redo records.
+func (t *Txn) marks() (marks []redo.Mark) {
+	if slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool { return p.lockedParents }) {
+		marks = append(marks, redo.AddsChildren)
+	}
+	if t.removedParents {
+		marks = append(marks, redo.RemovesParents)
+	}
+	return marks
+}

@@ -1,0 +1,22 @@
+package redo
+
+// Mark is a suffix of a transaction's ID. It lets other transactions find the records that matter
+// to a remote foreign key. See "Lost locks" in docs/design/foreign-keys.md.
+type Mark string
+
+// The marks. An ID can have both.
+const (
+	AddsChildren   Mark = ".children" // the transaction has given a row a parent
+	RemovesParents Mark = ".parents"  // it has deleted a parent, or changed its key
+)
+
+// SelectMarked returns a query for the IDs of the records that have the mark.
+func SelectMarked(m Mark) string {
+	return "SELECT txn_id FROM " + redoTable + " WHERE txn_id LIKE " + hex("%"+string(m)+"%")
+}
+
+// SelectUnheld is like SelectMarked, but omits the records of hold steps that are waiting or
+// orphaned. Those have all their row locks.
+func SelectUnheld(m Mark) string {
+	return SelectMarked(m) + " AND IS_USED_LOCK(" + stateLock(waitingLock, "txn_id") + ") IS NULL"
+}
