@@ -95,6 +95,8 @@ type checkpoint struct {
 	Tables    []string `json:"tables"`
 	// Through is the last of the further databases that are fully compared, in the order of names.
 	Through string `json:"through,omitempty"`
+	// Skipped has the IDs of the tables that were being copied again when it was their turn.
+	Skipped []string `json:"skipped,omitempty"`
 	outcome
 }
 
@@ -117,11 +119,12 @@ type comparison struct {
 	// mu guards the findings and counts while several groups of shards compare a table.
 	mu sync.Mutex
 	outcome
-	// done lists the fully compared tables of the main part, and through is checkpoint.Through. A
-	// table with a request after recopies does not count. final is the outcome of those tables
-	// only.
+	// done lists the fully compared tables of the main part. through and skipped are those of a
+	// checkpoint. A table with a request after recopies does not count. final is the outcome of
+	// those tables only.
 	done    []string
 	through string
+	skipped []string
 	final   outcome
 }
 
@@ -169,7 +172,6 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	// The comparison can take hours, in which databases come and go. The second pass has only
 	// those.
 	if err == nil && len(m.GetDatabases()) > 0 && c.Wrong == 0 {
-		c.recopies = m.GetRecopies()
 		if err = j.awaitRecopies(ctx, w); err == nil {
 			m, err = j.movementOrPlan(ctx, w)
 		}
@@ -200,9 +202,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		if run.IsPermanent(incomplete) { // differences are expected while the copy is incomplete
 			return incomplete
 		}
-		return run.Refused(
-			"%d of %s %s; `pelorus workflow show %s` lists the first ones",
-			c.Wrong, prose.Count(c.Rows, "row"), prose.Pick(c.Wrong, "differs", "differ"), j.ID)
+		return c.differenceError(j.ID)
 	}
 	if c.Unverified > 0 && standalone {
 		return run.Refused(
@@ -218,6 +218,15 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	// A later cutover of a merge relies on this record (see checkMergeVerified).
 	return errors.Join(w.Set(factEqual, workflow.Number(int64(m.GetGeneration()))),
 		w.Set(factEqualAfter, workflow.Number(int64(m.GetRecopies()))))
+}
+
+// differenceError returns a refusal if any rows differ.
+func (c *comparison) differenceError(workflow string) error {
+	if c.Wrong == 0 {
+		return nil
+	}
+	return run.Refused("%d of %s %s; `pelorus workflow show %s` lists the first ones",
+		c.Wrong, prose.Count(c.Rows, "row"), prose.Pick(c.Wrong, "differs", "differ"), workflow)
 }
 
 // rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The
@@ -236,9 +245,8 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 // resume restores the checkpoint of an earlier attempt of the same operation. It reports whether
 // there was one.
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
-	var saved checkpoint
-	data, _ := facts.Data(factCheckpoint)
-	if attempt == 1 || json.Unmarshal(data, &saved) != nil {
+	saved, isKnown := readCheckpoint(facts)
+	if attempt == 1 || !isKnown {
 		return false
 	}
 	// A table that was copied again since the checkpoint must be compared again. Among many
@@ -248,12 +256,23 @@ func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	if saved.Operation != c.operation || saved.Recopies != c.recopies && !keepsOthers {
 		return false
 	}
+	c.restore(saved)
+	return true
+}
+
+func readCheckpoint(facts workflow.Facts) (saved checkpoint, isKnown bool) {
+	data, _ := facts.Data(factCheckpoint)
+	err := json.Unmarshal(data, &saved)
+	return saved, err == nil
+}
+
+func (c *comparison) restore(saved checkpoint) {
 	c.recopies = saved.Recopies
 	c.done = saved.Tables
 	c.through = saved.Through
+	c.skipped = saved.Skipped
 	c.outcome = saved.outcome
 	c.final = saved.outcome
-	return true
 }
 
 // tablesByName returns the tables of a movement by their names on the sources.
@@ -358,7 +377,7 @@ func (c *comparison) record(ctx context.Context, s *Sessions, t *move.Table, p d
 }
 
 func (c *comparison) checkpoint() (*workflowv1.Value, error) {
-	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.through, c.final})
+	data, err := json.Marshal(checkpoint{c.operation, c.recopies, c.done, c.through, c.skipped, c.final})
 	return workflow.Data(data), err
 }
 

@@ -5,12 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // maxPartAttempts limits how often the comparison of a further database continues after DDL may
@@ -28,16 +29,24 @@ var (
 type comparisonPass struct {
 	*Job
 	*comparison
-	sessions *Sessions
-	// stale has the tables of further databases that the pass skips. Its caller decides about them.
+	// late is true after the step verify. writesAreStopped is true if the targets also have the final
+	// state of the sources.
+	late, writesAreStopped bool
+	sessions               *Sessions
+	// stale has the tables that the pass skips. Those of the main part count only in a late pass.
 	stale Staleness
 }
 
 // open connects the pass, or connects it again.
 func (p *comparisonPass) open(ctx context.Context, m *reshardv1.Movement) (err error) {
 	p.close()
-	if p.sessions, err = p.openSessions(ctx, m, true); err != nil || len(m.GetDatabases()) == 0 {
+	if p.sessions, err = p.openSessions(ctx, m, true); err != nil {
 		return err
+	}
+	p.sessions.frozen = p.writesAreStopped
+	p.sessions.Second.frozen = p.writesAreStopped
+	if len(m.GetDatabases()) == 0 && !p.late {
+		return nil
 	}
 	// The streams must have seen the DDL that has disturbed the comparison.
 	if err := p.sessions.waitCaughtUpWithin(ctx, CatchUpTimeout); err != nil {
@@ -54,15 +63,61 @@ func (p *comparisonPass) close() {
 	}
 }
 
+// compareLateTables compares the tables that have been copied since the step verify, or that it has
+// skipped. See comparisonPass for writesAreStopped.
+func (j *Job) compareLateTables(ctx context.Context, w *run.Work, writesAreStopped bool) error {
+	if j.Switching.GetUnverified() || w.Dry() {
+		return nil
+	}
+	saved, isKnown := readCheckpoint(w.Facts())
+	if !isKnown {
+		return run.Permanent(errors.New("the result of the comparison was not recorded"))
+	}
+	m, err := j.movementOrPlan(ctx, w)
+	// Every table that joins or is copied again gets a request.
+	if err != nil || m.GetRecopies() == saved.Recopies && len(saved.Skipped) == 0 {
+		return err
+	}
+	c := &comparison{work: w, operation: saved.Operation, recopy: !writesAreStopped, saved: time.Now()}
+	c.restore(saved)
+	pass := &comparisonPass{Job: j, comparison: c, late: true, writesAreStopped: writesAreStopped}
+	defer pass.close()
+	if err := pass.open(ctx, m); err != nil {
+		return err
+	}
+	err = pass.compareAll(ctx)
+	if errors.Is(err, errRecopiesKeyless) {
+		return run.Refused("a new table without a key differs and is being copied again; switch traffic again")
+	}
+	if err != nil {
+		return fmt.Errorf("compare the newest tables: %w", err)
+	}
+	if err := c.setFacts(); err != nil {
+		return err
+	}
+	w.Explain(c.result(j.ID))
+	return c.differenceError(j.ID)
+}
+
 // compareAll compares the tables that are not done.
 func (p *comparisonPass) compareAll(ctx context.Context) error {
 	m := p.sessions.Movement
-	isRecopied := func(t *reshardv1.MovedTable) bool { return t.GetRecopy().GetNumber() > p.recopies }
+	// The earlier entries stay until the end, because the next attempt may resume at any table.
+	earlier := len(p.skipped)
+	wasSkipped := move.NameSet(p.skipped)
+	isDue := func(part *reshardv1.Movement, t *reshardv1.MovedTable) bool {
+		isRecopied := t.GetRecopy().GetNumber() > p.recopies
+		return isRecopied || earlier > 0 && wasSkipped[move.TableID(part, t.GetName())]
+	}
 	done := move.NameSet(p.done)
 	var names []string
 	for _, t := range m.GetTables() {
-		if !done[t.GetName()] || isRecopied(t) {
-			names = append(names, t.GetName())
+		switch name := t.GetName(); {
+		case done[name] && !isDue(m, t):
+		case p.late && p.stale.reason(name) != "":
+			p.skip(name)
+		default:
+			names = append(names, name)
 		}
 	}
 	if err := p.compareTables(ctx, m, names, false, func(name string) {
@@ -76,9 +131,12 @@ func (p *comparisonPass) compareAll(ctx context.Context) error {
 		database := move.SourceDatabase(part)
 		pending := map[string]bool{}
 		for _, t := range part.GetTables() {
-			if database > p.through || isRecopied(t) {
+			if database > p.through || isDue(part, t) {
 				pending[t.GetName()] = true
 			}
+		}
+		if len(pending) == 0 {
+			continue
 		}
 		// The checkpoint has whole databases, and so must its counts.
 		before := p.final
@@ -89,16 +147,29 @@ func (p *comparisonPass) compareAll(ctx context.Context) error {
 		p.through = max(p.through, database)
 		p.work.Progress()
 	}
+	p.recopies = m.GetRecopies()
+	p.skipped = p.skipped[earlier:]
 	return nil
+}
+
+// skip leaves a stale table to a later pass.
+func (p *comparisonPass) skip(id string) {
+	// A suspended table has yet to get its request, by which that pass finds it.
+	if _, hasRequest := p.stale.Recopying[id]; hasRequest {
+		p.skipped = append(p.skipped, id)
+	}
 }
 
 // compareFurther compares the pending tables of a further database, which a client may be dropping
 // or changing.
 func (p *comparisonPass) compareFurther(ctx context.Context, part *reshardv1.Movement, pending map[string]bool) error {
 	for attempt := 1; ; attempt++ {
-		maps.DeleteFunc(pending, func(name string, _ bool) bool {
-			return p.stale.reason(move.TableID(part, name)) != ""
-		})
+		for name := range pending {
+			if id := move.TableID(part, name); p.stale.reason(id) != "" {
+				p.skip(id)
+				delete(pending, name)
+			}
+		}
 		names, err := p.withRows(ctx, part, sortedNames(pending))
 		if err == nil {
 			err = p.compareTables(ctx, part, names, attempt == 1, func(name string) { delete(pending, name) })

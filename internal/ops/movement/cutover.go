@@ -286,7 +286,15 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.catchUpAndInstall(ctx, w, m, changed, func() error { return j.applyRemaining(ctx, w, m, into, ends) })
+	return j.catchUpAndInstall(ctx, w, m, changed, func() error {
+		if err := j.applyRemaining(ctx, w, m, into, ends); err != nil {
+			return err
+		}
+		// This follows the recopy of conflicts, before which the rows of a merge may differ.
+		limited, cancel := context.WithTimeout(ctx, w.Stretch(lateTimeout))
+		defer cancel()
+		return j.compareLateTables(limited, w, true)
+	})
 }
 
 // applyRemaining is the part of catchUp that concerns rows. into is the result of move.StreamsInto.
@@ -366,6 +374,9 @@ func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, erro
 	}
 	routing, err := j.Switcher.RoutingChange(ctx, w, m, j.types, true)
 	if err != nil {
+		return topo.Change{}, err
+	}
+	if err := j.addDroppedDatabases(ctx, m); err != nil {
 		return topo.Change{}, err
 	}
 	move.Reverse(m)

@@ -79,7 +79,7 @@ func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[
 	}
 	found := map[string]*topo.ResolvedDatabase{}
 	for _, db := range all {
-		if db.IsFirst() || db.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_DROPPING {
+		if db.IsFirst() || isDropping(db) {
 			continue
 		}
 		resolved := db.Resolve(nil)
@@ -89,6 +89,31 @@ func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[
 		}
 	}
 	return found, nil
+}
+
+// addDroppedDatabases gives a reshard that is about to be reversed an entry for each database that
+// is being dropped. The stopped sources may still have it, and only the shards that serve next will
+// finish the statement. An entry without an ID makes the adapter drop that copy.
+func (j *Job) addDroppedDatabases(ctx context.Context, m *reshardv1.Movement) error {
+	if !move.Reshards(m) {
+		return nil
+	}
+	all, err := j.Topo.Databases(ctx, m.GetSources()[0].GetKeyspace())
+	for _, db := range all {
+		if db.IsFirst() || !isDropping(db) || move.FindDatabase(m, db.Name) != nil {
+			continue
+		}
+		d := newMovedDatabase(db.Resolve(nil))
+		d.Id = nil
+		if len(move.PartOf(m, d).GetSources()) > 0 {
+			move.AddDatabase(m, d)
+		}
+	}
+	return err
+}
+
+func isDropping(db *topo.Database) bool {
+	return db.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_DROPPING
 }
 
 // newMovedDatabase returns the entry for a database in a movement, without tables.

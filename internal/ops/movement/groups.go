@@ -106,7 +106,7 @@ func (s *Sessions) forTable(spec *reshardv1.MovedTable) ([]*Sessions, error) {
 		part := func(all *Sessions) *Sessions {
 			return &Sessions{
 				Movement: m, Sources: pick(all.Sources, g.sources), Targets: pick(all.Targets, g.targets),
-				sourcesOf: into, reopen: all.reopen,
+				sourcesOf: into, reopen: all.reopen, frozen: all.frozen,
 			}
 		}
 		out[i] = part(s)

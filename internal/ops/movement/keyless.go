@@ -34,6 +34,9 @@ func (c *comparison) compareKeyless(
 			c.work.Progress()
 		}
 	}()
+	if s.frozen {
+		return c.compareRows(ctx, s, t, spec)
+	}
 	// The snapshots must end, because the same sessions go on to compare other tables.
 	defer func() { err = errors.Join(err, execOnAll(ctx, slices.Concat(s.Sources, s.Targets), "ROLLBACK")) }()
 	for attempt := 1; attempt <= freezeAttempts; attempt++ {

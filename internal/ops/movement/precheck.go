@@ -84,7 +84,7 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 // reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
 // only briefly.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
-	if err := j.raiseServerCounters(ctx, w); err != nil {
+	if err := j.compareLateTables(ctx, w, false); err != nil {
 		return err
 	}
 	// Objects that are copied now need no DDL while writes are stopped.

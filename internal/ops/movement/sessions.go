@@ -40,7 +40,8 @@ type Sessions struct {
 	groups []shardGroup
 	// tables caches table definitions by target and name.
 	tables map[targetTableKey]*tablePair
-	// reopen opens another set of sessions, with Second. frozen is true if these read snapshots.
+	// reopen opens another set of sessions, with Second. frozen is true if what these read cannot
+	// change, because they have snapshots or writes are stopped.
 	reopen func(context.Context, *reshardv1.Movement) (*Sessions, error)
 	frozen bool
 }
@@ -113,6 +114,7 @@ func (s *Sessions) forPart(part *reshardv1.Movement) *Sessions {
 	}
 	out := &Sessions{
 		Movement: part, Sources: s.Sources, Targets: s.Targets, sourcesOf: s.sourcesOf, reopen: s.reopen,
+		frozen: s.frozen,
 	}
 	if isCompact(s.Movement, part) {
 		home := part.GetHome()

@@ -27,7 +27,7 @@ const (
 	// maxLateTables and maxLateRows limit what a cutover plans to copy while writes are stopped.
 	// The rows are estimated.
 	maxLateTables, maxLateRows = 200, 20_000
-	// lateTimeout limits that copy.
+	// lateTimeout limits that copy, and also its comparison.
 	lateTimeout = 8 * time.Second
 	// refreshRounds is the number of rounds before writes are stopped.
 	refreshRounds = 3
@@ -181,6 +181,9 @@ func (j *Job) refreshTargets(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
+	if err := j.raiseServerCounters(ctx, w, m, []*reshardv1.Movement{m}); err != nil {
+		return err
+	}
 	if len(wanted)+len(m.GetDatabases()) == 0 || w.Dry() {
 		return j.copyObjects(ctx, w, nil, nil)
 	}
@@ -207,6 +210,12 @@ func (j *Job) refreshTargets(ctx context.Context, w *run.Work) error {
 			return err
 		}
 		if m, _, err = j.Movement(ctx); m == nil || err != nil {
+			return err
+		}
+		if err := j.compareLateTables(ctx, w, false); err != nil {
+			return err
+		}
+		if err := j.raiseServerCounters(ctx, w, m, scope.furtherParts(m)); err != nil {
 			return err
 		}
 		if err := j.copyObjects(ctx, w, j.withUncopied(m, scope), func() (databaseSet, error) {
@@ -276,7 +285,10 @@ func (j *Job) settleDatabases(
 	if m == nil && err == nil {
 		err = run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	}
-	return m, changed, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return m, changed, j.raiseServerCounters(limited, w, m, changed.furtherParts(m))
 }
 
 // checkNoOpenDDL fails if a journaled DDL statement of the movement's keyspaces is still unfinished

@@ -92,15 +92,16 @@ func (j *Job) checkRowsAtHome(ctx context.Context, m *reshardv1.Movement) error 
 	})...)
 }
 
-// raiseServerCounters raises the AUTO_INCREMENT counters of a reshard's unsharded tables on the
-// targets to those of the sources. The copy alone lacks the IDs of rows that were deleted before
-// it. From here on the streams keep the counters ahead; see move.Table.KeepingCounter.
-func (j *Job) raiseServerCounters(ctx context.Context, w *run.Work) error {
-	m, err := j.movementOrPlan(ctx, w)
-	if err != nil || w.Dry() || !move.Reshards(m) {
-		return err
+// raiseServerCounters raises the AUTO_INCREMENT counters of the unsharded tables in some parts of a
+// reshard on the targets to those of the sources. The copy alone lacks the IDs of rows that were
+// deleted before it. From here on the streams keep the counters ahead; see
+// move.Table.KeepingCounter.
+func (j *Job) raiseServerCounters(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, parts []*reshardv1.Movement,
+) error {
+	if w.Dry() || !move.Reshards(m) {
+		return nil
 	}
-	parts := move.Parts(m)
 	return cmp.Or(ForEachPart(withProgress(ctx, w.Progress), parts, func(i int) error {
 		part := parts[i]
 		byID := map[string][]string{}

@@ -243,6 +243,8 @@ func (fx *databasesFixture) splits() {
 		fx.checkAnswers()
 	}
 	clients.stopAndCheck()
+	fx.expect(0, "reshard reverse-traffic shop.split --wait")
+	fx.switchesWithLateTable()
 	fx.expect(0, "reshard verify shop.split --wait", "no_difference")
 	fx.expect(0, "reshard complete shop.split --wait")
 	fx.checkHolders("-", "-80", "80-")
@@ -270,6 +272,33 @@ func (fx *databasesFixture) splits() {
 		[]string{"NEW"}) {
 		fx.t.Errorf("the trigger has not run: %q", got)
 	}
+}
+
+// switchesWithLateTable creates a table while the verification of a cutover waits for a lock.
+func (fx *databasesFixture) switchesWithLateTable() {
+	admin := fx.adminOf("shop/80-")
+	locker, err := admin.Conn(fx.t.Context())
+	must(fx.t, err)
+	defer locker.Close()
+	_, err = locker.ExecContext(fx.t.Context(), "LOCK TABLES `"+fx.high[3]+"`.note WRITE")
+	must(fx.t, err)
+	fx.expect(0, "reshard switch-traffic shop.split")
+	fx.WaitFor("the verification to reach the lock", func() error {
+		const waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for table%'"
+		if len(rowsOf(fx.t, admin, waiting)) == 0 {
+			return errors.New("no session waits")
+		}
+		return nil
+	})
+	// All other tables together have fewer than 1,000 rows.
+	const digits = "(SELECT id FROM item)"
+	execOn(fx.t, fx.DB(fx.high[2]), "CREATE TABLE latest (id INT AUTO_INCREMENT PRIMARY KEY, n INT)",
+		"INSERT INTO latest (n) SELECT 0 FROM "+digits+" a, "+digits+" b, "+digits+" c, "+digits+" d")
+	_, err = locker.ExecContext(fx.t.Context(), "UNLOCK TABLES")
+	must(fx.t, err)
+	fx.expect(0, "workflow wait shop.split")
+	fx.expect(0, "workflow show shop.split", `\b4\d{3} rows were compared`)
+	fx.checkAnswers()
 }
 
 func (fx *databasesFixture) findsStrayRows() {
