@@ -44,39 +44,54 @@ func (checks) Catalogs(s *soak) {
 	}
 }
 
-// uniformTables returns the sorted names of the tables and triggers in all keyspaces. It fails if
-// two servers of a keyspace differ.
-func (s *soak) uniformTables() (tables []string, err error) {
+// uniformTables returns the sorted names of the tables and triggers in the first databases of all
+// keyspaces. It fails if two servers of a keyspace differ.
+func (s *soak) uniformTables() (tables []string, _ error) {
+	byKeyspace := map[string][]devcluster.Process{}
+	for _, p := range s.list(devcluster.RoleMysqld) {
+		byKeyspace[p.Keyspace] = append(byKeyspace[p.Keyspace], p)
+	}
+	for keyspace, servers := range byKeyspace {
+		names, err := s.uniformTablesOf(keyspace, servers)
+		if err != nil {
+			return nil, err
+		}
+		tables = append(tables, names...)
+	}
+	slices.Sort(tables)
+	return tables, nil
+}
+
+// uniformTablesOf is like uniformTables for one database on the given servers.
+func (s *soak) uniformTablesOf(database string, servers []devcluster.Process) ([]string, error) {
 	const query = `SELECT table_name, table_comment FROM information_schema.tables WHERE table_schema = '%[1]s'
 		UNION ALL SELECT table_name, CONCAT(column_name, ' ', column_type) FROM information_schema.columns
 			WHERE table_schema = '%[1]s'
 		UNION ALL SELECT table_name, CONCAT(index_name, ' ', column_name) FROM information_schema.statistics
 			WHERE table_schema = '%[1]s'
+		UNION ALL SELECT table_name, CONCAT(constraint_name, ' ', referenced_table_name)
+			FROM information_schema.referential_constraints WHERE constraint_schema = '%[1]s'
 		UNION ALL SELECT trigger_name, '' FROM information_schema.triggers WHERE trigger_schema = '%[1]s'`
-	first := map[string][]string{}
-	for _, p := range s.list(devcluster.RoleMysqld) {
-		out, err := s.QueryServer(p, fmt.Sprintf(query, p.Keyspace))
+	var first []string
+	for i, p := range servers {
+		out, err := s.QueryServer(p, fmt.Sprintf(query, database))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", p.Name, err)
 		}
 		lines := slices.Sorted(strings.SplitSeq(out, "\n"))
-		if other, seen := first[p.Keyspace]; seen && !slices.Equal(other, lines) {
-			return nil, fmt.Errorf("%s has %q, but another server of %s has %q", p.Name, lines, p.Keyspace, other)
+		if i > 0 && !slices.Equal(first, lines) {
+			return nil, fmt.Errorf("%s has %q, but another server of %s has %q", p.Name, lines, database, first)
 		}
-		first[p.Keyspace] = lines
+		first = lines
 	}
-	for _, lines := range first {
-		names := map[string]bool{}
-		for _, line := range lines {
-			// An index table gets a new name each time that it is built.
-			if name, _, ok := strings.Cut(line, "\t"); ok && !catalog.IsIndexTable(name) {
-				names[name] = true
-			}
+	names := map[string]bool{}
+	for _, line := range first {
+		// An index table gets a new name each time that it is built.
+		if name, _, ok := strings.Cut(line, "\t"); ok && !catalog.IsIndexTable(name) {
+			names[name] = true
 		}
-		tables = slices.AppendSeq(tables, maps.Keys(names))
 	}
-	slices.Sort(tables)
-	return tables, nil
+	return slices.Sorted(maps.Keys(names)), nil
 }
 
 // Workflows checks that no workflow is open, and that none has left streams, tables or write

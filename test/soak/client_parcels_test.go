@@ -80,11 +80,13 @@ func (operations) GlobalIndex() operation {
 // GlobalIndexes checks that every global index becomes readable, and has the entries of all rows.
 func (checks) GlobalIndexes(s *soak) {
 	s.insist(func() error {
-		res := new(controlv1.ListIndexesResponse)
-		s.read(res, "index list "+bank.Keyspace)
-		for _, x := range res.GetIndexes() {
-			if x.GetState() != indexes.Readable {
-				return fmt.Errorf("an index is not readable: %v", x)
+		for _, database := range []string{bank.Keyspace, depot} {
+			res := new(controlv1.ListIndexesResponse)
+			s.read(res, "index list "+database)
+			for _, x := range res.GetIndexes() {
+				if x.GetState() != indexes.Readable {
+					return fmt.Errorf("an index is not readable: %v", x)
+				}
 			}
 		}
 		return nil

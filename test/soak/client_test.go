@@ -213,14 +213,17 @@ func (l *ledger) exec(
 	return w.err
 }
 
+// wasInserted reports whether the insert of a row was acknowledged before a time.
+func (l *ledger) wasInserted(key string, before time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.inserts[key].succeededBefore(before)
+}
+
 // violations compares the stored keys with the ledger; see client.checkRestored for the times.
 func (l *ledger) violations(stored []string, point, limit time.Time) (out []error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	certain := func(w write) bool {
-		finished := !w.to.IsZero() && w.to.Before(point)
-		return finished && w.err == nil
-	}
 	possible := func(w write) bool {
 		began := !w.from.IsZero() && !w.from.After(limit)
 		return began && !bank.Refused(w.err)
@@ -235,16 +238,21 @@ func (l *ledger) violations(stored []string, point, limit time.Time) (out []erro
 			out = append(out, fmt.Errorf("row %s is stored %d times", key, copies[key]))
 		case !possible(insert):
 			out = append(out, fmt.Errorf("row %s is stored, but its insert is %s", key, insert))
-		case certain(l.deletes[key]):
+		case l.deletes[key].succeededBefore(point):
 			out = append(out, fmt.Errorf("row %s is stored, but its delete is %s", key, l.deletes[key]))
 		}
 	}
 	for key, insert := range l.inserts {
-		if certain(insert) && !possible(l.deletes[key]) && copies[key] == 0 {
+		if insert.succeededBefore(point) && !possible(l.deletes[key]) && copies[key] == 0 {
 			out = append(out, fmt.Errorf("row %s is missing, but its insert is %s", key, insert))
 		}
 	}
 	return out
+}
+
+func (w write) succeededBefore(at time.Time) bool {
+	finished := !w.to.IsZero() && w.to.Before(at)
+	return finished && w.err == nil
 }
 
 func (w write) String() string {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// DirectChange alters a table directly. The streams of an open reshard must follow it.
+// DirectChange alters a table with the default strategy. The streams of an open reshard must follow
+// it.
 func (operations) DirectChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		s.awaitUpgrade() // the previous release could restore half of the statement
@@ -14,8 +15,9 @@ func (operations) DirectChange() operation {
 	}}
 }
 
-// alterDirectly gives a table a new comment, along with any other clauses. If a fault interrupts
-// the statement, it repeats it on the shards that lack it.
+// alterDirectly gives a table a new comment, along with any other clauses. They must be safe to
+// repeat. No shard needs a repair, because a control node finishes or undoes an interrupted
+// statement.
 func (s *soak) alterDirectly(table string, clauses ...string) {
 	comment := s.uniqueName("v")
 	statement := fmt.Sprintf("ALTER TABLE %s %s", table, strings.Join(append(clauses, "COMMENT '"+comment+"'"), ", "))
@@ -23,17 +25,12 @@ func (s *soak) alterDirectly(table string, clauses ...string) {
 	began := time.Now()
 	var err error
 	s.moment(func() { _, err = s.try("schema apply bank --sql", statement) })
-	if err == nil {
-		return
+	if err != nil {
+		s.logf("will repeat: %v", err)
+		// The shards can differ until the repetition, which waits for the first attempt. A restore
+		// may show that.
+		defer s.avoidRestoring(began)()
+		s.run("schema apply bank --sql", statement)
 	}
-	s.logf("will repeat where needed: %v", err)
-	// The shards really differ until then, so a restore may show that.
-	defer s.avoidRestoring(began)()
-	s.insist(func() error {
-		_, without, err := s.shardsByComment(table, comment)
-		if err == nil && len(without) > 0 {
-			_, err = s.try("schema apply bank --shards="+strings.Join(without, ",")+" --sql", statement)
-		}
-		return err
-	})
+	s.wantComment(table, comment, true)
 }

@@ -2,6 +2,7 @@ package soak
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -46,27 +47,39 @@ func (s *soak) prepareMigration() (id, table, comment string) {
 		change = "DROP COLUMN extra"
 	}
 	statement := fmt.Sprintf("ALTER TABLE %s %s, COMMENT '%s'", table, change, comment)
+	return s.submitMigration(bank.Keyspace, statement), table, comment
+}
+
+// submitMigration returns a postponed migration that is ready for its cutover.
+func (s *soak) submitMigration(database, statement string) (id string) {
 	s.logf("%s", statement)
 	s.insist(func() error {
-		_, err := s.try("schema apply bank --strategy online --postpone --wait --sql", statement)
-		res := new(controlv1.ListMigrationsResponse)
-		s.read(res, "migration list")
-		for _, m := range res.GetMigrations() {
-			if m.GetSpec().GetSql() != statement {
-				continue
-			}
-			// A migration whose checks failed has changed nothing, and is submitted again.
-			if w := s.settled(m.GetId()); w.GetState() == workflowv1.State_STATE_IDLE {
-				id = m.GetId()
-				return nil
-			}
+		_, err := s.try("schema apply "+database+" --strategy online --postpone --wait --sql", statement)
+		// A migration whose checks failed has changed nothing, and is submitted again.
+		if id = s.idleMigration(statement); id != "" {
+			return nil
 		}
 		if err == nil {
 			s.t.Fatalf("%s succeeded, but no migration is ready", statement)
 		}
 		return err
 	})
-	return id, table, comment
+	return id
+}
+
+// idleMigration waits for the migrations of a statement, and returns the one that stays open, or
+// "".
+func (s *soak) idleMigration(statement string) (id string) {
+	open := s.openWorkflows(onlineddl.Kind)
+	res := new(controlv1.ListMigrationsResponse)
+	s.read(res, "migration list")
+	for _, m := range res.GetMigrations() {
+		isCandidate := m.GetSpec().GetSql() == statement && slices.Contains(open, m.GetId())
+		if isCandidate && s.settled(m.GetId()).GetState() == workflowv1.State_STATE_IDLE {
+			return m.GetId()
+		}
+	}
+	return ""
 }
 
 // wantComment checks that a table has a comment on all serving shards, or on none.

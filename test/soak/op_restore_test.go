@@ -77,6 +77,10 @@ func (s *soak) restore(choose func() span) {
 		}
 	}
 	checks{}.Schema(restored)
+	if s.hadFurtherDatabases(point) {
+		restored.checkDatabases(true)
+		checks{}.StoredRows(restored)
+	}
 	checks{}.Workflows(restored)
 	// A move that had switched traffic keeps its rules, which must lead to the table that served.
 	for _, target := range restored.ruleTargets() {

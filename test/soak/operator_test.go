@@ -62,8 +62,8 @@ func (s *soak) insist(attempt func() error) {
 		}
 		s.stopIfAborted()
 		exit, exited := errors.AsType[*exec.ExitError](err)
-		failed := exited && exit.ExitCode() != exitRefused
-		if failed && began.Sub(time.Unix(0, s.calmSince.Load())) > aftermath {
+		failed := exited && exit.ExitCode() != exitRefused || errors.Is(err, errStatement)
+		if failed && !s.followsFault(began) {
 			s.t.Fatalf("a command failed without a fault: %v", err)
 		}
 		if time.Now().After(giveUp) {
@@ -75,6 +75,11 @@ func (s *soak) insist(attempt func() error) {
 		}
 		s.sleep(retryInterval)
 	}
+}
+
+// followsFault reports whether a fault can have hit an attempt that has just ended.
+func (s *soak) followsFault(began time.Time) bool {
+	return began.Sub(time.Unix(0, s.calmSince.Load())) <= aftermath
 }
 
 // run repeats a command until it succeeds, and returns its output.
@@ -139,6 +144,17 @@ func (s *soak) settled(id string) (w *workflowv1.Workflow) {
 		return nil
 	})
 	return w
+}
+
+// openWorkflows returns the IDs of the unfinished workflows of a kind.
+func (s *soak) openWorkflows(kind string) (ids []string) {
+	s.t.Helper()
+	res := new(controlv1.ListWorkflowsResponse)
+	s.read(res, "workflow list --kind "+kind)
+	for _, w := range res.GetWorkflows() {
+		ids = append(ids, w.GetId())
+	}
+	return ids
 }
 
 // idleIn is the goal of a workflow that waits for its next command in a stage.

@@ -90,11 +90,13 @@ type shared struct {
 	// processes is locked to start, stop or kill processes. Otherwise the nemesis could restart an
 	// agent that has just been removed, or one of the previous release after the upgrade.
 	processes sync.Mutex
-	// upgraded is closed once the cluster version has been raised.
-	upgraded chan struct{}
+	// upgraded is closed once the cluster version has been raised and the further databases exist.
+	// upgradedAt is set before.
+	upgraded   chan struct{}
+	upgradedAt time.Time
 	// calmSince is the end of the last fault in Unix nanoseconds. It lies in the future during one.
 	calmSince atomic.Int64
-	// tables has the names of all tables that the clients have created.
+	// tables has the names of the clients' tables in the first databases.
 	tables []string
 	// usage has the resources of each process at the checkpoints.
 	usage map[processID][]usage
@@ -179,8 +181,6 @@ func start(t *testing.T) *soak {
 		// their servers exist, because the previous release cannot set up every tested server.
 		previous := release.Previous(t).Binary(t)
 		args = append(args, "--bin", "control="+previous, "--bin", "gateway="+previous)
-	} else {
-		close(sh.upgraded)
 	}
 	c := bank.StartCluster(t, bank.Options{
 		Flavor: selectServer(t), Gateways: 2, Controls: 2, Replicas: 2, ShortLease: true, Args: args,
@@ -195,6 +195,9 @@ func start(t *testing.T) *soak {
 	s.logf("PELORUS_SEED=%d, server %s, cluster %s", testenv.Seed(), servers.Binary(t, c.Flavor), c.Dir)
 	for _, m := range methods[func(*soak) client](clients{}) {
 		s.clients[m.name] = m.call(s)
+	}
+	if *only != "" {
+		s.finishUpgrade()
 	}
 	s.WaitFor("the schema to be read", func() (err error) {
 		s.tables, err = s.uniformTables()
