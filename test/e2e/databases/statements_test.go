@@ -238,7 +238,10 @@ func testMigrations(fx *fixture) {
 
 	// The migration is now in its revert window.
 	root.exec("SET ddl_strategy = ''", "DROP DATABASE migrated", "CREATE DATABASE migrated")
-	root.want("SHOW PELORUS MIGRATIONS LIKE "+value.String(id), "")
+	listed, err := root.rows("SHOW PELORUS MIGRATIONS LIKE " + value.String(id))
+	if !strings.HasPrefix(listed, id+" t complete ") {
+		fx.t.Errorf("after the drop, the migration is %q, %v", listed, err)
+	}
 }
 
 func testFirstDatabase(fx *fixture) {
