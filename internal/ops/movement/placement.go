@@ -209,14 +209,15 @@ func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
 // Placer is a TrafficSwitcher that places rows otherwise than the stored vschemas do, for example
 // because its cutover changes one.
 type Placer interface {
-	// Databases returns what places the rows on the current sources and targets of a movement.
-	Databases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error)
+	// PlacingDatabases replaces Job.Databases. It has another name, because a switcher that embeds
+	// the Job would otherwise be a Placer that calls itself.
+	PlacingDatabases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error)
 }
 
 // Databases returns what places the rows on the current sources and targets of a movement.
 func (j *Job) Databases(ctx context.Context, m *reshardv1.Movement) (source, target *Database, err error) {
 	if placer, ok := j.Switcher.(Placer); ok {
-		return placer.Databases(ctx, m)
+		return placer.PlacingDatabases(ctx, m)
 	}
 	if move.Reshards(m) {
 		source, err = j.ResolveForReshard(ctx, move.SourceDatabase(m))

@@ -102,8 +102,10 @@ func onOneShard(db *movement.Database) *movement.Database {
 	return &compact
 }
 
-// Databases implements movement.Placer.
-func (j *job) Databases(ctx context.Context, _ *reshardv1.Movement) (source, target *movement.Database, _ error) {
+// PlacingDatabases implements movement.Placer.
+func (j *job) PlacingDatabases(
+	ctx context.Context, _ *reshardv1.Movement,
+) (source, target *movement.Database, _ error) {
 	db, err := j.database(ctx)
 	if err != nil {
 		return nil, nil, err
