@@ -116,7 +116,10 @@ func (m *Streamer) cleanUpSchemaChanges(
 		if errors.Is(failure, shadow.ErrBusy) {
 			failure = nil
 			overdue := time.Since(blockedSince[t.GetId()]) > m.cfg.Topo.Allow(maxCutoverDuration, 4)
-			if overdue && !record.GetBlocking() {
+			// Only a control node can finish a decided move, however long it has been blocked. Each
+			// attempt that took longer than a pass of this loop would be killed.
+			needsControl := record.GetMove() != nil && record.GetDecided()
+			if overdue && !record.GetBlocking() && !needsControl {
 				failure = c.BreakLock(ctx)
 			}
 		} else if failure == nil {
