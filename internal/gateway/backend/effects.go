@@ -70,6 +70,14 @@ func RefuseXA() error {
 
 // PushState copies the state that a plan uses to c. p may be nil. An error is a *ConnLostError.
 func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
+	if p != nil && p.Class == plan.DDL && b.cfg.MariaDB {
+		// A new table gets the collation that its database had when the connection selected it.
+		// ALTER DATABASE may have run on another connection since. After a refusal, the statement
+		// gets its own.
+		if err := c.Reselect(b.ctx); err != nil && isConnBroken(err) {
+			return &ConnLostError{Err: err}
+		}
+	}
 	if p == nil || p.Effects == nil {
 		return nil
 	}

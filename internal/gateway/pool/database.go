@@ -38,6 +38,15 @@ func (c *Conn) IsIn(db Database) bool { return c.database == db && !c.mayHaveLef
 // its database again.
 func (c *Conn) MayChangeDatabase() { c.mayHaveLeft = true }
 
+// Reselect has the server read the defaults of the connection's database again.
+func (c *Conn) Reselect(ctx context.Context) error {
+	if c.database.Name == "" {
+		return nil
+	}
+	c.mayHaveLeft = true
+	return c.Select(ctx, c.database)
+}
+
 // Select makes db the default database. That costs a round trip unless c already has it. It keeps
 // the transaction, locks and temporary tables. If the server refuses, c remains as it was.
 func (c *Conn) Select(ctx context.Context, db Database) error {

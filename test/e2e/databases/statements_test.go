@@ -266,6 +266,12 @@ func testFirstDatabase(fx *fixture) {
 		// The old entry would need a column id.
 		other.exec("CREATE TABLE old (name VARCHAR(9) PRIMARY KEY)", "INSERT INTO old VALUES ('a'), ('A')")
 		root.want("SELECT COUNT(*) FROM "+keyspace+".old", "2")
+		// The pooled connections had selected the database with its earlier collation.
+		for shard, server := range fx.primaries(keyspace) {
+			if table := fx.onServer(server, "SHOW CREATE TABLE "+keyspace+".old"); !strings.Contains(table, "_bin") {
+				fx.t.Errorf("shard %s has %s", shard, table)
+			}
+		}
 	}
 }
 
