@@ -6,7 +6,7 @@
 #   bench    also MySQL, MySQL Router and sysbench
 #   all      the gate's servers, and the clients, drivers, ORMs and promtool that the tests run
 #   versions every tested server version; see server.sh
-#   apps     WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
+#   apps     WordPress and MediaWiki, unpacked into bin/apps, their PHP modules, and Django
 #   npm      the npm packages of the web console
 #   browser  also Chromium, for its tests
 #   s3       SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
@@ -55,6 +55,8 @@ need_apps() {
   need php-cli has php
   need php-mysql php_has mysqli
   for module in intl mbstring xml; do need "php-$module" php_has $module; done
+  need python3-django python_has django
+  need python3-mysqldb python_has MySQLdb
 }
 
 case $what in

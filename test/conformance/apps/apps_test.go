@@ -1,12 +1,9 @@
 package apps
 
 import (
-	"context"
 	"database/sql"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -20,95 +17,190 @@ import (
 
 const root = "../../.."
 
-func TestWordPress(t *testing.T) { compare(t, "wordpress") }
-func TestMediaWiki(t *testing.T) { compare(t, "mediawiki") }
+// application describes a script that takes the name of a phase as its argument. See
+// testdata/common.php for its environment.
+type application struct {
+	// name is also the name of its database.
+	name    string
+	command []string
+	// installerCreatesDatabase is set if the database need not exist before the first phase.
+	installerCreatesDatabase bool
+	// before and after are the phases around "serve", during which the tables are sharded.
+	before, after []string
+	// shardFile has one ALTER TABLE ... SHARD BY per line.
+	shardFile string
+	// growing lists the tables with AUTO_INCREMENT into which "serve" inserts.
+	growing []string
+}
 
-// compare runs an application with its example vschema, and with every table sharded.
-func compare(t *testing.T, app string) {
+var applications = []application{{
+	name:      "wordpress",
+	command:   []string{"php", "testdata/wordpress.php"},
+	before:    []string{"install", "network", "populate"},
+	after:     []string{"upgrade", "use"},
+	shardFile: root + "/examples/wordpress/shard.sql",
+	growing:   []string{"wp_posts", "wp_postmeta", "wp_comments", "wp_commentmeta"},
+}, {
+	name:                     "mediawiki",
+	command:                  []string{"php", "testdata/mediawiki.php"},
+	installerCreatesDatabase: true,
+	before:                   []string{"install", "populate"},
+	after:                    []string{"upgrade", "use"},
+	shardFile:                root + "/examples/mediawiki/shard.sql",
+	growing:                  []string{"revision", "text", "content", "comment"},
+}, {
+	name: "django",
+	// The interpreter of a version manager does not see the distribution's modules.
+	command:   []string{"/usr/bin/python3", "-B", "testdata/django/scenario.py"},
+	before:    []string{"install", "populate"},
+	after:     []string{"upgrade", "use", "test"},
+	shardFile: "testdata/django/shard.sql",
+	growing:   []string{"shop_order", "shop_line"},
+}}
+
+// TestApplications compares each application on two shards with a single server: once with the
+// tables of its shardFile sharded while it serves, and once with every table sharded from the start.
+func TestApplications(t *testing.T) {
 	testenv.Require(t, testenv.Full)
+	if _, err := os.Stat(root + "/bin/apps"); err != nil {
+		t.Fatalf("%v; run scripts/setup.sh apps", err)
+	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			single := servers.Start(t, flavor)
-			db, err := sql.Open("mysql", "root@tcp("+single.Addr+")/")
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer db.Close()
-			if _, err := db.Exec("CREATE DATABASE app"); err != nil {
-				t.Fatal(err)
-			}
-			want := run(t, app, single.Addr)
-			for name, vschema := range map[string]string{
-				"example": filepath.Join(root, "examples", app, "vschema.json"), "hashed": hashEveryTable(t, db),
-			} {
-				t.Run(name, func(t *testing.T) {
-					c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{
-						"--keyspace=app", "--shards=-80,80-", "--replicas=0", "--vschema=" + vschema,
-					}})
-					if diff := cmp.Diff(want, run(t, app, c.Gateway)); diff != "" {
-						t.Errorf("output differs (-single server +sharded):\n%s", diff)
-					}
-				})
+			single := open(t, servers.Start(t, flavor).Addr)
+			// WordPress gets the keyspace's first database, which exists on all shards. The others
+			// begin on one shard, and their first SHARD BY spreads them.
+			c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{
+				"--keyspace=wordpress", "--shards=-80,80-", "--replicas=0",
+			}})
+			gateway := open(t, c.Gateway)
+			for _, app := range applications {
+				t.Run(app.name, func(t *testing.T) { compare(t, app, c, gateway, single) })
 			}
 		})
 	}
 }
 
-// run installs and exercises an application on the server at addr, and returns its output lines.
-func run(t *testing.T, app, addr string) (lines []string) {
-	dir, err := filepath.Abs(filepath.Join(root, "bin/apps/usr/share", app))
-	if err == nil {
-		_, err = os.Stat(dir)
-	}
-	if err != nil {
-		t.Fatalf("%v; run scripts/setup.sh apps", err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	env := append(os.Environ(), "APP_DIR="+dir, "WORK_DIR="+t.TempDir(), "DB_ADDR="+addr)
-	for _, phase := range []string{"install", "run"} {
-		var stderr strings.Builder
-		cmd := exec.CommandContext(ctx, "php", "testdata/"+app+".php", phase)
-		cmd.Env, cmd.Stderr = env, &stderr
-		out, err := cmd.Output()
-		if lines = append(lines, strings.Split(string(out), "\n")...); err != nil ||
-			phase == "run" && len(lines) < 500 {
-			t.Fatalf("%s ended after %d lines: %v\n%s\n%s",
-				phase, len(lines), err, out[max(0, len(out)-2000):], &stderr)
+func compare(t *testing.T, app application, c *cluster.Cluster, gateway, single endpoint) {
+	// The sharded run is first, because it decides how many requests the others must repeat.
+	var got []string
+	requests := 0
+	t.Run("shard by", func(t *testing.T) {
+		s := newSite(t, app, gateway, app.name)
+		s.prepareDatabase()
+		got = s.run(func(request func()) { requests = s.shardWhile(request) })
+		s.wantSharded()
+		// verify finds misplaced rows, duplicate keys, orphans and missing entries of global indexes.
+		c.For(t).Pelorus("verify", s.database, "--wait")
+	})
+	repeat := func(request func()) {
+		for range max(requests, 1) {
+			request()
 		}
 	}
-	return lines
+
+	reference := newSite(t, app, single, app.name)
+	reference.prepareDatabase()
+	want := reference.run(repeat)
+	if len(want) < 500 {
+		t.Fatalf("the scenario printed only %d lines:\n%s", len(want), strings.Join(want, "\n"))
+	}
+	if diff := cmp.Diff(want, got); got != nil && diff != "" {
+		t.Errorf("output differs (-single server +sharded while serving):\n%s", diff)
+	}
+
+	t.Run("auto", func(t *testing.T) {
+		s := newSite(t, app, gateway, app.name+"_auto")
+		s.exec("CREATE DATABASE " + s.database + " CHARACTER SET utf8mb4 SHARDING = AUTO")
+		if diff := cmp.Diff(want, s.run(repeat)); diff != "" {
+			t.Errorf("output differs (-single server +every table sharded):\n%s", diff)
+		}
+	})
 }
 
-// hashEveryTable returns the path of a vschema that shards each table by the first column of its
-// primary key, or else by its first column.
-func hashEveryTable(t *testing.T, db *sql.DB) string {
-	rows, err := db.Query(`SELECT table_name, column_name,
-		  CASE WHEN data_type LIKE '%int' THEN 'hash' WHEN collation_name IS NULL THEN 'xxhash' ELSE 'text' END
-		FROM information_schema.columns c WHERE table_schema = 'app' AND COALESCE(column_name = (
-		  SELECT column_name FROM information_schema.statistics s WHERE s.table_schema = 'app' AND
-		  s.table_name = c.table_name AND index_name = 'PRIMARY' AND seq_in_index = 1), ordinal_position = 1)`)
+// endpoint is a gateway or a single server, with connections as root.
+type endpoint struct {
+	addr string
+	root *sql.DB
+}
+
+func open(t *testing.T, addr string) endpoint {
+	db, err := sql.Open("mysql", "root@tcp("+addr+")/")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer rows.Close()
-	var tables []string
-	for rows.Next() {
-		var table, column, vindex string
-		if err := rows.Scan(&table, &column, &vindex); err != nil {
-			t.Fatal(err)
+	t.Cleanup(func() { db.Close() })
+	return endpoint{addr, db}
+}
+
+func (s *site) prepareDatabase() {
+	if !s.app.installerCreatesDatabase {
+		s.exec("CREATE DATABASE IF NOT EXISTS " + s.database + " CHARACTER SET utf8mb4")
+	}
+}
+
+// shardWhile runs the statements of the application's shardFile, and sends requests until they have
+// ended. It returns the number of requests.
+func (s *site) shardWhile(request func()) int {
+	statements := s.shardStatements()
+	owner, err := sql.Open("mysql", fmt.Sprintf("%s:%s@tcp(%s)/%[1]s", s.database, password, s.addr))
+	s.must(err)
+	defer owner.Close()
+
+	request()
+	ended := make(chan error, 1)
+	go func() {
+		for _, statement := range statements {
+			if _, err := owner.ExecContext(s.ctx, statement); err != nil {
+				ended <- fmt.Errorf("%s: %w", statement, err)
+				return
+			}
 		}
-		tables = append(tables, fmt.Sprintf(`%q: {"column_vindexes": [{"column": %q, "name": %q}]}`,
-			table, column, vindex))
+		ended <- nil
+	}()
+	for requests := 2; ; requests++ {
+		select {
+		case err := <-ended:
+			s.must(err)
+			// The scripts rely on one last request that no cutover can interrupt.
+			request()
+			s.t.Logf("%d requests during %d statements", requests, len(statements))
+			return requests
+		case <-time.After(requestInterval):
+			request()
+		}
 	}
-	if err := rows.Err(); err != nil {
-		t.Fatal(err)
+}
+
+func (s *site) shardStatements() (statements []string) {
+	content, err := os.ReadFile(s.app.shardFile)
+	s.must(err)
+	for line := range strings.Lines(string(content)) {
+		if strings.HasPrefix(line, "ALTER TABLE ") {
+			statements = append(statements, strings.TrimRight(line, ";\n"))
+		}
 	}
-	path := filepath.Join(t.TempDir(), "vschema.json")
-	vschema := `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"},
-		"text": {"type": "unicode_loose_xxhash"}}, "tables": {` + strings.Join(tables, ",") + "}}"
-	if err := os.WriteFile(path, []byte(vschema), 0o600); err != nil {
-		t.Fatal(err)
+	return statements
+}
+
+// wantSharded checks that the migrations have kept every placement, also of renamed tables. Equal
+// output alone would not notice a table that is unsharded again.
+func (s *site) wantSharded() {
+	rows, err := s.root.QueryContext(s.ctx, "SHOW TABLES FROM "+s.database)
+	s.must(err)
+	defer rows.Close()
+	var placed []string
+	for rows.Next() {
+		var table, definition string
+		s.must(rows.Scan(&table))
+		show := fmt.Sprintf("SHOW CREATE TABLE %s.`%s`", s.database, table)
+		s.must(s.root.QueryRowContext(s.ctx, show).Scan(&table, &definition))
+		if strings.Contains(definition, " SHARD BY ") {
+			placed = append(placed, table)
+		}
 	}
-	return path
+	s.must(rows.Err())
+	if want := len(s.shardStatements()); len(placed) != want {
+		s.t.Errorf("%d tables are sharded or reference tables, want %d: %v", len(placed), want, placed)
+	}
 }

@@ -1,9 +1,11 @@
 <?php
-// Usage: mediawiki.php install|run
+// Usage: mediawiki.php install|populate|serve|upgrade|use
 require __DIR__ . '/common.php';
 
 use MediaWiki\MediaWikiServices;
+use Wikimedia\Rdbms\DBQueryError;
 
+define('PHASE', $argv[1]);
 putenv('MW_CONFIG_FILE=' . getenv('WORK_DIR') . '/LocalSettings.php');
 
 // maintain runs one of MediaWiki's maintenance scripts.
@@ -16,9 +18,10 @@ function maintain(string $script, string ...$args) {
 	return $output;
 }
 
-if ($argv[1] === 'install') {
-	maintain('install', '--dbserver', getenv('DB_ADDR'), '--dbname=app', '--dbuser=root', '--confpath',
-		getenv('WORK_DIR'), '--server=http://wiki.test', '--pass=a-long-secret', '--skins=Vector', 'Wiki', 'Admin');
+if (PHASE === 'install') {
+	maintain('install', '--dbserver', getenv('DB_ADDR'), '--dbname', getenv('DB_NAME'), '--dbuser', getenv('DB_USER'),
+		'--dbpass', getenv('DB_PASSWORD'), '--confpath', getenv('WORK_DIR'),
+		'--server=http://wiki.test', '--pass=a-long-secret', '--skins=Vector', 'Wiki', 'Admin');
 	file_put_contents(getenv('MW_CONFIG_FILE'), <<<'END'
 		$wgCacheDirectory = $wgUploadDirectory = __DIR__;
 		$wgDBerrorLog = __DIR__ . '/errors.log';
@@ -30,6 +33,12 @@ if ($argv[1] === 'install') {
 		$wgRCMaxAge = 50 * 365 * 86400;
 		$wgJobTypeConf['default']['order'] = 'fifo';
 		END, FILE_APPEND);
+	exit;
+}
+
+if (PHASE === 'upgrade') {
+	file_put_contents(getenv('MW_CONFIG_FILE'), "\nwfLoadExtensions(['AbuseFilter', 'OATHAuth']);", FILE_APPEND);
+	show('update', array_values(preg_grep('/^(Adding|Creating) /', maintain('update', '--quick'))));
 	exit;
 }
 
@@ -76,7 +85,7 @@ class Workload extends Maintenance {
 		show("Special:$name", unordered($links[1]));
 	}
 
-	private function write() {
+	private function populate() {
 		foreach (['Ann', 'Bob'] as $name) {
 			show('user', User::createNew($name)->getId());
 		}
@@ -88,6 +97,45 @@ class Workload extends Maintenance {
 			$this->api('action=edit&title=Page ' . $i % 10 . "&summary=Edit $i&text=$text",
 				['Ann', 'Bob', '127.0.0.1'][$i % 3]);
 		}
+		$this->api('action=edit&title=Busy&text=New');
+		// An earlier release lacked these indexes. update.php adds them when the tables are sharded.
+		$this->getDB(DB_PRIMARY)->query('ALTER TABLE logging DROP INDEX log_type_action');
+		$this->getDB(DB_PRIMARY)->query('ALTER TABLE recentchanges DROP INDEX rc_this_oldid');
+	}
+
+	// visit edits a page and reads it back. A cutover may end the edit with a deadlock error, and the
+	// visitor then submits it again. MediaWiki does not repeat a deferred update, so the edit has
+	// only those that the next edit makes good.
+	private function visit(int $n) {
+		MWTimestamp::setFakeTime($this->clock + 60 * $n);
+		$services = MediaWikiServices::getInstance();
+		$databases = $services->getDBLoadBalancerFactory();
+		$page = $services->getWikiPageFactory()->newFromTitle(Title::newFromText('Busy'));
+		for ($attempt = 1; ; $attempt++) {
+			try {
+				$page->clear();
+				$databases->beginPrimaryChanges(__METHOD__);
+				$page->newPageUpdater(User::newFromName('192.0.2.1', false))
+					->setContent('main', new WikitextContent("Visit $n. [[Missing " . $n % 3 . ']] {{Box}}'))
+					->saveRevision(CommentStoreComment::newUnsavedComment("Visit $n"), EDIT_SUPPRESS_RC);
+				$databases->commitPrimaryChanges(__METHOD__);
+				break;
+			} catch (DBQueryError $e) {
+				if ($e->errno !== 1213 || $attempt === 5) {
+					throw $e;
+				}
+				$databases->rollbackPrimaryChanges(__METHOD__);
+				DeferredUpdates::clearPendingUpdates();
+			}
+		}
+		DeferredUpdates::doUpdates();
+		$revisions = $services->getRevisionStore();
+		$last = $revisions->getRevisionByPageId($page->getId(), 0, $revisions::READ_LATEST);
+		return [$last->getContent('main')->getText(), $revisions->getPreviousRevision($last)->getComment()->text,
+			$revisions->countRevisionsByPageId($this->getDB(DB_PRIMARY), $page->getId())];
+	}
+
+	private function change() {
 		foreach ([
 			'watch&titles=Page 1', 'watch&titles=Page 2',
 			'watch&titles=Page 4&expiry=1 month', 'edit&title=Talk:Page 2&text=Hello',
@@ -116,6 +164,7 @@ class Workload extends Maintenance {
 			'iwbacklinks', 'recentchanges&rcprop=title|ids|user|comment|sizes', 'logevents', 'usercontribs&ucuser=Ann|Bob',
 			'usercontribs&uciprange=127.0.0.0/24', 'watchlist', 'watchlistraw', 'blocks', 'protectedtitles',
 			'pageswithprop&pwppropname=notoc', 'tags&tgprop=hitcount', 'prefixsearch&pssearch=Pa',
+			'abusefilters', 'abuselog',
 		] as $list) {
 			$this->api("action=query&list=$list");
 		}
@@ -133,8 +182,10 @@ class Workload extends Maintenance {
 		$this->special('Search', 'search=bananas&fulltext=1');
 	}
 
-	public function execute() {
-		$this->write();
+	private function exercise() {
+		// The count of edits is a deferred update that a cutover may have ended.
+		maintain('initSiteStats', '--update');
+		$this->change();
 		$this->read();
 		// A move copies watchlist rows in no particular order, so their IDs may differ.
 		show_tables('/time|touched|random|_updated|user_(token|password|registration)|qcc_value|wl_id/',
@@ -145,9 +196,23 @@ class Workload extends Maintenance {
 		}
 		show('statistics', maintain('initSiteStats', '--update'));
 		show('dump', preg_grep('/<timestamp>/', maintain('dumpBackup', '--full', '--quiet'), PREG_GREP_INVERT));
+	}
+
+	public function execute() {
+		$this->clock += ['populate' => 0, 'serve' => 100000, 'use' => 1000000][PHASE];
+		match (PHASE) {
+			'populate' => $this->populate(),
+			'serve' => serve(fn($n) => $this->visit($n)),
+			'use' => $this->exercise(),
+		};
 		// MediaWiki only logs the errors of jobs, caches and deferred updates.
 		if (file_exists($GLOBALS['wgDBerrorLog'])) {
-			$this->fatalError(file_get_contents($GLOBALS['wgDBerrorLog']));
+			$log = file_get_contents($GLOBALS['wgDBerrorLog']);
+			preg_match_all('/Error (\d+)/', $log, $errors);
+			if (PHASE !== 'serve' || array_unique($errors[1]) !== ['1213']) {
+				$this->fatalError($log);
+			}
+			unlink($GLOBALS['wgDBerrorLog']);
 		}
 	}
 }

@@ -1,37 +1,119 @@
 <?php
-// Usage: wordpress.php install|run
+// Usage: wordpress.php install|network|populate|serve|upgrade|use
 require __DIR__ . '/common.php';
 
 define('ABSPATH', getenv('APP_DIR') . '/');
 define('WP_CONTENT_DIR', getenv('WORK_DIR'));
 define('DB_HOST', getenv('DB_ADDR'));
-define('WP_INSTALLING', $argv[1] === 'install');
-const DB_NAME = 'app', DB_USER = 'root', DB_PASSWORD = '', DB_CHARSET = 'utf8mb4', DB_COLLATE = '';
+foreach (['DB_NAME', 'DB_USER', 'DB_PASSWORD'] as $name) {
+	define($name, getenv($name));
+}
+define('PHASE', $argv[1]);
+if (PHASE === 'install') {
+	define('WP_INSTALLING', true);
+} elseif (PHASE === 'network') {
+	define('WP_INSTALLING_NETWORK', true);
+} else {
+	define('MULTISITE', true);
+	define('SUBDOMAIN_INSTALL', false);
+	define('DOMAIN_CURRENT_SITE', 'blog.test');
+	define('PATH_CURRENT_SITE', '/');
+}
+const DB_CHARSET = 'utf8mb4', DB_COLLATE = '';
 const WP_SITEURL = 'http://blog.test', DISABLE_WP_CRON = true, WP_DISABLE_FATAL_ERROR_HANDLER = true;
 $_SERVER += ['HTTP_HOST' => 'blog.test', 'SERVER_NAME' => 'blog.test', 'REQUEST_URI' => '/', 'REMOTE_ADDR' => '::1'];
 $table_prefix = 'wp_';
 function wp_mail() { return true; }
 require ABSPATH . 'wp-settings.php';
 require ABSPATH . 'wp-admin/includes/upgrade.php';
+require_once ABSPATH . 'wp-admin/includes/ms.php';
 add_filter('pre_http_request', fn() => new WP_Error('offline'));
 
-// WordPress continues after SQL errors. Only the installer may look for missing tables.
+// WordPress continues after SQL errors. It looks for tables before it creates them, and must miss
+// the same ones as on a single server.
 register_shutdown_function(function () {
-	$errors = array_filter($GLOBALS['EZSQL_ERROR'] ?? [],
-		fn($e) => !WP_INSTALLING || !str_contains($e['error_str'], "doesn't exist"));
-	if ($errors) {
-		fwrite(STDERR, print_r(array_column($errors, 'query', 'error_str'), true));
-		exit(1);
+	foreach ($GLOBALS['EZSQL_ERROR'] ?? [] as ['query' => $query, 'error_str' => $error]) {
+		if (PHASE === 'serve' || !str_contains($error, "doesn't exist")) {
+			fwrite(STDERR, "$query: $error\n");
+			exit(1);
+		}
+		show('missing table', substr($query, 0, 40));
 	}
 });
 
-if (WP_INSTALLING) {
-	show('install', wp_install('Blog', 'admin', 'admin@blog.test', false, '', 'secret')['user_id']);
+// backdate gives the sample content of a new site fixed dates.
+function backdate() {
+	global $wpdb;
 	foreach ([1, 2, 3] as $id) {
 		$wpdb->update($wpdb->posts, ['post_date' => "2019-01-0$id"], ['ID' => $id]);
 	}
 	$wpdb->query("UPDATE $wpdb->comments SET comment_date = '2019-01-01', comment_date_gmt = '2019-01-01'");
-	exit;
+}
+
+function add_site(string $name) {
+	show('site', $site = wpmu_create_blog('blog.test', "/$name/", ucfirst($name), 2, ['public' => 1]));
+	switch_to_blog($site);
+	backdate();
+	show('post', wp_insert_post(['post_title' => "About $name", 'post_date' => '2020-01-01', 'post_author' => 2,
+		'post_status' => 'publish', 'tags_input' => [$name], 'meta_input' => ['price' => $site]], true));
+	restore_current_blog();
+}
+
+// visit publishes a post with a comment, and reads them back with their predecessors.
+function visit(int $n) {
+	global $wpdb;
+	$wpdb->close();
+	$wpdb->db_connect();
+	wp_cache_flush();
+	$date = gmdate('Y-m-d H:i:s', 1500000000 + $n);
+	$id = wp_insert_post(['post_title' => "Visit $n", 'post_date' => $date, 'post_status' => 'publish',
+		'post_author' => 2, 'meta_input' => ['visit' => $n]], true);
+	wp_insert_comment(['comment_post_ID' => $id, 'comment_content' => "Seen $n", 'comment_date' => $date,
+		'comment_meta' => ['visit' => $n]]);
+	update_user_meta(2, 'last_visit', $n);
+	wp_cache_flush();
+	$q = new WP_Query('meta_key=visit&posts_per_page=2');
+	return [$q->found_posts, get_user_meta(2, 'last_visit'), array_map(fn($post) => [
+		$post->post_title, $post->visit, wp_list_pluck(get_comments("post_id=$post->ID"), 'comment_content'),
+	], $q->posts)];
+}
+
+// upgrade changes the schema as plugins and new releases do, and adds and deletes sites.
+function upgrade() {
+	global $wpdb;
+	$plugin = "CREATE TABLE {$wpdb->prefix}ratings (
+		id bigint(20) unsigned NOT NULL auto_increment,
+		post_id bigint(20) unsigned NOT NULL,
+		%s,
+		PRIMARY KEY  (id),
+		KEY post_id (post_id)
+	) {$wpdb->get_charset_collate()}";
+	show('plugin', dbDelta(sprintf($plugin, 'stars tinyint(4) NOT NULL')));
+	$wpdb->query("INSERT INTO {$wpdb->prefix}ratings (post_id, stars)
+		SELECT ID, comment_count FROM $wpdb->posts WHERE ID < 30 ORDER BY ID");
+	show('plugin 2', dbDelta(sprintf($plugin, "stars int(11) NOT NULL,\nnote varchar(20) DEFAULT 'none'")));
+
+	// dbDelta must find and repair these differences of an earlier release in sharded tables.
+	$wpdb->query("ALTER TABLE $wpdb->posts DROP INDEX type_status_date, DROP post_content_filtered");
+	$wpdb->query("ALTER TABLE $wpdb->comments MODIFY comment_agent varchar(100) NOT NULL DEFAULT '',
+		ALTER comment_type SET DEFAULT ''");
+	$wpdb->query("ALTER TABLE $wpdb->users MODIFY user_url varchar(60) NOT NULL DEFAULT ''");
+	show('core', dbDelta('all'));
+	update_option('db_version', 49752); // WordPress 5.7
+	wp_upgrade();
+
+	add_site('third');
+	add_site('fourth');
+	show('delete site', wp_delete_site(3)->path);
+}
+
+function read_network() {
+	show('blogs of ann', wp_list_pluck(get_blogs_of_user(2), 'blogname'));
+	foreach (get_sites() as $site) {
+		switch_to_blog($site->id);
+		show("site $site->path", [wp_list_pluck(get_posts(), 'post_title'), get_users('fields=ID'), count_users()]);
+		restore_current_blog();
+	}
 }
 
 function write_content() {
@@ -122,9 +204,9 @@ function change_content() {
 	show('moderate', [wp_spam_comment(8), wp_delete_comment(9, true), wp_set_comment_status(14, 'approve')]);
 	show('trash', [wp_trash_post(18)->ID, wp_untrash_post(18)->ID, wp_trash_post(22)->ID]);
 	show('delete', [wp_delete_post(6, true)->ID, wp_delete_post(27, true)->ID, wp_delete_term(4, 'category'),
-		wp_delete_user(4, 2), wp_delete_user(5), delete_metadata('post', 0, 'color', 'apple', true)]);
+		wp_delete_user(4, 2), wpmu_delete_user(5), delete_metadata('post', 0, 'color', 'apple', true)]);
 	show('options', [add_option('test', 1), add_option('test', 2), update_option('test', 3)]);
-	require ABSPATH . 'wp-admin/includes/class-wp-upgrader.php';
+	require_once ABSPATH . 'wp-admin/includes/class-wp-upgrader.php';
 	show('lock', [WP_Upgrader::create_lock('a'), WP_Upgrader::create_lock('a'), WP_Upgrader::release_lock('a')]);
 	foreach (range(1, 6) as $i) {
 		set_transient("test$i", $i, $i % 3 ? -100 : 10000);
@@ -135,12 +217,40 @@ function change_content() {
 	show('schema upgrade', dbDelta('all'));
 }
 
+if (PHASE === 'install') {
+	show('install', wp_install('Blog', 'admin', 'admin@blog.test', false, '', 'secret')['user_id']);
+	backdate();
+	exit;
+}
 wp_set_current_user(1);
-write_content();
-read_content();
-change_content();
-read_content();
-show_tables('/_date|_modified|user_pass|user_registered/', [
-	'wp_options' => "option_name NOT REGEXP 'cron|timeout|lifespan|_key$|_salt$'",
-	'wp_postmeta' => "meta_key NOT LIKE '%time'", 'wp_commentmeta' => "meta_key NOT LIKE '%time'",
-]);
+switch (PHASE) {
+case 'network':
+	foreach ($wpdb->tables('ms_global') as $table => $prefixed) {
+		$wpdb->$table = $prefixed;
+	}
+	install_network();
+	show('network', populate_network(1, 'blog.test', 'admin@blog.test', 'Blogs'));
+	break;
+case 'populate':
+	write_content();
+	add_site('second');
+	read_content();
+	break;
+case 'serve':
+	serve('visit');
+	break;
+case 'upgrade':
+	upgrade();
+	break;
+case 'use':
+	read_content();
+	change_content();
+	read_content();
+	read_network();
+	$options = "option_name NOT REGEXP 'cron|timeout|lifespan|_key$|_salt$'";
+	show_tables('/_date|_modified|user_pass|registered|last_updated/', [
+		'wp_options' => $options, 'wp_2_options' => $options, 'wp_4_options' => $options,
+		'wp_sitemeta' => "meta_key NOT REGEXP 'transient|_key$|_salt$'",
+		'wp_postmeta' => "meta_key NOT LIKE '%time'", 'wp_commentmeta' => "meta_key NOT LIKE '%time'",
+	]);
+}
