@@ -59,7 +59,7 @@ var applications = []application{{
 }}
 
 // TestApplications compares each application on two shards with a single server: once with the
-// tables of its shardFile sharded while it serves, and once with every table sharded from the start.
+// tables of its shardFile sharded while it serves, and once with all sharded from the start.
 func TestApplications(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	if _, err := os.Stat(root + "/bin/apps"); err != nil {
@@ -90,7 +90,7 @@ func compare(t *testing.T, app application, c *cluster.Cluster, gateway, single 
 		s.prepareDatabase()
 		got = s.run(func(request func()) { requests = s.shardWhile(request) })
 		s.wantSharded()
-		// verify finds misplaced rows, duplicate keys, orphans and missing entries of global indexes.
+		// verify finds misplaced rows, duplicate keys, orphans and gaps in global indexes.
 		c.For(t).Pelorus("verify", s.database, "--wait")
 	})
 	repeat := func(request func()) {
@@ -125,7 +125,8 @@ type endpoint struct {
 }
 
 func open(t *testing.T, addr string) endpoint {
-	db, err := sql.Open("mysql", "root@tcp("+addr+")/")
+	// MySQL's default sql_mode refuses any ALTER of WordPress's tables, whose dates default to zero.
+	db, err := sql.Open("mysql", "root@tcp("+addr+")/?sql_mode='STRICT_TRANS_TABLES'")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,6 +144,7 @@ func (s *site) prepareDatabase() {
 // ended. It returns the number of requests.
 func (s *site) shardWhile(request func()) int {
 	statements := s.shardStatements()
+	// The owner keeps the default sql_mode, as in a command-line client.
 	owner, err := sql.Open("mysql", fmt.Sprintf("%s:%s@tcp(%s)/%[1]s", s.database, password, s.addr))
 	s.must(err)
 	defer owner.Close()

@@ -166,7 +166,8 @@ def show_reports():
         Product.objects.filter(tags__name__icontains="A").exclude(tags__name="café 🌴").distinct().order_by("title")
         .values("title", "category__parent__name"),
         Customer.objects.annotate(last=Subquery(last_order)).order_by("pk").values("user__username", "last"),
-        Review.objects.filter(reply_to__reply_to__isnull=False).order_by("id").values("id", "reply_to__author__username"),
+        Review.objects.filter(reply_to__reply_to__isnull=False).order_by("id")
+        .values("id", "reply_to__author__username"),
         Order.objects.filter(details__gift=True).order_by("number").values("number", "warehouse__name"),
         Order.objects.dates("placed", "month")[:6],
         Category.objects.annotate(n=Count("product__line")).filter(n__gt=3).order_by("id").values("name", "n"),

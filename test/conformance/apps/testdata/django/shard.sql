@@ -1,4 +1,4 @@
--- The keys of customers and lines stay on the servers. The gateway enforces all others.
+-- Some foreign keys stay on the servers, such as that from lines to orders. Others span shards.
 ALTER TABLE shop_order SHARD BY (id);
 ALTER TABLE shop_line SHARD BY (order_id);
 ALTER TABLE auth_user SHARD BY (id);
