@@ -3,13 +3,17 @@ package shadow
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // This file has what differs for a change of placement. Its shadow table has the table's own
@@ -69,8 +73,48 @@ func (c *Cutover) checkMove(ctx context.Context) error {
 
 // HasRows reports whether the table has a row on this server.
 func HasRows(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+c.qualified(c.GetTable())+" LIMIT 1")
+	return HasMoreRows(ctx, conn, c, 0)
+}
+
+// HasMoreRows reports whether the table has more than n rows on this server.
+func HasMoreRows(ctx context.Context, conn *client.Conn, c Change, n int) (bool, error) {
+	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM %s LIMIT 1 OFFSET %d", c.qualified(c.GetTable()), n))
 	return len(rows) > 0, err
+}
+
+// RenamedChecks returns the CHECK constraints of the table that have other names after a swap.
+func RenamedChecks(ctx context.Context, conn *client.Conn, c Change) (names []string, _ error) {
+	if conn.IsMariaDB() {
+		return nil, nil
+	}
+	checks, _, err := loadConstraints(ctx, conn, c, c.GetTable())
+	for _, k := range checks {
+		if checkName(k.name, c.GetTable(), c.GetTable()) != k.name {
+			names = append(names, k.name)
+		}
+	}
+	return names, err
+}
+
+// RestoreChecksSQL returns the statement that gives a swapped table the names that RenamedChecks
+// has returned, or "" if it has them. The server copies the table to run it.
+func RestoreChecksSQL(ctx context.Context, conn *client.Conn, c Change, names []string) (string, error) {
+	checks, _, err := loadConstraints(ctx, conn, c, c.GetTable())
+	var clauses []string
+	for _, k := range checks {
+		for _, name := range names {
+			if k.name == checkName(name, c.GetTable(), c.GetTable()) {
+				clauses = append(clauses, "DROP CHECK "+value.Ident(k.name),
+					"ADD CONSTRAINT "+value.Ident(name)+" "+k.body)
+			}
+		}
+	}
+	if len(clauses) == 0 {
+		return "", err
+	}
+	// Change feeds have not reported the other names, and so must omit this.
+	return move.ChangeComment + move.KeysChangeID + " */ ALTER TABLE " + c.qualified(c.GetTable()) + " " +
+		strings.Join(clauses, ", "), nil
 }
 
 // Counter returns the next AUTO_INCREMENT value of the table on this server, or 0.

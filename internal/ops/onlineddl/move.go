@@ -180,6 +180,11 @@ func (m *mover) switchSteps() []run.Step {
 		Do: ifMoving(m.finishCutover),
 	}}, m.cleanupSteps(), []run.Step{{
 		Step: workflow.Step{
+			Name: "restore names", Changes: "gives the CHECK constraints their names back", Tries: manyAttempts,
+		},
+		Do: ifMoving(m.restoreCheckNames),
+	}, {
+		Step: workflow.Step{
 			Name: "replace indexes", Changes: "drops the old global indexes and builds the new ones",
 			Tries: manyAttempts,
 		},
@@ -338,6 +343,9 @@ func (m *mover) createShadows(ctx context.Context, w *run.Work) error {
 		}); err != nil {
 			return err
 		}
+	}
+	if err := m.recordCheckNames(ctx, w, c, stored); err != nil {
+		return err
 	}
 	return w.Set(factMethod, workflow.Text(methodMove))
 }

@@ -291,13 +291,16 @@ func (m *mover) announceKeys(ctx context.Context, keys []placement.Conversion) {
 	for _, k := range keys {
 		tables[k.Database] = append(tables[k.Database], k.Table)
 	}
+	for database, names := range tables {
+		m.announceAltered(ctx, database, names)
+	}
+}
+
+func (m *mover) announceAltered(ctx context.Context, database string, tables []string) {
 	ctx, cancel := m.Topo.WithTimeout(ctx, announceTimeout, announceRequests)
 	defer cancel()
-	for database, names := range tables {
-		// Gateways also learn by themselves.
-		_ = bus.Announce(ctx, m.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE",
-			Names: names})
-	}
+	// Gateways also learn by themselves.
+	_ = bus.Announce(ctx, m.Topo, bus.SchemaChange{Database: database, Verb: "ALTER", Object: "TABLE", Names: tables})
 }
 
 // editVSchema applies edit to the stored vschema of a database. It writes nothing if that changes

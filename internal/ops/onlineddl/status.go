@@ -159,7 +159,7 @@ func lastSwap(w *workflowv1.Workflow) string {
 // The names of the steps in the states cutting_over and cleaning_up.
 var (
 	cutoverSteps = []string{"request", "check again", "cut over", "finish cutover"}
-	cleanupSteps = []string{"drop shadow tables", "restore foreign keys", "replace indexes"}
+	cleanupSteps = []string{"drop shadow tables", "restore foreign keys", "restore names", "replace indexes"}
 )
 
 // stateOf returns controlv1.Migration.state. copying is true if a shard is in its copy phase.

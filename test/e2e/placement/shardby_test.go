@@ -79,11 +79,14 @@ func (f *fixture) emptyAndKeyless() {
 func (f *fixture) dependents() {
 	f.create("d")
 	f.exec("CREATE TRIGGER d_n BEFORE INSERT ON d FOR EACH ROW SET NEW.n = NEW.n + 5",
+		"ALTER TABLE d ADD CONSTRAINT d_positive CHECK (n >= 0)",
 		"CREATE VIEW dv AS SELECT id, owner, n FROM d", "ALTER TABLE d SHARD BY (owner)",
 		"INSERT INTO d (owner) VALUES (1), (4)")
 	// The trigger has fired for the new rows on both shards, and not for the copied ones.
 	f.wantNumber("SELECT SUM(n) FROM dv", 10)
 	f.wantNumber("SELECT COUNT(*) FROM dv", rows+2)
+	f.wantError("UPDATE d SET n = -1", "d_positive")
+	f.exec("ALTER TABLE d DROP CONSTRAINT d_positive")
 }
 
 func (f *fixture) parentAndChild() {

@@ -1,0 +1,81 @@
+package onlineddl
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// On MySQL, a shadow table cannot have the names of the table's CHECK constraints. Migration tools
+// drop a constraint by the name that they gave it, so a move gives those names back where it can.
+
+// factCheckNames is the result of shadow.RenamedChecks before the cutover, in JSON.
+const factCheckNames = "check names"
+
+// maxRenameRows limits the rows of a shard on which CHECK constraints are renamed. The server
+// copies the table for that, and its writes wait meanwhile.
+const maxRenameRows = 100_000
+
+func (m *mover) recordCheckNames(ctx context.Context, w *run.Work, c shadow.Change, stored *reshardv1.Movement) error {
+	return m.OnPrimary(ctx, stored.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) error {
+		names, err := shadow.RenamedChecks(ctx, conn, c)
+		if err != nil {
+			return err
+		}
+		data, _ := json.Marshal(names) // cannot fail
+		return w.Set(factCheckNames, workflow.Data(data))
+	})
+}
+
+// restoreCheckNames renames the CHECK constraints on all shards, or on none if the table is large.
+// The previous table, which has the names, must have been dropped.
+func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
+	var names []string
+	data, _ := w.Facts().Data(factCheckNames)
+	if json.Unmarshal(data, &names) != nil || len(names) == 0 {
+		return nil
+	}
+	d, err := m.deps.resolve(ctx, m.database)
+	if err != nil {
+		return err
+	}
+	table, _ := w.Facts().Text(factTable)
+	c := m.helperTables(d.Keyspace, d.DBName)
+	c.Table = &table
+	c.Shards = shardNames(d)
+
+	statements := make([]string, len(c.Shards))
+	isLarge := make([]bool, len(c.Shards))
+	if err := m.deps.each(ctx, c, func(ctx context.Context, i int, _ *movement.Primary, conn *client.Conn) (err error) {
+		if statements[i], err = shadow.RestoreChecksSQL(ctx, conn, c, names); err != nil {
+			return err
+		}
+		isLarge[i], err = shadow.HasMoreRows(ctx, conn, c, maxRenameRows)
+		return err
+	}); err != nil {
+		return err
+	}
+	// Once an earlier attempt has changed a shard, the others must follow.
+	hasBegun := slices.Contains(statements, "")
+	if slices.Contains(isLarge, true) && !hasBegun {
+		w.Note(table, fmt.Sprintf("the CHECK constraints %v have other names; ALTER TABLE ... FORCE with "+
+			"the online strategy gives them back", names))
+		return nil
+	}
+	defer m.announceAltered(ctx, m.database, []string{table})
+	return m.deps.each(ctx, c, func(ctx context.Context, i int, _ *movement.Primary, conn *client.Conn) error {
+		if statements[i] == "" {
+			return nil
+		}
+		// A statement that waits for a metadata lock blocks all other users of the table.
+		return conn.ExecAll(ctx, "SET SESSION foreign_key_checks = 0, lock_wait_timeout = 1", statements[i])
+	})
+}
