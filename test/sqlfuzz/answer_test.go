@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
@@ -131,6 +132,11 @@ func (a answer) outcome() string {
 		return "disconnected"
 	}
 	return "ok"
+}
+
+// violatesKey reports whether the error is that of a unique or foreign key.
+func (a answer) violatesKey() bool {
+	return errno.Is(a.err, errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow, errno.CascadeDuplicate)
 }
 
 var errorCode = regexp.MustCompile(`PLR[0-9]+.{0,70}`)

@@ -30,10 +30,38 @@ func (c *cluster) rows(s server, sql string) [][]client.Value {
 	return rows
 }
 
-func (c *cluster) describeTables(inputs map[string]vschema.Input) {
-	vs, errs := vschema.NewCluster(inputs, "", 1)
-	err := errors.Join(errs...)
-	must(c.t, err)
+// vschemas compiles the current vschemas.
+func (c *cluster) vschemas() *vschema.Cluster {
+	vs, errs := vschema.NewCluster(c.inputs(), "", 1)
+	must(c.t, errors.Join(errs...))
+	return vs
+}
+
+// auditMove checks that a statement has given its table the placement that it names, and the rows
+// their shards.
+func (c *cluster) auditMove(st script.Statement) *difference {
+	vs := c.vschemas()
+	for _, t := range c.tables {
+		var err error
+		t.Table, err = vs.FindTable(t.Database.Name, "", t.Name)
+		must(c.t, err)
+		clause := "NONE"
+		if t.Reference {
+			clause = "REFERENCE"
+		} else if cv := t.Primary(); cv != nil {
+			clause = "(" + strings.Join(cv.Columns, ", ") + ")"
+		}
+		isMoved := strings.HasPrefix(st.SQL, "ALTER TABLE "+t.Name+" ")
+		if isMoved && !strings.Contains(st.SQL, script.Placement+clause) {
+			return &difference{"placement", fmt.Sprintf("table %s has SHARD BY %s", t, clause)}
+		}
+	}
+	return c.audit()
+}
+
+func (c *cluster) describeTables() {
+	vs := c.vschemas()
+	var err error
 	lookups := map[string]bool{}
 	for _, keyspace := range []string{script.Sharded, script.Unsharded} {
 		for _, name := range c.rows(c.reference, "SHOW FULL TABLES FROM "+keyspace+" WHERE Table_type = 'BASE TABLE'") {

@@ -60,7 +60,8 @@ func (f *fleet) take(t *testing.T, n int) []server {
 		}})}
 		var err error
 		s.conn, err = client.Dial(t.Context(), client.Config{
-			Addr: s.Addr, User: "root", MultiStatements: true, InitSQL: []string{"SET time_zone = '+00:00'"},
+			Addr: s.Addr, User: "root", MultiStatements: true,
+			InitSQL: []string{"SET time_zone = '+00:00', foreign_key_checks = 0"}, // reset deletes in any order
 		})
 		must(t, err)
 		f.t.Cleanup(func() { _ = s.conn.Close() })
@@ -104,10 +105,14 @@ type cluster struct {
 	unsharded server
 	shards    []server
 	addr      string
-	tables    []*table
-	want, got *session // on the reference server and on the gateway
-	stats     *stats
-	applied   []string // statements that have run without a difference since the tables were emptied
+	// inputs returns the current vschemas, which DDL can change.
+	inputs func() map[string]vschema.Input
+	// hasForeignKeys is true if a write can change any table.
+	hasForeignKeys bool
+	tables         []*table
+	want, got      *session // on the reference server and on the gateway
+	stats          *stats
+	applied        []string // statements that have run without a difference since the tables were emptied
 	// tamper, if not nil, changes the statements that the gateway receives.
 	tamper *strings.Replacer
 }
@@ -116,10 +121,16 @@ type cluster struct {
 func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	all := f.take(t, s.Shards+2)
 	c := &cluster{t: t, reference: all[0], unsharded: all[1], shards: all[2:], stats: newStats()}
-	top, inputs := topo.New(mem.New()), map[string]vschema.Input{}
+	c.hasForeignKeys = s.HasForeignKeys()
+	top := topo.New(mem.New())
+	c.inputs = func() map[string]vschema.Input {
+		inputs, err := top.VSchemaInputs(t.Context())
+		must(t, err)
+		return inputs
+	}
 	must(t, clusterversion.Create(t.Context(), top, upgrade.Own())) // for global indexes
 	for i, keyspace := range []string{script.Unsharded, script.Sharded} {
-		inputs[keyspace] = c.createKeyspace(top, keyspace, s.VSchemas[keyspace], uint32(100*(i+1)))
+		c.createKeyspace(top, keyspace, s.VSchemas[keyspace], uint32(100*(i+1)))
 	}
 	_, err := top.PutUser(t.Context(), userstest.Root(), 0)
 	must(t, err)
@@ -138,7 +149,7 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	execute(t, c.want.conn, s.Schema...)
 	execute(t, c.got.conn, s.Schema...)
 	c.dropSomeIndexes()
-	c.describeTables(inputs)
+	c.describeTables()
 	return c
 }
 
@@ -169,8 +180,8 @@ func (c *cluster) serversOf(keyspace string) []server {
 	return c.shards
 }
 
-func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) vschema.Input {
-	t, ctx, input := c.t, c.t.Context(), vschema.Input{JSON: doc}
+func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) {
+	t, ctx := c.t, c.t.Context()
 	must(t, top.CreateKeyspace(ctx, &topov1.Keyspace{Name: &name}))
 	if doc != "" {
 		_, err := top.PutVSchema(ctx, name, &topov1.VSchema{Json: &doc}, 0)
@@ -181,7 +192,6 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) v
 	for i, s := range c.serversOf(name) {
 		uid++
 		alias, shard := topo.Alias("zone1", uid), ranges[i].Name()
-		input.Shards = append(input.Shards, shard)
 		must(t, top.CreateShard(ctx, &topov1.Shard{
 			Keyspace: &name, Name: &shard, Term: new(uint64(1)), Primary: &alias, Serving: new(true),
 		}))
@@ -191,7 +201,6 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) v
 			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version,
 		}))
 	}
-	return input
 }
 
 func (c *cluster) connect(addr string) *session {

@@ -1,12 +1,13 @@
 package sqlfuzz
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -15,11 +16,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
 
+const savedScripts = "testdata/*.sql"
+
 var (
 	statementsFlag  = flag.Int("statements", 0, "statements to generate for both flavors together (default: by tier)")
 	differencesFlag = flag.Int("differences", 5, "stop a flavor after this many differences")
 	shrinkFlag      = flag.Int("shrink", 5000, "statements to spend on shrinking one difference")
-	replayFlag      = flag.String("replay", "testdata/*.sql", "pattern of the scripts to replay")
+	replayFlag      = flag.String("replay", savedScripts, "pattern of the scripts to replay")
 )
 
 // A schema is used for scriptsPerSchema scripts, each with new data.
@@ -35,44 +38,68 @@ func TestSQL(t *testing.T) {
 			t.Run("replay", f.replay)
 			t.Run("planted", f.planted)
 			t.Run("random", f.random)
+			t.Run("random-keys", f.randomKeys)
 		})
 	}
 }
 
+// statementCount returns the number of statements for both flavors together.
+func statementCount(byDefault int) int { return cmp.Or(*statementsFlag, byDefault) }
+
 func (f *fleet) random(t *testing.T) {
-	n, total := *statementsFlag, newStats()
-	switch {
-	case n > 0:
-	case testenv.AtLeast(testenv.Full):
+	n := 600
+	if testenv.AtLeast(testenv.Full) {
 		n = 12_000
-	default:
-		n = 600
 	}
+	total := f.generate(t, statementCount(n), scriptsPerSchema, gen.New)
+	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/6 ||
+		total.nonEmpty < total.queries/2 {
+		t.Error("too many statements were refused, failed or returned no rows")
+	}
+}
+
+// randomKeys is random with foreign keys. Its schemas change more often, because their keys and
+// placements decide which code runs.
+func (f *fleet) randomKeys(t *testing.T) {
+	if *statementsFlag == 0 {
+		testenv.Require(t, testenv.Full)
+	}
+	const share, scripts = 3, 4
+	total := f.generate(t, statementCount(12_000)/share, scripts,
+		func(r *rand.Rand, mariaDB bool, n int) *gen.Generator {
+			return gen.NewRelated(r, mariaDB, n, false)
+		})
+	// Gateways refuse to move a row that has local children, and many writes must violate a key.
+	if total.refusals.total() > total.statements/20 || total.errors.total() > total.statements/3 {
+		t.Error("too many statements were refused or failed")
+	}
+}
+
+// generate runs this flavor's share of n statements, with a new schema after perSchema scripts.
+func (f *fleet) generate(
+	t *testing.T, n, perSchema int, newGenerator func(r *rand.Rand, mariaDB bool, shards int) *gen.Generator,
+) *stats {
+	total := newStats()
 	scripts := n / scriptLength / len(servers.Flavors())
-	for i := 0; i*scriptsPerSchema < scripts && total.differences < *differencesFlag; i++ {
+	for i := 0; i*perSchema < scripts && total.differences < *differencesFlag; i++ {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			g := gen.New(testenv.Rand(t), f.flavor == servers.MariaDB, []int{2, 5, 2, 1, 5}[i%5])
+			g := newGenerator(testenv.Rand(t), f.flavor == servers.MariaDB, []int{2, 5, 2, 1, 5}[i%5])
 			c := f.start(t, g.Script(0))
 			c.stats = total
 			limit := total.differences + 3 // further ones probably have the same cause
-			for left := min(scriptsPerSchema, scripts-i*scriptsPerSchema); left > 0 &&
-				total.differences < limit; left-- {
+			for left := min(perSchema, scripts-i*perSchema); left > 0 && total.differences < limit; left-- {
 				s := g.Script(scriptLength)
 				var d *difference
 				if d, s.Statements = c.run(s.Statements); d != nil {
 					total.differences++
 					s, d = c.shrink(s, d, *shrinkFlag)
-					t.Errorf("\n# %s: different %s\n# %s\n%s",
-						f.flavor, d.kind, strings.ReplaceAll(d.detail, "\n", "\n# "), s)
+					c.report(f.flavor, d, s)
 				}
 			}
 		})
 	}
 	t.Logf("%s, seed %d\n%s", f.flavor, testenv.Seed(), total)
-	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/6 ||
-		total.nonEmpty < total.queries/2 {
-		t.Error("too many statements were refused, failed or returned no rows")
-	}
+	return total
 }
 
 // replay runs saved scripts. It allows no refusals and reports every difference.

@@ -57,7 +57,8 @@ func (s *stats) add(st script.Statement, want answer) {
 	s.changes += int(min(want.ok.Affected, 1))
 }
 
-// step runs one statement on both sides. After a write, it also compares the tables that it names.
+// step runs one statement on both sides. After a write, it also compares the tables that it can
+// change.
 func (c *cluster) step(line string) *difference {
 	ctx, st := c.t.Context(), script.Decode(line)
 	sent := st
@@ -67,11 +68,18 @@ func (c *cluster) step(line string) *difference {
 	var written []*table
 	for _, t := range c.tables {
 		if !st.Query && !t.lookup && strings.Contains(st.SQL, t.Name) {
-			t.written, written = true, append(written, t)
+			written = append(written, t)
 		}
 	}
+	if c.hasForeignKeys && written != nil {
+		written = c.tables
+	}
+	for _, t := range written {
+		t.written = true
+	}
 	c.stats.statements++
-	if got := c.got.run(ctx, sent); got.refusal() != "" {
+	// No generated table has an obstacle to a move.
+	if got := c.got.run(ctx, sent); got.refusal() != "" && !st.Moves {
 		c.stats.refusals[got.refusal()]++
 	} else {
 		want := c.want.run(ctx, st)
@@ -82,6 +90,9 @@ func (c *cluster) step(line string) *difference {
 		if st.Query && want.outcome() == "1030/HY000" { // an internal error, so there is no answer to compare
 			return nil
 		}
+		if st.AnyViolation && want.violatesKey() && got.violatesKey() {
+			got.err = want.err
+		}
 		if d := compare(want, got, st.Ordered); d != nil && !c.dependsOnPlan(st, d, want, got) {
 			return d
 		}
@@ -91,6 +102,9 @@ func (c *cluster) step(line string) *difference {
 		if d := compare(c.want.run(ctx, st), c.got.run(ctx, st), false); d != nil {
 			return &difference{"contents", "table " + t.String() + "\n" + d.detail}
 		}
+	}
+	if st.Moves { // it has committed the transaction
+		return c.auditMove(st)
 	}
 	return nil
 }
@@ -125,6 +139,11 @@ func (c *cluster) tryQuery(statements []string) *difference {
 		c.applied = slices.Clone(statements[:last])
 	}
 	return c.step(statements[last])
+}
+
+// report fails the test with a script that can be replayed.
+func (c *cluster) report(flavor string, d *difference, s script.Script) {
+	c.t.Errorf("\n# %s: different %s\n# %s\n%s", flavor, d.kind, strings.ReplaceAll(d.detail, "\n", "\n# "), s)
 }
 
 // shrink reduces a script that ends with the difference d. It runs at most about budget statements.

@@ -2,6 +2,7 @@ package upgrade
 
 import (
 	"bytes"
+	"database/sql"
 	"fmt"
 	"os"
 	"strings"
@@ -83,12 +84,56 @@ func (fx *fixture) wantDatabases() {
 	fx.t.Helper()
 	db := fx.open(fx.process(fx.gateways[0].name).Port, "root", "", keyspace)
 	defer db.Close()
-	for _, sql := range []string{
-		"CREATE DATABASE tenant", "CREATE TABLE tenant.t (id INT PRIMARY KEY)", "INSERT INTO tenant.t VALUES (1)",
-		"DROP DATABASE tenant",
+	fx.execute(db, "CREATE DATABASE tenant", "CREATE TABLE tenant.t (id INT PRIMARY KEY)",
+		"INSERT INTO tenant.t VALUES (1)", "DROP DATABASE tenant")
+}
+
+// wantPlacementRefused checks that DDL stores nothing that needs upgrade.Placement. As in the last
+// release, it changes no vschema, and it has no journal, which wantUndisturbed would find.
+func (fx *fixture) wantPlacementRefused() {
+	fx.t.Helper()
+	db := fx.gateways[1].db
+	before := fx.Pelorus("vschema", "show", keyspace)
+	fx.execute(db, "CREATE TABLE draft (id INT PRIMARY KEY)", "ALTER TABLE draft ADD n INT",
+		"RENAME TABLE draft TO kept", "INSERT INTO kept VALUES (1, 1)")
+	for _, statement := range []string{
+		"ALTER TABLE kept SHARD BY (id)", "ALTER TABLE kept /*!999999 SHARD BY REFERENCE */",
+		"CREATE TABLE draft (id INT PRIMARY KEY) SHARD BY (id)", "ALTER DATABASE SHARDING = AUTO",
 	} {
-		if _, err := db.Exec(sql); err != nil {
-			fx.t.Errorf("%s: %v", sql, err)
+		if _, err := db.Exec(statement); !strings.Contains(fmt.Sprint(err), errcode.NotFinalized.String()) {
+			fx.t.Errorf("%s: %v", statement, err)
+		}
+	}
+	fx.wantRefused(errcode.NotFinalized, "schema", "apply", keyspace, "--sql", "ALTER TABLE kept SHARD BY (id)")
+	fx.execute(db, "CREATE TABLE draft (id INT PRIMARY KEY)", "DROP TABLE draft") // the refusal has created nothing
+	if after := fx.Pelorus("vschema", "show", keyspace); after != before {
+		fx.t.Errorf("the vschema was %s and is %s", before, after)
+	}
+}
+
+// wantPlacement checks that a table from before the upgrade can be sharded, and keeps its placement
+// under a new name.
+func (fx *fixture) wantPlacement() {
+	fx.t.Helper()
+	fx.execute(fx.gateways[1].db, "ALTER TABLE kept SHARD BY (id)", "RENAME TABLE kept TO sharded")
+	db := fx.gateways[0].db
+	var name, definition string
+	err := db.QueryRow("SHOW CREATE TABLE sharded").Scan(&name, &definition)
+	if !strings.Contains(definition, "SHARD BY (`id`)") {
+		fx.t.Errorf("the table is %s (%v)", definition, err)
+	}
+	var n int
+	if err := db.QueryRow("SELECT n FROM sharded WHERE id = 1").Scan(&n); err != nil || n != 1 {
+		fx.t.Errorf("its row has %d (%v)", n, err)
+	}
+	fx.waitProgress() // the load's table has no entry in what is now a sharded vschema
+}
+
+func (fx *fixture) execute(db *sql.DB, statements ...string) {
+	fx.t.Helper()
+	for _, statement := range statements {
+		if _, err := db.Exec(statement); err != nil {
+			fx.t.Errorf("%s: %v", statement, err)
 		}
 	}
 }

@@ -67,6 +67,7 @@ func TestUpgrade(t *testing.T) {
 			}
 			fx.wantFeedTokenIgnored()
 			fx.wantDatabasesRefused()
+			fx.wantPlacementRefused()
 
 			fx.Pelorus("upgrade", "finalize")
 			status := fx.upgradeStatus()
@@ -89,6 +90,7 @@ func TestUpgrade(t *testing.T) {
 			}
 			fx.waitHealthy()
 			fx.wantUndisturbed(before)
+			fx.wantPlacement() // after wantUndisturbed, because it starts workflows
 			fx.checkHistory()
 
 			if testenv.AtLeast(testenv.Full) {

@@ -61,6 +61,8 @@ func testLifecycle(t *testing.T, flavor string) {
 		}
 	}
 
+	t.Run("plain DDL", func(t *testing.T) { checkPlainDDL(t, c.For(t)) })
+
 	// Killing an agent must not affect its server.
 	server := c.Running()["mysqld-zone1-101"]
 	c.Kill("tablet-zone1-101")

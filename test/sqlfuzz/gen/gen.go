@@ -9,6 +9,8 @@
 //   - No expression fails for only some rows, because the order of evaluation is unspecified.
 //   - A write that depends on the order of rows has an ORDER BY.
 //   - No AUTO_INCREMENT value is generated after a statement that may leave a gap.
+//
+// Foreign keys need further rules, which foreignkeys.go lists.
 package gen
 
 import (
@@ -29,7 +31,9 @@ type Generator struct {
 	schema        script.Script
 	domains       []*domain
 	integer       *domain
-	tables        []*table // including views
+	tables        []*table      // including views
+	keys          []*foreignKey // only NewRelated creates any
+	moves         bool          // scripts change the placement of tables
 
 	variants bool            // the data has strings that are equal but spelled differently
 	gaps     map[*table]bool // the next AUTO_INCREMENT value is unspecified
@@ -53,9 +57,13 @@ func New(r *rand.Rand, mariaDB bool, shards int) *Generator {
 func (g *Generator) Script(n int) script.Script {
 	s := g.schema
 	g.variants, g.gaps = g.chance(35), map[*table]bool{}
-	for _, t := range g.tables {
-		if t.stored() && g.chance(97) {
-			s.Statements = append(s.Statements, g.fill(t))
+	if g.keys != nil {
+		s.Statements = g.fillRelated()
+	} else {
+		for _, t := range g.tables {
+			if t.stored() && g.chance(97) {
+				s.Statements = append(s.Statements, g.fill(t))
+			}
 		}
 	}
 	writes, seed := pick(g.shape, 0, 15, 30, 60), g.values.Uint64()
@@ -65,7 +73,11 @@ func (g *Generator) Script(n int) script.Script {
 			seed = g.values.Uint64()
 		}
 		g.shape = rand.New(rand.NewPCG(seed, 0))
-		s.Statements = append(s.Statements, g.statement(writes))
+		if g.keys != nil {
+			s.Statements = append(s.Statements, g.relatedStatement())
+		} else {
+			s.Statements = append(s.Statements, g.statement(writes))
+		}
 	}
 	return s
 }

@@ -67,9 +67,12 @@ func (g *Generator) createSchema() {
 		g.shard(g.createTable(fmt.Sprint("t", i+1), key), vindex, doc)
 	}
 	g.createTable("t4", key)
-	doc.Tables["t4"] = (vschema.TableDoc{Type: vschema.TypeReference})
-	if g.chance(20) {
+	switch n := g.shape.IntN(100); {
+	case n < 20:
 		doc.Tables["t4"] = vschema.TableDoc{Pinned: "90"}
+	case n < 45: // without an entry, it is unsharded
+	default:
+		doc.Tables["t4"] = vschema.TableDoc{Type: vschema.TypeReference}
 	}
 	g.createViews()
 	g.createTable(script.Unsharded+".t5", key)

@@ -5,13 +5,13 @@
 //	# COMMENT
 //	@shards N                the number of shards of keyspace shop
 //	@vschema KEYSPACE JSON   for shop, or for the unsharded keyspace main
-//	CREATE ...               the leading CREATE statements are the schema
+//	CREATE ...               the leading CREATE and ALTER statements are the schema
 //	SQL                      a text query
 //	@exec SQL                a prepared statement, in which ?{LITERAL} is a parameter
 //	@mysql LINE              a line for one flavor; likewise @mariadb
 //
 // The order of rows matters if a statement has an ORDER BY outside of parentheses, or contains the
-// comment Sorted.
+// comment Sorted. A later ALTER TABLE can change a placement with the comment Placement.
 package script
 
 import (
@@ -34,6 +34,12 @@ const (
 	Prepared = "@exec "
 	Sorted   = "/* sorted */"
 )
+
+// AnyViolation marks a write that can violate several constraints. It may report any of them.
+const AnyViolation = "/* any violation */"
+
+// Placement starts a comment that gateways obey and the reference server skips.
+const Placement = "/*!999999 SHARD BY "
 
 // Script is a schema, and statements that start from its empty tables in a new session.
 type Script struct {
@@ -59,13 +65,18 @@ func Parse(text, flavor string) (s Script, err error) {
 			s.VSchemas[keyspace] = doc
 		case line[0] == '@' && verb+" " != Prepared:
 			return s, fmt.Errorf("line %d: unknown directive %s", i+1, verb)
-		case verb == "CREATE" && s.Statements == nil:
+		case (verb == "CREATE" || verb == "ALTER") && s.Statements == nil:
 			s.Schema = append(s.Schema, line)
 		default:
 			s.Statements = append(s.Statements, line)
 		}
 	}
 	return s, nil
+}
+
+// HasForeignKeys reports whether a write can depend on, or change, a table that it does not name.
+func (s Script) HasForeignKeys() bool {
+	return slices.ContainsFunc(s.Schema, func(line string) bool { return strings.Contains(line, "FOREIGN KEY") })
 }
 
 // String returns the text that Parse reads.
@@ -102,11 +113,13 @@ func Inline(sql string) string { return parameter.ReplaceAllString(sql, "$1") }
 
 // Statement is a decoded line.
 type Statement struct {
-	SQL      string
-	Prepared bool
-	Params   []string // a literal for each question mark
-	Query    bool     // it changes nothing
-	Ordered  bool
+	SQL          string
+	Prepared     bool
+	Params       []string // a literal for each question mark
+	Query        bool     // it changes nothing
+	Ordered      bool
+	Moves        bool // it changes the placement of a table
+	AnyViolation bool
 }
 
 // Decode interprets an element of Script.Statements.
@@ -123,5 +136,7 @@ func Decode(line string) Statement {
 		s.Ordered = strings.Count(sql[at:], "(") == strings.Count(sql[at:], ")")
 	}
 	s.Ordered = s.Ordered || strings.Contains(sql, Sorted)
+	s.Moves = strings.Contains(sql, Placement)
+	s.AnyViolation = strings.Contains(sql, AnyViolation)
 	return s
 }

@@ -117,7 +117,7 @@ var created = regexp.MustCompile(`^CREATE (?:TABLE|VIEW) (?:\w+\.)?(\w+)`)
 // WithoutUnusedTables removes the tables, views and vindexes that the statements do not need.
 func (s Script) WithoutUnusedTables() Script {
 	doc, err := vschema.Parse(s.VSchemas[Sharded])
-	if err != nil {
+	if err != nil || s.HasForeignKeys() {
 		return s
 	}
 	used, schema := Unmarked(strings.Join(s.Statements, "\n")), s.Schema
