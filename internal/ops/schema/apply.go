@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // maxStatements limits the number of statements in a schema change.
@@ -79,6 +80,14 @@ func (c Client) Apply(
 		stmt, _ := parse.Parse([]byte(text), parse.Mode{MariaDB: true}) // the servers report syntax errors
 		if err := ddl.CheckReplicable(stmt); err != nil {
 			return nil, err
+		}
+		// Without the journal, the servers would skip a clause in a comment, and leave the table
+		// unplaced.
+		if x := ddl.Of(stmt); x != nil && x.ShardBy != nil {
+			version, err := c.Topo.ClusterVersion(ctx)
+			if err := cmp.Or(err, upgrade.Placement.Require(version)); err != nil {
+				return nil, err
+			}
 		}
 	}
 
