@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -99,14 +100,15 @@ func (s *Session) checkConstraints(q *query) error {
 func (s *Session) noteCounters(q *query) {
 	if db := s.checkedDatabase(q); db != nil && constraint.Applies(db) {
 		for _, table := range ddl.ResetTables(ddl.Of(q.tree)) {
-			s.stmt.counters = append(s.stmt.counters, counterOwner(db, table))
+			s.stmt.counters = append(s.stmt.counters, s.counterOwner(db, table))
 		}
 	}
 }
 
 // counterOwner returns the table whose AUTO_INCREMENT counter a table uses. The copies of a
 // reference table share that of its source.
-func counterOwner(db *vschema.Database, table string) *vschema.Table {
+func (s *Session) counterOwner(db *vschema.Database, table string) *vschema.Table {
+	table = semantics.DeclaredName(s.shared.Targets.Current().Catalog, db, table)
 	t := cmp.Or(db.Table(table), &vschema.Table{Database: db, Name: table})
 	return cmp.Or(t.Source, t)
 }

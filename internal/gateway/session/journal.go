@@ -268,7 +268,7 @@ func (c journalClient) IndexServers(_ context.Context, database string) (indexdd
 func (c journalClient) ResetCounters(_ context.Context, database string, tables []string) {
 	if db := c.s.shared.Targets.Current().VSchema.Database(database); db != nil {
 		for _, table := range tables {
-			t := counterOwner(db, table)
+			t := c.s.counterOwner(db, table)
 			c.s.back.ResetCounter(t.Database.Name, t.Name)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -60,11 +61,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	if db == nil {
 		return s.fail(errcode.New(errcode.NoSuchDatabase, name))
 	}
-	var table *vschema.Table
 	database := snap.VSchema.Database(name)
-	if database != nil {
-		table = database.Table(st.Table.Name.Name)
-	}
 	targetsOneShard := s.back.Route.Scope.Shard != ""
 	env := s.env(snap)
 	// Only the catalog shows a view, and the global indexes that a table has even on a single
@@ -76,6 +73,10 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 			return s.fail(err)
 		}
 		env.Catalog = s.shared.Targets.Current().Catalog
+	}
+	var table *vschema.Table
+	if database != nil {
+		table = database.Table(semantics.DeclaredName(env.Catalog, database, st.Table.Name.Name))
 	}
 	fast := &plan.Fast{Database: db.Name, Kind: plan.Unsharded}
 	serverCanLoad := len(db.Shards) == 1 && !needsRouting(env, table)

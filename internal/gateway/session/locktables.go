@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -129,7 +130,11 @@ func tableLocksOf(
 		for ; len(tokens) > 0 && tokens[0].Word != ","; tokens = tokens[1:] {
 			words = append(words, string(tokens[0].Text(sql)))
 		}
-		locks = append(locks, tableLock{database: db, table: t.Name.Name, text: strings.Join(words, " ")})
+		table := t.Name.Name
+		if known := snap.VSchema.Database(name); known != nil {
+			table = semantics.DeclaredName(snap.Catalog, known, table)
+		}
+		locks = append(locks, tableLock{database: db, table: table, text: strings.Join(words, " ")})
 	}
 	return locks, nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -51,7 +52,8 @@ func (s *Session) showCreateEdit(q *query) (definitionEdit, []backend.Warning, e
 			return addAutoSharding, nil, nil
 		}
 	case "CREATE TABLE":
-		if t := db.Resolve(show.Table.Name.Name); t != nil {
+		name := semantics.DeclaredName(s.shared.Targets.Current().Catalog, db, show.Table.Name.Name)
+		if t := db.Resolve(name); t != nil {
 			return s.showTableEdit(q, t)
 		}
 	}

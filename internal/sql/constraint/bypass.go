@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -171,7 +172,8 @@ func (x *code) mayWrite(statement string) {
 		x.result.writesAnyTable = true
 	}
 	for _, name := range x.namesIn(words) {
-		t, def := x.database.Table(name), x.Catalog.Table(x.database.Name, name)
+		t := x.database.Table(semantics.DeclaredName(x.Catalog, x.database, name))
+		def := x.Catalog.Table(x.database.Name, name)
 		if t == nil || def == nil {
 			continue
 		}

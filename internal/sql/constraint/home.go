@@ -156,7 +156,7 @@ func (x *code) ddl(text string, stmt *parse.DDLStmt) {
 	x.requireHome(needsOtherShards(what))
 	removesRows := !stmt.Temporary && (stmt.Verb == "TRUNCATE" || stmt.Verb == "DROP")
 	for _, name := range stmt.Tables {
-		t := x.database.Resolve(name.Name.Name)
+		t := x.database.Resolve(semantics.DeclaredName(x.Catalog, x.database, name.Name.Name))
 		isOwn := x.isOwnDatabase(name.Schema.Name) && stmt.Object != "DATABASE"
 		switch {
 		// That includes a temporary table that would hide a sharded one. Gateways would not know.
@@ -206,7 +206,7 @@ func (x *code) opaque(text string) {
 		if def == nil || def.View != nil { // namesIn has added the tables of a view
 			continue
 		}
-		switch t := x.database.Resolve(def.Name); {
+		switch t := x.database.Resolve(semantics.DeclaredName(x.Catalog, x.database, def.Name)); {
 		case t != nil && t.Reference && !writes:
 		case t == nil || !t.AtHome():
 			x.notAtHome(what)

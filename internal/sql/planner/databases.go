@@ -197,7 +197,8 @@ func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) 
 		if other.Keyspace != database.Keyspace { // the server reports a database that it lacks
 			continue
 		}
-		t := cmp.Or(other.Resolve(tokens[i+2].Name), &vschema.Table{Database: other, Name: tokens[i+2].Name})
+		name := semantics.DeclaredName(b.env.Catalog, other, tokens[i+2].Name)
+		t := cmp.Or(other.Resolve(name), &vschema.Table{Database: other, Name: name})
 		if err := checkBeside(strings.ToLower(x.Object)+" "+x.Name.Name.Name, database, t); err != nil {
 			return err
 		}

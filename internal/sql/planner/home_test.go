@@ -201,3 +201,17 @@ func TestKeyspaceIDOfLoad(t *testing.T) {
 		}
 	}
 }
+
+func TestNamesInAnotherCase(t *testing.T) {
+	env := homeEnv(t, "")
+	checkPlans(t, env, "select * from FEE")
+
+	env.Catalog.Database("app").FoldNames = true
+	checkPlans(t, env, `select * from FEE => all shards
+		select * from Fee where member_id = 1 => by h
+		delete from FEE => all shards
+		truncate FEE => every shard
+		begin not atomic truncate FEE; end => PLR1001
+		begin not atomic delete from FEE; end => PLR1001
+		select * from POST`)
+}

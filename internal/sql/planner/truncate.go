@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -24,7 +25,7 @@ func (b *builder) truncateDependents(x *parse.DDLStmt, db *vschema.Database) (ou
 		})
 	}
 	for _, name := range x.Tables {
-		t := db.Table(name.Name.Name)
+		t := db.Table(semantics.DeclaredName(b.env.Catalog, db, name.Name.Name))
 		if t == nil || !exists(t) {
 			continue
 		}

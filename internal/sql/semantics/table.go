@@ -53,6 +53,9 @@ func (e Env) findPermanent(database, name string) (*vschema.Table, error) {
 		return nil, err
 	}
 	db := t.Database
+	if declared := db.Table(DeclaredName(e.Catalog, db, t.Name)); declared != nil && declared.Name != t.Name {
+		return declared, declared.Err()
+	}
 	if t.Pinned == nil || db.Table(t.Name) != nil {
 		return t, t.Err()
 	}
@@ -61,15 +64,22 @@ func (e Env) findPermanent(database, name string) (*vschema.Table, error) {
 	if isView(db.Name, t.Name) {
 		return &vschema.Table{Database: db, Name: t.Name}, nil
 	}
-	// With lower_case_table_names, the home would answer for ORDERS with its part of orders.
-	if known := e.Catalog.Database(db.Name); known != nil && known.FoldNames {
-		for _, declared := range db.Tables() {
-			if strings.EqualFold(declared.Name, t.Name) {
-				return declared, declared.Err()
-			}
+	return t, nil
+}
+
+// DeclaredName returns the spelling that the vschema of db has for a table, or name if it has no
+// entry. The two differ only on servers with lower_case_table_names. Without it, ORDERS would count
+// as an undeclared table, and the home would answer with its part of orders.
+func DeclaredName(c *catalog.Catalog, db *vschema.Database, name string) string {
+	if known := c.Database(db.Name); known == nil || !known.FoldNames || db.Table(name) != nil {
+		return name
+	}
+	for _, declared := range db.Tables() {
+		if strings.EqualFold(declared.Name, name) {
+			return declared.Name
 		}
 	}
-	return t, nil
+	return name
 }
 
 // viewStaysAtHome reports whether the home shard has all rows of a view whose query cannot be
