@@ -32,6 +32,7 @@ func TestSessionsInManyDatabases(t *testing.T) {
 		t.Run("transactions", b.transactionsOverDatabases)
 		t.Run("refusals", b.objectsOverDatabases)
 		t.Run("tenant", b.tenantSession)
+		t.Run("named locks", b.ownNamedLocks)
 		t.Run("unserved copy", b.unservedCopy)
 		t.Run("dropped", b.droppedDatabase)
 		t.Run("moved", b.movedDatabase)
@@ -85,6 +86,31 @@ func (b *fixture) tenantSession(t *testing.T) {
 	expectAll(t, c, "SELECT v FROM t WHERE id = 1 => tb", "SELECT GET_LOCK('job', 0) => 1",
 		"SELECT RELEASE_LOCK('job') => 1", "1044 USE tc", "0 SELECT * FROM t JOIN tc.t AS o USING (id)")
 	expectAll(t, b.login(t, "tenant", ""), "SELECT 1 => 1", "SELECT v FROM tb.t WHERE id = 1 => tb")
+}
+
+func (b *fixture) ownNamedLocks(t *testing.T) {
+	shared := connect(t, b.addr, "ta")
+	expectAll(t, shared, "SELECT GET_LOCK('cron', 0) => 1")
+	expectAll(t, connect(t, b.addr, "tb"), "SELECT GET_LOCK('cron', 0) => 0")
+
+	b.addDatabase(t, "own", "shop", 0x90, `{"sharded": false, "own_named_locks": true}`)
+	holder, other := connect(t, b.addr, "own"), connect(t, b.addr, "own")
+	expectAll(t, holder, "SELECT GET_LOCK('cron', 0) => 1",
+		"CREATE PROCEDURE p() SET @got = GET_LOCK('cron', 0)")
+	expectAll(t, connect(t, b.servers[1].Addr, ""), "SELECT IS_FREE_LOCK('cron') => 0")
+	expectAll(t, other, "CALL p()", "SELECT @got => 0", "SET @free = IS_FREE_LOCK('cron')", "SELECT @free => 0")
+
+	if err := b.topo.UpdateDatabase(t.Context(), "own", func(d *topov1.Database) error {
+		d.Home = []byte{0x10}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitSnapshot(t, func() bool { return b.gw.targets.Current().Databases["own"].Home()[0] == 0x10 })
+	if _, err := holder.Exec(t.Context(), "DO 1"); err == nil {
+		t.Error("a session goes on although its named lock has stayed on the old home")
+	}
+	expectAll(t, shared, "SELECT RELEASE_LOCK('cron') => 1")
 }
 
 // unservedCopy creates a database on a shard that does not serve it, as a move does.

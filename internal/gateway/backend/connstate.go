@@ -65,6 +65,12 @@ func (r *Statement) refreshNamedLocks(p *ShardSession) {
 
 // checkNamedLocks keeps those of the known and the acquired locks that the connection holds.
 func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
+	if len(p.namedLocks) == 0 {
+		p.lockOwners = nil
+	}
+	if db := b.Route.NamedLockOwner(b.Route.Snapshot()); db != nil && !slices.ContainsFunc(p.lockOwners, db.Is) {
+		p.lockOwners = append(p.lockOwners, db)
+	}
 	names := slices.Concat(p.namedLocks, acquired)
 	slices.Sort(names)
 	names = slices.Compact(names)
@@ -203,7 +209,10 @@ func (b *Backend) CheckReservedConns() error {
 		switch {
 		case p.mayBeInTxn() && !p.reserved(): // detected by the next statement or the commit
 		// The database's statements now go to a shard that lacks its locks and temporary tables.
-		case p.keepsTables() && b.departed(p) != nil:
+		case p.keepsTables() && b.departed(p.used) != nil:
+			b.Drop(p)
+		// Another session can now take the same named locks on the new home.
+		case len(p.namedLocks) > 0 && b.departed(p.lockOwners) != nil:
 			b.Drop(p)
 		case b.checkShardSession(p) == nil:
 		default:

@@ -117,7 +117,7 @@ func (b *Backend) movedDuringTxn(p *ShardSession, sh *discovery.Shard) *discover
 		return nil
 	}
 	// The locks stayed behind, and the new home would show later commits.
-	if db := b.departed(p); db != nil && !p.unused {
+	if db := b.departed(p.used); db != nil && !p.unused {
 		return db
 	}
 	if !p.shard.Is(sh) {
@@ -133,9 +133,9 @@ func (b *Backend) movedDuringTxn(p *ShardSession, sh *discovery.Shard) *discover
 	return nil
 }
 
-// departed returns a database that was used on p and has moved since, or nil.
-func (b *Backend) departed(p *ShardSession) *discovery.Database {
-	for _, db := range p.used {
+// departed returns one of the databases that has moved since its snapshot, or nil.
+func (b *Backend) departed(databases []*discovery.Database) *discovery.Database {
+	for _, db := range databases {
 		if now := b.cfg.Targets.Current().Databases[db.Name]; now != nil && hasMoved(db, now) {
 			return db
 		}

@@ -49,14 +49,14 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	}
 	// Locks exclude each other only if all are taken on the same server.
 	if e.Locks {
-		home, err := route.NamedLockShard(b.Route.Snapshot())
+		home, err := b.Route.NamedLockShard(b.Route.Snapshot())
 		if err != nil {
 			return err
 		}
 		if !home.Is(sh) || !b.Route.Scope.Primary() {
 			return errcode.New(errcode.Unsupported,
 				"a named lock in stored code outside the primary of "+home.Keyspace.Name+"/"+home.Name,
-				"take the lock in a separate statement")
+				"take the lock in a separate statement, or set own_named_locks in the vschema")
 		}
 	}
 	b.ReserveConn()

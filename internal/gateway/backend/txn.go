@@ -45,6 +45,8 @@ type ShardSession struct {
 	checkedKeys          bool // a query had exec.Query.ChecksKey
 	lockedParents        bool // one of those did not have SeeksChildren
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
+	// lockOwners has the databases with own_named_locks in which namedLocks may have been taken.
+	lockOwners []*discovery.Database
 
 	// database is the name on the servers of the last statement's database. used has the databases
 	// in which the connection may have locks or temporary tables. topology is from just before the

@@ -239,11 +239,29 @@ func (r *Router) locate(
 	return d, false, nil
 }
 
-// NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions.
-// It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the
-// first shard of the first keyspace. All gateways choose the same shard, even if it is down: see
-// docs/design/outages.md.
-func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
+// NamedLockOwner returns the session's database if it has its own named locks, or nil.
+func (r *Router) NamedLockOwner(snap *discovery.Snapshot) *discovery.Database {
+	if snap.VSchema == nil {
+		return nil
+	}
+	if db := snap.VSchema.Database(r.Scope.Database); db == nil || !db.OwnNamedLocks {
+		return nil
+	}
+	return snap.Databases[r.Scope.Database]
+}
+
+// NamedLockShard returns the shard whose primary holds the session's named locks (GET_LOCK). That
+// is the home of the NamedLockOwner, or else the shard of the first unsharded keyspace by name. If
+// all keyspaces are sharded, it is the first shard of the first keyspace. All gateways choose the
+// same shard, even if it is down: see docs/design/outages.md.
+func (r *Router) NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
+	if db := r.NamedLockOwner(snap); db != nil {
+		home := db.HomeShard()
+		if home == nil {
+			return nil, errcode.New(errcode.KeyspaceIncomplete, db.Keyspace.Name, "database "+db.Name)
+		}
+		return home, nil
+	}
 	var fallback *discovery.Shard
 	for _, n := range snap.KeyspaceNames() {
 		shards := snap.Keyspaces[n].Shards

@@ -114,7 +114,7 @@ func TestFind(t *testing.T) {
 func TestNamedLockShard(t *testing.T) {
 	snap := snapshot()
 	for _, want := range []string{"main", "shop", ""} { // the unsharded database first, then the first sharded one
-		sh, err := NamedLockShard(snap)
+		sh, err := new(Router).NamedLockShard(snap)
 		if want == "" {
 			expectResult(t, "no keyspaces", "", err, "", errcode.NotReady)
 			break

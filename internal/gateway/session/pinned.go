@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -116,7 +115,7 @@ func (s *Session) pinnedTarget(q *query) (backend.Target, error) {
 		return s.back.Find(q.snap, p.Fast, q.sql, q.slots, nil)
 	}
 	// Sessions exclude each other only if all take their locks on the same server.
-	lockShard, err := route.NamedLockShard(q.snap)
+	lockShard, err := s.back.Route.NamedLockShard(q.snap)
 	if err != nil {
 		return backend.Target{}, err
 	}
@@ -131,7 +130,7 @@ func (s *Session) pinnedTarget(q *query) (backend.Target, error) {
 		if !to.Shard.Is(lockShard) {
 			return backend.Target{}, errcode.New(errcode.Unsupported,
 				"a named lock in a statement on shard "+to.Shard.Keyspace.Name+"/"+to.Shard.Name,
-				"take the lock in a separate statement")
+				"take the lock in a separate statement, or set own_named_locks in the vschema")
 		}
 		return backend.Target{Shard: to.Shard}, nil // this value has the statement's database
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -139,7 +138,7 @@ func (v *Variables) evaluateRows(snap *discovery.Snapshot, q string) (string, er
 func (v *Variables) onNamedLockShard(
 	snap *discovery.Snapshot, q string, locks rewrite.Locks, names []string, f func(context.Context, *pool.Conn) error,
 ) error {
-	lockShard, err := route.NamedLockShard(snap)
+	lockShard, err := v.back.Route.NamedLockShard(snap)
 	if err != nil {
 		return err
 	}

@@ -89,6 +89,8 @@ func (b *builder) addDatabase(name string, src *source) *Database {
 		db.Sharded = doc.Sharded
 		db.RequireExplicitRouting = doc.RequireExplicitRouting
 		db.ForeignKeyMode = doc.ForeignKeyMode
+		// Gateways of release 0.3 ignore the field, and would take the same locks elsewhere.
+		db.OwnNamedLocks = doc.OwnNamedLocks && !in.RequireEntries
 		if mustBeSpread && !db.Sharded {
 			db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
 				strings.Join(in.Shards, ", ")))

@@ -26,6 +26,8 @@ type Document struct {
 	// ShardLocalRoutines opts single routines and events out, each written as "PROCEDURE name",
 	// "FUNCTION name" or "EVENT name".
 	ShardLocalRoutines []string `json:"shard_local_routines,omitempty"`
+	// OwnNamedLocks keeps the named locks of the database's sessions on its home shard.
+	OwnNamedLocks bool `json:"own_named_locks,omitempty"`
 	// Changing maps the tables that a DDL statement is creating or renaming to its workflow. Their
 	// entries may not fit the servers yet, so gateways run no statement on them.
 	Changing map[string]string `json:"changing,omitempty"`
@@ -134,6 +136,7 @@ func (d *Document) decode(n node) error {
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
 		"shard_local":              func(n node) error { return n.features(&d.ShardLocal) },
 		"shard_local_routines":     func(n node) error { return n.routines(&d.ShardLocalRoutines) },
+		"own_named_locks":          func(n node) error { return n.value(&d.OwnNamedLocks, "true or false") },
 		"foreign_key_mode": func(n node) error {
 			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {
 				return nil
