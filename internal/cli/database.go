@@ -227,7 +227,8 @@ func (a *app) databaseDrop() *cobra.Command {
 	req := new(controlv1.DropDatabaseRequest)
 	cmd := &cobra.Command{
 		Use: "drop DATABASE", Short: "Drop a database with all its data, like DROP DATABASE (irreversible)",
-		Args: exactArgs("DATABASE"),
+		Args:    exactArgs("DATABASE"),
+		Example: "  pelorus database drop tenant_17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Name = &args[0]
 			res, err := call(cmd.Context(), a, a.control().Databases.DropDatabase, req)

@@ -61,7 +61,7 @@ func (s databaseService) summary(ctx context.Context, d *topo.ResolvedDatabase) 
 		out.Sharding = new("auto")
 	}
 	if databases.IsMoving(ctx, s.Topo, d.Record) {
-		out.Move = d.Record.GetMove().Workflow
+		out.Move = new(d.Record.GetMove().GetWorkflow())
 	}
 	return out
 }
@@ -257,7 +257,8 @@ func (s databaseService) tableSizes(
 			}
 			resp, err := s.Agents.Agent(p.Tablet).GetSchema(ctx,
 				connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &d.DBName, SizesOnly: new(true)}))
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				results[i] = resp.Msg.GetTables()
 			}
 			return nil

@@ -7,7 +7,7 @@ const (
 	ServerVersion   Code = 1801 // version
 	BadDatabaseName Code = 1802 // database, reason
 	NotOnShard      Code = 1803 // database, shard, home shard
-	NotBeside       Code = 1825 // object, other object, remedy
+	NotBeside       Code = 1804 // object, other object, remedy
 )
 
 func serverErrors() []Info {

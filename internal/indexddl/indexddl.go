@@ -135,7 +135,8 @@ func (o *Operation) End(ctx context.Context, succeeded bool) (changed []string) 
 	// claim in an index table that has only the new identity.
 	checksAfter := o.change.Proof == globalindex.EmptyAfter && len(o.created) > 0
 	changesDefinitions := len(o.change.Tables) > 0 // a vschema does not
-	if succeeded && changesDefinitions && (len(o.renames) > 0 || checksAfter) {
+	needsNewDefinitions := len(o.renames) > 0 || checksAfter
+	if succeeded && changesDefinitions && needsNewDefinitions {
 		err := o.servers.Announce(ctx, o.change.Tables)
 		o.report(err)
 		succeeded = err == nil

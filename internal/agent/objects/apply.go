@@ -193,7 +193,8 @@ func (w *writer) create(ctx context.Context, o *stored.Object, sql string) error
 		err = w.exec(ctx, settings+", character_set_client = "+value.String(o.GetCharacterSetClient()), sql)
 	}
 	// The session is also used after a view was rejected.
-	if resetErr := w.exec(ctx, resetSQL); err == nil {
+	resetErr := w.exec(ctx, resetSQL)
+	if err == nil {
 		err = resetErr
 	}
 	if err != nil {

@@ -38,7 +38,7 @@ const (
 type Meter struct {
 	db  *dba.DB
 	log *slog.Logger
-	// sweeps has a receiver unless Run is measuring or resting.
+	// sweeps has a receiver unless Run is measuring or pausing.
 	sweeps chan sweep
 
 	mu       sync.Mutex

@@ -34,7 +34,7 @@ const proofTimeout = 10 * time.Second
 //
 // checkRowLocks is not enough. It sends nothing, so it misses a lost connection whose end has not
 // arrived, and a failover of which the gateway has not heard. A loss after this proof is harmless:
-// all rows are written by now, and whoever deletes a parent waits for their locks or their replay.
+// all rows are written by now, and a delete of a parent waits for their locks or their replay.
 func (b *Backend) proveKeyChecks(inTurn bool) error {
 	needsProof := func(p *ShardSession) bool {
 		provenByCommit := p.wrote && !inTurn

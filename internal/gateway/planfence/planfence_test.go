@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -17,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // snapshots returns a gateway's view before and after shop.t has got an index table.
@@ -177,7 +177,7 @@ func TestRequiredGeneration(t *testing.T) {
 		"record of another topology": {stored: 1, want: errcode.VSchemaChanged},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				snap, _ := generations(t)
 				current := new(targets)
 				current.snap.Store(snap)

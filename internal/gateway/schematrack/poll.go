@@ -186,14 +186,14 @@ func (t *Tracker) finishPoll(server *server, shards []polledShard, err error) {
 		if !db.active || !s.isPolled() || s.primary() != server.pool {
 			continue
 		}
-		isResting := s.backlogUntil.Sub(now) > pollBacklog
+		isPaused := s.backlogUntil.Sub(now) > pollBacklog
 		mayLackDDL := !s.baseline.Reflects(server.last.started, server.last.counted)
 		switch {
 		case s.read != nil:
 		case err != nil:
 			t.fail(db, s, err)
 			t.wakeUp(db)
-		case mayLackDDL && !isResting && checks < maxChecksPerPoll:
+		case mayLackDDL && !isPaused && checks < maxChecksPerPoll:
 			checks++
 			s.request(request{ticket: db.newTicket(), check: true, throttled: true})
 			t.wakeUp(db)

@@ -297,8 +297,8 @@ func (s *Session) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire
 		}
 		s.stmt.conditions = append(s.stmt.conditions, r.Warnings...)
 	}
-	// Its next table will be sharded. That statement spreads the database if this one cannot, and on
-	// one shard needs no control node for it.
+	// Its next table will be sharded. That statement spreads the database if this one cannot, and
+	// on one shard needs no control node for it.
 	db := snap.Databases[name]
 	lacksShards := db != nil && len(db.Shards) < len(db.Keyspace.Shards)
 	if x.Sharding == "AUTO" && lacksShards {

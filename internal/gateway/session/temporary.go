@@ -95,7 +95,8 @@ func (s *Session) temporaryTables(stmt parse.Statement, env plan.Env) (tables []
 	var named temporaryNames
 	if x := ddl.Of(stmt); x != nil && !x.Temporary && x.Object != "DATABASE" {
 		for _, t := range append(slices.Clip(x.Tables), x.Like) {
-			if database := cmp.Or(t.Schema.Name, env.Database); t.Name.Name != "" {
+			if t.Name.Name != "" {
+				database := cmp.Or(t.Schema.Name, env.Database)
 				named.suspect(database, t.Name.Name)
 				s.temporary.suspect(database, t.Name.Name)
 			}

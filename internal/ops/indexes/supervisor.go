@@ -99,9 +99,9 @@ type watcher struct {
 	versions  map[string]*bus.SchemaVersions
 	databases map[string]*database
 
-	// No work starts before restUntil, and no periodic work before periodicRestUntil.
-	restUntil, periodicRestUntil time.Time
-	lastError                    string
+	// No work starts before restUntil, and no periodic work before periodicPauseUntil.
+	restUntil, periodicPauseUntil time.Time
+	lastError                     string
 
 	// interrupt cancels the running pass, unless that is dropAfterLoss.
 	interrupt atomic.Pointer[context.CancelFunc]
@@ -311,11 +311,11 @@ func (db *database) dueTask(now time.Time) task {
 func (k *watcher) next(now time.Time) (replans []*database, first *database, firstTask task) {
 	for _, db := range k.databases {
 		t := db.dueTask(now)
-		isResting := t >= sweepOrphans && now.Before(k.periodicRestUntil)
+		isPaused := t >= sweepOrphans && now.Before(k.periodicPauseUntil)
 		if t == replan {
 			replans = append(replans, db)
 		}
-		if t <= replan || isResting {
+		if t <= replan || isPaused {
 			continue
 		}
 		isMoreUrgent := first == nil || t < firstTask
@@ -383,7 +383,7 @@ func (k *watcher) do(ctx context.Context, db *database, t task) (err error) {
 		err = k.sweep(ctx, db)
 	}
 	if t >= sweepOrphans {
-		k.periodicRestUntil = time.Now().Add(min(periodicCostFactor*time.Since(began), resurveyInterval))
+		k.periodicPauseUntil = time.Now().Add(min(periodicCostFactor*time.Since(began), resurveyInterval))
 	}
 
 	// A survey holds the vschemas of the whole cluster.

@@ -28,8 +28,8 @@ type Schema struct {
 	Catalog *catalog.Catalog
 	Mode    parse.Mode       // of the client's text
 	Session shardkey.Session // the client's settings
-	// NumbersRows is true if the statement's AUTO_INCREMENT values are made unique across shards, as
-	// by an online schema change.
+	// NumbersRows is true if the statement's AUTO_INCREMENT values are made unique across shards,
+	// as by an online schema change.
 	NumbersRows bool
 }
 

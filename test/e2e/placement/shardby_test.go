@@ -174,7 +174,8 @@ func (f *fixture) revert() {
 	l.progress()
 	f.migrate("reverted", "migration", "revert", m.ID, "--wait")
 	var name, text string
-	if err := f.db.QueryRow("SHOW CREATE TABLE r").Scan(&name, &text); !strings.Contains(text, "SHARD BY (`id`)") {
+	err := f.db.QueryRow("SHOW CREATE TABLE r").Scan(&name, &text)
+	if !strings.Contains(text, "SHARD BY (`id`)") {
 		f.t.Errorf("after the revert: %s, %v", text, err)
 	}
 	f.migrate("switched", "migration", "cutover", m.ID, "--wait")
