@@ -159,7 +159,8 @@ func (p *keyPair) response(c *client.Conn, sql string, prepared bool) string {
 	}
 	switch {
 	case errno.Is(err, errno.NoParentRow, errno.RowIsReferenced, errno.CascadeTooDeep, errno.EngineMessage):
-		return err.Error()
+		refusal, _ := errors.AsType[*wire.MySQLError](err)
+		return formatError(err) + refusal.Message
 	case err != nil:
 		return formatError(err)
 	}

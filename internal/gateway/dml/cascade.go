@@ -101,6 +101,8 @@ type action struct {
 	cascade *cascade
 	parents []*storedRow // as they were before their change
 	rule    vschema.Action
+	// assigned is keyLookup with only the columns that an update of the children assigns.
+	assigned *keyLookup
 }
 
 func (c *cascade) newAction(l *keyLookup, parents []*storedRow) *action {
@@ -110,6 +112,21 @@ func (c *cascade) newAction(l *keyLookup, parents []*storedRow) *action {
 		if !level.deletes() && level.table.table == l.table {
 			a.rule = vschema.Restrict
 		}
+	}
+	a.assigned = l
+	// A server passes on only the columns that have changed. A child keeps its own spelling of the
+	// others.
+	if a.copiesValues() {
+		changed := *l
+		changed.columns = nil
+		changed.sources = nil
+		for i, at := range l.sources {
+			if !sameValue(c.changes[0].before.values[at], c.changes[0].after.values[at]) {
+				changed.columns = append(changed.columns, l.columns[i])
+				changed.sources = append(changed.sources, at)
+			}
+		}
+		a.assigned = &changed
 	}
 	return a
 }
@@ -219,7 +236,7 @@ func (a *action) childrenOf(parents []*storedRow) ([]byte, error) {
 		return where, err
 	}
 	// After a change from 'ann' to 'Ann', the updated children would still match.
-	updated, err := a.condition([]*storedRow{a.cascade.changes[0].after}, true)
+	updated, err := a.assigned.condition([]*storedRow{a.cascade.changes[0].after}, true)
 	return fmt.Appendf(nil, "(%s) AND NOT (%s)", where, updated), err
 }
 
@@ -229,7 +246,7 @@ func (a *action) needsRows() bool {
 		return len(a.env.Children(a.table)) > 0 || len(a.table.Owned()) > 0
 	}
 	// A generated column reads only earlier generated columns, so one pass finds them all.
-	assigned := a.positions(a.columns)
+	assigned := a.positions(a.assigned.columns)
 	changed := slices.Clone(assigned)
 	changes := func(columns []int) bool {
 		return slices.ContainsFunc(columns, func(at int) bool { return slices.Contains(changed, at) })
@@ -296,23 +313,23 @@ func (a *action) writeAll(ctx context.Context, shards []childShard) error {
 // noSafeUpdates keeps the client's setting from refusing a statement that the client has not sent.
 const noSafeUpdates = "sql_safe_updates = OFF"
 
-// newValues returns what the children get in the columns of the key.
+// newValues returns what the children get in the assigned columns.
 func (a *action) newValues() [][]byte {
 	if !a.copiesValues() {
 		return make([][]byte, len(a.sources))
 	}
-	return pick(a.cascade.changes[0].after.values, a.sources)
+	return pick(a.cascade.changes[0].after.values, a.assigned.sources)
 }
 
 // updateSQL returns the statement that updates the children for which where holds.
 func (a *action) updateSQL(hint string, where []byte) ([]byte, error) {
 	var set []string
 	for i, v := range a.newValues() {
-		literal, err := exact.AppendLiteral(nil, v, &a.from.def.Columns[a.sources[i]].Type)
+		literal, err := exact.AppendLiteral(nil, v, &a.from.def.Columns[a.assigned.sources[i]].Type)
 		if err != nil {
 			return nil, err
 		}
-		set = append(set, value.Ident(a.columns[i])+" = "+string(literal))
+		set = append(set, value.Ident(a.assigned.columns[i])+" = "+string(literal))
 	}
 	// A cascade leaves these alone, and so does an UPDATE that assigns them.
 	for at := range a.def.Columns {
@@ -474,7 +491,7 @@ func (a *action) update(ctx context.Context, row *storedRow, where []byte) (chan
 	// The columns of the foreign key can be part of the key that identifies the row.
 	expected := slices.Clone(row.values)
 	for i, v := range a.newValues() {
-		expected[a.def.ColumnIndex(a.columns[i])] = v
+		expected[a.def.ColumnIndex(a.assigned.columns[i])] = v
 	}
 	if where, err = a.match(a.rowKey, pick(expected, a.rowKey)); err != nil {
 		return change, err

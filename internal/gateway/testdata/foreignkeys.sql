@@ -67,6 +67,7 @@ ROLLBACK TO before_child
 @plain DELETE FROM member WHERE id = 8
 @plain INSERT INTO doc VALUES (40, 8, 0)
 COMMIT
+@tables doc
 LOCK TABLES doc WRITE
 @plain INSERT INTO doc VALUES (43, 4, 0), (44, 2, 0)
 @plain INSERT INTO doc VALUES (45, 9, 0)
