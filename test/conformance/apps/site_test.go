@@ -54,6 +54,8 @@ func newSite(t *testing.T, app application, at endpoint, database string) *site 
 	s.must(err)
 	s.env = append(os.Environ(), "APP_DIR="+dir, "WORK_DIR="+t.TempDir(),
 		"DB_ADDR="+at.addr, "DB_NAME="+database, "DB_USER="+database, "DB_PASSWORD="+password)
+	// Django numbers its content types in the order of a set.
+	s.env = append(s.env, "PYTHONHASHSEED=0")
 	s.exec(fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'", database, password))
 	s.exec(fmt.Sprintf("GRANT ALL ON %s.* TO %[1]s", database))
 	s.exec(fmt.Sprintf("GRANT ALL ON test_%s.* TO %[1]s", database))

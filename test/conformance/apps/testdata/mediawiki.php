@@ -195,7 +195,7 @@ class Workload extends Maintenance {
 			maintain(...$command);
 		}
 		show('statistics', maintain('initSiteStats', '--update'));
-		show('dump', preg_grep('/<timestamp>/', maintain('dumpBackup', '--full', '--quiet'), PREG_GREP_INVERT));
+		show('dump', preg_grep('/<timestamp>|<dbname>/', maintain('dumpBackup', '--full', '--quiet'), PREG_GREP_INVERT));
 	}
 
 	public function execute() {

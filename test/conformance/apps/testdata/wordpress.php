@@ -251,6 +251,7 @@ case 'use':
 	show_tables('/_date|_modified|user_pass|registered|last_updated/', [
 		'wp_options' => $options, 'wp_2_options' => $options, 'wp_4_options' => $options,
 		'wp_sitemeta' => "meta_key NOT REGEXP 'transient|_key$|_salt$'",
+		'wp_blogmeta' => "meta_key <> 'db_last_updated'",
 		'wp_postmeta' => "meta_key NOT LIKE '%time'", 'wp_commentmeta' => "meta_key NOT LIKE '%time'",
 	]);
 }
