@@ -119,8 +119,16 @@ def show_schema():
     with connection.cursor() as cursor:
         for table in connection.introspection.table_names(cursor):
             show(f"columns of {table}", connection.introspection.get_table_description(cursor, table))
-            for name, constraint in sorted(connection.introspection.get_constraints(cursor, table).items()):
-                show(f"{table}.{name}", constraint)
+            constraints = connection.introspection.get_constraints(cursor, table)
+            indexed = [c["columns"][:1] for c in constraints.values() if c["index"]]
+            for name, c in sorted(constraints.items()):
+                # A server renames or drops the index that it has generated for a foreign key when a
+                # later key or index replaces it. It does not show which indexes those are, so SHARD BY
+                # makes them permanent, as a dump does. Each key must still have an index.
+                if c["foreign_key"]:
+                    show(f"{table}.{name}", [c["columns"], c["foreign_key"], c["columns"] in indexed])
+                elif "_fk" not in name:
+                    show(f"{table}.{name}", c)
 
 
 def upgrade():
