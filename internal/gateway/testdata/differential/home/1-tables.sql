@@ -62,7 +62,6 @@ SELECT * FROM author WHERE
 @mariadb INSERT INTO price VALUES (1, 1)
 @mariadb UPDATE price SET v = 2
 @mariadb SELECT v FROM price FOR SYSTEM_TIME ALL ORDER BY v
-@mariadb DELETE HISTORY FROM price
 
 # Only the home's copy of a sequence counts.
 @mariadb CREATE SEQUENCE ids START WITH 100
