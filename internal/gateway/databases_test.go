@@ -29,6 +29,9 @@ func TestSessionsInManyDatabases(t *testing.T) {
 		mustExec(t, single, "CREATE DATABASE wide")
 		// The subtests that follow use the script's tables.
 		b.runScripts(t, "testdata/differential/databases/*.sql", reference.Addr, "ta")
+		b.addDatabase(t, "site", "shop", 0x90, `{"sharded": false}`)
+		mustExec(t, single, "CREATE DATABASE site")
+		b.runScripts(t, "testdata/differential/migrations/*.sql", reference.Addr, "site")
 		t.Run("transactions", b.transactionsOverDatabases)
 		t.Run("refusals", b.objectsOverDatabases)
 		t.Run("tenant", b.tenantSession)
@@ -36,6 +39,7 @@ func TestSessionsInManyDatabases(t *testing.T) {
 		t.Run("unserved copy", b.unservedCopy)
 		t.Run("dropped", b.droppedDatabase)
 		t.Run("moved", b.movedDatabase)
+		t.Run("other shard down", b.tenantWithOtherShardDown)
 	})
 }
 
@@ -196,6 +200,23 @@ func (b *fixture) movedDatabase(t *testing.T) {
 	expectRejected(t, used, "SELECT v FROM m", 1213, "has moved")
 	expectRejected(t, older, "SELECT v FROM mover.m", 1213, "has moved")
 	expectAll(t, older, "SELECT COUNT(*) FROM mover.m => 2")
+}
+
+// tenantWithOtherShardDown must be the last subtest.
+func (b *fixture) tenantWithOtherShardDown(t *testing.T) {
+	b.addDatabase(t, "alone", "shop", 0x90, `{"sharded": false, "own_named_locks": true}`)
+	b.cutOffPrimary(t, "shop", "-80")
+	b.cutOffPrimary(t, "main", "-") // it has the named locks of other databases
+	// The second gateway has yet to load the catalog.
+	for _, addr := range []string{b.addr, b.peerGateway(t).addr} {
+		expectAll(t, connect(t, addr, "alone"), "SET NAMES utf8mb4, sql_mode = CONCAT(@@sql_mode, ',NO_ZERO_DATE')",
+			"SELECT GET_LOCK('migrate', 0) => 1", "CREATE TABLE t (id INT PRIMARY KEY)", "ALTER TABLE t ADD v INT",
+			"BEGIN", "SELECT 1 => 1", "INSERT INTO t VALUES (1, 2)", "COMMIT", "SHOW TABLES => t",
+			"SELECT COUNT(*) FROM information_schema.columns WHERE table_schema = DATABASE() => 2",
+			"SELECT COUNT(*) FROM information_schema.key_column_usage WHERE referenced_table_schema = 'alone' => 0",
+			"START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT v FROM t => 2", "COMMIT",
+			"SELECT o.v FROM t JOIN tb.t AS o USING (id) => tb", "DROP TABLE t", "SELECT RELEASE_LOCK('migrate') => 1")
+	}
 }
 
 func signalsOn(t *testing.T, server *client.Conn) string {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
@@ -39,6 +40,9 @@ func TestUnshardedTables(t *testing.T) {
 				b.runScript(t, scriptFor(t, "fresh", name), single.Addr, "fresh")
 			})
 		}
+		b.addDatabase(t, "site", "shop", homeOnSecondServer, "{"+feeTables)
+		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE site")
+		b.runScripts(t, "testdata/differential/migrations/*.sql", single.Addr, "site")
 		t.Run("copies stay empty", b.copiesStayEmpty)
 		t.Run("refusals", b.homeRefusals)
 		t.Run("dynamic SQL", b.dynamicSQLAtHome)
@@ -179,19 +183,24 @@ func (b *fixture) unshardedCosts(t *testing.T) {
 	}
 }
 
-// withOtherShardDown must be the last subtest, and follow unshardedCosts.
-func (b *fixture) withOtherShardDown(t *testing.T) {
-	primary := func() string { return b.gw.targets.Current().Databases["app"].Shard("-80").Primary.Addr }
-	alias, before := b.gw.targets.Current().Databases["app"].Shard("-80").Primary.Alias, primary()
-	err := b.topo.UpdateTablet(t.Context(), alias, func(tablet *topov1.Tablet) error {
+// cutOffPrimary gives the primary of a shard an address at which nothing listens.
+func (b *fixture) cutOffPrimary(t *testing.T, keyspace, shard string) {
+	t.Helper()
+	primary := func() *discovery.Endpoint { return b.gw.targets.Current().Keyspaces[keyspace].Shard(shard).Primary }
+	before := primary()
+	err := b.topo.UpdateTablet(t.Context(), before.Alias, func(tablet *topov1.Tablet) error {
 		tablet.MysqlPort = new(uint32(servers.FreePort(t)))
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.awaitSnapshot(t, func() bool { return primary() != before })
+	b.awaitSnapshot(t, func() bool { return primary().Addr != before.Addr })
+}
 
+// withOtherShardDown must be the last subtest, and follow unshardedCosts.
+func (b *fixture) withOtherShardDown(t *testing.T) {
+	b.cutOffPrimary(t, "shop", "-80")
 	b.file = "7\n8\n"
 	// The second gateway has yet to load the catalog.
 	for _, addr := range []string{b.addr, b.peerGateway(t).addr} {
