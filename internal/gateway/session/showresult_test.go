@@ -67,7 +67,7 @@ func formatTextResult(t *textResult) string {
 func TestLocalShow(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SHOW DATABASES":          "Database\ninformation_schema\nperformance_schema\nshop",
-		"show schemas like 's%'":  "Database (s%)\nshop\nsys",
+		"show schemas like 's%'":  "Database (s%)\nshop",
 		"SHOW WARNINGS":           "Level|Code|Message\nNote|1051|n\nError|1062|e",
 		"SHOW ERRORS":             "Level|Code|Message\nError|1062|e",
 		"SHOW COUNT(*) WARNINGS":  "@@session.warning_count\n2",
