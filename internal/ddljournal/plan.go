@@ -77,7 +77,8 @@ type object struct {
 	ddl.Object
 	// DBName is the name of its database on the servers.
 	DBName string
-	// IsTable is true for a base table that exists before the statement.
+	// IsTable is true for a base table that exists before the statement, unless that only finds its
+	// name taken.
 	IsTable bool
 	// IsParent is true for the parent of a new foreign key that the servers get.
 	IsParent bool
@@ -276,12 +277,19 @@ func (d *decision) shardStatement(sql ShardSQL, x *parse.DDLStmt, database strin
 		}
 		if o.Kind == ddl.TableKind {
 			listed.Name = d.nameOf(o).Table
-			listed.IsTable = def != nil && def.View == nil
+			isInTheWay := o.IsTarget && onlyCreates(x)
+			listed.IsTable = def != nil && def.View == nil && !isInTheWay
 			listed.Home = d.homeOf(name{o.Database, listed.Name}, def != nil)
 		}
 		s.Objects = append(s.Objects, listed)
 	}
 	return s
+}
+
+// onlyCreates reports whether a statement leaves a table or view of its name alone. A server then
+// does not wait for the transactions on that.
+func onlyCreates(x *parse.DDLStmt) bool {
+	return x.Verb == "CREATE" && !x.OrReplace && slices.Contains([]string{"TABLE", "VIEW", "SEQUENCE"}, x.Object)
 }
 
 // homeOf returns the shard of an unsharded table, or "". The placement of a table that does not
@@ -327,7 +335,8 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	}
 	for _, o := range main.Objects {
 		// A trial holds only while no parent row is deleted.
-		isNeeded := o.IsTarget || o.IsParent && p.ReadsRows
+		isChanged := o.IsTarget && !onlyCreates(x)
+		isNeeded := isChanged || o.IsParent && p.ReadsRows
 		if isNeeded && d.before.Catalog.Table(o.Database, o.Name) != nil {
 			p.Buffered = append(p.Buffered, name{o.Database, o.Name})
 		}

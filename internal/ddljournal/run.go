@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
@@ -17,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -48,6 +50,9 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 	}
 	x := newExecution(r, c, st)
 	result, err := x.run(ctx)
+	if err == nil {
+		return result, nil
+	}
 	if errors.Is(err, errStale) && st.Progress.restarts < maxRestarts {
 		st.Progress.restarts++
 		// The watch of the topology, or a failover, needs a moment.
@@ -60,7 +65,7 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 	if errors.Is(err, errStale) {
 		return nil, errcode.Refused("cannot run the statement in database %s: %v", x.database, err)
 	}
-	return result, err
+	return nil, err
 }
 
 func (x *execution) run(ctx context.Context) (*Result, error) {
@@ -84,6 +89,9 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 			"run SET NAMES utf8mb4 first")
 	}
 
+	if note, err := x.noEffect(ctx, d); note != nil || err != nil {
+		return &Result{OK: wire.OK{Warnings: 1}, Warnings: note}, err
+	}
 	if err := x.awaitCutovers(ctx, d); err != nil {
 		return nil, err
 	}
@@ -91,6 +99,51 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		return &Result{Notices: d.Warnings}, err
 	}
 	return x.journal(ctx, d)
+}
+
+// noEffect returns a server's note for CREATE TABLE IF NOT EXISTS or DROP TABLE IF EXISTS if no
+// shard has anything to do, and otherwise nil. Applications send the first at every start, which
+// must neither need etcd nor wait for transactions. A dump has the second for each table.
+//
+// The statement is not sent, because it could reach some shards before a concurrent one that
+// creates or drops the table, and others after it.
+func (x *execution) noEffect(ctx context.Context, d *decision) ([]Warning, error) {
+	isConditional := x.ddl.Object == "TABLE" && (x.ddl.IfNotExists || x.ddl.IfExists)
+	creates, drops := x.ddl.Verb == "CREATE", x.ddl.Verb == "DROP" && len(x.objects) == 1
+	if !isConditional || !creates && !drops {
+		return nil, nil
+	}
+	// Only the session's own connections know what its locks and temporary tables mean for the name.
+	dependsOnSession := x.HoldsLocks || x.MayHaveTemporary
+	if dependsOnSession || len(d.Documents) > 0 || len(x.ddl.Opaque) > 0 {
+		return nil, nil
+	}
+	table := d.nameOf(x.objects[0]).Table
+	current := d.before.Catalog.Database(x.database)
+	exists := current.Table(table) != nil
+	if exists != creates || drops && len(current.IndexTablesOf(table)) > 0 {
+		return nil, nil
+	}
+
+	var differs atomic.Bool
+	err := eachShard(shardNames(d.db), func(_ int, shard string) error {
+		return withConn(ctx, x.client, AsSystem, Session{}, x.database, shard, func(c *Conn) error {
+			def, err := readDefinition(ctx, c, object{Object: ddl.Object{Kind: ddl.TableKind, Name: table}})
+			if def.exists() != exists {
+				differs.Store(true)
+			}
+			return err
+		})
+	})
+	switch {
+	case errno.IsLockConflict(err): // another statement is changing the table
+		return nil, nil
+	case err != nil, differs.Load():
+		return nil, err
+	case creates:
+		return []Warning{{"Note", errno.TableExists, fmt.Sprintf("Table '%s' already exists", table)}}, nil
+	}
+	return []Warning{{"Note", errno.DropMissingTable, fmt.Sprintf("Unknown table '%s.%s'", x.database, table)}}, nil
 }
 
 // journal records the statement, and runs its steps for as long as they make progress.

@@ -347,6 +347,10 @@ func (j *job) checkCatalog() error {
 		if j.first == nil || !o.IsTarget || o.Kind != ddl.TableKind {
 			continue
 		}
+		// The catalog lacks the helper tables of migrations, and tables that a server cannot open.
+		if j.plan.main().Verb == "DROP" && exists && j.first.Progress.restarts > 1 {
+			continue
+		}
 		d := j.first.planned
 		isKnown := d.before.Catalog.Table(o.Database, o.Name) != nil
 		if exists != isKnown && d.before.Catalog.Database(o.Database) != nil {

@@ -135,7 +135,7 @@ func (b *fixture) placementChanges(t *testing.T) {
 		ALTER TABLE word RENAME INDEX j TO k, RENAME COLUMN k TO K
 		ALTER TABLE word RENAME KEY k TO j, RENAME COLUMN K TO k
 		ALTER TABLE word DROP k, ADD k INT => it is the sharding key
-		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR1661
+		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR2022
 		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => shop.kind
 		RENAME TABLE word TO parked
 		ALTER VSCHEMA DROP TABLE parked => PLR1661

@@ -76,7 +76,7 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 
 		NoKeyChecks: s.vars.SkipsForeignKeyChecks(), NonStandardKeys: s.vars.AllowsNonStandardKeys(),
 		HoldsLocks: s.back.Tx.Locked(), Direct: s.vars.DDLStrategy().Direct,
-		Fill: state.fill, Progress: &state.progress,
+		MayHaveTemporary: s.back.Tx.HasCreatedTemporary(), Fill: state.fill, Progress: &state.progress,
 	}
 	account := s.user.account
 	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: &account.ID}
