@@ -1,0 +1,90 @@
+package ddljournal
+
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+func document(t *testing.T, text string) *vschema.Document {
+	t.Helper()
+	doc, err := vschema.Parse(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return doc
+}
+
+// An edit must keep what other statements have stored since it was planned, and be repeatable.
+func TestEditKeepsConcurrentChanges(t *testing.T) {
+	before := document(t, `{"sharded": true, "tables": {"old": {"type": "reference"}}}`)
+	after := document(t, `{"sharded": true, "vindexes": {"v": {"type": "hash"}},
+		"tables": {"new": {"column_vindexes": [{"column": "id", "name": "v"}]}}}`)
+	current := document(t, `{"sharded": true, "vindexes": {"v": {"type": "xxhash"}},
+		"tables": {"old": {"type": "reference"}, "other": {"column_vindexes": [{"column": "k", "name": "v"}]}}}`)
+	want := document(t, `{"sharded": true, "vindexes": {"v": {"type": "xxhash"}, "v_2": {"type": "hash"}},
+		"tables": {"new": {"column_vindexes": [{"column": "id", "name": "v_2"}]},
+			"other": {"column_vindexes": [{"column": "k", "name": "v"}]}}}`)
+	e := difference("shop", before, after)
+	for attempt := range 2 {
+		e.apply(current)
+		if current.Encode() != want.Encode() {
+			t.Errorf("attempt %d: got %s, want %s", attempt, current.Encode(), want.Encode())
+		}
+	}
+}
+
+func TestCheckMarks(t *testing.T) {
+	store := mem.New()
+	defer store.Close()
+	tp := topo.New(store)
+	r, err := run.New(run.Config{Topo: tp, Owner: "gateway a", Kinds: []run.Kind{Kind(tp, nil, quiet)}, Log: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var w *workflowv1.Workflow
+	if w, err = r.Create(t.Context(), requestFor("shop")); err != nil {
+		t.Fatal(err)
+	}
+	plain := &vschema.Document{}
+	running := &vschema.Document{Changing: map[string]string{"t": w.GetId()}}
+	gone := &vschema.Document{Changing: map[string]string{"t": topo.DDLWorkflowID("shop", "gone")}}
+	if err := CheckMarks(t.Context(), tp, running, plain); !errcode.Has(err, errcode.TableChanging) {
+		t.Errorf("removing the mark of a running statement: %v", err)
+	}
+	if CheckMarks(t.Context(), tp, plain, gone) == nil {
+		t.Error("a mark was added")
+	}
+	for _, change := range [][2]*vschema.Document{{running, running}, {gone, plain}} {
+		if err := CheckMarks(t.Context(), tp, change[0], change[1]); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestApplies(t *testing.T) {
+	for sql, want := range map[string]bool{
+		"CREATE TABLE t (i INT)":              true,
+		"TRUNCATE t":                          true,
+		"DROP TRIGGER g":                      true,
+		"ALTER DATABASE CHARACTER SET latin1": true,
+		"SET STATEMENT max_statement_time = 1 FOR TRUNCATE t": true,
+		"CREATE TEMPORARY TABLE t (i INT)":                    false,
+		"/*!40000 ALTER TABLE t DISABLE KEYS */":              false,
+		"ALTER TABLE t ANALYZE PARTITION p":                   false,
+		"OPTIMIZE TABLE t":                                    false,
+		"DROP DATABASE d":                                     false,
+		"SELECT 1":                                            false,
+	} {
+		stmt, err := parse.Parse([]byte(sql), parse.Mode{MariaDB: true, Version: 11_08_00})
+		if err != nil || Applies(stmt) != want {
+			t.Errorf("%s: got %v, %v", sql, !want, err)
+		}
+	}
+}

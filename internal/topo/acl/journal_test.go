@@ -1,0 +1,74 @@
+package acl_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// emptyKind is a kind of workflow whose one step does nothing.
+type emptyKind string
+
+func (k emptyKind) Name() string { return string(k) }
+
+func (emptyKind) Operation(*workflowv1.Workflow, string, *anypb.Any) (run.Operation, error) {
+	nothing := func(context.Context, *run.Work) error { return nil }
+	return run.Operation{Steps: []run.Step{{Step: workflow.Step{Name: "step"}, Do: nothing, Undo: nothing}}}, nil
+}
+
+// A gateway may run DDL workflows, and no others.
+func TestJournal(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	store := mem.New()
+	defer store.Close()
+	runner := func(role certs.Role) *run.Runner {
+		r, err := run.New(run.Config{
+			Topo: topo.New(checkedStore{store, role}), Owner: "gateway a", Log: slog.New(slog.DiscardHandler),
+			Kinds: []run.Kind{emptyKind(topo.DDLKind), emptyKind("reshard")},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r
+	}
+	gateway := runner(certs.Gateway)
+	allowed := run.Request{
+		ID: topo.DDLWorkflowID("k", "a"), Kind: topo.DDLKind, Title: "drop table k.t", Spec: &ddlv1.Spec{},
+		Claims: []string{topo.SchemaClaim("k", "t")},
+	}
+
+	for what, change := range map[string]func(*run.Request){
+		"another kind":  func(r *run.Request) { r.Kind = "reshard" },
+		"another ID":    func(r *run.Request) { r.ID = "k.split" },
+		"another claim": func(r *run.Request) { r.Claims = []string{"primary of k/-"} },
+	} {
+		request := allowed
+		change(&request)
+		if _, err := gateway.Create(ctx, request); !errors.Is(err, errDenied) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	if _, err := runner(certs.Tablet).Create(ctx, allowed); !errors.Is(err, errDenied) {
+		t.Errorf("an agent: %v", err)
+	}
+	w, err := gateway.Create(ctx, allowed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if w = gateway.Execute(ctx, w); w.GetState() != workflowv1.State_STATE_DONE {
+		t.Errorf("the gateway has left %v", w)
+	}
+}
