@@ -113,7 +113,8 @@ func (x *execution) noEffect(ctx context.Context, d *decision) ([]Warning, error
 	if !isConditional || !creates && !drops {
 		return nil, nil
 	}
-	// Only the session's own connections know what its locks and temporary tables mean for the name.
+	// Only the session's own connections know what its locks and temporary tables mean for the
+	// name.
 	dependsOnSession := x.HoldsLocks || x.MayHaveTemporary
 	if dependsOnSession || len(d.Documents) > 0 || len(x.ddl.Opaque) > 0 {
 		return nil, nil

@@ -39,7 +39,9 @@ func TestJournaledDDL(t *testing.T) {
 			{"open transaction", journalTest.openTransaction}, {"placement", journalTest.placement},
 			{"renames", journalTest.renames}, {"create select", journalTest.createSelect},
 			{"stored code", journalTest.storedCode}, {"concurrent", journalTest.concurrent},
-			{"dump", journalTest.dump}, {"direct", journalTest.directStrategy}, {"without etcd", journalTest.withoutEtcd},
+			{
+				"dump", journalTest.dump}, {"direct", journalTest.directStrategy},
+			{"without etcd", journalTest.withoutEtcd},
 			{"shard down", journalTest.shardDown}, // it must be the last
 		} {
 			t.Run(step.name, func(t *testing.T) {
@@ -239,7 +241,8 @@ func (x journalTest) renames(t *testing.T) {
 }
 
 func (x journalTest) createSelect(t *testing.T) {
-	if ok, err := x.c.Exec(t.Context(), "CREATE TABLE u SHARD BY (id) SELECT * FROM t"); err != nil || ok.Affected != 3 {
+	if ok, err := x.c.Exec(t.Context(), "CREATE TABLE u SHARD BY (id) SELECT * FROM t"); err != nil ||
+		ok.Affected != 3 {
 		t.Fatalf("%+v, %v", ok, err)
 	}
 	x.expectRows(t, "u")
@@ -247,7 +250,8 @@ func (x journalTest) createSelect(t *testing.T) {
 	x.expectRows(t, "u")
 	for _, mode := range []string{"1", "0"} {
 		mustExec(t, x.c, "SET autocommit = "+mode)
-		x.expectRefusal(t, "CREATE TABLE v (PRIMARY KEY (k)) SHARD BY (k) SELECT id DIV 4 AS k FROM t", errno.DuplicateEntry)
+		x.expectRefusal(t, "CREATE TABLE v (k INT PRIMARY KEY) SHARD BY (k) SELECT id DIV 4 AS k FROM t",
+			errno.DuplicateEntry)
 	}
 }
 
@@ -256,7 +260,8 @@ func (x journalTest) storedCode(t *testing.T) {
 		CREATE TRIGGER fill BEFORE INSERT ON t FOR EACH ROW SET NEW.n = 9
 		CREATE FUNCTION one() RETURNS INT DETERMINISTIC RETURN 1`)
 	mustExec(t, x.peer, "INSERT INTO t (id) VALUES (2), (7)")
-	expect(t, x.peer, "SELECT SUM(n) * one() FROM t WHERE s IS NULL", "18")
+	expect(t, x.peer, "SELECT SUM(n) FROM t WHERE s IS NULL", "18")
+	expect(t, x.peer, "SELECT one()", "1")
 	expect(t, x.peer, "SELECT COUNT(*) FROM named", "5")
 
 	// The first shard keeps an object that the second lacks.

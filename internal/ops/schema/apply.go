@@ -88,6 +88,10 @@ func (c Client) Apply(
 			if err := cmp.Or(err, upgrade.Placement.Require(version)); err != nil {
 				return nil, err
 			}
+			// A repair changes only definitions, so it may use the text of SHOW CREATE TABLE.
+			if needsJournal && !usesJournal {
+				return nil, errcode.Refused("SHARD BY needs a control node that was started with --credentials")
+			}
 		}
 	}
 

@@ -114,7 +114,8 @@ func TestTrial(t *testing.T) {
 	}
 	plain := trialOf("ALTER TABLE a MODIFY i TINYINT")
 	create := plain.CreateSQL(def)
-	for part, want := range map[string]bool{"latin1": true, "`g`": true, "FULLTEXT": false, "`k`": false, "HASH": false} {
+	for part, want := range map[string]bool{"latin1": true, "`g`": true, "FULLTEXT": false, "`k`": false,
+		"HASH": false} {
 		if strings.Contains(create, part) != want {
 			t.Errorf("%s has %s: %v", create, part, !want)
 		}
@@ -126,9 +127,10 @@ func TestTrial(t *testing.T) {
 	for sql, want := range map[string]string{
 		"ALTER TABLE a MODIFY i TINYINT, ALGORITHM = COPY, RENAME TO b": "ALTER TABLE $ MODIFY i TINYINT",
 		"ALTER TABLE a DROP INDEX f, ADD CHECK (i > 0)":                 "ALTER TABLE $ ADD CHECK (i > 0)",
-		"CREATE UNIQUE INDEX u ON a (i)":                                "ALTER TABLE $ ADD UNIQUE INDEX `u` (i)",
+		"CREATE UNIQUE INDEX u ON a (i)":                                "ALTER TABLE $ ADD UNIQUE INDEX u (i)",
 		"ALTER TABLE a MISSPELLED":                                      "ALTER TABLE $ MISSPELLED",
-		"SET STATEMENT sql_mode = '' FOR ALTER TABLE a MODIFY i BIT":    "SET STATEMENT sql_mode = '' FOR ALTER TABLE $ MODIFY i BIT",
+		"SET STATEMENT sql_mode = '' FOR ALTER TABLE a MODIFY i BIT": "SET STATEMENT sql_mode = '' FOR " +
+			"ALTER TABLE $ MODIFY i BIT",
 		"ALTER TABLE a ADD FOREIGN KEY (i) REFERENCES q (j)": " partial " +
 			"SELECT 1 FROM a c WHERE c.`i` IS NOT NULL AND NOT EXISTS (SELECT 1 FROM q p WHERE p.`j` = c.`i`) LIMIT 1",
 		"ALTER TABLE a PARTITION BY RANGE (i) (PARTITION p VALUES LESS THAN MAXVALUE)": " partial",

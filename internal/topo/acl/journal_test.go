@@ -25,7 +25,8 @@ func (k emptyKind) Name() string { return string(k) }
 
 func (emptyKind) Operation(*workflowv1.Workflow, string, *anypb.Any) (run.Operation, error) {
 	nothing := func(context.Context, *run.Work) error { return nil }
-	return run.Operation{Steps: []run.Step{{Step: workflow.Step{Name: "step"}, Do: nothing, Undo: nothing}}}, nil
+	step := run.Step{Step: workflow.Step{Name: "step", Changes: "nothing"}, Do: nothing, Undo: nothing}
+	return run.Operation{Steps: []run.Step{step}}, nil
 }
 
 // A gateway may run DDL workflows, and no others.

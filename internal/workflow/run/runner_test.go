@@ -547,7 +547,15 @@ func TestDeclineAndPrune(t *testing.T) {
 				j.Decline(t.Context(), workflow.Plan{ID: fmt.Sprintf("shop.r%d", i), Kind: "recovery", Evidence: seen},
 					1))
 		}
+		// DDL statements have a limit of their own, and displace no other record.
+		for i := range run.KeepFinishedDDL + more {
+			id := topo.DDLWorkflowID("shop", fmt.Sprint(i))
+			must(t, j.Decline(t.Context(), workflow.Plan{ID: id, Kind: topo.DDLKind, Evidence: seen}, 1))
+		}
 		must(t, j.Prune(t.Context()))
+		if ended, err := tp.FinishedDDL(t.Context(), "shop", ""); err != nil || len(ended) != run.KeepFinishedDDL {
+			t.Errorf("%d statements are kept, %v", len(ended), err)
+		}
 		list, err := j.List(t.Context(), run.Filter{Kind: "recovery", Finished: true})
 		must(t, err)
 		if len(list) != run.KeepFinished || list[0].GetId() != fmt.Sprintf("shop.r%d", run.KeepFinished+more-1) {

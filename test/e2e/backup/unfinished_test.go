@@ -178,9 +178,13 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 		reader := f.server(bank.Keyspace, "80-", "bank")
 		reader.query("BEGIN", "SELECT 1 FROM card")
 		altered := make(chan error, 1)
-		db := f.DB(bank.Keyspace)
+		direct, err := f.DB(bank.Keyspace).Conn(t.Context())
+		must(t, err)
+		defer direct.Close()
+		_, err = direct.ExecContext(t.Context(), "SET ddl_strategy = 'direct'")
+		must(t, err)
 		go func() {
-			_, err := db.ExecContext(t.Context(), "ALTER TABLE card ADD c4 int")
+			_, err := direct.ExecContext(t.Context(), "ALTER TABLE card ADD c4 int")
 			altered <- err
 		}()
 		f.await(low, columns, "c3 c4 id")
@@ -196,7 +200,7 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 		// A statement that failed on one shard stays. A change outside the binlog has no
 		// explanation.
 		high.query("INSERT INTO parent VALUES (4, 1000)")
-		if _, err := f.Try("schema", "apply", "bank", "--sql",
+		if _, err := f.Try("schema", "apply", "bank", "--strategy=direct", "--sql",
 			"ALTER TABLE parent MODIFY n tinyint"); err == nil {
 			t.Fatal("the statement did not fail on 80-")
 		}

@@ -58,7 +58,9 @@ func TestReshardAndSchemaChange(t *testing.T) {
 	must(t, os.WriteFile(file, []byte(vschema), 0o600))
 	c.pelorus("user", "set", "root", "--no-password")
 	c.pelorus("vschema", "apply", keyspace, "--file", file)
-	c.pelorus("schema", "apply", keyspace, "--sql", "CREATE TABLE item (id BIGINT UNSIGNED PRIMARY KEY, name TEXT)")
+	// The simulated servers have no locks, which the default strategy would take.
+	c.pelorus("schema", "apply", keyspace, "--strategy=direct", "--sql",
+		"CREATE TABLE item (id BIGINT UNSIGNED PRIMARY KEY, name TEXT)")
 	db := c.startGateway()
 	checkRouting(t, db, sim, sources)
 
@@ -85,7 +87,7 @@ func TestReshardAndSchemaChange(t *testing.T) {
 	if _, err := column(t, db, newColumns); err == nil {
 		t.Error("the columns exist before the schema change")
 	}
-	c.pelorus("schema", "apply", keyspace, "--sql", "ALTER TABLE item ADD color INT")
+	c.pelorus("schema", "apply", keyspace, "--strategy=direct", "--sql", "ALTER TABLE item ADD color INT")
 	sim.expect(t, targets, "color INT")
 	_, err = db.ExecContext(t.Context(), "ALTER TABLE item ADD size INT")
 	must(t, err)
@@ -176,7 +178,7 @@ func startControl(t *testing.T) *processes {
 func (c *processes) startGateway() *sql.DB {
 	addr := freeAddr(c.t)
 	c.start("gateway", c.etcdFlag, c.credentialsFlag, "--listen="+addr, "--http="+freeAddr(c.t))
-	db, err := sql.Open("mysql", "root@tcp("+addr+")/"+keyspace)
+	db, err := sql.Open("mysql", "root@tcp("+addr+")/"+keyspace+"?ddl_strategy='direct'")
 	must(c.t, err)
 	c.t.Cleanup(func() { _ = db.Close() })
 	return db

@@ -3,6 +3,7 @@ package placement
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,7 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestJournaledDDL covers what the gateway's own test cannot: control nodes, and processes that die.
+// TestJournaledDDL covers what the gateway's own test cannot: control nodes, and processes that
+// die.
 func TestJournaledDDL(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -93,8 +95,12 @@ func (f *fixture) diesDuringSwap() {
 }
 
 func (f *fixture) diesDuringCreate() {
-	const count = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop' AND table_name LIKE 'new%'"
-	f.killBetweenShards(count, func(i int) string { return fmt.Sprintf("CREATE TABLE new%d (id INT) SHARD BY (id)", i) })
+	const count = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop' AND " +
+		"table_name LIKE 'new%'"
+	f.killBetweenShards(count, func(i int) string {
+		return fmt.Sprintf("CREATE TABLE new%d (id INT) SHARD BY (id)",
+			i)
+	})
 	last := fmt.Sprint("new", f.onShards(count)[0]-1)
 	f.exec("INSERT INTO " + last + " VALUES (1), (4)")
 	if got := f.onShards("SELECT COUNT(*) FROM " + last); got != [2]int64{1, 1} {
@@ -117,18 +123,14 @@ func (f *fixture) diesDuringView() {
 // killBetweenShards sends statements to the second gateway, and kills it at a moment when a query
 // has different results on the primaries. It returns once a control node has made them agree.
 func (f *fixture) killBetweenShards(query string, statement func(i int) string) {
+	primaries := slices.DeleteFunc(f.Processes(), func(p devcluster.Process) bool {
+		return p.Role != devcluster.RoleMysqld || p.TabletType != "primary"
+	})
 	differ := func() (bool, error) {
-		var results []string
-		for _, p := range f.Processes() {
-			if p.Role == devcluster.RoleMysqld && p.TabletType == "primary" {
-				result, err := f.QueryServer(p, query)
-				if err != nil {
-					return false, err
-				}
-				results = append(results, result)
-			}
-		}
-		return results[0] != results[1], nil
+		first, err := f.QueryServer(primaries[0], query)
+		second, secondErr := f.QueryServer(primaries[1], query)
+		err = errors.Join(err, secondErr)
+		return err == nil && first != second, err
 	}
 	conn, err := f.open(1, "shop").Conn(f.t.Context())
 	if err != nil {
