@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -30,9 +31,15 @@ func (emptyKind) Operation(*workflowv1.Workflow, string, *anypb.Any) (run.Operat
 }
 
 // A gateway may run DDL workflows, and no others.
-func TestJournal(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+func TestJournal(t *testing.T) { testenv.Bubble(t, testJournal) }
+
+func testJournal(t *testing.T) {
+	// A refused write is repeated until the deadline, on the bubble's clock.
+	limited := func() context.Context {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		t.Cleanup(cancel)
+		return ctx
+	}
 	store := mem.New()
 	defer store.Close()
 	runner := func(role certs.Role) *run.Runner {
@@ -58,18 +65,18 @@ func TestJournal(t *testing.T) {
 	} {
 		request := allowed
 		change(&request)
-		if _, err := gateway.Create(ctx, request); !errors.Is(err, errDenied) {
+		if _, err := gateway.Create(limited(), request); !errors.Is(err, errDenied) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := runner(certs.Tablet).Create(ctx, allowed); !errors.Is(err, errDenied) {
+	if _, err := runner(certs.Tablet).Create(limited(), allowed); !errors.Is(err, errDenied) {
 		t.Errorf("an agent: %v", err)
 	}
-	w, err := gateway.Create(ctx, allowed)
+	w, err := gateway.Create(limited(), allowed)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if w = gateway.Execute(ctx, w); w.GetState() != workflowv1.State_STATE_DONE {
+	if w = gateway.Execute(limited(), w); w.GetState() != workflowv1.State_STATE_DONE {
 		t.Errorf("the gateway has left %v", w)
 	}
 }
