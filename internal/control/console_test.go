@@ -43,7 +43,7 @@ func TestRuleThatMatchesNothing(t *testing.T) {
 	got := strings.Join(call(t, queries.SetQueryRule, &controlv1.SetQueryRuleRequest{Rule: &topov1.QueryRule{
 		Name: new("r"), User: new("ann@%"), Keyspace: new("nope"), Block: new(true),
 	}}).GetWarnings(), "\n")
-	if !strings.Contains(got, `user "ann@%"`) || !strings.Contains(got, `keyspace "nope"`) {
+	if !strings.Contains(got, `user "ann@%"`) || !strings.Contains(got, `database "nope"`) {
 		t.Errorf("warnings: %s", got)
 	}
 }

@@ -478,8 +478,11 @@ func recordAt(key string) proto.Message {
 func clearVolatile(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		isAccountID := f.Name() == "id" && f.Kind() != protoreflect.StringKind
+		// A vschema's generation is taken from the clock.
+		isGeneration := f.FullName() == "pelorus.topo.v1.VSchema.generation"
+		isTime := f.Message() != nil && f.Message().Name() == "Timestamp"
 		switch {
-		case isAccountID, f.Name() == "agent_port", f.Message() != nil && f.Message().Name() == "Timestamp":
+		case isAccountID, isGeneration, isTime, f.Name() == "agent_port":
 			m.Clear(f)
 		case f.Message() == nil, f.IsMap():
 		case f.IsList():
