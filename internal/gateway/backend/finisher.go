@@ -86,6 +86,7 @@ func (f *finisher) connect(ctx context.Context, op *plan.Gather) error {
 			return r.handleTxnError(f.owner, err, false)
 		}
 		b.noteLockWaits(f.owner, r.plan)
+		f.owner.finishedGather = true
 		f.conn, f.shard = f.owner.Conn, f.owner.shard
 		return nil
 	}

@@ -44,6 +44,7 @@ type ShardSession struct {
 	namedLocks           []string
 	checkedKeys          bool // a query had exec.Query.ChecksKey
 	lockedParents        bool // one of those did not have SeeksChildren
+	finishedGather       bool // the transaction has had the temporary tables of a gather
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
 	// lockOwners has the databases with own_named_locks in which namedLocks may have been taken.
 	lockOwners []*discovery.Database
@@ -66,6 +67,7 @@ func (p *ShardSession) clearTxn() {
 	p.checkedKeys = false
 	p.lockedParents = false
 	p.redo, p.redoSettings = nil, nil
+	p.finishedGather = false
 	p.unsafeReason = ""
 	p.volatile = nil
 	if !p.keepsTables() {
@@ -586,6 +588,10 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 			// The server warns that it could not undo changes to nontransactional tables.
 			if ok.Warnings > 0 {
 				t.RollbackWarnings = b.Warnings(p.Conn, nil)
+				// MySQL also warns of temporary tables, and those of a gather are not the client's.
+				t.RollbackWarnings = slices.DeleteFunc(t.RollbackWarnings, func(w Warning) bool {
+					return p.finishedGather && (w.Code == errno.TemporaryCreated || w.Code == errno.TemporaryDropped)
+				})
 			}
 			// Closing the connection makes the server roll back.
 			if err != nil {

@@ -29,7 +29,8 @@ SELECT auto_increment FROM information_schema.tables WHERE table_schema = DATABA
 CREATE TRIGGER counted AFTER INSERT ON post FOR EACH ROW BEGIN UPDATE author SET posts = posts + 1 WHERE id = NEW.author_id; INSERT INTO log (what) VALUES (CONCAT('by ', COALESCE(@actor, '?'))); END
 SET @actor = 'me'
 INSERT INTO post (author_id, body) VALUES (1, 'green tea and black tea'), (2, 'coffee beans'), (2, 'green coffee')
-INSERT INTO post (author_id, body) VALUES (99, 'orphan')
+# MySQL may or may not reuse the value that a failed insert has generated.
+INSERT INTO post VALUES (50, 99, 'orphan')
 UPDATE author SET id = 20 WHERE id = 2
 SELECT p.id, a.id, a.posts FROM post p JOIN author a ON a.id = p.author_id ORDER BY 1
 SELECT * FROM log ORDER BY id
