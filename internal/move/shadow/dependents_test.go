@@ -76,16 +76,18 @@ func TestDependents(t *testing.T) {
 }
 
 func moveAndRevert(f *fixture) {
-	const clauses = "RENAME COLUMN code TO serial_no, ADD extra int"
-	must(f.t, f.begin(clauses))
+	must(f.t, f.begin("RENAME COLUMN code TO serial_no, ADD extra int"))
 	must(f.t, f.settle())
 	f.both("INSERT INTO t (id, v) VALUES (10, 1); CREATE TRIGGER late BEFORE UPDATE ON t FOR EACH ROW SET NEW.v = 9")
 	f.swap()
-	must(f.t, f.alterPlain(clauses))
+	// MySQL fails with error 1146 if one statement makes both changes to this table.
+	must(f.t, f.alterPlain("RENAME COLUMN code TO serial_no"))
+	must(f.t, f.alterPlain("ADD extra int"))
 	f.both("INSERT INTO t (id, v) VALUES (11, 2); DELETE FROM t WHERE id = 2; UPDATE t SET p = NULL WHERE id = 7")
 	f.compareRelated()
 	f.swap()
-	must(f.t, f.alterPlain("RENAME COLUMN serial_no TO code, DROP extra"))
+	must(f.t, f.alterPlain("RENAME COLUMN serial_no TO code"))
+	must(f.t, f.alterPlain("DROP extra"))
 	f.both("INSERT INTO t (id, v) VALUES (12, 3); DELETE FROM t WHERE id = 5")
 	f.compareRelated()
 }
