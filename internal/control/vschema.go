@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -80,7 +81,11 @@ func (s keyspaceService) ApplyVSchema(
 	if m.Revision != nil && m.GetRevision() != rev {
 		// The revision may have moved because an earlier attempt has stored this document.
 		if isRetry(ctx) && stored.GetJson() == text {
-			return connect.NewResponse(&controlv1.ApplyVSchemaResponse{Json: &text, Revision: &rev}), nil
+			// That attempt may have died before its fence. What it replaced is unknown by now.
+			warnings := s.schemas().RequireVSchema(ctx, gatewayfence.Change{Database: m.GetKeyspace(), AllTables: true})
+			return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
+				Json: &text, Revision: &rev, Warnings: warnings,
+			}), nil
 		}
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))

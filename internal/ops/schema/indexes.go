@@ -289,12 +289,7 @@ func (c Client) StoreVSchema(
 		if err := put(); err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, gatewayfence.ApplyTimeout)
-		defer cancel()
-		if err := c.Fence().Require(ctx, gatewayfence.Between(old, next, keyspace)); err != nil {
-			return []string{err.Error()}, nil
-		}
-		return nil, nil
+		return c.RequireVSchema(ctx, gatewayfence.Between(old, next, keyspace)), nil
 	}
 	db := next.Database(keyspace)
 	if !had && !has || len(db.Shards) == 0 {
@@ -325,6 +320,17 @@ func (c Client) StoreVSchema(
 		return warnings, err
 	}
 	return c.awaitIndexes(ctx, before, next, keyspace), nil
+}
+
+// RequireVSchema raises the fence for a vschema that has been stored. A failure is only a warning,
+// because a vschema must be repairable while servers are down.
+func (c Client) RequireVSchema(ctx context.Context, change gatewayfence.Change) (warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, gatewayfence.ApplyTimeout)
+	defer cancel()
+	if err := c.Fence().Require(ctx, change); err != nil {
+		return []string{err.Error()}
+	}
+	return nil
 }
 
 // DropIndexesForCutover drops the global indexes whose entries the cutover of an online ALTER TABLE
