@@ -97,6 +97,11 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
+	// The marks must stay until the gateways have the new definitions. One that does not know the
+	// new name of a foreign key's column would take the key for having no values.
+	if j.plan.main().Verb == "ALTER" && len(j.plan.main().SQL) > 0 {
+		j.announceTables(ctx, j.plan.Marked)
+	}
 	if err := j.store(ctx, w, edits); err != nil {
 		return err
 	}

@@ -39,9 +39,8 @@ func TestJournaledDDL(t *testing.T) {
 			{"open transaction", journalTest.openTransaction}, {"placement", journalTest.placement},
 			{"renames", journalTest.renames}, {"create select", journalTest.createSelect},
 			{"stored code", journalTest.storedCode}, {"concurrent", journalTest.concurrent},
-			{
-				"dump", journalTest.dump}, {"direct", journalTest.directStrategy},
-			{"without etcd", journalTest.withoutEtcd},
+			{"dump", journalTest.dump}, {"direct", journalTest.directStrategy},
+			{"renames under a foreign key", journalTest.renamesUnderKey}, {"without etcd", journalTest.withoutEtcd},
 			{"shard down", journalTest.shardDown}, // it must be the last
 		} {
 			t.Run(step.name, func(t *testing.T) {
@@ -238,6 +237,45 @@ func (x journalTest) renames(t *testing.T) {
 	wg.Wait()
 	x.expectRows(t, "t")
 	expect(t, x.peer, "SELECT COUNT(*) FROM u", "5")
+}
+
+// renamesUnderKey has another gateway try to violate a remote key while each of its names changes.
+func (x journalTest) renamesUnderKey(t *testing.T) {
+	runOrRefuse(t, x.c, `CREATE TABLE u (k INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES t (id)) SHARD BY (k)
+		INSERT INTO u VALUES (1, 4)`)
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	for _, sql := range []string{
+		"DELETE FROM t WHERE n IS NULL", "DELETE FROM w WHERE n IS NULL",
+		"INSERT INTO u VALUES (2, 99)", "INSERT INTO v VALUES (2, 99)",
+	} {
+		c := x.other.dial(t, "app")
+		wg.Go(func() {
+			for {
+				if _, err := c.Exec(t.Context(), sql); err == nil {
+					t.Errorf("%s has succeeded", sql)
+					return
+				}
+				select {
+				case <-done:
+					return
+				case <-time.After(time.Millisecond):
+				}
+			}
+		})
+	}
+	runOrRefuse(t, x.c, strings.Repeat(`RENAME TABLE u TO v
+		ALTER TABLE v RENAME COLUMN p TO parent
+		ALTER TABLE t RENAME TO w
+		ALTER TABLE w CHANGE id code INT NOT NULL
+		RENAME TABLE w TO t, v TO u
+		ALTER TABLE t RENAME COLUMN code TO id
+		ALTER TABLE u RENAME COLUMN parent TO p`+"\n", 2))
+	close(done)
+	wg.Wait()
+	x.expectRows(t, "t")
+	x.expectRefusal(t, "INSERT INTO u VALUES (2, 99)", errno.NoParentRow)
+	mustExec(t, x.c, "DROP TABLE u")
 }
 
 func (x journalTest) createSelect(t *testing.T) {

@@ -146,6 +146,12 @@ func (p *migrationPlan) obstacle(database string) string {
 	if len(p.alter.Renamed) == 0 {
 		return "it changes more of the vschema than the names of columns; run it without a strategy"
 	}
+	// A cutover stores the vschema before it swaps the tables. Meanwhile a gateway would look for
+	// children by a column that does not exist, and find none.
+	if p.renamesKeyColumn(database) {
+		return "it renames a column of a foreign key that gateways enforce; " +
+			"do that in a statement of its own, without a strategy"
+	}
 	// A gateway that has missed the new vschema fails on a name that no longer exists. It would
 	// misplace rows if that name had passed to another column.
 	before := p.before.Catalog.Table(database, p.alter.Table)
@@ -158,4 +164,27 @@ func (p *migrationPlan) obstacle(database string) string {
 		}
 	}
 	return ""
+}
+
+// renamesKeyColumn reports whether the statement renames a column on either side of a remote
+// foreign key.
+func (p *migrationPlan) renamesKeyColumn(database string) bool {
+	t := p.before.VSchema.Database(database).Resolve(p.alter.Table)
+	if t == nil {
+		return false
+	}
+	var columns []string
+	for _, key := range t.ForeignKeys {
+		columns = append(columns, key.Columns...)
+	}
+	for _, key := range t.Children {
+		columns = append(columns, key.ParentColumns...)
+	}
+	for from, to := range p.alter.Renamed {
+		isInKey := slices.ContainsFunc(columns, func(column string) bool { return strings.EqualFold(column, from) })
+		if isInKey && !strings.EqualFold(from, to) {
+			return true
+		}
+	}
+	return false
 }
