@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -48,6 +49,9 @@ func ChangedBy(x *parse.DDLStmt, unqualified string) (names []string) {
 	return names
 }
 
+// CutoverTimeout limits the wait of DDL for the cutover of a move.
+const CutoverTimeout = time.Minute
+
 // CheckDDLDuringMove returns errcode.DatabaseMoving if a statement cannot run until the move of a
 // database has ended, and errcode.DatabaseSwitching if it must wait for the cutover. The statement
 // must be one that changes the database.
@@ -64,6 +68,25 @@ func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDL
 	}
 	if move.GetHoldsDdl() {
 		return errcode.New(errcode.DatabaseSwitching, db.Name, move.GetWorkflow())
+	}
+	return nil
+}
+
+// CheckStoredMove is CheckDDLDuringMove with the record that the topology has now. It returns nil if
+// db is nil, or if the move's workflow has ended.
+func CheckStoredMove(ctx context.Context, t *topo.Topo, db *vschema.Database, x *parse.DDLStmt) error {
+	if db == nil {
+		return nil
+	}
+	var d *topo.Database
+	if err := step(ctx, t, func(ctx context.Context) (err error) {
+		d, err = t.Database(ctx, db.Name)
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := CheckDDLDuringMove(d.Record, db, x); err != nil && IsMoving(ctx, t, d.Record) {
+		return err
 	}
 	return nil
 }

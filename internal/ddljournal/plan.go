@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
@@ -122,6 +123,9 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	if cutover != nil {
 		return nil, errCutover
 	}
+	if err := o.checkMoves(ctx); err != nil {
+		return nil, err
+	}
 	schema, err := o.schema(ctx, true)
 	if err != nil {
 		return nil, err
@@ -170,6 +174,22 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	}
 	p.Counters = d.counters()
 	return p, o.checkNewKeys(ctx, d, p)
+}
+
+// checkMoves refuses a statement that the move of one of its databases cannot follow. A move writes
+// the database's record before it looks for open statements, so one of the two sees the other.
+func (o *firstOwner) checkMoves(ctx context.Context) error {
+	for _, database := range databases.ChangedBy(o.ddl, o.Database) {
+		db := o.planned.before.VSchema.Database(database)
+		err := databases.CheckStoredMove(ctx, o.runner.Topo, db, o.ddl)
+		if errcode.Has(err, errcode.DatabaseSwitching) { // the caller waits for the cutover
+			return fmt.Errorf("%w: %s", errStale, err.Error())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func isSubset(part, whole []string) bool {

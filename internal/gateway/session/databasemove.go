@@ -3,7 +3,6 @@ package session
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -11,9 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
-
-// heldDDLTimeout limits the wait of DDL for the cutover of a database move.
-const heldDDLTimeout = time.Minute
 
 // awaitDatabaseMove refuses DDL that a move of its database cannot follow. During the cutover it
 // waits, and then returns errRestart. The fence keeps a gateway from running DDL with a snapshot
@@ -49,7 +45,7 @@ func (s *Session) awaitDatabaseMove(st *statement) error {
 
 // awaitDDLRelease reports whether the cutover of a database has ended in time.
 func (s *Session) awaitDDLRelease(database string) bool {
-	ctx, cancel := context.WithTimeout(s.back.WaitContext(), heldDDLTimeout)
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), databases.CutoverTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
 		changed := s.shared.Targets.Changed() // it precedes Current, so that no change is missed

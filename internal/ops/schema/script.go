@@ -20,11 +20,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -38,8 +40,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// scriptAuthor is the author of the workflows of Apply.
-const scriptAuthor = "schema apply"
+const (
+	// scriptAuthor is the author of the workflows of Apply.
+	scriptAuthor = "schema apply"
+	// movePollInterval is how often a statement looks whether the cutover of a move has ended.
+	movePollInterval = 100 * time.Millisecond
+)
 
 // script runs the statements of one call of Apply through the journal, one after the other. Those
 // that the journal leaves to its caller go to the batch. It implements ddljournal.Client.
@@ -268,10 +274,10 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
-	if err := s.followTopology(ctx); err != nil {
+	sql, tree := s.parse(b.statements[s.next])
+	if err := s.followTopology(ctx, tree); err != nil {
 		return err
 	}
-	sql, tree := s.parse(b.statements[s.next])
 	if !ddljournal.Applies(tree) {
 		return s.runInBatch(ctx, tree)
 	}
@@ -299,7 +305,7 @@ func (s *script) runStatement(ctx context.Context) error {
 	for errors.Is(err, ddljournal.ErrRestart) {
 		s.vschemas = nil
 		s.catalogs.suspect(shardschema.Changes{All: true})
-		if err := s.followTopology(ctx); err != nil {
+		if err := s.followTopology(ctx, tree); err != nil {
 			return err
 		}
 		result, err = s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
@@ -326,8 +332,11 @@ func (s *script) runStatement(ctx context.Context) error {
 }
 
 // followTopology adapts the script to a new vschema, new shards or new primaries. Its own
-// statements can spread the database.
-func (s *script) followTopology(ctx context.Context) error {
+// statements can spread the database. tree is the running statement, and may be nil.
+func (s *script) followTopology(ctx context.Context, tree parse.Statement) error {
+	if err := s.awaitMove(ctx, ddl.Of(tree)); err != nil {
+		return err
+	}
 	d, err := s.c.Topo.Database(ctx, s.db.Name)
 	if err != nil {
 		return err
@@ -340,13 +349,33 @@ func (s *script) followTopology(ctx context.Context) error {
 	if !sameShards {
 		s.catalogs.suspect(shardschema.Changes{All: true})
 	}
-	if !sameShards || d.VSchema != s.db.VSchema {
+	if !sameShards || d.VSchema != s.db.VSchema || !bytes.Equal(d.Home(), s.db.Home()) {
 		s.vschemas = nil
 	}
 	s.db = d
 	s.batch.setPrimaries(primaries)
 	s.batch.skipTo(s.next)
 	return nil
+}
+
+// awaitMove refuses DDL that a move of the database cannot follow, and waits during its cutover. x
+// may be nil.
+func (s *script) awaitMove(ctx context.Context, x *parse.DDLStmt) error {
+	if len(databases.ChangedBy(x, s.db.Name)) == 0 {
+		return nil
+	}
+	schema, err := s.Schema(ctx, nil, nil)
+	if err != nil {
+		return err
+	}
+	deadline := time.Now().Add(databases.CutoverTimeout)
+	return retry.Poll(ctx, movePollInterval, func() (bool, error) {
+		err := databases.CheckStoredMove(ctx, s.c.Topo, schema.VSchema.Database(s.db.Name), x)
+		if errcode.Has(err, errcode.DatabaseSwitching) && time.Now().Before(deadline) {
+			return false, nil
+		}
+		return true, err
+	})
 }
 
 // placeEvent is batch.placeEvents for the running statement. The earlier ones may have sharded the

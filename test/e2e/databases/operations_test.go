@@ -336,6 +336,8 @@ func (o operator) spreadMove() {
 	o.run("database move shop --no-switch --wait --to-shard=" + other)
 	_, err := db.ExecContext(o.t.Context(), "ALTER TABLE item ADD c INT")
 	o.match("ALTER TABLE during the move", fmt.Sprint(err), "PLR1891")
+	out, _ := o.Try("schema", "apply", "shop", "--sql", "TRUNCATE item")
+	o.match("schema apply during the move", out, "PLR1891")
 	o.exec(db, "ALTER TABLE wide ADD c INT", "CREATE TABLE late (id INT PRIMARY KEY)", "INSERT INTO late VALUES (1)")
 	o.run("movedatabase verify --wait " + o.show("shop").GetMove())
 	o.run("movedatabase cancel --wait " + o.show("shop").GetMove())
