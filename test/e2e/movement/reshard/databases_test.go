@@ -186,11 +186,13 @@ const createSplit = "reshard create shop.split --source-shards=- --target-shards
 
 func (fx *databasesFixture) keepsLinkedDatabasesTogether() {
 	user, used := fx.low[1], fx.high[1]
-	execOn(fx.t, fx.DB(user), "CREATE VIEW theirs AS SELECT body FROM `"+used+"`.note WHERE id < 3")
-	fx.remember("SELECT * FROM `" + user + "`.theirs")
+	// A gateway would refuse the view, but an adopted server can have it.
+	execOn(fx.t, fx.adminOf("shop/-"),
+		"CREATE VIEW `"+user+"`.theirs AS SELECT body FROM `"+used+"`.note WHERE id < 3")
 	fix := "database move " + user + " --beside " + used
 	fx.expect(3, createSplit+" --dry-run", "theirs", fix)
 	fx.expect(0, fix+" --wait")
+	fx.remember("SELECT * FROM `" + user + "`.theirs")
 	fx.expect(0, createSplit+" --dry-run")
 }
 
