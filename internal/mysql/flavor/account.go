@@ -91,10 +91,17 @@ func (f *Flavor) Grants(a Account, database string) []string {
 		if f.mysqlAtLeast(8, 0, 0) {
 			reads += ", CONNECTION_ADMIN"
 		}
+		writes := "GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, " +
+			"CREATE TEMPORARY TABLES, LOCK TABLES, SHOW VIEW, TRIGGER"
+		// DDL on a table makes MySQL resolve its views again, with the session's privileges. A view
+		// that calls a function would be marked as invalid, and lose its columns in
+		// information_schema.
+		if f.mysqlAtLeast(8, 0, 0) {
+			writes += ", EXECUTE"
+		}
 		return []string{
 			reads + " ON *.*" + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, CREATE TEMPORARY TABLES, " +
-				"LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
+			writes + " ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".*" + to,
 		}
 	}
