@@ -93,8 +93,8 @@ func (s *Session) mayUse(database string) bool {
 	return s.sees(database) || route.SystemSchema(database)
 }
 
-// ofTemporaryTables has the privileges that the creator of a temporary table has on it. Any other,
-// such as REFERENCES, can only be needed on the permanent table of that name.
+// ofTemporaryTables has the privileges that the creator of a temporary table has on it. Any other
+// can only be needed on the permanent table of that name.
 const ofTemporaryTables = grant.Select | grant.Insert | grant.Update | grant.Delete | grant.Drop | grant.Alter |
 	grant.Index
 
@@ -126,6 +126,9 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 			return errcode.New(errcode.NoDatabase)
 		case !visible, n.Table == "":
 			return errcode.New(errcode.DatabaseDenied, s.user.login.User, n.Database)
+		// The parent of a foreign key is the permanent table, even while a temporary one hides it.
+		case n.AnyOf.Has(grant.References):
+			return errcode.New(errcode.TableDenied, grant.References, account.Name, n.Table)
 		case !granted.Has(grant.CreateTemporaryTables) || n.AnyOf&ofTemporaryTables == 0 || !s.mayBeTemporary(n.Object):
 			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Table)
 		}

@@ -397,13 +397,16 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 // user could probe the values of any table and block its deletes.
 func (n *needFinder) parents(x *parse.DDLStmt) {
 	privilege := grant.References
-	if n.env.Mode.MariaDB { // it accepts any privilege on the parent
-		privilege = grant.TableLevel
+	if n.env.Mode.MariaDB { // it also accepts any privilege on the parent's rows
+		privilege |= grant.Select | grant.Insert | grant.Update | grant.Delete
 	}
+	// MySQL before 9.0 ignores REFERENCES in a column's definition. The version 0 is unknown.
+	version := n.env.Mode.Version
+	ignoresImplicitKeys := !n.env.Mode.MariaDB && version > 0 && version < 90000
 	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](x.Elements()) {
 		parent := key.Parent
 		parent.Schema.Name = cmp.Or(parent.Schema.Name, x.Tables[0].Schema.Name)
-		if len(key.Columns) == 0 { // older MySQL servers ignore REFERENCES in a column's definition
+		if len(key.Columns) == 0 && ignoresImplicitKeys {
 			n.table(parent, grant.TableLevel)
 		} else {
 			n.table(parent, privilege)
