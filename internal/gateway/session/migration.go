@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -17,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -263,7 +265,11 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 		return s.fail(err)
 	}
 	var rows [][]string
+	snap := s.shared.Targets.Current()
 	for _, m := range list.GetMigrations() {
+		if isOfDroppedDatabase(m, liveDatabase(snap, m.GetSpec().GetKeyspace())) {
+			continue
+		}
 		granted := s.user.global | s.user.account.Grants.On(m.GetSpec().GetKeyspace(), m.GetTable())
 		if !granted.Has(grant.Alter) || st.HasLike && !value.Like(m.GetId(), st.Like) {
 			continue
@@ -284,4 +290,14 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 	}
 	return s.sendTextResult(newTextResult(
 		[]string{"Migration", "Table", "State", "Method", "Rows", "Estimated_rows", "Statement", "Detail"}, rows...))
+}
+
+// isOfDroppedDatabase reports whether a migration ran in a database that no longer exists. db has
+// that name now, or is nil. It may belong to another tenant, and a failure's detail can quote rows.
+func isOfDroppedDatabase(m *controlv1.Migration, db *discovery.Database) bool {
+	// A drop waits for the open migrations, so the clocks of two hosts need not decide about those.
+	if !slices.Contains([]string{"complete", "failed", "cancelled"}, m.GetState()) {
+		return false
+	}
+	return db == nil || m.GetCreatedAt().AsTime().Before(db.Record.GetCreatedAt().AsTime())
 }
