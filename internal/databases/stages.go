@@ -280,6 +280,10 @@ func Interrupted(rec *topov1.Database) *topov1.Database {
 		return rec
 	case op.GetPhase() != Applying:
 		return canceled(rec)
+	case isRevertible(op):
+		// A failure would revert it, and so drop a database that may have been in use since. An
+		// agent creates the database if its server lacks it.
+		return finished(rec)
 	case op.GetAction() != ActionDrop && op.GetAction() != ActionRemoveShards:
 		return rec
 	}

@@ -60,6 +60,9 @@ func globalRanges() []string {
 	return []string{
 		topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange, topo.QueryRulesRange,
 		topo.ClusterVersionKey,
+		// An agent drops the helper tables of a schema change that has no record. After some shards
+		// have swapped the tables of a SHARD BY, those hold the only copy of many rows.
+		topo.SchemaChangesRange,
 	}
 }
 

@@ -154,6 +154,9 @@ func TestImportDatabases(t *testing.T) {
 			"new": {State: topov1.DatabaseState_DATABASE_STATE_CREATING.Enum(), Operation: &topov1.DatabaseOperation{
 				Action: databases.ActionCreate.Enum(), Phase: databases.Checking.Enum(),
 			}},
+			"used": {State: topov1.DatabaseState_DATABASE_STATE_CREATING.Enum(), Operation: &topov1.DatabaseOperation{
+				Action: databases.ActionCreate.Enum(), Phase: databases.Applying.Enum(),
+			}},
 		} {
 			rec.Name = &name
 			rec.Keyspace = new("k")
@@ -166,6 +169,9 @@ func TestImportDatabases(t *testing.T) {
 		d, err := target.Database(ctx, "a-b")
 		if err != nil || !d.IsVisible() || d.Record.Operation != nil || d.Generation == 0 {
 			t.Errorf("the database that was being dropped is %v, %v", d, err)
+		}
+		if d, err := target.Database(ctx, "used"); err != nil || !d.IsVisible() || d.Record.Operation != nil {
+			t.Errorf("the database whose creation was decided is %v, %v", d, err)
 		}
 		if _, err := target.Database(ctx, "new"); !errors.Is(err, topo.ErrNotFound) {
 			t.Errorf("the database that was being created: %v", err)
@@ -255,6 +261,21 @@ func TestClusterVersionSurvives(t *testing.T) {
 		if got := string(p.records[key].Value); got != c.want || refused != c.refused {
 			t.Errorf("%s: version %q, want %q; unproven: %q", c.name, got, c.want, p.Unproven)
 		}
+	}
+}
+
+// TestDecidedCutoverSurvives loses etcd between the decision of a schema change and its swap.
+func TestDecidedCutoverSurvives(t *testing.T) {
+	const key, decided = topo.SchemaChangesRange + "k.move", "decided"
+	copied := topo.Range{At: topo.Position{Revision: 9}, Records: map[string][]byte{key: []byte(decided)}}
+	p := merge(&sources{
+		header: lineage.Header{State: lineage.State{Cluster: "c", Phase: lineage.Lost}},
+		copies: map[string]mirror.Copy{"z-1": {
+			Seen: lineage.Checkpoint{Cluster: "c"}, Ranges: map[string]topo.Range{topo.SchemaChangesRange: copied},
+		}},
+	})
+	if got := string(p.records[key].Value); got != decided {
+		t.Errorf("the record of the schema change is %q", got)
 	}
 }
 
