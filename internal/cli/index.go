@@ -17,9 +17,9 @@ func (a *app) indexCommand() *cobra.Command {
 
 func (a *app) indexList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list KEYSPACE", Short: "List the global indexes of a keyspace with their state and progress",
-		Args: exactArgs("KEYSPACE"), Example: "  pelorus index list commerce",
-		Long: "List the global indexes of a keyspace with their state and progress.\n\nGateways use an index that is " +
+		Use: "list DATABASE", Short: "List the global indexes of a database with their state and progress",
+		Args: exactArgs("DATABASE"), Example: "  pelorus index list commerce",
+		Long: "List the global indexes of a database with their state and progress.\n\nGateways use an index that is " +
 			"readable. For one that is pending, building or refused,\nstatements use all shards instead.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ListIndexes,
@@ -51,15 +51,15 @@ func (a *app) indexList() *cobra.Command {
 func (a *app) indexRebuild() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "rebuild KEYSPACE.TABLE", Short: "Replace the global indexes of a table with new ones, online",
-		Args: exactArgs("KEYSPACE.TABLE"), Example: "  pelorus index rebuild commerce.customer --wait",
+		Use: "rebuild DATABASE.TABLE", Short: "Replace the global indexes of a table with new ones, online",
+		Args: exactArgs("DATABASE.TABLE"), Example: "  pelorus index rebuild commerce.customer --wait",
 		Long: "Replace the global indexes of a table with new ones, online.\n\nThe new indexes have no orphaned " +
 			"entries. Gateways use the old ones until the new ones\nare complete. A control node does this by itself " +
 			"when most entries are orphans.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, table, ok := strings.Cut(args[0], ".")
 			if !ok {
-				return usagef("specify the table as KEYSPACE.TABLE")
+				return usagef("specify the table as DATABASE.TABLE")
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.RebuildIndexes,
 				&controlv1.RebuildIndexesRequest{Keyspace: &keyspace, Table: &table, By: new(currentUser())})

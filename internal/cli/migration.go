@@ -199,7 +199,8 @@ func (a *app) migrationCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "migration", Short: "Follow and control online schema changes", GroupID: groupCluster, RunE: helpOnly,
 		Long: "Follow and control online schema changes.\n\n" +
-			"Start one with `pelorus schema apply --strategy auto|online`, or with SET ddl_strategy.",
+			"Start one with `pelorus schema apply --strategy auto|online`, or with SET ddl_strategy.\n" +
+			"ALTER TABLE ... SHARD BY, and a plain ALTER TABLE that copies a large table, start one too.",
 	}
 	cmd.AddCommand(a.migrationList(), a.schemaChangeShow())
 	type verb = func(context.Context, *string, *string, *bool, *migrationv1.CutoverArgs) (migrationResponse, error)

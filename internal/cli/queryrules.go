@@ -59,7 +59,7 @@ func (a *app) queryRuleSet() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&digest, "digest", "", "match the statements with this digest")
 	f.StringVar(&user, "user", "", "match the statements of this user name")
-	f.StringVar(&keyspace, "keyspace", "", "match only in sessions with this default keyspace")
+	f.StringVar(&keyspace, "keyspace", "", "match only in sessions with this default database")
 	f.BoolVar(&block, "block", false, "reject the statements")
 	f.Uint32Var(&concurrency, "max-concurrency", 0,
 		"run at most this many at once on each gateway; others wait for a second and then fail")

@@ -40,16 +40,18 @@ func (a *app) reshardCommand() *cobra.Command {
 
 func (a *app) moveTablesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: groupCluster, RunE: helpOnly,
-		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be " +
-			"sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target " +
-			"keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the " +
-			"target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make " +
-			"the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back " +
-			"to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the " +
-			"source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA " +
-			"workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See " +
-			"docs/guides/resharding.md for a walkthrough.",
+		Use: "movetables", Short: "Move tables to another database online", GroupID: groupCluster, RunE: helpOnly,
+		Long: "Move tables to another database while the application keeps running. To shard a table\nwithin its " +
+			"database, use ALTER TABLE ... SHARD BY instead.\n\nA move has three steps:\n" +
+			"  1. create          Copy the tables to the target database and keep replicating changes.\n" +
+			"  2. switch-traffic  Verify the copy and route queries to the target database,\n" +
+			"                     whichever database the queries name.\n" +
+			"  3. complete        Make the switch permanent and drop the source tables.\n\n" +
+			"Before `complete`, `reverse-traffic` switches back to the source database. `cancel`\n" +
+			"rolls the workflow back, and is possible only while writes go to the source.\n\n" +
+			"Move tables together if queries join them: a join across shards copies rows between servers.\n\n" +
+			"A workflow is identified as KEYSPACE.NAME: the target's keyspace and a name of your\n" +
+			"choice. See docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
 	cmd.AddCommand(a.movementCommands(moveTablesHelp)...)
@@ -58,9 +60,9 @@ func (a *app) moveTablesCommand() *cobra.Command {
 
 func (a *app) materializeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: groupCluster,
+		Use: "materialize", Short: "Maintain a materialized view of a table in another database", GroupID: groupCluster,
 		RunE: helpOnly,
-		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads " +
+		Long: "Keep a table continuously in sync with the result of a query on another database.\n\nThe query reads " +
 			"one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` " +
 			"stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
 	}
@@ -123,8 +125,8 @@ var (
 		unusedFlags: []string{"keep-routing-rules"},
 	}
 	moveTablesHelp = movementHelp{
-		command: "movetables", exampleID: "sales.move", source: "source keyspace", target: "target keyspace",
-		cancel:      "Roll back the workflow and remove the copied data from the target keyspace",
+		command: "movetables", exampleID: "sales.move", source: "source database", target: "target database",
+		cancel:      "Roll back the workflow and remove the copied data from the target database",
 		unusedFlags: []string{"remove-shards"},
 	}
 	materializeHelp = movementHelp{
@@ -681,7 +683,7 @@ func (a *app) movementComplete(h movementHelp) *cobra.Command {
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
 		"skip unreachable shards; their agents finish the cleanup when they return")
 	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
-		"keep routing queries that name the source keyspace to the target (default with --keep-data)")
+		"keep routing queries that name the source database to the target (default with --keep-data)")
 	h.hideFlags(cmd)
 	opts.register(cmd, "wait until the workflow is complete")
 	return cmd
@@ -718,7 +720,7 @@ func (a *app) movementCancel(h movementHelp) *cobra.Command {
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
 		"skip unreachable shards; their agents finish the cleanup when they return")
 	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
-		"keep the rules that route the tables to the source keyspace")
+		"keep the rules that route the tables to the source database")
 	h.hideFlags(cmd)
 	opts.register(cmd, "wait until the rollback has finished")
 	return cmd

@@ -121,7 +121,8 @@ func (a *app) topoCommand() *cobra.Command {
 			f.StringVar(&cfg.Prefix, "etcd-prefix", etcd.DefaultPrefix,
 				"key prefix within which agents and gateways may write")
 			f.BoolVar(&cfg.RestrictGateways, "restrict-gateways", false,
-				"let only the control API change users and vschemas; disables CREATE USER, GRANT and ALTER VSCHEMA")
+				"let only the control API change users, databases and vschemas; disables CREATE USER, GRANT, "+
+					"CREATE DATABASE and DDL that changes a vschema")
 			listenerFlags(f, &cfg.Security)
 			f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {

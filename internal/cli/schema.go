@@ -88,7 +88,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 
 func (a *app) routingRulesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: groupCluster,
+		Use: "routing-rules", Short: "Manage routing rules, which map table names to databases", GroupID: groupCluster,
 		RunE: helpOnly,
 	}
 	show := &cobra.Command{
@@ -300,7 +300,7 @@ func (a *app) userSet() *cobra.Command {
 			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: flagIfSet(cmd, "read-only", readOnly)}
 			if cmd.Flags().Changed("keyspaces") {
 				if strings.Join(keyspaces, "") == "" {
-					return usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
+					return usagef("--keyspaces must not be empty: list the databases, or use '*' for all")
 				}
 				if slices.Equal(keyspaces, []string{"*"}) {
 					keyspaces = nil
@@ -335,7 +335,7 @@ func (a *app) userSet() *cobra.Command {
 	cmd.Flags().StringVar(&passwordFile, "password-file", "",
 		"file containing the password, or - for standard input (keeps the password out of the process list)")
 	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil,
-		"comma-separated keyspaces that the user may access, or '*' for all (a new user may access all)")
+		"comma-separated databases that the user may access, or '*' for all (a new user may access all)")
 	cmd.Flags().BoolVar(&noPassword, "no-password", false, "allow the user to log in without a password")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "restrict the user to read-only statements")
 	splitting.register(cmd)

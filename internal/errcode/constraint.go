@@ -16,16 +16,16 @@ func constraintErrors() []Info {
 		{Code: NotShardLocal, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text: "%s cannot work on shards: %s; %s, or accept per-shard behavior with %s",
 			Args: []string{"object", "reason", "fix", "opt-out"},
-			Cause: "A server runs a foreign key, trigger, routine or event on its own shard only, and the object " +
-				"needs rows of other shards.",
-			Hint: "Change the object or the vschema as described in docs/guides/constraints.md."},
+			Cause: "A server runs a trigger, routine or event on its own shard only, and the object needs rows " +
+				"of other shards. Or gateways could not enforce a foreign key that spans shards.",
+			Hint: "Change the object or the placement as described in docs/guides/constraints.md."},
 		{Code: PlacementChange, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
 			Text:  "table %s has rows that would be misplaced or inconsistent after %s; %s",
 			Args:  []string{"table", "change", "next step"},
 			Cause: "The change assigns existing rows to other shards, but does not move them.",
 			Hint:  "Move the rows with ALTER TABLE ... SHARD BY, or copy them into a table with the new definition."},
 		{Code: ForeignKeysRefused, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
-			Text:  "cannot create a foreign key in keyspace %s, whose foreign_key_mode is disallow",
+			Text:  "cannot create a foreign key in database %s, whose foreign_key_mode is disallow",
 			Args:  []string{"keyspace"},
 			Cause: "The vschema forbids new foreign keys.",
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
@@ -36,6 +36,6 @@ func constraintErrors() []Info {
 			Hint: "Restore the shard, or upgrade the gateway, and repeat the statement."},
 		{Code: NoSuchProcedure, Errno: errno.NoSuchRoutine, RPC: NotFound,
 			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
-			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
+			Cause: "The database has no such procedure.", Hint: "Check the name, or create the procedure."},
 	}
 }

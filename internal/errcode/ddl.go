@@ -43,8 +43,7 @@ func ddlErrors() []Info {
 			Text: "table %s is being created or renamed by workflow %s", Args: []string{"table", "workflow"},
 			Cause: "A DDL statement that changes the table's vschema entry has not finished. If its gateway has " +
 				"died, it needs a control node.",
-			Hint: "Retry, and see \"pelorus workflow show\". If the workflow is gone, as after a restore, compare " +
-				"the entry with the table, and remove \"changing\" with \"pelorus vschema apply\"."},
+			Hint: "Retry, and see \"pelorus workflow show\" and docs/runbooks/unfinished-ddl.md."},
 		{Code: DDLAbandoned, Errno: errno.Unknown, RPC: Aborted, Retry: true,
 			Text: "workflow %s has changed nothing: %s", Args: []string{"workflow", "reason"},
 			Cause: "The statement was interrupted or canceled before any shard had run it.",

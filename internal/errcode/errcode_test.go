@@ -79,7 +79,7 @@ func TestNewOfWrap(t *testing.T) {
 		t.Errorf("text %q, want %q", got, want)
 	}
 	inner := Wrap(InvalidVSchema, io.ErrUnexpectedEOF, "shop")
-	if got, want := inner.Error(), "PLR1106: the vschema of keyspace 'shop' is invalid: unexpected EOF"; got != want ||
+	if got, want := inner.Error(), "PLR1106: the vschema of database 'shop' is invalid: unexpected EOF"; got != want ||
 		!errors.Is(inner, io.ErrUnexpectedEOF) {
 		t.Errorf("text %q, want %q", got, want)
 	}

@@ -31,7 +31,7 @@ func statementErrors() []Info {
 		{Code: SyntaxError, Errno: errno.Syntax, RPC: InvalidArgument,
 			Text: "syntax error: %s", Args: []string{"detail"},
 			Cause: "The gateway cannot parse the statement well enough to route it.",
-			Hint: "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so " +
+			Hint: "Correct the statement. A query that uses only unsharded tables is forwarded, so " +
 				"the client sees the server's error instead."},
 		{Code: CrossShardSubquery, Errno: errno.NotSupportedYet, RPC: Unimplemented,
 			Text:  "the subquery %s needs rows from different shards than the outer statement",
@@ -40,10 +40,11 @@ func statementErrors() []Info {
 			Hint: "Correlate them on their primary vindex columns, or run the subquery first and substitute " +
 				"its results."},
 		{Code: CrossKeyspace, Errno: errno.NotSupportedYet, RPC: Unimplemented,
-			Text:  "the statement uses tables from several keyspaces (%s), which are on different servers",
-			Args:  []string{"keyspaces"},
-			Cause: "Each keyspace has its own servers, so no single server has all the tables in the statement.",
-			Hint:  "Use tables from one keyspace, or make the smaller table a reference table in the other keyspace."},
+			Text: "the statement needs several databases (%s) on one server, but their shards differ",
+			Args: []string{"keyspaces"},
+			Cause: "One server runs a view, a stored function, DDL or table maintenance by itself. The databases " +
+				"are in different keyspaces, or one is spread over more shards than the other.",
+			Hint: "Use a statement for each database, or bring the tables together with \"pelorus movetables\"."},
 		{Code: EmptyQuery, Errno: errno.EmptyQuery, RPC: InvalidArgument,
 			Text:  "the statement is empty",
 			Cause: "The client sent no statement, or only white space or a semicolon.",
@@ -52,7 +53,7 @@ func statementErrors() []Info {
 			Text:  "%s writes or locks, but the session reads from replicas (USE ...@replica)",
 			Args:  []string{"statement"},
 			Cause: "The session targets replicas, which do not accept writes or locking reads.",
-			Hint:  "USE the keyspace without @replica for this statement."},
+			Hint:  "USE the database without @replica for this statement."},
 		{Code: BadParameterCount, Errno: errno.WrongArguments, RPC: InvalidArgument,
 			Text: "wrong number of parameters: expected %d, got %d", Args: []string{"expected", "given"},
 			Cause: "A prepared statement was executed with the wrong number of parameters.",
@@ -88,8 +89,8 @@ func statementErrors() []Info {
 		{Code: PartialDDL, Errno: errno.Unknown, RPC: Aborted,
 			Text: "the schema change succeeded on shards %s, but failed on %s; %s",
 			Args: []string{"shards", "shards with their errors", "next step"},
-			Cause: "Each shard applies and commits DDL independently. A failure on one shard does not roll back " +
-				"the others.",
+			Cause: "With ddl_strategy = 'direct', and before cluster version 0.4, each shard commits DDL by " +
+				"itself. A failure on one shard does not roll back the others.",
 			Hint: "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the " +
 				"schema differs between shards."},
 		{Code: UnsafeDefault, Errno: errno.NotSupportedYet, RPC: InvalidArgument,

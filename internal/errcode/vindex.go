@@ -27,8 +27,8 @@ func vindexErrors() []Info {
 			Hint:  "Change or delete one of the rows."},
 		{Code: SequenceMissing, Errno: errno.AutoIncReadFailed, RPC: FailedPrecondition,
 			Text: "sequence %s is not usable: %s", Args: []string{"sequence", "reason"},
-			Cause: "The sequence table does not exist, is in a sharded keyspace, or has no row with id 0.",
-			Hint: "Create it in an unsharded keyspace with columns id, next_id and cache, and insert the row " +
+			Cause: "The sequence table does not exist, is sharded, or has no row with id 0.",
+			Hint: "Create it as an unsharded table with columns id, next_id and cache, and insert the row " +
 				"(0, 1, 1000)."},
 		{Code: VindexValue, Errno: errno.IncorrectValue, State: "22007", RPC: InvalidArgument,
 			Text: "incorrect value %s for vindex '%s'", Args: []string{"value", "vindex"},
