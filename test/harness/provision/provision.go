@@ -5,6 +5,7 @@ package provision
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -59,7 +59,8 @@ func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, datab
 
 // Sync creates the accounts of the users.
 func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
-	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: records, Links: links,
+	// A Desired is immutable, and the caller may go on to change its map.
+	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: maps.Clone(records), Links: links,
 		GuardLookups: s.guardLookups}
 	for more := true; more && err == nil; {
 		more, err = s.manager.Sync(ctx, s.flavor, d)
