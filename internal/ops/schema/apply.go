@@ -41,6 +41,10 @@ func (c Client) Apply(
 	ctx context.Context, d *topo.Database, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
 	name := m.GetKeyspace()
+	// The servers keep a dropped first database, so its tables would appear in its successor.
+	if d.IsDropped() {
+		return nil, errcode.New(errcode.NoSuchDatabase, name)
+	}
 	statements, err := splitStatements(m.GetSql())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
