@@ -100,7 +100,7 @@ func (fx *fixture) checkTenant(ctx context.Context, i int, name string) error {
 			}
 		}
 		neighbor := tenantName(max(i-1, 1-i))
-		if _, err := c.Exec(ctx, "SELECT * FROM "+neighbor+".t0"); !errno.Is(err, errno.TableAccessDenied) {
+		if _, err := c.Exec(ctx, "SELECT * FROM "+neighbor+".t0"); !errno.Is(err, errno.DatabaseAccessDenied) {
 			return fmt.Errorf("reading %s: %v", neighbor, err)
 		}
 		return nil
