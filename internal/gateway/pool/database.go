@@ -43,15 +43,26 @@ func (c *Conn) Reselect(ctx context.Context) error {
 	if c.database.Name == "" {
 		return nil
 	}
-	c.mayHaveLeft = true
-	return c.Select(ctx, c.database)
+	return c.selectAfresh(ctx, c.database)
+}
+
+// selectAfresh leaves the present database first. MariaDB keeps the collation that it has read for
+// as long as the name stays the same.
+func (c *Conn) selectAfresh(ctx context.Context, db Database) error {
+	if err := c.Select(ctx, NoDatabase()); err != nil {
+		return err
+	}
+	return c.Select(ctx, db)
 }
 
 // Select makes db the default database. That costs a round trip unless c already has it. It keeps
-// the transaction, locks and temporary tables. If the server refuses, c remains as it was.
+// the transaction, locks and temporary tables. If the server refuses, c remains usable.
 func (c *Conn) Select(ctx context.Context, db Database) error {
 	if c.IsIn(db) {
 		return nil
+	}
+	if c.database.Name == db.Name && c.database.ID != db.ID {
+		return c.selectAfresh(ctx, db)
 	}
 	var err error
 	if c.settings != nil && c.settings.NonUTF8Client {
