@@ -296,7 +296,7 @@ func (s *Session) showMigrations(st *parse.ShowStmt) error {
 // that name now, or is nil. It may belong to another tenant, and a failure's detail can quote rows.
 func isOfDroppedDatabase(m *controlv1.Migration, db *discovery.Database) bool {
 	// A drop waits for the open migrations, so the clocks of two hosts need not decide about those.
-	if !slices.Contains([]string{"complete", "failed", "cancelled"}, m.GetState()) {
+	if !slices.Contains([]string{"complete", "reverted", "failed", "cancelled"}, m.GetState()) {
 		return false
 	}
 	return db == nil || m.GetCreatedAt().AsTime().Before(db.Record.GetCreatedAt().AsTime())

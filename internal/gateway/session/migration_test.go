@@ -23,7 +23,7 @@ func TestMigrationsOfDroppedDatabases(t *testing.T) {
 	}{
 		"same database":  {"failed", createdAt(at(1)), false},
 		"first database": {"complete", createdAt(nil), false},
-		"dropped":        {"failed", nil, true},
+		"dropped":        {"reverted", nil, true},
 		"created again":  {"failed", createdAt(at(3)), true},
 		"skewed clock":   {"copying", createdAt(at(3)), false},
 	} {
