@@ -114,9 +114,9 @@ func (c *cascade) newAction(l *keyLookup, parents []*storedRow) *action {
 		}
 	}
 	a.assigned = l
-	// A server passes on only the columns that have changed. A child keeps its own spelling of the
-	// others.
-	if a.copiesValues() {
+	// InnoDB passes on only the columns that have changed, so a child keeps its own spelling of the
+	// others. The SQL layer passes on all.
+	if a.copiesValues() && !c.table.checksKeysInSQL() {
 		changed := *l
 		changed.columns = nil
 		changed.sources = nil

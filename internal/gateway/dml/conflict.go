@@ -254,6 +254,12 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 		// The shard has replaced or updated such a row, without the gateway's part of the work.
 		return ins.restart()
 	case inserted || ins.op.Replace:
+		// A server counts an identical row only once, unless the table has children. This shard
+		// does not know that it has.
+		if len(ins.op.KeyWork.Children) > 0 && ins.affected < expectedAffected {
+			ins.affected++
+			ins.duplicates++
+		}
 		err = ins.complete(ctx, rows, replaced)
 		// Without lookup tables, the error comes from the uniqueness check, and so from a row that
 		// the next search will find.

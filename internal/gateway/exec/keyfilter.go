@@ -78,11 +78,17 @@ func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byt
 		dst = append(dst, "IF("...)
 	}
 	dst = append(dst, k.Column+" "+k.Operator+" ("...)
+	// MySQL would give the client a deprecation warning for each literal in utf8mb3, which is the
+	// character set of information_schema. utf8mb4 encodes the same characters with the same bytes.
+	literalType := k.Type
+	if literalType.Charset == "utf8mb3" {
+		literalType.Charset = "utf8mb4"
+	}
 	for i, key := range keys {
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		dst, err = exact.AppendLiteral(dst, k.at(key), &k.Type)
+		dst, err = exact.AppendLiteral(dst, k.at(key), &literalType)
 		if err != nil {
 			return nil, err
 		}

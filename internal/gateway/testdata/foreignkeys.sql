@@ -1,4 +1,5 @@
 # See foreignKeyScript. With hash, the keys 1, 2, 3 and 5 are on -80, and 4, 6, 7 and 8 on 80-.
+# MySQL 9.7 leaves orphans if IGNORE hides a RESTRICT below a cascade, so only MariaDB gets that.
 
 @section checks and RESTRICT
 CREATE TABLE member (id int PRIMARY KEY, v int) /*!999999 SHARD BY (id) */
@@ -100,7 +101,8 @@ UPDATE team SET id = id + 10 ORDER BY id
 UPDATE post SET id = 9, changed = changed WHERE id = 7
 DELETE FROM team WHERE id = 15
 DELETE FROM team
-DELETE IGNORE FROM team WHERE id < 13
+@mariadb DELETE IGNORE FROM team WHERE id < 13
+@mysql DELETE IGNORE FROM team WHERE id < 12
 REPLACE INTO team VALUES (16)
 DELETE FROM pin
 DELETE team FROM team JOIN post ON post.team_id = team.id

@@ -283,7 +283,20 @@ func (g *Generator) relatedStatement() string {
 	// An index scan skips the rows that a cascade has deleted, whereas a sort counts them toward
 	// the limit.
 	isInCycle := slices.Contains(deletedWith(t, g.keys), t)
-	return prefix + "DELETE " + g.maybe(15, "IGNORE ") + "FROM " + t.name + g.selectRelated(!isInCycle)
+	return prefix + "DELETE " + g.maybeIgnore(t) + "FROM " + t.name + g.selectRelated(!isInCycle)
+}
+
+// maybeIgnore returns the modifier of an UPDATE or DELETE of t, which can be empty.
+func (g *Generator) maybeIgnore(t *table) string {
+	// If IGNORE hides an error within a cascade, MySQL 9.7 keeps a part of it and leaves orphans.
+	acts := func(action string) bool { return action == cascade || action == setNull }
+	startsCascade := slices.ContainsFunc(g.keys, func(key *foreignKey) bool {
+		return key.parent == t && (acts(key.onDelete) || acts(key.onUpdate))
+	})
+	if startsCascade && !g.mariaDB {
+		return ""
+	}
+	return g.maybe(15, "IGNORE ")
 }
 
 // selectRelated returns the clauses that select and order the rows of an UPDATE or DELETE.
@@ -347,6 +360,6 @@ func (g *Generator) updateRelated(t *table) string {
 	default:
 		set = "n = " + script.Parameter(g.literal(t.n()))
 	}
-	return "UPDATE " + g.maybe(15, "IGNORE ") + t.name + " SET " + set + g.selectRelated(true) + " " +
+	return "UPDATE " + g.maybeIgnore(t) + t.name + " SET " + set + g.selectRelated(true) + " " +
 		script.AnyViolation
 }
