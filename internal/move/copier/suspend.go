@@ -296,7 +296,9 @@ func (c *copier) acceptRequests(ctx context.Context) error {
 			continue
 		}
 		definition, err := tabledef.Normalized(ctx, source, request.Database, request.Table)
-		if err != nil {
+		// The privileges on a database go when it is dropped. That must not stall the other tables.
+		isDenied := errno.Is(err, errno.TableAccessDenied, errno.DatabaseAccessDenied)
+		if err != nil && !isDenied {
 			return err
 		}
 		next = next.withStale(name, &StaleTable{})

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -71,7 +72,8 @@ func (j *Job) createFurtherDatabases(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	before := proto.CloneOf(m)
-	if err := cmp.Or(ForEachPart(ctx, parts, func(i int) error { return j.createPart(ctx, parts[i]) })...); err != nil {
+	create := func(i int) error { return j.createPart(ctx, m, parts[i]) }
+	if err := cmp.Or(ForEachPart(ctx, parts, create)...); err != nil {
 		return err
 	}
 	if !proto.Equal(m, before) {
@@ -124,9 +126,26 @@ func (j *Job) deferLargeIndexes(ctx context.Context, w *run.Work, m *reshardv1.M
 	}, w.Fence()...)
 }
 
-// createPart creates the missing tables of a further database on its targets. It leaves a table
-// that the source has just dropped to the adapter, by marking it as preparing.
-func (j *Job) createPart(ctx context.Context, part *reshardv1.Movement) error {
+// createPart creates the missing tables of a further database on its targets. It leaves those that
+// a client has just dropped to the adapter, by marking them as preparing.
+func (j *Job) createPart(ctx context.Context, m, part *reshardv1.Movement) error {
+	createErr := j.createTablesOf(ctx, part)
+	if !IsRejected(createErr) {
+		return createErr
+	}
+	// A database that was created again can have another home, and so no grants on these targets.
+	wanted, err := j.FurtherDatabases(ctx, m)
+	if err != nil || !slices.Contains(leavingDatabases(m, wanted), move.SourceDatabase(part)) {
+		return cmp.Or(err, createErr)
+	}
+	for _, t := range part.GetTables() {
+		t.Recopy = &reshardv1.Recopy{Reason: new("its database was dropped"), Preparing: new(true)}
+	}
+	return nil
+}
+
+// createTablesOf is createPart for a database that still exists.
+func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) error {
 	if len(part.GetTables()) == 0 {
 		return nil
 	}
