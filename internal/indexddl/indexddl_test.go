@@ -63,12 +63,14 @@ func TestOrder(t *testing.T) {
 	old := []*catalog.IndexTable{{Name: "old", Identities: []catalog.IndexIdentity{from}}}
 	index := []*globalindex.Index{{Table: &vschema.Table{Name: "t"}, Identity: from}}
 	renames := []globalindex.Rename{{Table: old[0], From: from, To: catalog.IndexIdentity{Table: "u"}}}
+	tables := []string{"t"}
 	changes := map[string]*globalindex.Change{
 		"nothing":  {},
 		"create":   {Create: index, Proof: globalindex.AbsentBefore},
-		"replace":  {Create: index, Proof: globalindex.EmptyAfter, Drop: old},
+		"replace":  {Tables: tables, Create: index, Proof: globalindex.EmptyAfter, Drop: old},
+		"vschema":  {Create: index, Proof: globalindex.EmptyAfter},
 		"truncate": {Create: index, Proof: globalindex.Truncated, Replaced: old},
-		"rename":   {Renames: renames},
+		"rename":   {Tables: tables, Renames: renames},
 		"drop":     {Orphaned: old},
 	}
 	for _, c := range []struct{ change, fails, want string }{
@@ -81,6 +83,7 @@ func TestOrder(t *testing.T) {
 		{"replace", "", "create announce drop-old RUN announce check readable"},
 		{"replace", "rows", "create announce drop-old RUN announce check drop-new"},
 		{"replace", "drop-old", "create announce drop-old drop-new announce"},
+		{"vschema", "", "create announce RUN check readable"},
 		{"truncate", "", "create announce drop-old RUN readable"},
 		{"truncate", "announce", "create announce drop-new RUN"},
 		{"rename", "", "serve-tu announce RUN announce serve-u"},

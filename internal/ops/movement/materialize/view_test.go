@@ -20,7 +20,7 @@ func TestParseView(t *testing.T) {
 		"SELECT UPPER(name) FROM item":                                        "with AS",
 		"SELECT id FROM item ORDER BY id":                                     "no DISTINCT",
 		"SELECT id FROM a, b":                                                 "one table",
-		"SELECT id FROM shop.item":                                            "without its keyspace",
+		"SELECT id FROM shop.item":                                            "without a qualifier",
 		"SELECT COUNT(*) AS n FROM item":                                      "GROUP BY",
 		"SELECT city, MAX(n) AS n FROM item GROUP BY city":                    "and not MAX",
 		"SELECT city, COUNT(DISTINCT n) AS n FROM item GROUP BY city":         "DISTINCT",
