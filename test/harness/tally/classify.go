@@ -92,6 +92,9 @@ func ownKind(text string, words parse.Cursor) Kind {
 		return Background
 	case words.Is("SHOW"), names("information_schema"), names("performance_schema"):
 		return Background
+	// The catalog's reader prepares a new connection, whose login can precede the measurement.
+	case words.Is("SET") && names("sql_quote_show_create"):
+		return Background
 	// The stall detector and the tracker of replicas read GTID positions.
 	case words.Is("SELECT") && words.Has("READ_ONLY", "WAIT_FOR_EXECUTED_GTID_SET", "MASTER_GTID_WAIT"):
 		return Background
