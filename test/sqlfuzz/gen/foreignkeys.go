@@ -86,7 +86,9 @@ func (g *Generator) addKey(child, parent int) {
 		actions = filter(actions, func(action string) bool { return action != setNull })
 	} else {
 		referred := []*column{key.parent.id()}
-		if g.chance(35) {
+		// MySQL 9.7 takes a row for its own parent if the first column of such a key matches.
+		mayBeComposite := g.mariaDB || child != parent
+		if g.chance(35) && mayBeComposite {
 			referred = []*column{key.parent.k(), key.parent.id()}
 		}
 		for _, c := range referred {
