@@ -269,6 +269,11 @@ func (x *execution) afterRollback(ctx context.Context, j *job, w *workflowv1.Wor
 		return fmt.Errorf("%w: %s", errStale, rowdata.Strip(w.GetOperation().GetError()))
 	case errors.Is(err, errCutover), errors.Is(err, errHasRows):
 		return ErrRestart
+	// After DISABLE KEYS or ENABLE KEYS, a server shows a locked table to no other connection. The
+	// statement would wait for its own session.
+	case errno.IsLockConflict(err) && x.HoldsLocks && !j.hasBaselines:
+		return errcode.New(errcode.Unsupported, "changing a table whose definition LOCK TABLES keeps unreadable",
+			"run UNLOCK TABLES first")
 	// A transaction has reached the table after the check. The table has just been stalled, and
 	// needs time to catch up.
 	case errno.IsLockConflict(err) && time.Now().Before(x.lockDeadline(ctx)):

@@ -296,21 +296,21 @@ func (x journalTest) createSelect(t *testing.T) {
 func (x journalTest) storedCode(t *testing.T) {
 	runOrRefuse(t, x.c, `CREATE VIEW named AS SELECT s FROM t
 		CREATE TRIGGER fill BEFORE INSERT ON t FOR EACH ROW SET NEW.n = 9
-		CREATE FUNCTION one() RETURNS INT DETERMINISTIC RETURN 1`)
+		CREATE FUNCTION unity() RETURNS INT DETERMINISTIC RETURN 1`)
 	mustExec(t, x.peer, "INSERT INTO t (id) VALUES (2), (7)")
 	expect(t, x.peer, "SELECT SUM(n) FROM t WHERE s IS NULL", "18")
-	expect(t, x.peer, "SELECT one()", "1")
+	expect(t, x.peer, "SELECT unity()", "1")
 	expect(t, x.peer, "SELECT COUNT(*) FROM named", "5")
 
 	// The first shard keeps an object that the second lacks.
-	runOrRefuse(t, x.dial(t, "app:80-"), "DROP FUNCTION one\nDROP TRIGGER fill")
-	x.expectRefusal(t, "DROP FUNCTION one", errno.NoSuchRoutine)
+	runOrRefuse(t, x.dial(t, "app:80-"), "DROP FUNCTION unity\nDROP TRIGGER fill")
+	x.expectRefusal(t, "DROP FUNCTION unity", errno.NoSuchRoutine)
 	x.expectRefusal(t, "DROP TRIGGER fill", errno.NoSuchTrigger)
-	if got := rows(t, x.direct(t, 0, "app"), "SELECT one(), COUNT(*) FROM information_schema.triggers "+
+	if got := rows(t, x.direct(t, 0, "app"), "SELECT unity(), COUNT(*) FROM information_schema.triggers "+
 		"WHERE trigger_schema = 'app'"); got != "1\t1\n" {
 		t.Errorf("the first shard has %q", got)
 	}
-	runOrRefuse(t, x.c, "DROP FUNCTION IF EXISTS one\nDROP TRIGGER IF EXISTS fill\nDROP VIEW named")
+	runOrRefuse(t, x.c, "DROP FUNCTION IF EXISTS unity\nDROP TRIGGER IF EXISTS fill\nDROP VIEW named")
 }
 
 func (x journalTest) concurrent(t *testing.T) {
@@ -340,6 +340,9 @@ func (x journalTest) dump(t *testing.T) {
 		/*!40000 ALTER TABLE u DISABLE KEYS */
 		INSERT INTO u VALUES (1), (4), (6)
 		/*!40000 ALTER TABLE u ENABLE KEYS */
+		ALTER TABLE u ADD z INT => run UNLOCK TABLES first
+		UNLOCK TABLES
+		LOCK TABLES u WRITE
 		ALTER TABLE u ADD z INT, ADD CHECK (id > 0)
 		ALTER TABLE u ADD CHECK (id < 5) => mysql error
 		UNLOCK TABLES
