@@ -332,6 +332,56 @@ func decodeDatabases(keyspace string, kvs map[string]KV) (map[string]*Database, 
 
 // decode returns the databases by name. They always include the first.
 func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
+	x.last = x.build(kvs)
+	x.records.prune(kvs)
+	x.vschemas.prune(kvs)
+	return x.last
+}
+
+// follow is decode for each snapshot of one watch in turn. Every process watches the databases, and
+// one CREATE DATABASE makes several changes, so it looks only at the databases that have changed.
+func (x *databaseDecoder) follow(s snapshot) map[string]*Database {
+	if x.last == nil || !s.delta.isKnown {
+		return x.decode(s.kvs)
+	}
+	var names []string
+	for _, key := range s.delta.keys {
+		switch Classify(key) {
+		case ClassKeyspace:
+			names = append(names, x.keyspace)
+		case ClassDatabase, ClassVSchema:
+			_, name := DatabaseOfKey(key)
+			names = append(names, name)
+		}
+	}
+	if len(names) == 0 {
+		return x.last
+	}
+	// The result of build always has the first database, which therefore needs its keys.
+	keys := []string{keyspaceKey(x.keyspace)}
+	for _, name := range append(names, x.keyspace) {
+		keys = append(keys, databaseKey(x.keyspace, name), vschemaKey(x.keyspace, name))
+	}
+	some := map[string]KV{}
+	for _, key := range keys {
+		if kv, exists := s.kvs[key]; exists {
+			some[key] = kv
+		} else {
+			delete(x.records.seen, key)
+			delete(x.vschemas.seen, key)
+		}
+	}
+	next := maps.Clone(x.last)
+	for _, name := range names {
+		delete(next, name)
+	}
+	maps.Copy(next, x.build(some))
+	x.last = next
+	return next
+}
+
+// build returns the first database, and the others whose records are among kvs.
+func (x *databaseDecoder) build(kvs map[string]KV) map[string]*Database {
 	keyspace := x.keyspace
 	first := &Database{Name: keyspace, Keyspace: keyspace, DBName: keyspace, Record: FirstRecord(keyspace)}
 	if kv, ok := kvs[keyspaceKey(keyspace)]; ok {
@@ -374,8 +424,5 @@ func (x *databaseDecoder) decode(kvs map[string]KV) map[string]*Database {
 			d.sharded = vschema.IsSharded(d.VSchema)
 		}
 	}
-	x.last = databases
-	x.records.prune(kvs)
-	x.vschemas.prune(kvs)
 	return databases
 }

@@ -2,6 +2,7 @@ package topo_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -170,4 +171,58 @@ func TestDeleteKeyspaceWithDatabases(t *testing.T) {
 	if len(kvs) != 1 {
 		t.Errorf("%d keys are left, want only the cluster version", len(kvs))
 	}
+}
+
+// TestWatchesFollowChanges compares the watches, which decode only what has changed, with a read.
+func TestWatchesFollowChanges(t *testing.T) {
+	tp, _ := topoWithTenant(t)
+	ctx := t.Context()
+	databases, views := tp.WatchDatabases(ctx, "shop"), tp.WatchKeyspace(ctx, "shop")
+	describe := func(d *topo.Database) string {
+		return fmt.Sprint(d.DBName, d.Revision, d.VSchemaRevision, d.VSchema, d.IsVisible(), d.BelongsOn("-80"))
+	}
+	check := func(what string) {
+		t.Helper()
+		stored, err := tp.Databases(ctx, "shop")
+		must(t, err)
+		isCurrent := func(seen map[string]*topo.Database) bool {
+			differs := func(d *topo.Database) bool {
+				return seen[d.Name] == nil ||
+					describe(seen[d.Name]) != describe(d)
+			}
+			return len(seen) == len(stored) && !slices.ContainsFunc(stored, differs)
+		}
+		await(t, databases, what, isCurrent)
+		await(t, views, what, func(v *topo.KeyspaceView) bool { return isCurrent(v.Databases) })
+	}
+	edit := func(name string, change func(*topo.Database) topo.DatabaseEdit) {
+		t.Helper()
+		d, err := tp.Database(ctx, name)
+		must(t, err)
+		write, _, err := d.Change(change(d))
+		must(t, err)
+		must(t, tp.Commit(ctx, write))
+	}
+	check("the start")
+	for _, name := range []string{"shop", tenant} {
+		edit(name, func(*topo.Database) topo.DatabaseEdit { return topo.DatabaseEdit{VSchema: new(`{"sharded": true}`)} })
+		check("the vschema of " + name)
+	}
+	for _, count := range []int{1, 300} {
+		for i := range count {
+			_, err := tp.CreateDatabase(ctx, databaseRecord(fmt.Sprint("t", count, "_", i), "shop"), "")
+			must(t, err)
+		}
+		check("new databases")
+	}
+	edit(tenant, func(d *topo.Database) topo.DatabaseEdit {
+		rec := proto.CloneOf(d.Record)
+		rec.State = topov1.DatabaseState_DATABASE_STATE_DROPPING.Enum()
+		return topo.DatabaseEdit{Record: rec}
+	})
+	check("a new state")
+	d, err := tp.Database(ctx, tenant)
+	must(t, err)
+	must(t, tp.DeleteDatabase(ctx, d))
+	check("a deletion")
 }

@@ -73,6 +73,25 @@ type snapshot struct {
 	kvs      map[string]KV
 	revision int64
 	epoch    int64
+	delta    delta
+}
+
+// maxDeltaKeys limits a delta that grows while its receiver is busy.
+const maxDeltaKeys = 256
+
+// delta lists the keys in which a snapshot may differ from the previous one on its channel. The
+// zero value stands for any keys.
+type delta struct {
+	keys    []string
+	isKnown bool
+}
+
+func (d *delta) add(other delta) {
+	if !d.isKnown || !other.isKnown || len(d.keys)+len(other.keys) > maxDeltaKeys {
+		*d = delta{}
+		return
+	}
+	d.keys = append(d.keys, other.keys...)
 }
 
 // watchPrefix sends a snapshot of a prefix initially and after each change, and closes the channel
@@ -105,6 +124,17 @@ type prefixWatcher struct {
 	epoch    int64
 	shared   bool
 	pending  bool
+	delta    delta // since the last snapshot that was sent
+}
+
+func (f *prefixWatcher) snapshot() snapshot {
+	return snapshot{kvs: f.state, revision: f.revision, epoch: f.epoch, delta: f.delta}
+}
+
+func (f *prefixWatcher) noteSent() {
+	f.pending = false
+	f.shared = true
+	f.delta = delta{isKnown: true}
 }
 
 // run lists the prefix and sends snapshots until the watch is lost. It reports whether the watch
@@ -153,8 +183,8 @@ func (f *prefixWatcher) run(ctx context.Context) bool {
 				return err == nil
 			}
 			f.apply(batch)
-		case out <- snapshot{kvs: f.state, revision: f.revision, epoch: f.epoch}:
-			f.pending, f.shared = false, true
+		case out <- f.snapshot():
+			f.noteSent()
 		}
 	}
 }
@@ -165,8 +195,8 @@ func (f *prefixWatcher) flush(ctx context.Context) {
 		return
 	}
 	select {
-	case f.out <- snapshot{kvs: f.state, revision: f.revision, epoch: f.epoch}:
-		f.pending, f.shared = false, true
+	case f.out <- f.snapshot():
+		f.noteSent()
 	case <-ctx.Done():
 	case <-time.After(minRelistDelay):
 	}
@@ -188,6 +218,7 @@ func (f *prefixWatcher) replace(kvs []KV, rev int64) {
 	f.revision = rev
 	if !same {
 		f.state, f.shared, f.pending = next, false, true
+		f.delta = delta{}
 	}
 }
 
@@ -206,6 +237,7 @@ func (f *prefixWatcher) apply(batch []Event) {
 			f.state[e.KV.Key] = e.KV
 		}
 		f.revision = max(f.revision, e.KV.ModRevision)
+		f.delta.add(delta{keys: []string{e.KV.Key}, isKnown: true})
 	}
 	f.pending = true
 }
@@ -317,6 +349,7 @@ func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *KeyspaceView {
 	records := newDecoder[topov1.Keyspace](t.log)
 	databases := newDatabaseDecoder(keyspace, t.log)
+	ofDatabases := databasesPrefix(keyspace)
 	shards := newDecoder[topov1.Shard](t.log)
 	tablets := newDecoder[topov1.Tablet](t.log)
 	return views(ctx, t.watchPrefix(ctx, keyspacePrefix(keyspace)), func(s snapshot) (*KeyspaceView, bool) {
@@ -325,6 +358,9 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 			Shards: make(map[string]*topov1.Shard), Tablets: make(map[string]*topov1.Tablet),
 		}
 		for key, kv := range s.kvs {
+			if strings.HasPrefix(key, ofDatabases) { // there can be thousands, and parsing allocates
+				continue
+			}
 			switch kind, _, shard, alias := parseKeyspaceKey(key); kind {
 			case ClassKeyspace:
 				v.Record = records.get(kv)
@@ -334,7 +370,7 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}
-		v.Databases = databases.decode(s.kvs)
+		v.Databases = databases.follow(s)
 		v.VSchema = v.Databases[keyspace].VSchema
 		v.VSchemaRevision = v.Databases[keyspace].VSchemaRevision
 		shards.prune(s.kvs)
@@ -412,13 +448,17 @@ func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapsh
 	var last [2]snapshot
 	var union snapshot
 	var send chan<- snapshot
+	var unsent delta
 	for {
 		var ok bool
 		select {
 		case last[0], ok = <-a:
+			unsent.add(last[0].delta)
 		case last[1], ok = <-b:
+			unsent.add(last[1].delta)
 		case send <- union:
 			send = nil
+			unsent = delta{isKnown: true}
 			continue
 		case <-ctx.Done():
 			return
@@ -430,8 +470,9 @@ func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapsh
 		if last[0].kvs == nil || last[1].kvs == nil {
 			continue
 		}
-		union = snapshot{kvs: maps.Clone(last[0].kvs), revision: max(last[0].revision, last[1].revision)}
-		maps.Copy(union.kvs, last[1].kvs)
+		// Cloning a key is much cheaper than inserting it, and b is the larger.
+		union = snapshot{kvs: maps.Clone(last[1].kvs), revision: max(last[0].revision, last[1].revision), delta: unsent}
+		maps.Copy(union.kvs, last[0].kvs)
 		send = out
 	}
 }

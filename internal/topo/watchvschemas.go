@@ -15,10 +15,11 @@ func (t *Topo) WatchDatabases(ctx context.Context, keyspace string) <-chan map[s
 	keys := merged(ctx, t.watchPrefix(ctx, keyspaceKey(keyspace)), t.watchDatabaseKeys(ctx, keyspace))
 	decoder := newDatabaseDecoder(keyspace, t.log)
 	return views(ctx, keys, func(s snapshot) (map[string]*Database, bool) {
+		databases := decoder.follow(s) // it must see every snapshot
 		if _, exists := s.kvs[keyspaceKey(keyspace)]; !exists {
 			return map[string]*Database{}, true
 		}
-		return decoder.decode(s.kvs), true
+		return databases, true
 	})
 }
 
@@ -57,7 +58,7 @@ func (t *Topo) relayVSchemas(
 			decoder := newDatabaseDecoder(keyspace, t.log)
 			for s := range t.watchDatabaseKeys(ctx, keyspace) {
 				select {
-				case changes <- change{keyspace, decoder.decode(s.kvs)}:
+				case changes <- change{keyspace, decoder.follow(s)}:
 				case <-ctx.Done():
 				}
 			}
@@ -85,7 +86,11 @@ func (t *Topo) relayVSchemas(
 }
 
 func visibleInputs(byKeyspace map[string]map[string]*Database) map[string]vschema.Input {
-	inputs := map[string]vschema.Input{}
+	count := 0
+	for _, databases := range byKeyspace {
+		count += len(databases)
+	}
+	inputs := make(map[string]vschema.Input, count)
 	for _, databases := range byKeyspace {
 		for name, d := range databases {
 			if d.IsVisible() {
