@@ -298,7 +298,7 @@ func (fx *databasesFixture) switchesWithLateTable() {
 		"INSERT INTO latest (n) SELECT 0 FROM "+digits+" a, "+digits+" b, "+digits+" c, "+digits+" d")
 	_, err = locker.ExecContext(fx.t.Context(), "UNLOCK TABLES")
 	must(fx.t, err)
-	fx.expect(0, "workflow show shop.split --wait", `\b4\d{3} rows were compared`)
+	fx.expect(0, "workflow show shop.split --wait", `\b4,\d{3} rows were compared`)
 	fx.checkAnswers()
 }
 
