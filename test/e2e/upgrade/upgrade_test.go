@@ -56,6 +56,9 @@ func TestUpgrade(t *testing.T) {
 			fx.wantFinalizeRefused("agent ", "agent ", "agent ", "gateway ", "gateway ", "control ")
 
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}})
+			// The access rules of the last release keep gateways from recording databases and DDL.
+			fx.restartWith(fx.process("topo"), n)
+			fx.waitHealthy()
 			fx.Kill(replica)
 			fx.wantFinalizeRefused("agent " + fx.tablets[1] + " has not reported")
 			fx.restartWith(fx.process(replica), n)
