@@ -104,6 +104,7 @@ func (b *fixture) ownNamedLocks(t *testing.T) {
 	expectAll(t, connect(t, b.servers[1].Addr, ""), "SELECT IS_FREE_LOCK('cron') => 0")
 	expectAll(t, other, "CALL p()", "SELECT @got => 0", "SET @free = IS_FREE_LOCK('cron')", "SELECT @free => 0")
 
+	mustExec(t, connect(t, b.servers[0].Addr, ""), "CREATE DATABASE own")
 	if err := b.topo.UpdateDatabase(t.Context(), "own", func(d *topov1.Database) error {
 		d.Home = []byte{0x10}
 		return nil
