@@ -36,7 +36,7 @@ SELECT p.id, a.id, a.posts FROM post p JOIN author a ON a.id = p.author_id ORDER
 SELECT * FROM log ORDER BY id
 
 # Whatever only one server can do.
-SELECT id, MATCH (body) AGAINST ('green coffee') > 0.05 AS good FROM post ORDER BY MATCH (body) AGAINST ('green coffee') DESC, id
+SELECT id, MATCH (body) AGAINST ('green coffee') > 0 AS good FROM post ORDER BY MATCH (body) AGAINST ('green coffee') DESC, id
 @bag SELECT id FROM post WHERE MATCH (body) AGAINST ('beans' WITH QUERY EXPANSION)
 SELECT SQL_CALC_FOUND_ROWS id FROM post ORDER BY id LIMIT 1
 SELECT FOUND_ROWS()
