@@ -127,6 +127,7 @@ type Statement struct {
 	NonStandardKeys bool // restrict_fk_on_non_standard_key is off
 	NotUTF8         bool // the client's character set is not UTF-8
 	HoldsLocks      bool // LOCK TABLES is in effect on the connections of AsClient
+	MayNotRead      bool // the author lacks SELECT on a table that the statement alters or refers to
 	// MayHaveTemporary is true if those connections may have temporary tables.
 	MayHaveTemporary bool
 

@@ -170,6 +170,9 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	if workflow := db.Document().Spreading; workflow != "" {
 		return nil, fmt.Errorf("%w: workflow %s is spreading the database", errStale, workflow)
 	}
+	if change.SQL, err = x.withMarkedChecks(ctx, db, change.SQL); err != nil {
+		return nil, err
+	}
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others.
@@ -177,6 +180,27 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	changesShards := len(db.Shards) > 1 && change.SQL != nil
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
 	return d, nil
+}
+
+// withMarkedChecks gives the statement for the servers their names of CHECK constraints; see
+// ddl.CheckMark.
+func (x *execution) withMarkedChecks(ctx context.Context, db *vschema.Database, sql []byte) ([]byte, error) {
+	if x.Mode.MariaDB || len(ddl.CheckNames(x.ddl)) == 0 {
+		return sql, nil
+	}
+	text, err := x.showCreate(ctx, db, x.ddl.Tables[0].Name.Name)
+	if err != nil && !isRefusal(err) {
+		return nil, err
+	}
+	def, invalid := ddl.ParseDefinition(text)
+	if invalid != nil { // the statement itself reports a view, or a table that is missing
+		return sql, nil
+	}
+	tree, err := parse.Parse(sql, x.Mode)
+	if err != nil {
+		return nil, fmt.Errorf("parse the statement for the servers: %w", err)
+	}
+	return def.WithMarkedChecks(sql, ddl.Of(tree)), nil
 }
 
 // showCreate returns the definition of a table on the home of its database.

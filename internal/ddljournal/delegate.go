@@ -1,7 +1,6 @@
 package ddljournal
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -160,10 +159,9 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	}
 	d.isLarge = largest > maxSmallRows
 
-	// The workflow takes the client's text, and can store no other change of a vschema than the
-	// new name of a column.
-	onlyAlters := bytes.Equal(d.SQL, x.SQL) && len(d.Conversions)+len(d.Validate) == 0
-	if !onlyAlters || x.Direct || len(d.db.Shards) == 1 {
+	// The workflow can neither convert a key, nor look for orphans after its cutover.
+	keysNeedJournal := len(d.Conversions) > 0 || !d.KnowsNewKeys()
+	if keysNeedJournal || x.Direct || len(d.db.Shards) == 1 {
 		return false, nil
 	}
 	sql, tree := x.SQL, x.Tree
@@ -179,7 +177,9 @@ func (x *execution) alterOnline(ctx context.Context, d *decision) (done bool, _ 
 	trial := ddl.TrialOf(parse.NewSource(x.SQL, x.Mode), x.ddl, x.checksKeys)
 	readsRows := d.Rows.Kind != vindex.DestNone && trial.ReadsRows()
 	isSlow := d.isLarge && (readsRows || ddl.RedefinesColumns(x.ddl))
-	if !isSlow && !assessment.Numbers && trial.Obstacle == "" {
+	// A trial reads the rows with the client's account, and a server needs no SELECT for DDL.
+	lacksTrial := trial.Obstacle != "" || readsRows && x.MayNotRead
+	if !isSlow && !assessment.Numbers && !lacksTrial {
 		return false, nil
 	}
 

@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move/keycheck"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
@@ -59,8 +61,15 @@ func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) err
 		return errcode.New(errcode.Unsupported, "checking a foreign key across shards under LOCK TABLES",
 			"run UNLOCK TABLES first, or add the key with foreign_key_checks = 0")
 	}
+	violated, err := d.ViolatedKey(o.queryAsReader(ctx, d))
+	if err != nil {
+		return err
+	}
 	for i, key := range p.NewKeys {
 		compiled := d.Validate[i]
+		if compiled == violated {
+			return violation(key)
+		}
 		// A column that the statement adds or converts has no values to check yet.
 		if !d.keepsColumns(compiled.Child, key.Columns) || !d.keepsColumns(compiled.Parent, key.ParentColumns) {
 			continue
@@ -76,6 +85,25 @@ func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) err
 		}
 	}
 	return nil
+}
+
+// queryAsReader returns a query that needs no privilege of the client.
+func (x *execution) queryAsReader(ctx context.Context, d *decision) constraint.Query {
+	return func(database, sql string) (map[string][]string, error) {
+		var mu sync.Mutex
+		answers := map[string][]string{}
+		return answers, eachShard(shardNames(d.before.VSchema.Database(database)), func(_ int, shard string) error {
+			return withConn(ctx, x.client, AsReader, Session{}, database, shard, func(c *Conn) error {
+				_, rows, err := c.QueryAll(ctx, sql)
+				mu.Lock()
+				defer mu.Unlock()
+				for _, row := range rows {
+					answers[shard] = append(answers[shard], row[0].String())
+				}
+				return err
+			})
+		})
+	}
 }
 
 // keepsColumns reports whether some columns of a table exist before the statement as they are

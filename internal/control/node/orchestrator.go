@@ -157,8 +157,9 @@ func workflowKinds(
 		}),
 		onlineddl.Kinds(onlineddl.Deps{
 			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckMigration,
-			EditVSchemas: schemas.MigrationVSchemas, ResetCounters: schemas.ResetCounters,
-			DropIndexes: schemas.DropIndexesForCutover, Schemas: schemas,
+			ServerSQL: schemas.MigrationSQL, EditVSchemas: schemas.MigrationVSchemas,
+			ResetCounters: schemas.ResetCounters,
+			DropIndexes:   schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
 		[]run.Kind{schemas.DDLKind(log)},
 		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),

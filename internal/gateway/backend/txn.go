@@ -109,6 +109,10 @@ func (t *Txn) Active() bool {
 // clientControlled reports whether the client decides when the transaction ends.
 func (t *Txn) clientControlled() bool { return t.explicit || !t.Autocommit }
 
+// AwaitsServer reports whether the next statement that a server runs begins a transaction, which
+// lasts until the client ends it.
+func (t *Txn) AwaitsServer() bool { return t.clientControlled() && !t.OnServers() }
+
 // Open reports whether the client is inside a transaction.
 func (t *Txn) Open() bool {
 	if t.explicit {

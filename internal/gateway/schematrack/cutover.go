@@ -26,6 +26,8 @@ const holdTimeout = 15 * time.Second
 type Cutovers struct {
 	mu    sync.Mutex
 	state atomic.Pointer[cutoverState]
+	// transactions has a *transaction as key for each session that has begun one.
+	transactions sync.Map
 }
 
 // cutoverState is immutable.
@@ -48,6 +50,11 @@ type cutover struct {
 	held bool
 	// onlyWrites is true while statements that do not change the tables may pass.
 	onlyWrites bool
+	// onlyTxns is true while no statement is buffered for using the tables; see bus.Drain.
+	onlyTxns bool
+	// holdsTxnsUntil limits how long new transactions wait. Most do not use the table, and must go
+	// on if a cutover is slow.
+	holdsTxnsUntil time.Time
 	// swappedAt is the epoch that began with the table's last swap.
 	swappedAt uint64
 }
@@ -113,7 +120,12 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 		}
 		x.expiry = nil
 		x.swapping = false
+		x.holdsTxnsUntil = time.Time{}
 	} else {
+		x.onlyTxns = change.Phase == bus.Drain && x.released == nil
+		if x.onlyTxns {
+			x.holdsTxnsUntil = time.Now().Add(bufferTimeout)
+		}
 		if x.released == nil {
 			x.released = make(chan struct{})
 		}
@@ -144,6 +156,7 @@ type Observer struct {
 	state *cutoverState // when the running statement began
 	epoch uint64        // when the transaction began
 	inTxn bool
+	txn   *transaction // nil until the session's first one
 }
 
 // Observe must be called before each statement reads the catalog. inTxn says whether the session
@@ -180,7 +193,7 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 		if x.onlyWrites {
 			relevant.Tables = uses.Written
 		}
-		if x.released == nil || !x.buffered.reachedBy(relevant, table.Database) {
+		if x.released == nil || x.onlyTxns || !x.buffered.reachedBy(relevant, table.Database) {
 			continue
 		}
 		// The transaction may have read the table, and the DDL would then wait for it in turn. A
@@ -208,6 +221,10 @@ func (t *Tracker) AnnouncePhase(ctx context.Context, c bus.SchemaChange) error {
 // Receive handles an announcement. Statements are released only once the catalog has the new
 // definition, or must wait for it.
 func (t *Tracker) Receive(ctx context.Context, c bus.SchemaChange) {
+	if c.Phase == bus.Drain {
+		// This runs without the lock, which the transactions may need for their catalogs.
+		defer t.Cutovers.awaitShortTxns(ctx, c.Database)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	changesSchema := c.Phase == "" || c.Phase == bus.Release && c.Succeeded

@@ -57,6 +57,56 @@ func TestCutovers(t *testing.T) {
 	})
 }
 
+func TestDrain(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var c Cutovers
+		announce := func(phase bus.Phase) {
+			c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: phase}, nil)
+		}
+		takes := func(what string, want time.Duration, f func()) {
+			t.Helper()
+			start := time.Now()
+			f()
+			if got := time.Since(start); got < want || got > want+drainPollInterval {
+				t.Errorf("%s took %v, want %v", what, got, want)
+			}
+		}
+		begin := func(o *Observer, database string) {
+			for waitedFor := "shop"; waitedFor != ""; {
+				c.BeginTxn(o, database)
+				c.Observe(o, false)
+				if !o.MayApply() {
+					return
+				}
+				waitedFor, _ = o.AdmitTxn(t.Context())
+			}
+		}
+		drain := func() { c.awaitShortTxns(t.Context(), "shop") }
+		uses := Uses{Tables: []Name{{"shop", "t"}}}
+
+		var short, long, other, single, next Observer
+		begin(&long, "shop")
+		takes("a drain with a long transaction", bus.ShortTxnTime, drain)
+		begin(&short, "shop")
+		announce(bus.Drain)
+		takes("a transaction in another database", 0, func() { begin(&other, "elsewhere") })
+		c.Observe(&single, false)
+		if waited, _ := single.Admit(t.Context(), uses); waited {
+			t.Error("a statement outside a transaction has waited")
+		}
+		time.AfterFunc(time.Second, short.EndTxn)
+		takes("a drain with a short transaction", time.Second, drain)
+
+		announce(bus.Swap)
+		time.AfterFunc(time.Second, func() { announce(bus.Release) })
+		takes("a new transaction", time.Second, func() { begin(&next, "shop") })
+		c.Observe(&next, true)
+		if _, err := next.Admit(t.Context(), uses); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestHold(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var c Cutovers

@@ -20,6 +20,16 @@ func (s *Session) awaitCutovers(st *statement) error {
 	if !s.cutovers.MayApply() {
 		return nil
 	}
+	// BEGIN and COMMIT need no wait, and neither does a transaction that only sets variables.
+	if !st.local {
+		switch database, err := s.cutovers.AdmitTxn(s.back.WaitContext()); {
+		case err != nil:
+			return cmp.Or(s.back.Interrupted(), err)
+		case database != "":
+			s.awaitSwitch(database)
+			return errRestart
+		}
+	}
 	waited, err := s.cutovers.Admit(s.back.WaitContext(), s.objectsOf(st))
 	switch {
 	case waited && err != nil:

@@ -3,13 +3,16 @@ package session
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -175,6 +178,9 @@ func (s *Session) createDatabase(x *parse.DDLStmt, name string) (wire.OK, error)
 	if err != nil {
 		return wire.OK{}, err
 	}
+	if err := s.addSessionCollation(&def); err != nil {
+		return wire.OK{}, err
+	}
 	ok := wire.OK{Affected: 1}
 	if x.OrReplace {
 		// Nothing that can still fail for the statement's own reasons may follow the drop.
@@ -199,6 +205,27 @@ func (s *Session) createDatabase(x *parse.DDLStmt, name string) (wire.OK, error)
 		s.noteResult(result)
 	}
 	return ok, err
+}
+
+// addSessionCollation gives a database without a character set or collation the session's
+// collation_server. The agent that creates it has only the server's default.
+func (s *Session) addSessionCollation(def *databases.Definition) error {
+	isStated := slices.ContainsFunc(def.Options, func(o *topov1.DatabaseOption) bool {
+		return o.GetName() == "CHARSET" || o.GetName() == "COLLATE"
+	})
+	if isStated || !s.vars.SetsServerCharset() {
+		return nil
+	}
+	// Only a server knows the collation of a character set, or the meaning of a number.
+	return s.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
+		// The cast and the LIMIT defeat the session's character_set_results and sql_select_limit.
+		_, rows, err := backend.QueryAll(ctx, c, "SELECT CAST(@@collation_server AS BINARY) LIMIT 1", 1)
+		if err == nil && len(rows) == 1 {
+			def.Options = append(def.Options,
+				&topov1.DatabaseOption{Name: new("COLLATE"), Value: new(string(rows[0][0]))})
+		}
+		return err
+	})
 }
 
 // checkReplacement refuses a KEYSPACE clause with which CREATE OR REPLACE could only drop.

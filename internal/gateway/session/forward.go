@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -377,8 +378,8 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	lease := w.Lease(n)
 	defer lease.Free()
 	response := lease.Bytes()
-	if killed && s.buf.scan.IsErr {
-		response = s.patchKillError(response)
+	if s.buf.scan.IsErr && (killed || s.buf.scan.Errno == errno.CheckViolated) {
+		response = s.patchError(response)
 	}
 	// The server asks for a file, so the statement has not ended yet.
 	if s.buf.scan.LocalInfile {
@@ -427,19 +428,20 @@ func (s *Session) addWarning(response []byte) {
 	}
 }
 
-// patchKillError replaces a trailing "query interrupted" error in response with the gateway's
-// reason for the kill.
-func (s *Session) patchKillError(response []byte) []byte {
+// patchError applies clientError to the error that ends response.
+func (s *Session) patchError(response []byte) []byte {
 	my := s.trailingError(response)
 	if my == nil {
 		return response
 	}
 	// The statement may have failed for a reason of its own before the KILL arrived.
-	patched := s.withKillReason(my)
+	patched := s.clientError(my)
 	if patched == my {
 		return response
 	}
-	s.last.setWarnings(backend.Warning{Level: "Error", Code: patched.Errno, Text: patched.Message})
+	s.last.setWarnings(backend.Warning{
+		Level: "Error", Code: patched.Errno, Text: patched.Message, State: patched.State,
+	})
 	s.noteError(patched.Errno, nil)
 	packet := wire.AppendErr(nil, patched)
 	n := len(packet)

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
@@ -78,6 +79,10 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 		HoldsLocks: s.back.Tx.Locked(), Direct: s.vars.DDLStrategy().Direct,
 		MayHaveTemporary: s.back.Tx.HasCreatedTemporary(), Fill: state.fill, Progress: &state.progress,
 	}
+	hidesRows := s.changesUnreadable(q.plan)
+	st.MayNotRead = hidesRows || slices.ContainsFunc(q.plan.Needs, func(n plan.Need) bool {
+		return n.AnyOf&grant.References != 0 && !s.mayRead(n.Database, n.Table)
+	})
 	account := s.user.account
 	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: &account.ID}
 	if settings := s.back.Settings; settings != nil {
@@ -92,7 +97,6 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	st.Interrupt = interrupt
 
 	s.back.LeaveFence() // the statement's own fence would wait for it
-	hidesRows := s.changesUnreadable(q.plan)
 	result, err := s.shared.DDL.Run(context.WithoutCancel(s.ctx), journalClient{s, q}, st)
 	switch {
 	case errors.Is(err, ddljournal.ErrRestart):

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -74,6 +75,23 @@ func (s *Session) awaitMovesIn(st *statement, db *vschema.Database) error {
 		s.back.Route.AvoidsReplicas = true
 	}
 	return nil
+}
+
+// awaitSwitch waits briefly until no table of a database is switching. A change of placement
+// releases the buffered transactions just before it clears that mark, which would roll them back.
+func (s *Session) awaitSwitch(database string) {
+	s.awaitSnapshot(func(snap *discovery.Snapshot) bool {
+		db := snap.VSchema.Database(database)
+		if db == nil {
+			return true
+		}
+		for _, m := range db.Document().Moving {
+			if m.Switching {
+				return false
+			}
+		}
+		return true
+	})
 }
 
 // awaitVSchema returns errRestart once the vschema of a database satisfies isReady or the database

@@ -91,6 +91,9 @@ func (s *Session) noteError(number uint16, err error) {
 // end records a statement. err is the result of its handler.
 func (s *Session) end(st *statement, err error) {
 	st.ticket.Release()
+	if !s.back.Tx.OnServers() {
+		s.cutovers.EndTxn()
+	}
 	s.back.ReplicaReads.ByRule = false
 	d := &st.digest
 	// COMMIT RELEASE ends the session with errQuit, but has succeeded.

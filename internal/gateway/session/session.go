@@ -311,6 +311,9 @@ func (s *Session) close() {
 	s.stmt.ticket.Release() // after a panic
 	s.user.auth.Close()
 	s.back.Close()
+	if c := s.shared.Cutovers; c != nil {
+		c.Forget(&s.cutovers)
+	}
 	s.clearPrepared()
 	s.shared.Clients.Remove(s.client)
 	_ = s.resp.Conn.Close()
@@ -598,7 +601,7 @@ func (s *Session) sendErr(err error) error {
 	if s.stmt.hidesRows && !errno.Is(err, errno.Syntax) {
 		style = rowdata.Hide
 	}
-	my := s.withKillReason(quoteError(err, style))
+	my := s.clientError(quoteError(err, style))
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
 	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})
@@ -609,9 +612,12 @@ func (s *Session) sendErr(err error) error {
 	return s.resp.Err(my)
 }
 
-// withKillReason replaces the server's generic "query interrupted" error with the gateway's reason
-// for the kill, such as a timeout.
-func (s *Session) withKillReason(my *wire.MySQLError) *wire.MySQLError {
+// clientError replaces the server's generic "query interrupted" error with the gateway's reason for
+// the kill, such as a timeout. It also gives a CHECK constraint the name that clients know.
+func (s *Session) clientError(my *wire.MySQLError) *wire.MySQLError {
+	if message := withoutCheckMark(my.Errno, my.Message); message != my.Message {
+		return &wire.MySQLError{Errno: my.Errno, State: my.State, Message: message}
+	}
 	if my.Errno == errno.Interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
 			return toMySQLError(reason)

@@ -3,12 +3,15 @@ package session
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/charmap"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -26,6 +29,24 @@ func (edit definitionEdit) row(cols []wire.Column, values [][]byte) [][]byte {
 	values = slices.Clone(values)
 	values[1] = []byte(edit(&cols[1], string(values[1])))
 	return values
+}
+
+// withoutCheckMarks removes ddl.CheckMark, and then applies the edit, which may be nil.
+func (edit definitionEdit) withoutCheckMarks(column *wire.Column, definition string) string {
+	definition = ddl.WithoutCheckMarks(definition)
+	if edit == nil {
+		return definition
+	}
+	return edit(column, definition)
+}
+
+// withoutCheckMark returns the message of an error without ddl.CheckMark. The protocol
+// has the name of a constraint only there.
+func withoutCheckMark(number uint16, message string) string {
+	if number != errno.CheckViolated {
+		return message
+	}
+	return strings.Replace(message, ddl.CheckMark+"'", "'", 1)
 }
 
 // showCreateEdit returns the edit that adds what the servers do not know to the result of SHOW
@@ -53,9 +74,15 @@ func (s *Session) showCreateEdit(q *query) (definitionEdit, []backend.Warning, e
 		}
 	case "CREATE TABLE":
 		name := semantics.DeclaredName(s.shared.Targets.Current().Catalog, db, show.Table.Name.Name)
-		if t := db.Resolve(name); t != nil {
-			return s.showTableEdit(q, t)
+		t := db.Resolve(name)
+		if t == nil {
+			break
 		}
+		edit, warnings, err := s.showTableEdit(q, t)
+		if s.shared.MariaDB {
+			return edit, warnings, err
+		}
+		return edit.withoutCheckMarks, warnings, err
 	}
 	return nil, nil, nil
 }

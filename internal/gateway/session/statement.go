@@ -185,6 +185,7 @@ func (s *Session) runStages(st *statement) error {
 	isDDL := q.plan.Class == plan.DDL
 	if isDDL {
 		s.back.LeaveFence()
+		s.cutovers.EndTxn() // nor must its cutover
 	}
 	if needsPlan {
 		if handled, err := s.runUncacheable(st); handled {
@@ -238,6 +239,9 @@ func (s *Session) admit(st *statement) error {
 	// A cutover publishes the new schema before it ends. In this order, a statement either sees
 	// the cutover or gets a snapshot with that schema.
 	if c := s.shared.Cutovers; c != nil {
+		if s.back.Tx.AwaitsServer() {
+			c.BeginTxn(&s.cutovers, s.back.Route.Scope.Database)
+		}
 		c.Observe(&s.cutovers, s.back.Tx.OnServers())
 	}
 	st.query = query{text: &st.source, snap: s.back.Route.Snapshot()}

@@ -99,6 +99,12 @@ func (v *Variables) AllowsNonStandardKeys() bool {
 	return v.isSetTo("restrict_fk_on_non_standard_key", "0", "OFF", "FALSE")
 }
 
+// SetsServerCharset reports whether the session has set the default character set or collation of
+// new databases.
+func (v *Variables) SetsServerCharset() bool {
+	return v.system.Value("character_set_server") != "" || v.system.Value("collation_server") != ""
+}
+
 // IsReadOnly reports whether the session has made all its transactions read-only.
 func (v *Variables) IsReadOnly() bool {
 	on := []string{"1", "ON", "TRUE"}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -26,7 +27,7 @@ type Layout struct {
 	Columns                        []*migrationv1.ColumnPair
 	OldForeignKeys, NewForeignKeys []string
 	Parents                        []string
-	// RenamesChecks is true if a CHECK constraint has another name after a copy.
+	// RenamesChecks is true if clients see another name for a CHECK constraint after a copy.
 	RenamesChecks bool
 }
 
@@ -43,10 +44,17 @@ const maxNameLength = 64
 
 // checkName returns the name of a CHECK constraint on a helper table. MySQL requires names that are
 // unique in the database, and cannot rename a constraint. RENAME TABLE does restore generated
-// names. Other names alternately gain and lose a leading underscore.
-func checkName(name, table, helper string) string {
-	if suffix, generated := strings.CutPrefix(name, table+"_chk_"); generated {
+// names. Other names alternately gain and lose ddl.CheckMark. A leading underscore takes its place
+// if the name has no room for it, or if gateways of release 0.3 may be running.
+func (c Change) checkName(name, helper string) string {
+	if suffix, generated := strings.CutPrefix(name, c.GetTable()+"_chk_"); generated {
 		return helper + "_chk_" + suffix
+	}
+	if plain := ddl.ClientCheckName(name); plain != name && plain != "" {
+		return plain
+	}
+	if c.GetExtended() && utf8.RuneCountInString(name) < maxNameLength {
+		return name + ddl.CheckMark
 	}
 	if plain, ok := strings.CutPrefix(name, "_"); ok && plain != "" {
 		return plain
@@ -107,8 +115,9 @@ func createHelper(
 	}
 	var add []string
 	for _, k := range checks {
-		name := checkName(k.name, c.GetTable(), helper)
+		name := c.checkName(k.name, helper)
 		renamed[strings.ToLower(k.name)] = name
+		renamed[strings.ToLower(ddl.ClientCheckName(k.name))] = name
 		add = append(add, "ADD CONSTRAINT "+value.Ident(name)+" "+k.body)
 	}
 	begin := c.tag() + "ALTER TABLE " + c.qualified(helper) + " "
@@ -177,9 +186,11 @@ func CreateShadow(
 	if err != nil {
 		return l, false, err
 	}
-	for _, name := range renamed {
-		l.RenamesChecks = l.RenamesChecks || !strings.HasPrefix(name, shadow)
+	lost, err := RenamedChecks(ctx, conn, c)
+	if err != nil {
+		return l, false, err
 	}
+	l.RenamesChecks = len(lost) > 0
 	keys, err := addTrialKeys(ctx, conn, c, oldKeys)
 	if err != nil {
 		return l, false, err

@@ -304,10 +304,18 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		if err != nil {
 			return err
 		}
+		d, err := readDefinition(ctx, c.Conn, c.Change, c.GetTable())
+		if err != nil {
+			return err
+		}
+		var checks map[string]string
+		if !c.Conn.IsMariaDB() {
+			checks = d.MarkedChecks()
+		}
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
 			return runStatement(ctx, c.Conn, c.Change,
 				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
-					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, nil))
+					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, checks))
 		})
 		if isRejection(err) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)

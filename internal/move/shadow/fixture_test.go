@@ -250,8 +250,8 @@ func (f *fixture) query(sql string) string {
 	return fmt.Sprintf("%q", rows)
 }
 
-// renamedCheck matches the underscore that a named CHECK constraint gains on MySQL.
-var renamedCheck = regexp.MustCompile("CONSTRAINT `_")
+// renamedCheck matches the underscore or the mark that a named CHECK constraint gains on MySQL.
+var renamedCheck = regexp.MustCompile("CONSTRAINT `_?(\\w+)#?`")
 
 // compare requires the same definition and rows in both databases.
 func (f *fixture) compare() {
@@ -264,7 +264,7 @@ func (f *fixture) compareQueries(queries ...string) {
 	f.t.Helper()
 	for _, sql := range queries {
 		got, want := f.query(fmt.Sprintf(sql, "online")), f.query(fmt.Sprintf(sql, "plain"))
-		if got = renamedCheck.ReplaceAllString(got, "CONSTRAINT `"); got != want {
+		if got = renamedCheck.ReplaceAllString(got, "CONSTRAINT `$1`"); got != want {
 			f.t.Errorf("%s differs from a plain ALTER TABLE:\n got %.1500s\nwant %.1500s", sql, got, want)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 // This file has what differs for a change of placement. Its shadow table has the table's own
@@ -82,14 +83,15 @@ func HasMoreRows(ctx context.Context, conn *client.Conn, c Change, n int) (bool,
 	return len(rows) > 0, err
 }
 
-// RenamedChecks returns the CHECK constraints of the table that have other names after a swap.
+// RenamedChecks returns the CHECK constraints of the table for which clients see other names after
+// a swap.
 func RenamedChecks(ctx context.Context, conn *client.Conn, c Change) (names []string, _ error) {
 	if conn.IsMariaDB() {
 		return nil, nil
 	}
 	checks, _, err := loadConstraints(ctx, conn, c, c.GetTable())
 	for _, k := range checks {
-		if checkName(k.name, c.GetTable(), c.GetTable()) != k.name {
+		if ddl.ClientCheckName(c.checkName(k.name, c.GetTable())) != ddl.ClientCheckName(k.name) {
 			names = append(names, k.name)
 		}
 	}
@@ -103,7 +105,7 @@ func RestoreChecksSQL(ctx context.Context, conn *client.Conn, c Change, names []
 	var clauses []string
 	for _, k := range checks {
 		for _, name := range names {
-			if k.name == checkName(name, c.GetTable(), c.GetTable()) {
+			if k.name == c.checkName(name, c.GetTable()) {
 				clauses = append(clauses, "DROP CHECK "+value.Ident(k.name),
 					"ADD CONSTRAINT "+value.Ident(name)+" "+k.body)
 			}

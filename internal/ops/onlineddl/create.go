@@ -101,6 +101,14 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		return c, run.Permanent(err)
 	}
 	c.Table = &s.Table
+	// Only a plain statement may change remote keys, because a revert could not give them back.
+	if c.GetPlain() && j.deps.ServerSQL != nil {
+		sql, err := j.deps.ServerSQL(ctx, c.SchemaChange)
+		if err != nil {
+			return c, permanentIfRefusal(err)
+		}
+		c.Sql = &sql
+	}
 	t, err := tabledef.LoadOne(ctx, conn, d.DBName, s.Table)
 	if errors.Is(err, tabledef.ErrNoTable) {
 		return c, nil // the check reports it
@@ -190,9 +198,13 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 	return j.checkDDL(ctx, c)
 }
 
-// checkDDL applies the rules of a direct ALTER TABLE. An error with a code is their refusal.
+// checkDDL applies the rules of a direct ALTER TABLE.
 func (j *job) checkDDL(ctx context.Context, c shadow.Change) error {
-	err := j.deps.CheckDDL(ctx, c.SchemaChange)
+	return permanentIfRefusal(j.deps.CheckDDL(ctx, c.SchemaChange, j.spec.GetSql()))
+}
+
+// permanentIfRefusal marks an error of those rules. One with a code is their refusal.
+func permanentIfRefusal(err error) error {
 	if e, coded := errcode.Of(err); coded && e.Code() != errcode.NoPrimary && e.Code() != errcode.EvidenceMissing {
 		return run.Permanent(err)
 	}

@@ -12,9 +12,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -256,6 +258,9 @@ func (a *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := a.fenceKeys(ctx); err != nil {
+		return err
+	}
 	finishing, cancel := a.phase(ctx)
 	defer cancel()
 	a.deps.ResetCounters(finishing, a.c.ClientDatabase(), a.c.GetDatabase(), a.c.GetSql())
@@ -264,6 +269,25 @@ func (a *attempt) run(ctx context.Context) error {
 		record.Decided = nil
 		return nil
 	})
+}
+
+// changesRemoteKeys reports whether the statement has clauses that the servers do not get.
+func (a *attempt) changesRemoteKeys() bool { return a.c.GetSql() != a.spec.GetSql() }
+
+// fenceKeys returns when all gateways enforce the remote foreign keys that the statement has left.
+func (a *attempt) fenceKeys(ctx context.Context) error {
+	if !a.changesRemoteKeys() {
+		return nil
+	}
+	s, err := ddl.ParseAlter(a.spec.GetSql(), ddl.ModeOf(a.c.GetSqlMode(), a.servers[0].Conn.ServerVersion()))
+	if err != nil {
+		return run.Permanent(err)
+	}
+	change := gatewayfence.Change{Database: a.c.ClientDatabase(), Tables: []string{a.c.GetTable()}}
+	for _, parent := range s.Parents {
+		change.Tables = append(change.Tables, parent.Name.Name)
+	}
+	return a.deps.fence(ctx, change)
 }
 
 // close releases the locks of the servers.
@@ -280,7 +304,7 @@ func (a *attempt) planVSchemas(ctx context.Context) (err error) {
 	if a.decided || a.deps.EditVSchemas == nil {
 		return nil
 	}
-	a.edits, err = a.deps.EditVSchemas(ctx, a.c.SchemaChange, a.c.Forward())
+	a.edits, err = a.deps.EditVSchemas(ctx, a.c.SchemaChange, a.spec.GetSql(), a.c.Forward())
 	return permanent(err)
 }
 
@@ -315,6 +339,7 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 	if a.c.GetBlocking() {
 		first = bus.BufferWrites
 	}
+	a.drain(ctx)
 	stopBuffering := a.buffer(ctx, first)
 	start := time.Now()
 	defer func() {
@@ -357,6 +382,16 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 		a.deps.ResetCounters(swapping, a.c.ClientDatabase(), a.c.GetDatabase(), a.c.GetSql())
 	}
 	return a.w.Point("swapped")
+}
+
+// drain lets the short transactions end that the swap would roll back. New ones wait until unblock.
+func (a *attempt) drain(ctx context.Context) {
+	// A blocking copy lasts too long for all new transactions to wait. Gateways of release 0.3
+	// would buffer the table, and not wait.
+	if a.c.GetBlocking() || !a.c.GetExtended() {
+		return
+	}
+	a.announce(context.WithoutCancel(ctx), bus.SchemaChange{Phase: bus.Drain})
 }
 
 // block blocks writes on the shards that have yet to swap.
@@ -444,6 +479,9 @@ func (a *attempt) announce(ctx context.Context, change bus.SchemaChange) {
 	if timeout > maxAnnounceTime && change.Phase != bus.Release {
 		timeout = announceTimeout
 	}
+	if change.Phase == bus.Drain {
+		timeout += bus.ShortTxnTime
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout+a.replyTime)
 	defer cancel()
 	change.Database = a.c.ClientDatabase()
@@ -469,7 +507,8 @@ func (a *attempt) fallBackToCopy(ctx context.Context, cause error) error {
 	renamesColumns := slices.ContainsFunc(a.c.GetColumns(), func(p *migrationv1.ColumnPair) bool {
 		return p.GetOldName() != p.GetNewName()
 	})
-	canWithdraw := !a.c.GetDecided() || !renamesColumns
+	editsVSchemas := renamesColumns || a.changesRemoteKeys()
+	canWithdraw := !a.c.GetDecided() || !editsVSchemas
 	if unchanged && canWithdraw {
 		var undo []topo.VSchemaEdit
 		for _, edit := range a.edits {

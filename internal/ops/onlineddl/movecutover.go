@@ -114,6 +114,7 @@ func (m *mover) tryCutover(ctx context.Context, w *run.Work) error {
 		return cmp.Or(err, context.Cause(ctx))
 	}
 
+	a.drain(ctx)
 	stopBuffering := a.buffer(ctx, bus.Buffer)
 	defer stopBuffering()
 	err = a.block(ctx)

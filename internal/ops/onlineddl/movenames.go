@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// On MySQL, a shadow table cannot have the names of the table's CHECK constraints. Migration tools
-// drop a constraint by the name that they gave it, so a move gives those names back where it can.
+// On MySQL, the name of a CHECK constraint can be too long for ddl.CheckMark. Migration tools drop
+// a constraint by the name that they gave it, so a move gives such a name back where it can.
 
 // factCheckNames is the result of shadow.RenamedChecks before the cutover, in JSON.
 const factCheckNames = "check names"
@@ -50,6 +50,7 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 	table, _ := w.Facts().Text(factTable)
 	c := m.helperTables(d.Keyspace, d.DBName)
 	c.Table = &table
+	c.Extended = new(true)
 	c.Shards = shardNames(d)
 
 	statements := make([]string, len(c.Shards))
@@ -66,8 +67,7 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 	// Once an earlier attempt has changed a shard, the others must follow.
 	hasBegun := slices.Contains(statements, "")
 	if slices.Contains(isLarge, true) && !hasBegun {
-		w.Note(table, fmt.Sprintf("the CHECK constraints %v have other names; ALTER TABLE ... FORCE with "+
-			"the online strategy gives them back", names))
+		w.Note(table, fmt.Sprintf("the CHECK constraints %v have other names; see SHOW CREATE TABLE", names))
 		return nil
 	}
 	defer m.announceAltered(ctx, m.database, []string{table})

@@ -64,10 +64,16 @@ type Deps struct {
 	// Schemas reads catalogs and fences vschemas for a change of placement.
 	Schemas schema.Client
 	// CheckDDL refuses a statement that would break a constraint across shards or hide rows.
-	CheckDDL func(ctx context.Context, c *migrationv1.SchemaChange) error
+	// submitted is the statement of the spec, and c has that for the servers.
+	CheckDDL func(ctx context.Context, c *migrationv1.SchemaChange, submitted string) error
+	// ServerSQL returns the statement of a plain change without its remote foreign keys. It may be
+	// nil.
+	ServerSQL func(ctx context.Context, c *migrationv1.SchemaChange) (string, error)
 	// EditVSchemas returns the vschemas that change when the tables are swapped, by a cutover or
 	// a revert. They are stored in the same transaction as the decision. It may be nil.
-	EditVSchemas func(ctx context.Context, c *migrationv1.SchemaChange, forward bool) ([]topo.VSchemaEdit, error)
+	EditVSchemas func(
+		ctx context.Context, c *migrationv1.SchemaChange, submitted string, forward bool,
+	) ([]topo.VSchemaEdit, error)
 	// ResetCounters makes a sharded table's counter follow an AUTO_INCREMENT in the statement.
 	// dbName is the database's name on the servers.
 	ResetCounters func(ctx context.Context, database, dbName, sql string)

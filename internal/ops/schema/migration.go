@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -21,13 +22,14 @@ import (
 )
 
 // CheckMigration refuses an online schema change that would break a constraint across shards or
-// hide rows, or that needs other changes of the vschemas than new column names.
-func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange) error {
+// hide rows, or that needs a change of the vschemas which a cutover cannot make. submitted is the
+// client's statement, and m has the result of MigrationSQL.
+func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange, submitted string) error {
 	vschemas, err := c.Topo.CompileVSchemas(ctx)
 	if err != nil {
 		return err
 	}
-	p, err := c.planMigration(ctx, vschemas, m, m.GetSql())
+	p, err := c.planMigration(ctx, vschemas, m, submitted)
 	if err != nil {
 		return err
 	}
@@ -36,7 +38,7 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange)
 		_, err = c.checkDDL(ctx, vschemas, database, []string{m.GetSql()})
 		return err
 	}
-	if reason := p.obstacle(database); reason != "" {
+	if reason := p.obstacle(database, m.GetSql()); reason != "" {
 		return ddl.Refuse(reason)
 	}
 	statements := []string{m.GetSql()}
@@ -46,14 +48,37 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange)
 	if err := globalindex.CheckDeclarations(p.before, database, statements); err != nil {
 		return err
 	}
+	if err := p.checkNewKeys(c.shardQuery(ctx, vschemas)); err != nil {
+		return err
+	}
 	return p.Check(c.shardQuery(ctx, vschemas))
 }
 
+// MigrationSQL returns what the servers get of the statement of an online schema change.
+func (c Client) MigrationSQL(ctx context.Context, m *migrationv1.SchemaChange) (string, error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return "", err
+	}
+	p, err := c.planMigration(ctx, vschemas, m, m.GetSql())
+	if err != nil || p == nil {
+		return m.GetSql(), err
+	}
+	if _, err := ddl.ParseAlter(string(p.SQL), p.before.Mode); errors.Is(err, ddl.ErrDirect) {
+		return "", ddl.Refuse("it changes only foreign keys")
+	}
+	return string(p.SQL), nil
+}
+
 // MigrationVSchemas returns the vschemas in which the cutover of an online schema change renames
-// columns. forward is false for its revert. The table must not have been swapped yet.
+// columns or changes remote keys. forward is false for its revert. The table must not have been
+// swapped yet.
 func (c Client) MigrationVSchemas(
-	ctx context.Context, m *migrationv1.SchemaChange, forward bool,
-) (edits []topo.VSchemaEdit, _ error) {
+	ctx context.Context, m *migrationv1.SchemaChange, submitted string, forward bool,
+) ([]topo.VSchemaEdit, error) {
+	if submitted != m.GetSql() {
+		return c.keyVSchemas(ctx, m, submitted)
+	}
 	var renames []string
 	for _, pair := range m.GetColumns() {
 		from, to := pair.GetOldName(), pair.GetNewName()
@@ -76,12 +101,48 @@ func (c Client) MigrationVSchemas(
 	if err != nil || p == nil {
 		return nil, err
 	}
+	return p.edits(), nil
+}
+
+// keyVSchemas is MigrationVSchemas for a statement that changes remote keys. It checks them again,
+// because their parents may have moved or lost rows during the copy.
+func (c Client) keyVSchemas(
+	ctx context.Context, m *migrationv1.SchemaChange, submitted string,
+) ([]topo.VSchemaEdit, error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, err := c.planMigration(ctx, vschemas, m, submitted)
+	if err != nil {
+		return nil, err
+	}
+	if p == nil {
+		return nil, ddl.Refuse("the table's foreign keys have changed during the copy")
+	}
+	if reason := p.obstacle(cmp.Or(m.GetDatabaseName(), m.GetKeyspace()), m.GetSql()); reason != "" {
+		return nil, ddl.Refuse(reason)
+	}
+	return p.edits(), p.checkNewKeys(c.shardQuery(ctx, vschemas))
+}
+
+func (p *migrationPlan) edits() (edits []topo.VSchemaEdit) {
 	for _, name := range slices.Sorted(maps.Keys(p.Documents)) {
 		edits = append(edits, topo.VSchemaEdit{
-			Database: name, Before: vschemas.Database(name).Input().JSON, After: p.Documents[name],
+			Database: name, Before: p.before.VSchema.Database(name).Input().JSON, After: p.Documents[name],
 		})
 	}
-	return edits, nil
+	return edits
+}
+
+// checkNewKeys refuses a new remote key that the rows would violate. The journal then gets the
+// statement, and reports that as a server does.
+func (p *migrationPlan) checkNewKeys(query constraint.Query) error {
+	key, err := p.ViolatedKey(query)
+	if key != nil {
+		return ddl.Refuse("the rows would violate foreign key " + key.Name)
+	}
+	return err
 }
 
 // migrationPlan is the effect of a statement on vschemas and on foreign keys across shards.
@@ -133,14 +194,19 @@ func (c Client) planMigration(
 	return &migrationPlan{Change: change, before: before, sql: statement.SQL, alter: alter}, err
 }
 
-// obstacle returns why a cutover cannot carry out the plan, or "".
-func (p *migrationPlan) obstacle(database string) string {
-	changesKeys := len(p.Conversions)+len(p.Validate) > 0
-	if changesKeys || !bytes.Equal(p.SQL, p.sql) {
-		return "it changes a placement, or a foreign key that gateways enforce; " +
-			"do that in a statement of its own, without a strategy"
+// obstacle returns why a cutover cannot carry out the plan, or "". serverSQL is the statement that
+// the shadow tables get.
+func (p *migrationPlan) obstacle(database, serverSQL string) string {
+	movesRows := p.Move != nil || len(p.Spread) > 0
+	keysNeedJournal := len(p.Conversions) > 0 || !p.KnowsNewKeys()
+	if movesRows || keysNeedJournal || string(p.SQL) != serverSQL {
+		return "it changes a placement, or a foreign key that gateways enforce; run it without a strategy"
 	}
-	if len(p.Documents) == 0 {
+	changesKeys := !bytes.Equal(p.SQL, p.sql)
+	if changesKeys && len(p.alter.Renamed) > 0 {
+		return "it renames a column and changes a foreign key that gateways enforce; use two statements"
+	}
+	if changesKeys || len(p.Documents) == 0 {
 		return ""
 	}
 	if len(p.alter.Renamed) == 0 {

@@ -1,6 +1,7 @@
 package ddl
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -21,6 +22,37 @@ func TestCheckReplicable(t *testing.T) {
 		stmt, _ := parse.Parse([]byte(sql), parse.Mode{MariaDB: true})
 		if err := CheckReplicable(stmt); (err != nil) != refused {
 			t.Errorf("%s: %v", sql, err)
+		}
+	}
+}
+
+func TestCheckMarks(t *testing.T) {
+	const stored = "CREATE TABLE `t` (\n  `a#` int,\n  CONSTRAINT `k#` FOREIGN KEY (`a#`) REFERENCES `p` (`id`),\n" +
+		"  CONSTRAINT `Low#` CHECK ((`a#` > 0)),\n  CONSTRAINT `high` CHECK ((`a#` < 9))\n)"
+	want := strings.Replace(stored, "Low#", "Low", 1)
+	for _, quote := range []string{"`", `"`} {
+		got := WithoutCheckMarks(strings.ReplaceAll(stored, "`", quote))
+		if got != strings.ReplaceAll(want, "`", quote) {
+			t.Errorf("got %s", got)
+		}
+	}
+
+	d, err := ParseDefinition(stored)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for clauses, want := range map[string]string{
+		"DROP CHECK low, DROP CHECK high":               "DROP CHECK `Low#`, DROP CHECK high",
+		"ALTER CONSTRAINT `low` NOT ENFORCED, DROP low": "ALTER CONSTRAINT `Low#` NOT ENFORCED, DROP low",
+		"ADD CONSTRAINT low CHECK (1 > 0)":              "ADD CONSTRAINT `Low#` CHECK (1 > 0)",
+	} {
+		sql := []byte("ALTER TABLE t " + clauses)
+		stmt, err := parse.Parse(sql, parse.Mode{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := string(d.WithMarkedChecks(sql, Of(stmt))); got != "ALTER TABLE t "+want {
+			t.Errorf("got %s", got)
 		}
 	}
 }

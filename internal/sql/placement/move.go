@@ -191,6 +191,23 @@ func (p *planner) findObstacles() {
 		}
 	}
 	p.addFaults()
+	p.addTriggerFixes(n.database)
+}
+
+// addTriggerFixes completes the obstacles that are triggers. One that joins two tables may work
+// once both have moved, but a statement moves only one.
+func (p *planner) addTriggerFixes(database string) {
+	isTrigger := map[string]bool{}
+	for _, def := range p.before.Catalog.Database(database).Tables() {
+		for _, trigger := range def.Triggers {
+			isTrigger["trigger "+database+"."+trigger.Name] = true
+		}
+	}
+	for _, f := range p.change.Obstacles {
+		if isTrigger[f.Object] {
+			f.Fix += "; if its other tables are to follow, drop it, move them all, and create it again"
+		}
+	}
 }
 
 // addFaults lists the keys and stored code that work now, and would not afterwards.

@@ -136,6 +136,16 @@ var tableScripts = []script{
 		CREATE PROCEDURE p() DELETE FROM member
 		ALTER TABLE doc SHARD BY (id) => error PLR1807 && trigger shop.g && procedure shop.p && foreign key k
 		ALTER TABLE log SHARD BY (m) => error PLR1807 && MyISAM && trigger shop.g`},
+	{"tables that a trigger joins", "", `
+		CREATE TABLE c (id INT PRIMARY KEY, n INT)
+		CREATE TABLE h (c INT, n INT)
+		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, OLD.n)
+		ALTER TABLE c SHARD BY (id) => error PLR1807 && trigger shop.g && drop it, move them all
+		ALTER TABLE h SHARD BY (c) => error PLR1807 && trigger shop.g && drop it, move them all
+		DROP TRIGGER g
+		ALTER TABLE c SHARD BY (id) => moves
+		ALTER TABLE h SHARD BY (c) => moves
+		CREATE TRIGGER g AFTER UPDATE ON c FOR EACH ROW INSERT INTO h (c, n) VALUES (NEW.id, OLD.n)`},
 }
 
 var keyScripts = []script{
@@ -361,6 +371,49 @@ func TestPlanMoveAndRevert(t *testing.T) {
 	back, err := PlanMove(there.After, "shop", "num", TargetOf(there.Move.From))
 	if err != nil || len(back.Conversions) != 1 || back.Documents["shop"] != original.Document().Encode() {
 		t.Fatalf("got %+v, %v", back, err)
+	}
+}
+
+func TestNewKeysOnNewColumns(t *testing.T) {
+	const known, unknown = "", "unknown"
+	for column, want := range map[string]string{
+		"ADD p INT":                    known,
+		"ADD p INT NULL DEFAULT NULL":  known,
+		"ADD p INT DEFAULT 7 NOT NULL": "`id` = '7'",
+		"ADD p INT DEFAULT '7'":        "`id` = '7'",
+		"ADD p INT NOT NULL":           "`id` = '0'",
+		"ADD p INT DEFAULT (v + 1)":    unknown,
+		"ADD w INT, CHANGE v p INT":    unknown,
+	} {
+		c := newCluster(t, catalogtest.MySQL, `{"sharded": true}`)
+		var change *Change
+		for _, sql := range []string{
+			"CREATE TABLE parent (id INT PRIMARY KEY) SHARD BY (id)", "CREATE TABLE c (id INT, v INT) SHARD BY (id)",
+			"ALTER TABLE c " + column + ", ADD CONSTRAINT k FOREIGN KEY (p) REFERENCES parent (id)",
+		} {
+			var err error
+			if change, err = c.run(sql); err != nil {
+				t.Fatalf("%s: %v", sql, err)
+			}
+		}
+		// The child has a row, and the parent has none.
+		got := known
+		violated, _ := change.ViolatedKey(func(_, sql string) (map[string][]string, error) {
+			if _, condition, isParent := strings.Cut(sql, " WHERE "); isParent {
+				got = strings.TrimSuffix(condition, " LIMIT 1")
+				return nil, nil
+			}
+			return map[string][]string{"-80": {"1"}}, nil
+		})
+		if (violated != nil) != (got != known) {
+			t.Errorf("%s: violated is %v after the search %q", column, violated, got)
+		}
+		if !change.KnowsNewKeys() {
+			got = unknown
+		}
+		if got != want {
+			t.Errorf("%s: got %q, want %q", column, got, want)
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -76,14 +77,17 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 			shards = &routing{fast: a.b.anyShard(database), reason: "the condition names the keyspace"}
 		}
 		names := []string{database}
-		lacksKeys := func(s *semantics.Source) bool { return len(a.b.remoteKeysIn(s, names)) == 0 }
-		switch withKeys := slices.DeleteFunc(tables, lacksKeys); {
-		case len(withKeys) == 0:
+		staysAsIs := func(s *semantics.Source) bool {
+			hidesMarks := a.b.metadataColumns(s) != "*" && !resistsFilter(s)
+			return !hidesMarks && len(a.b.remoteKeysIn(s, names)) == 0
+		}
+		switch edited := slices.DeleteFunc(tables, staysAsIs); {
+		case len(edited) == 0:
 			return shards, a.qualify()
-		case slices.ContainsFunc(withKeys, resistsFilter):
+		case slices.ContainsFunc(edited, resistsFilter):
 			return nil, nil
 		default:
-			return shards, a.filterMetadata(withKeys, plan.FixedText(plan.NameList(names)), names)
+			return shards, a.filterMetadata(edited, plan.FixedText(plan.NameList(names)), names)
 		}
 	}
 
@@ -253,12 +257,30 @@ func (a *analysis) onlyDatabase(tables []*semantics.Source) (database string) {
 	return database
 }
 
+// metadataColumns returns the select list for a table of information_schema. It hides
+// ddl.CheckMark, because migration tools look a constraint up before they drop it.
+func (b *builder) metadataColumns(s *semantics.Source) string {
+	if b.env.Mode.MariaDB || databaseColumn(s) == "" {
+		return "*"
+	}
+	const head = "CONSTRAINT_CATALOG, CONSTRAINT_SCHEMA, "
+	const name = "TRIM(TRAILING '" + ddl.CheckMark + "' FROM CONSTRAINT_NAME)"
+	switch strings.ToUpper(s.Ref.Table.Name.Name) {
+	case "CHECK_CONSTRAINTS":
+		return head + name + " AS CONSTRAINT_NAME, CHECK_CLAUSE"
+	case tableConstraints:
+		return head + "IF(CONSTRAINT_TYPE = 'CHECK', " + name + ", CONSTRAINT_NAME) AS CONSTRAINT_NAME, " +
+			"TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_TYPE /*!80016 , ENFORCED */"
+	}
+	return "*"
+}
+
 // filterDatabases replaces a table with a derived table that is restricted to the databases in
 // list. rows are further rows for it, from remoteKeyRows.
 func (e *editor) filterDatabases(s *semantics.Source, list *plan.Text, rows []string) {
 	name := value.Ident(s.Ref.Table.Name.Name)
 	where := " WHERE " + databaseColumn(s) + " IN ("
-	table := plan.Wrap("(SELECT * FROM information_schema."+name+where, list, ")")
+	table := plan.Wrap("(SELECT "+e.b.metadataColumns(s)+" FROM information_schema."+name+where, list, ")")
 	if len(rows) > 0 {
 		// The inner condition keeps MariaDB from opening the tables of other databases. The outer
 		// one keeps several servers from returning the same keys.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -213,12 +214,13 @@ func (t *table) addConstraint(e *element, old, next []*element) string {
 
 func (a *alteration) constraints() {
 	drop, add := match(a.old.checks, a.next.checks)
-	// An online schema change on MySQL adds or removes a leading underscore.
+	// An online schema change on MySQL adds or removes ddl.CheckMark or a leading underscore.
 	add = slices.DeleteFunc(add, func(e *element) bool {
 		before := len(drop)
 		drop = slices.DeleteFunc(drop, func(o *element) bool {
 			differsByUnderscore := o.name == "_"+e.name || "_"+o.name == e.name
-			return !a.mariaDB && o.key == e.key && differsByUnderscore
+			differsByMark := ddl.ClientCheckName(o.name) == ddl.ClientCheckName(e.name)
+			return !a.mariaDB && o.key == e.key && (differsByUnderscore || differsByMark)
 		})
 		return len(drop) < before
 	})

@@ -38,8 +38,14 @@ type SchemaChange struct {
 // Phase is a phase of a cutover.
 type Phase string
 
+// ShortTxnTime is the age up to which Drain waits for a transaction.
+const ShortTxnTime = 2 * time.Second
+
 // The phases, in order.
 const (
+	// Drain asks gateways to buffer the new transactions of the database until Release. They
+	// answer once its open ones have ended or have reached ShortTxnTime.
+	Drain Phase = "drain"
 	// BufferWrites is like Buffer, but lets reads pass. It takes its place in a cutover that copies
 	// the table, which can last long.
 	BufferWrites Phase = "buffer_writes"

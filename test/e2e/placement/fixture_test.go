@@ -62,7 +62,9 @@ func (f *fixture) use(database string) {
 }
 
 // open returns a pool for a target, such as shop@replica, on one of the gateways.
-func (f *fixture) open(gateway int, target string) *sql.DB {
+func (f *fixture) open(gateway int, target string) *sql.DB { return f.openAs("root", gateway, target) }
+
+func (f *fixture) openAs(user string, gateway int, target string) *sql.DB {
 	var ports []int
 	for _, p := range f.Processes() {
 		if p.Role == devcluster.RoleGateway {
@@ -72,7 +74,7 @@ func (f *fixture) open(gateway int, target string) *sql.DB {
 	cfg := mysql.NewConfig()
 	cfg.Net = "tcp"
 	cfg.Addr = fmt.Sprint("127.0.0.1:", ports[gateway])
-	cfg.User = "root"
+	cfg.User = user
 	cfg.DBName = target
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {

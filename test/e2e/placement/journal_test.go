@@ -23,6 +23,8 @@ func TestJournaledDDL(t *testing.T) {
 			f := &fixture{Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config}), t: t}
 			f.run("schema apply", (*fixture).applyScript)
 			f.run("numbered rows", (*fixture).numberedRows)
+			f.run("large table", (*fixture).largeTable)
+			f.run("no SELECT privilege", (*fixture).withoutSelect)
 			f.run("gateway dies during a swap", (*fixture).diesDuringSwap)
 			f.run("gateway dies during a create", (*fixture).diesDuringCreate)
 			f.run("gateway dies during a view", (*fixture).diesDuringView)
@@ -83,6 +85,49 @@ func (f *fixture) numberedRows() {
 	f.exec("CREATE TABLE entry (k INT PRIMARY KEY) SHARD BY (k)", "INSERT INTO entry VALUES (1), (2), (4), (6)",
 		"ALTER TABLE entry ADD id INT AUTO_INCREMENT UNIQUE")
 	f.wantNumber("SELECT COUNT(DISTINCT id) FROM entry", 4)
+}
+
+// largeTable sends what frameworks do to a table that is too large for the journal.
+func (f *fixture) largeTable() {
+	f.exec("CREATE TABLE author (id INT PRIMARY KEY) SHARD BY (id)", "INSERT INTO author VALUES (1), (4)",
+		"CREATE TABLE book (id INT PRIMARY KEY, n INT, CONSTRAINT book_n CHECK (n > 0)) SHARD BY (id)")
+	values := make([]string, 42_000)
+	for i := range values {
+		values[i] = fmt.Sprintf("(%d, 1)", i)
+	}
+	f.exec("INSERT INTO book VALUES " + strings.Join(values, ", "))
+	migrates := func(statement string) {
+		f.t.Helper()
+		before := len(f.migrations())
+		f.exec(statement)
+		state := f.newest("book").State
+		hasSwapped := state == "switched" || state == "complete"
+		if len(f.migrations()) != before+1 || !hasSwapped {
+			f.t.Errorf("%s has not run as a migration: %v", statement, f.migrations())
+		}
+	}
+	const key = ", ADD CONSTRAINT book_author FOREIGN KEY (author) REFERENCES author (id)"
+	f.wantError("ALTER TABLE book ADD author INT DEFAULT 2 NOT NULL"+key, "1452")
+	f.wantError("SELECT author FROM book", "1054")
+
+	migrates("ALTER TABLE book ADD author INT DEFAULT 4 NOT NULL" + key)
+	f.wantError("UPDATE book SET author = 2 WHERE id = 1", "1452")
+	f.wantError("DELETE FROM author WHERE id = 4", "1451")
+	migrates("ALTER TABLE book DROP FOREIGN KEY book_author, DROP COLUMN author")
+	f.exec("DELETE FROM author WHERE id = 4", "ALTER TABLE book DROP CONSTRAINT book_n",
+		"UPDATE book SET n = 0 WHERE id = 1")
+}
+
+func (f *fixture) withoutSelect() {
+	f.exec("CREATE TABLE note (id INT PRIMARY KEY, s VARCHAR(20)) SHARD BY (id)",
+		"INSERT INTO note VALUES (1, 'a'), (4, 'long')", "CREATE USER migrator", "GRANT ALTER ON shop.* TO migrator")
+	root := f.db
+	f.db = f.openAs("migrator", 0, "shop")
+	f.wantError("ALTER TABLE note MODIFY s VARCHAR(2)", "Error")
+	f.exec("ALTER TABLE note MODIFY s VARCHAR(4) NOT NULL")
+	f.db = root
+	f.wantError("INSERT INTO note VALUES (2, NULL)", "1048")
+	f.wantNumber("SELECT SUM(LENGTH(s)) FROM note", 5)
 }
 
 func (f *fixture) diesDuringSwap() {

@@ -86,6 +86,17 @@ func (f *fixture) dependents() {
 	f.wantNumber("SELECT SUM(n) FROM dv", 10)
 	f.wantNumber("SELECT COUNT(*) FROM dv", rows+2)
 	f.wantError("UPDATE d SET n = -1", "d_positive")
+	if f.Flavor == servers.MySQL {
+		f.wantError("UPDATE d SET n = -1 WHERE owner = 1", "'d_positive'")
+	}
+	f.wantNumber("SELECT COUNT(*) FROM information_schema.table_constraints JOIN information_schema.check_constraints "+
+		"USING (constraint_schema, constraint_name) WHERE constraint_schema = DATABASE() AND "+
+		"constraint_name = 'd_positive'", 1)
+	var name, definition string
+	err := f.db.QueryRow("SHOW CREATE TABLE d").Scan(&name, &definition)
+	if !strings.Contains(definition, "`d_positive`") {
+		f.t.Errorf("%v: %s", err, definition)
+	}
 	f.exec("ALTER TABLE d DROP CONSTRAINT d_positive")
 }
 
@@ -208,8 +219,13 @@ func (f *fixture) refusals() {
 	f.Pelorus(f.apply("ALTER TABLE y SHARD BY (id)", "--dry-run")...)
 	f.wantPlacement("y", "unsharded")
 
+	// The trigger works once both of its tables have moved.
+	f.exec("ALTER TABLE y SHARD BY (id)", "ALTER TABLE y_log SHARD BY (id)",
+		"CREATE TRIGGER y_audit AFTER UPDATE ON y FOR EACH ROW INSERT INTO y_log VALUES (NEW.id)",
+		"UPDATE y SET n = 1 WHERE id IN (1, 4)", "DROP TRIGGER y_audit")
+	f.wantNumber("SELECT COUNT(*) FROM y_log WHERE id IN (1, 4)", 2)
+
 	// Only a statement for one shard can create a duplicate. Row 4 is on the other shard.
-	f.exec("ALTER TABLE y SHARD BY (id)")
 	if _, err := f.open(0, "shop:-80").Exec("UPDATE y SET code = 'é4' WHERE id = 1"); err != nil {
 		f.t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ func TestSweepSchemaChange(t *testing.T) {
 			w.kindOverride = onlineddl.Kinds(onlineddl.Deps{
 				Deps:          movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream},
 				Trusted:       []string{w.creds.Stream.User, w.creds.DBA.User},
-				CheckDDL:      func(context.Context, *migrationv1.SchemaChange) error { return nil },
+				CheckDDL:      func(context.Context, *migrationv1.SchemaChange, string) error { return nil },
 				ResetCounters: func(context.Context, string, string, string) {},
 				DropIndexes: func(context.Context, string, string, string, bool) (func(), error) {
 					return func() {}, nil
