@@ -72,8 +72,8 @@ func CheckDDLDuringMove(rec *topov1.Database, db *vschema.Database, x *parse.DDL
 	return nil
 }
 
-// CheckStoredMove is CheckDDLDuringMove with the record that the topology has now. It returns nil if
-// db is nil, or if the move's workflow has ended.
+// CheckStoredMove is CheckDDLDuringMove with the record that the topology has now. It returns nil
+// if db is nil, or if the move's workflow has ended.
 func CheckStoredMove(ctx context.Context, t *topo.Topo, db *vschema.Database, x *parse.DDLStmt) error {
 	if db == nil {
 		return nil

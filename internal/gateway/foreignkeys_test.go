@@ -253,8 +253,8 @@ func (b *fixture) killedParentLock(t *testing.T) {
 	expectAll(t, c, "SELECT COUNT(*) FROM restricting => 0")
 }
 
-// killedHoldStep leaves the servers as a KILL of two hold steps does: each has a redo record without
-// row locks. No agent replays them here.
+// killedHoldStep leaves the servers as a KILL of two hold steps does: each has a redo record
+// without row locks. No agent replays them here.
 func (b *fixture) killedHoldStep(t *testing.T) {
 	c := b.dial(t, "fk")
 	meter := tally.New(t, tally.Of(b.servers...)...)

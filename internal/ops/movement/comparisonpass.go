@@ -29,8 +29,8 @@ var (
 type comparisonPass struct {
 	*Job
 	*comparison
-	// late is true after the step verify. writesAreStopped is true if the targets also have the final
-	// state of the sources.
+	// late is true after the step verify. writesAreStopped is true if the targets also have the
+	// final state of the sources.
 	late, writesAreStopped bool
 	sessions               *Sessions
 	// stale has the tables that the pass skips. Those of the main part count only in a late pass.

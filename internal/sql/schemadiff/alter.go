@@ -220,7 +220,8 @@ func (a *alteration) constraints() {
 		drop = slices.DeleteFunc(drop, func(o *element) bool {
 			differsByUnderscore := o.name == "_"+e.name || "_"+o.name == e.name
 			differsByMark := ddl.ClientCheckName(o.name) == ddl.ClientCheckName(e.name)
-			return !a.mariaDB && o.key == e.key && (differsByUnderscore || differsByMark)
+			wasRenamed := differsByUnderscore || differsByMark
+			return !a.mariaDB && o.key == e.key && wasRenamed
 		})
 		return len(drop) < before
 	})

@@ -125,7 +125,8 @@ type endpoint struct {
 }
 
 func open(t *testing.T, addr string) endpoint {
-	// MySQL's default sql_mode refuses any ALTER of WordPress's tables, whose dates default to zero.
+	// MySQL's default sql_mode refuses any ALTER of WordPress's tables, whose dates default to
+	// zero.
 	db, err := sql.Open("mysql", "root@tcp("+addr+")/?sql_mode='STRICT_TRANS_TABLES'")
 	if err != nil {
 		t.Fatal(err)

@@ -236,7 +236,8 @@ func (o operator) compactMove() {
 		"CREATE TRIGGER audited AFTER INSERT ON item FOR EACH ROW INSERT INTO audit VALUES (NEW.id)",
 		"CREATE VIEW total AS SELECT COUNT(*) AS n FROM item",
 		"CREATE FUNCTION answer() RETURNS INT DETERMINISTIC RETURN 42",
-		"CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY DO DELETE FROM item WHERE n < 0",
+		"CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY "+
+			"DO DELETE FROM item WHERE n < 0",
 		"CREATE TABLE gap (id INT AUTO_INCREMENT PRIMARY KEY)", "INSERT INTO gap VALUES (500)", "DELETE FROM gap",
 		"CREATE USER ops_user", "GRANT SELECT ON ops_compact.item TO ops_user")
 	home, other := o.shards("ops_compact")
