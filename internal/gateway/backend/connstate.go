@@ -68,8 +68,11 @@ func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
 	if len(p.namedLocks) == 0 {
 		p.lockOwners = nil
 	}
-	if db := b.Route.NamedLockOwner(b.Route.Snapshot()); db != nil && !slices.ContainsFunc(p.lockOwners, db.Is) {
-		p.lockOwners = append(p.lockOwners, db)
+	if b.Route.Scope.Database != "" {
+		owner := b.Route.NamedLockOwner(b.Route.Snapshot())
+		if owner != nil && !slices.ContainsFunc(p.lockOwners, owner.Is) {
+			p.lockOwners = append(p.lockOwners, owner)
+		}
 	}
 	names := slices.Concat(p.namedLocks, acquired)
 	slices.Sort(names)
