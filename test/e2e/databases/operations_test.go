@@ -317,7 +317,8 @@ func (o operator) spreadMove() {
 		"CREATE TABLE audit (item_id INT PRIMARY KEY)",
 		"CREATE TRIGGER audited AFTER INSERT ON item FOR EACH ROW INSERT INTO audit VALUES (NEW.id)",
 		"CREATE VIEW total AS SELECT COUNT(*) AS n FROM item",
-		"CREATE EVENT purge_items ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY DO DELETE FROM item WHERE n < 0")
+		"CREATE EVENT purge_items ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY "+
+			"DO DELETE FROM item WHERE n < 0")
 	o.run("database show shop", `wide +sharded by \(id\)`, `item +unsharded`)
 	home, other := o.shards("shop")
 	wantOnlyOn := func(home, other string, rows int64) {
