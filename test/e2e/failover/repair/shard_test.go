@@ -375,6 +375,10 @@ func (s *shard) checkHealthy() error {
 		return err
 	}
 	for alias, t := range state.Tablets {
+		// An agent that has just started reports a responding server before it knows any more.
+		if server := t.Status.GetServer(); server == nil || server.ReadOnly == nil {
+			return fmt.Errorf("%s has not reported whether it is read-only", alias)
+		}
 		isPrimary := alias == state.Record.GetPrimary()
 		if t.Status.GetServer().GetReadOnly() == isPrimary || !t.Status.GetServer().GetResponding() ||
 			!isPrimary && t.Status.GetReplication().GetReceiver() != "Yes" {
