@@ -173,6 +173,30 @@ func TestDeleteKeyspaceWithDatabases(t *testing.T) {
 	}
 }
 
+func TestSameVisible(t *testing.T) {
+	view := func(state topov1.DatabaseState, vschemaJSON string) map[string]*topo.Database {
+		rec := databaseRecord(tenant, "shop")
+		rec.State = &state
+		return map[string]*topo.Database{tenant: {Name: tenant, Keyspace: "shop", Record: rec, VSchema: vschemaJSON}}
+	}
+	const creating, serving = topov1.DatabaseState_DATABASE_STATE_CREATING, topov1.DatabaseState_DATABASE_STATE_SERVING
+	for _, c := range []struct {
+		name string
+		a, b map[string]*topo.Database
+		want bool
+	}{
+		{"requested", nil, view(creating, ""), true},
+		{"created", view(creating, ""), view(serving, ""), false},
+		{"decoded again", view(serving, ""), view(serving, ""), true},
+		{"new vschema", view(serving, ""), view(serving, "{}"), false},
+		{"deleted", view(serving, ""), nil, false},
+	} {
+		if topo.SameVisible(c.a, c.b) != c.want || topo.SameVisible(c.b, c.a) != c.want {
+			t.Errorf("%s: want %t in both directions", c.name, c.want)
+		}
+	}
+}
+
 // TestWatchesFollowChanges compares the watches, which decode only what has changed, with a read.
 func TestWatchesFollowChanges(t *testing.T) {
 	tp, _ := topoWithTenant(t)

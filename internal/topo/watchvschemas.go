@@ -3,6 +3,8 @@ package topo
 import (
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -29,7 +31,7 @@ func (t *Topo) watchDatabaseKeys(ctx context.Context, keyspace string) <-chan sn
 }
 
 // WatchVSchemas sends Database.Input of the visible databases of all keyspaces by name, once all
-// have been read and after each change, until ctx ends.
+// have been read and after each change of one of them, until ctx ends.
 func (t *Topo) WatchVSchemas(ctx context.Context) <-chan map[string]vschema.Input {
 	out := make(chan map[string]vschema.Input)
 	go func() {
@@ -77,12 +79,43 @@ func (t *Topo) relayVSchemas(
 		case next, ok := <-lists:
 			return next, ok
 		case c := <-changes:
+			sent = sent && SameVisible(latest[c.keyspace], c.databases)
 			latest[c.keyspace] = c.databases
-			sent = false
 		case send <- inputs:
 			sent = true
 		}
 	}
+}
+
+// SameVisible reports whether two views of a keyspace's databases agree in those that are visible.
+// Of the four writes of a CREATE DATABASE, only the last makes a difference.
+func SameVisible(a, b map[string]*Database) bool {
+	unmatched := 0
+	for _, d := range b {
+		if d.IsVisible() {
+			unmatched++
+		}
+	}
+	for name, d := range a {
+		if !d.IsVisible() {
+			continue
+		}
+		if other := b[name]; d != other && !d.equal(other) {
+			return false
+		}
+		unmatched--
+	}
+	return unmatched == 0
+}
+
+// equal compares the values and not the revisions, which a restored store can reuse. other may be
+// nil.
+func (d *Database) equal(other *Database) bool {
+	if other == nil {
+		return false
+	}
+	sameVSchema := d.Generation == other.Generation && d.VSchema == other.VSchema
+	return sameVSchema && d.DBName == other.DBName && proto.Equal(d.Record, other.Record)
 }
 
 func visibleInputs(byKeyspace map[string]map[string]*Database) map[string]vschema.Input {

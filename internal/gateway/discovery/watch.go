@@ -201,10 +201,32 @@ func (w *Watcher) updateKeyspace(ctx context.Context, ks string, view *topo.Keys
 	if ctx.Err() != nil {
 		return false
 	}
-	w.forgetReplacedTerms(w.views[ks], view)
+	before := w.views[ks]
 	w.views[ks] = view
+	// A new snapshot costs a pass over all databases, and discards cached plans.
+	if before != nil && givesSameSnapshot(before, view) {
+		w.signal() // AwaitRevision may be waiting for this view
+		return true
+	}
+	w.forgetReplacedTerms(before, view)
 	w.rebuild()
 	return true
+}
+
+// givesSameSnapshot reports whether two views of one watch differ only in what snapshots lack, such
+// as a database that is being created. A watch keeps the pointer of an unchanged record.
+func givesSameSnapshot(a, b *topo.KeyspaceView) bool {
+	if a.Epoch != b.Epoch || a.Record != b.Record {
+		return false
+	}
+	sameServers := maps.Equal(a.Shards, b.Shards) && maps.Equal(a.Tablets, b.Tablets)
+	return sameServers && topo.SameVisible(a.Databases, b.Databases)
+}
+
+// signal wakes those who wait for a change. The caller must hold w.mu.
+func (w *Watcher) signal() {
+	close(w.changed)
+	w.changed = make(chan struct{})
 }
 
 // forgetReplacedTerms accepts a lower term for a shard that was recreated, or whose topology an
@@ -249,10 +271,12 @@ func (w *Watcher) pruneTerms(ks string, view *topo.KeyspaceView) {
 func (w *Watcher) setRules(rules string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.rules != rules {
-		w.rulesVersion++
-		w.rulesChangedAt = time.Now()
+	// The watch of the rules also reports each change of a user.
+	if w.rules == rules {
+		return
 	}
+	w.rulesVersion++
+	w.rulesChangedAt = time.Now()
 	w.rules = rules
 	w.rebuild()
 }
@@ -311,8 +335,7 @@ func (w *Watcher) rebuild() {
 		}
 	}
 	w.cur.Store(snap)
-	close(w.changed)
-	w.changed = make(chan struct{})
+	w.signal()
 	// Older snapshots can no longer return connections to the old primaries. Close the existing
 	// connections, which also unblocks statements on a stalled server.
 	for _, p := range superseded {

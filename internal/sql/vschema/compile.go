@@ -74,6 +74,9 @@ type source struct {
 
 // newSource parses an input, unless previous has the same text. previous may be nil.
 func newSource(in Input, previous *Database) *source {
+	if previous != nil && previous.source.Equal(in) {
+		return previous.source
+	}
 	if previous != nil && previous.source.JSON == in.JSON {
 		src := *previous.source
 		src.Input = in
