@@ -32,12 +32,15 @@ const (
 	// auditInterval is how often unchanged accounts are compared with the server: the system
 	// accounts, and auditSize accounts of users.
 	auditInterval, auditSize = 5 * time.Second, 50
+	// auditPausePerObject times the objects on which an account has grants is the least time between
+	// its audits, if it has more than manyObjects. A system account has grants on every database.
+	auditPausePerObject, manyObjects = 50 * time.Millisecond, 100
 	// maxStatements limits the grants and revocations of one write. An administrator on a new
 	// server needs one for each of thousands of databases.
 	maxStatements = 250
-	// quietPeriod is how long after a clean pass a change of only the databases skips the rest of
-	// Sync, which reads all accounts.
-	quietPeriod = time.Second
+	// maxPostponement is how long changes of only the databases can keep Sync from reading the
+	// accounts.
+	maxPostponement = time.Second
 	// retryDelay is the time before an account whose repair failed is examined again.
 	retryDelay = 2 * time.Second
 	// keepRetired is how long the account of a dropped user stays for lagging replicas.
@@ -73,7 +76,10 @@ type Manager struct {
 
 	// granted holds the databases of Desired.Others that need no more grants from syncDatabases.
 	granted map[databaseKey]*topo.Database
-	cleanAt time.Time // the end of the last pass if it left nothing to do, and otherwise zero
+	// isClean is set if the last call of syncAccounts left nothing to do. postponedAt is when Sync
+	// first skipped the next, or zero.
+	isClean     bool
+	postponedAt time.Time
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time
@@ -88,6 +94,7 @@ type record struct {
 	found     authentication
 	since, at time.Time // first and last examination with these passwords
 	audit     bool      // due for another comparison
+	objects   int       // on which the account has grants
 	err       error
 }
 
@@ -106,7 +113,7 @@ func (m *Manager) AuditCycle() time.Duration {
 // Reexamine makes the next passes compare every account with the server. Data from a backup or a
 // donor can have the right passwords, and lack the grants on newer databases.
 func (m *Manager) Reexamine() {
-	m.cleanAt = time.Time{}
+	m.isClean = false
 	for _, r := range m.records {
 		r.audit = true
 	}
@@ -125,14 +132,18 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 	m.desired = d
 	// A client waits for the grants on a new database, so they come first.
 	moreDatabases, databasesErr := m.syncDatabases(ctx)
-	if onlyDatabasesChanged && time.Since(m.cleanAt) < quietPeriod {
-		return moreDatabases, databasesErr
+	// The first write of a CREATE DATABASE must not start an audit, for which its grants would wait.
+	if onlyDatabasesChanged && m.isClean {
+		if m.postponedAt.IsZero() {
+			m.postponedAt = time.Now()
+		}
+		if time.Since(m.postponedAt) < maxPostponement {
+			return moreDatabases, databasesErr
+		}
 	}
+	m.postponedAt = time.Time{}
 	more, err = m.syncAccounts(ctx)
-	m.cleanAt = time.Time{}
-	if !more && err == nil {
-		m.cleanAt = time.Now()
-	}
+	m.isClean = !more && err == nil
 	return more || moreDatabases, cmp.Or(err, databasesErr)
 }
 
@@ -242,11 +253,20 @@ func (m *Manager) retiredAccount(name string) *account {
 // scheduleAudit selects the system accounts and the users' accounts that were examined least
 // recently.
 func (m *Manager) scheduleAudit() {
+	// deriveAccounts asks for an audit when the system accounts need other grants.
+	isRoutine := !m.auditedAt.IsZero()
 	m.auditedAt = time.Now()
 	oldestFirst := func(a, b flavor.Account) int { return m.records[a].at.Compare(m.records[b].at) }
-	for i, a := range slices.SortedFunc(maps.Keys(m.records), oldestFirst) {
-		if i < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix) {
-			m.records[a].audit = true
+	selected := 0
+	for _, a := range slices.SortedFunc(maps.Keys(m.records), oldestFirst) {
+		r := m.records[a]
+		isPaused := r.objects > manyObjects && time.Since(r.at) < time.Duration(r.objects)*auditPausePerObject
+		if isRoutine && isPaused {
+			continue
+		}
+		if selected < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix) {
+			r.audit = true
+			selected++
 		}
 	}
 }
@@ -303,7 +323,9 @@ func (m *Manager) reconcile(
 }
 
 func (m *Manager) remember(a *account, found authentication, err error) {
-	r := &record{passwords: a.passwords, found: found, since: time.Now(), at: time.Now(), err: err}
+	r := &record{
+		passwords: a.passwords, found: found, since: time.Now(), at: time.Now(), objects: len(a.grants), err: err,
+	}
 	if old := m.records[a.Account]; old != nil && slices.Equal(old.passwords, a.passwords) {
 		r.since = old.since
 	}

@@ -23,8 +23,9 @@ const writeTimeout = 10 * time.Second
 // authentication is a row of flavor.AuthenticationQuery. It is zero for a missing account.
 type authentication struct{ state, passwords, placeholder string }
 
-func (m *Manager) readAccounts(ctx context.Context, host string) (map[string]authentication, error) {
-	r, err := m.cfg.DB.Query(ctx, m.fl.AuthenticationQuery(host))
+// readAccounts reads the named accounts of a host, or all if there are no names.
+func (m *Manager) readAccounts(ctx context.Context, host string, names ...string) (map[string]authentication, error) {
+	r, err := m.cfg.DB.Query(ctx, m.fl.AuthenticationQuery(host, names...))
 	if err != nil {
 		return nil, fmt.Errorf("list accounts: %w", err)
 	}
@@ -63,7 +64,7 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 			case ch.setPassword || ch.drop || len(ch.statements) > 0:
 				changes = append(changes, ch)
 			default:
-				m.remember(a, found[a.User], nil)
+				m.remember(ch.account, found[a.User], nil)
 			}
 		}
 		return nil
@@ -85,7 +86,11 @@ func (m *Manager) repair(ctx context.Context, list []*account, found map[string]
 	if err != nil {
 		return false, err
 	}
-	if found, err = m.readAccounts(ctx, list[0].Host); err != nil {
+	var names []string
+	for _, ch := range changes {
+		names = append(names, ch.User)
+	}
+	if found, err = m.readAccounts(ctx, list[0].Host, names...); err != nil {
 		return false, err
 	}
 	for _, ch := range changes {

@@ -86,9 +86,16 @@ func (f *Flavor) MaxPasswords() int {
 
 // AuthenticationQuery returns a query for the accounts of a host. The columns are the name, text
 // that changes with the account's login requirements, the number of passwords, and the hash in
-// MariaDB's placeholder method or "".
-func (f *Flavor) AuthenticationQuery(host string) string {
+// MariaDB's placeholder method or "". If there are names, it selects only those accounts.
+func (f *Flavor) AuthenticationQuery(host string, names ...string) string {
 	where := " WHERE Host = " + value.String(host)
+	if len(names) > 0 {
+		quoted := make([]string, len(names))
+		for i, name := range names {
+			quoted[i] = value.String(name)
+		}
+		where += " AND User IN (" + strings.Join(quoted, ", ") + ")"
+	}
 	if f.IsMariaDB() {
 		const placeholder = "(JSON_VALUE(Priv, '$.plugin') <=> 'mysql_old_password')"
 		return "SELECT User, CONCAT_WS(',', JSON_EXTRACT(Priv, '$.plugin', '$.authentication_string', '$.auth_or', " +
