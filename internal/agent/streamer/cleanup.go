@@ -30,6 +30,8 @@ const (
 	writeBlockCheckInterval, writeBlockGracePeriod = time.Second, 7 * time.Second
 	// A pass is followed by cleanupCostFactor times its duration without one.
 	cleanupCostFactor = 10
+	// These determine blockSearch.rest.
+	blockSearchCostFactor, maxBlockSearchRest = 200, 5 * time.Minute
 	// maxInvalidateAttempts limits the attempts to rewrite a movement record that is being modified
 	// concurrently.
 	maxInvalidateAttempts, invalidateTimeout = 10, time.Second
@@ -41,7 +43,9 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 	lastMsg, last := "", time.Time{}
 	for {
 		full := time.Since(last) >= cleanupInterval
-		if m.cfg.IsPrimary() && (full || m.mayHaveWriteBlocks.Load()) {
+		if !m.cfg.IsPrimary() {
+			m.blockSearch = blockSearch{} // the server may restart or get other data meanwhile
+		} else if full || m.mayHaveWriteBlocks.Load() {
 			if full {
 				last = time.Now()
 			}
@@ -127,11 +131,50 @@ func (m *Streamer) cleanupOnce(ctx context.Context, full bool) error {
 	return err
 }
 
+// blockSearch describes the last search for write blocks if it found none, and is otherwise zero.
+// MariaDB visits every table for it, so a slow one is rarely repeated while no trigger is created.
+type blockSearch struct {
+	at   time.Time
+	took time.Duration
+	// counter is the server's Com_create_trigger before the search, or "" if that was not read.
+	counter string
+	// isConfirmed is set if the previous search had the same counter. A server counts a statement
+	// when it starts, so one search can miss a trigger that has been counted.
+	isConfirmed bool
+}
+
+// rest returns how long the result can stand in for another search.
+func (s blockSearch) rest() time.Duration {
+	return min(blockSearchCostFactor*s.took, maxBlockSearchRest)
+}
+
 // removeStaleWriteBlocks removes the write blocks that no workflow requires any longer.
 func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn) error {
+	before := m.blockSearch
+	m.blockSearch = blockSearch{}
+	var counter string
+	if before.rest() > cleanupInterval && !m.mayHaveWriteBlocks.Load() {
+		_, status, err := conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Com_create_trigger'")
+		if err != nil {
+			return err
+		}
+		if len(status) == 1 {
+			counter = status[0][1].String()
+		}
+	}
+	sameCounter := counter != "" && counter == before.counter
+	if sameCounter && before.isConfirmed && time.Since(before.at) < before.rest() {
+		m.blockSearch = before
+		return nil
+	}
+	began := time.Now()
 	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
-	if err != nil || len(rows) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(rows) == 0 {
+		m.blockSearch = blockSearch{at: began, took: time.Since(began), counter: counter, isConfirmed: sameCounter}
+		return nil
 	}
 	// Read the movements after listing the blocks, so that a block is kept if its cutover committed
 	// in between.

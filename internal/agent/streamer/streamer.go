@@ -85,6 +85,8 @@ type Streamer struct {
 	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which
 	// can block writes to its tables.
 	mayHaveWriteBlocks atomic.Bool
+	// blockSearch is used only by cleanupLoop.
+	blockSearch blockSearch
 
 	// movements holds the watched records. It is nil at first.
 	movements atomic.Pointer[[]*reshardv1.Movement]
