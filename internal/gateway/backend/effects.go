@@ -70,10 +70,9 @@ func RefuseXA() error {
 
 // PushState copies the state that a plan uses to c. p may be nil. An error is a *ConnLostError.
 func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
-	if p != nil && p.Class == plan.DDL && b.cfg.MariaDB {
-		// A new table gets the collation that its database had when the connection selected it.
-		// ALTER DATABASE may have run on another connection since. After a refusal, the statement
-		// gets its own.
+	if p != nil && b.needsDatabaseDefaults(p) {
+		// A connection has the collation that its database had when it was selected. ALTER DATABASE
+		// may have run on another connection since. After a refusal, the statement gets its own.
 		if err := c.Reselect(b.ctx); err != nil && isConnBroken(err) {
 			return &ConnLostError{Err: err}
 		}
@@ -100,6 +99,17 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 		owner.pushed = sql // a replay of the next write needs the same state
 	}
 	return nil
+}
+
+// needsDatabaseDefaults reports whether a plan depends on the character set and collation that a
+// connection remembers for its default database.
+func (b *Backend) needsDatabaseDefaults(p *plan.Plan) bool {
+	if p.Class == plan.DDL && b.cfg.MariaDB { // a new table inherits them
+		return true
+	}
+	// Selecting the database would undo the session's own assignment.
+	isAssigned := b.Settings != nil && b.Settings.SetsDatabaseCharset
+	return p.Uses&props.UsesDatabaseCharset != 0 && !isAssigned
 }
 
 // PullState reads back the state that a plan changed on c, which persists even if the statement

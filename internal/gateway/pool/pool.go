@@ -56,6 +56,8 @@ type Settings struct {
 	Isolation     string // such as "READ-COMMITTED"; empty for the server's default
 	NonUTF8Client bool   // the client's character set is not UTF-8
 	ClientCharset string // empty for utf8mb4
+	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.
+	SetsDatabaseCharset bool
 }
 
 // Charset returns the character set of the client's statements. s may be nil.

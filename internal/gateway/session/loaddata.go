@@ -109,6 +109,9 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file
 		},
 	}
+	if st.Charset == "" { // the server then reads the file in the database's character set
+		running.plan.Uses |= props.UsesDatabaseCharset
+	}
 	running.plan.Effects = planner.EffectsOf(running.plan, sql, st, env)
 	// With a stale vschema, the rows of a table that has been sharded would all go to the home.
 	if err := s.enterFence(&running.query, snap); err != nil {

@@ -162,6 +162,8 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		Isolation:     v.isolation(),
 		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 		ClientCharset: v.clientCharset(),
+
+		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
 	}
 	t.m[sql] = s
 	return s

@@ -63,3 +63,22 @@ func TestIsStored(t *testing.T) {
 		}
 	}
 }
+
+func TestUsesDatabaseCharset(t *testing.T) {
+	mode := parse.Mode{Version: 90700}
+	for sql, want := range map[string]bool{
+		"SELECT @@collation_database":                    true,
+		"SELECT 1, @@SESSION.CHARACTER_SET_DATABASE":     true,
+		"SHOW VARIABLES LIKE 'collation_database'":       true,
+		"SHOW GLOBAL VARIABLES":                          false,
+		"SELECT @collation_database, @@collation_server": false,
+	} {
+		stmt, err := parse.Parse([]byte(sql), mode)
+		if err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+		if got := UsesOf(stmt, mode)&UsesDatabaseCharset != 0; got != want {
+			t.Errorf("%s: got %t", sql, got)
+		}
+	}
+}
