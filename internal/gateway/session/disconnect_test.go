@@ -95,6 +95,9 @@ func (m scriptedServer) serve(nc net.Conn, id uint32) (disconnected bool) {
 			m.resets.Add(1)
 			payload = []byte{wire.ComQuery}
 		}
+		if err == nil && payload[0] == wire.ComInitDB { // it gets the OK of an empty statement
+			payload = []byte{wire.ComQuery}
+		}
 		if err != nil || payload[0] != wire.ComQuery {
 			return false
 		}
