@@ -215,7 +215,13 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	switch first := r.Inputs[0]; {
 	case first.Kind == semantics.System:
 		// The catalog lacks information_schema, so the server supplies the column definitions.
-		t.Like = "SELECT * FROM information_schema." + value.Ident(first.Ref.Table.Name.Name) + " LIMIT 0"
+		query := "SELECT * FROM information_schema." + value.Ident(first.Ref.Table.Name.Name)
+		// The UNION with remote keys turns MySQL's ENUM columns, such as DELETE_RULE, into strings.
+		// Fetching those as the numbers of members would give 0 and a warning.
+		if keys := g.b.remoteKeyRows(first, g.metadata[first]); len(keys) > 0 && !g.b.env.Mode.MariaDB {
+			query = "SELECT * FROM (" + query + " UNION ALL " + keys[0] + ") AS described"
+		}
+		t.Like = query + " LIMIT 0"
 		t.Input = g.fetch(r, []*plan.Text{plan.FixedText("*")}, false)
 		return t.GatherTable
 	case slices.Contains(g.Whole, first):
