@@ -20,6 +20,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -255,12 +257,29 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return 0, fmt.Errorf("etcd transaction: %w; its --max-txn-ops and --max-request-bytes must not be below "+
 			"their defaults: %w", err, topo.ErrInvalid)
+	case status.Code(err) == codes.PermissionDenied, errors.Is(err, rpctypes.ErrPermissionDenied):
+		return 0, fmt.Errorf("etcd transaction: %w%s", err, denialHint(ops))
 	case err != nil:
 		return 0, fmt.Errorf("etcd transaction: %w", ctxError(ctx, err))
 	case !resp.Succeeded:
 		return 0, fmt.Errorf("%s: %w", describe(cmps), topo.ErrConflict)
 	}
 	return resp.Header.Revision, nil
+}
+
+// denialHint returns the likely causes of a denied transaction, or "". The members of `pelorus topo`
+// do not report their release, so `upgrade finalize` cannot find one that still has the access
+// rules of 0.3. Those lack the keys of databases and of journaled DDL.
+func denialHint(ops []topo.Op) string {
+	isNewToGateways := func(op topo.Op) bool {
+		isWorkflowLock := strings.HasPrefix(op.Key, topo.LocksRange+"workflows/")
+		return isWorkflowLock || topo.IsJournalKey(op.Key) || topo.Classify(op.Key) == topo.ClassDatabase
+	}
+	if !slices.ContainsFunc(ops, isNewToGateways) {
+		return ""
+	}
+	return "; if a member of `pelorus topo` still runs release 0.3, restart it with this release; otherwise check " +
+		"its --restrict-gateways, or the permissions of an external etcd"
 }
 
 // commit sends a transaction once. It waits until ctx is done or the member is found to be

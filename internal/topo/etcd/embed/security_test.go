@@ -141,6 +141,9 @@ func TestWritesAreAuthorized(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+	if err := denied["gateway workflows/open/k.w"]; !strings.Contains(fmt.Sprint(err), "still runs release 0.3") {
+		t.Errorf("a denied journal record does not name the likely cause: %v", err)
+	}
 	if _, err := owner.PutMovement(ctx, movement, revision-1); !errors.Is(err, topo.ErrConflict) {
 		t.Errorf("an outdated write gives %v", err)
 	}
