@@ -140,6 +140,11 @@ type View struct {
 	Updatable   bool
 	CheckOption string // "NONE", "LOCAL" or "CASCADED"
 	Collation   string // collation_connection at creation; applies to the literals in Definition
+	// Flagged is true if MySQL lists no columns, because the view failed its last check. The check
+	// follows DDL on the view's tables and has that user's privileges, so the view may still work.
+	Flagged bool
+	// ColumnList has the names in CREATE VIEW v (a, b), separated by NUL. It is set only if Flagged.
+	ColumnList string
 }
 
 // Trigger is a trigger of a table.

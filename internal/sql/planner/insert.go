@@ -158,6 +158,10 @@ func (ins *insertPlanner) listedColumns() (names []string) {
 	switch {
 	case len(x.Rows) > 0 && len(x.Rows[0].Values) == 0: // VALUES ()
 		return []string{}
+	case ins.target.IsView() && len(ins.target.Def.Columns) == 0: // see catalog.View.Flagged
+		for _, c := range ins.target.Columns {
+			names = append(names, c.Name)
+		}
 	case ins.target.Def != nil:
 		for _, c := range ins.target.Def.Columns {
 			if !c.Invisible {

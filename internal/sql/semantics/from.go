@@ -303,7 +303,8 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	src := []byte(s.Def.View.Definition)
 	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
 	node, isQuery := stmt.(parse.Query)
-	if err != nil || !isQuery || len(s.Def.Columns) == 0 {
+	lacksColumns := len(s.Def.Columns) == 0
+	if err != nil || !isQuery || lacksColumns {
 		if !home.Sharded {
 			return false
 		}
@@ -312,13 +313,20 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 			return false
 		}
 		// Without the query, nothing shows how the view's rows are spread over the shards.
-		b.fail(errcode.New(errcode.InvalidView, home.Name, s.Table.Name))
-		return true
+		if err != nil || !isQuery || !s.Def.View.Flagged {
+			b.fail(errcode.New(errcode.InvalidView, home.Name, s.Table.Name))
+			return true
+		}
 	}
 
 	// The scope has no parent, because a view sees nothing of the statement that uses it.
 	before := *b.Statement
-	q := b.query(node, &scope{unit: newUnit(src, s)}, lock)
+	unit := newUnit(src, s)
+	q := b.query(node, &scope{unit: unit}, lock)
+	if lacksColumns && (b.err != nil || unit.hasUnresolvedColumn()) { // the view is really invalid
+		b.err = errcode.New(errcode.InvalidView, home.Name, s.Table.Name)
+		return true
+	}
 	// In an unsharded database, the expansion matters only if a routing rule has moved a table, or
 	// if a write through the view must enforce a remote foreign key.
 	matters := func(x *Source) bool {
@@ -337,10 +345,25 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	for i := range names {
 		names[i].Name = s.Def.Columns[i].Name
 	}
+	if list := s.Def.View.ColumnList; list != "" {
+		for name := range strings.SplitSeq(list, "\x00") {
+			names = append(names, parse.Ident{Name: name})
+		}
+	}
 	s.Kind = Derived
 	s.Query = q
 	s.export(q, names)
 	return true
+}
+
+// hasUnresolvedColumn reports whether the unit names a column that none of its tables has.
+func (u *Unit) hasUnresolvedColumn() bool {
+	for _, ref := range u.Refs {
+		if ref == (Ref{}) {
+			return true
+		}
+	}
+	return false
 }
 
 // cte binds s if it names a visible common table expression. A definition sees the earlier ones. In

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // tableReader fills in the details of a set of tables.
@@ -164,13 +165,45 @@ func Expression(text string, mariaDB bool) string {
 }
 
 func (l *tableReader) views() error {
-	return l.each("VIEW_DEFINITION, DEFINER, SECURITY_TYPE, IS_UPDATABLE, CHECK_OPTION, COLLATION_CONNECTION",
+	err := l.each("VIEW_DEFINITION, DEFINER, SECURITY_TYPE, IS_UPDATABLE, CHECK_OPTION, COLLATION_CONNECTION",
 		"VIEWS", "", func(t *catalog.Table, f []string) {
 			t.View = &catalog.View{
 				Definition: f[0], Definer: f[1], Invoker: f[2] == "INVOKER", Updatable: f[3] == "YES",
 				CheckOption: f[4], Collation: f[5],
 			}
 		})
+	if err != nil || l.mariaDB {
+		return err
+	}
+	for _, t := range l.tables {
+		if t.View == nil || len(t.Columns) > 0 {
+			continue
+		}
+		// After an error the view stays unusable. It may have been dropped meanwhile.
+		_ = l.Query(l.showCreate("VIEW", t.Name), func(f []string) {
+			if len(f) > 1 { // View, Create View, ...
+				t.View.Flagged = true
+				t.View.ColumnList = strings.Join(viewColumnList(f[1]), "\x00")
+			}
+		})
+	}
+	return nil
+}
+
+// viewColumnList returns the column names that precede the query in the output of SHOW CREATE VIEW.
+func viewColumnList(definition string) (names []string) {
+	inList := false
+	for _, token := range parse.Lexemes([]byte(definition), parse.Mode{}) {
+		switch {
+		case token.Word == "AS":
+			return names
+		case token.Word == "(":
+			inList = true
+		case inList && token.Name != "":
+			names = append(names, token.Name)
+		}
+	}
+	return names
 }
 
 func (l *tableReader) indexes() error {
