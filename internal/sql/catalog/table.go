@@ -143,7 +143,8 @@ type View struct {
 	// Flagged is true if MySQL lists no columns, because the view failed its last check. The check
 	// follows DDL on the view's tables and has that user's privileges, so the view may still work.
 	Flagged bool
-	// ColumnList has the names in CREATE VIEW v (a, b), separated by NUL. It is set only if Flagged.
+	// ColumnList has the names in CREATE VIEW v (a, b), separated by NUL. It is set only if
+	// Flagged.
 	ColumnList string
 }
 

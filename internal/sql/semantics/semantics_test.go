@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -61,6 +63,44 @@ func TestBind(t *testing.T) {
 		})
 		if strings.Join(got, " ") != want {
 			t.Errorf("%s: got %v, want %s", sql, got, want)
+		}
+	}
+}
+
+// TestFlaggedView binds views for which MySQL lists no columns.
+func TestFlaggedView(t *testing.T) {
+	const doc = `{"sharded": true, "vindexes": {"h": {"type": "xxhash"}},
+		"tables": {"t": {"column_vindexes": [{"column": "id", "name": "h"}]}}}`
+	cluster, errs := vschema.NewCluster(map[string]vschema.Input{"k": {JSON: doc, Shards: []string{"-80", "80-"}}}, "",
+		1)
+	if len(errs) > 0 {
+		t.Fatal(errs)
+	}
+	for _, tc := range []struct{ definition, columnList, want string }{
+		{"select id as a, twice(id) as b from t", "", "a b"},
+		{"select id as a, twice(id) as b from t", "x\x00y", "x y"},
+		{"select dropped as a from t", "", "invalid"},
+	} {
+		known := catalogtest.New(map[string][]string{"k": {"t (id int)", "v (a int)"}})
+		view := known.Table("k", "v")
+		view.Columns = nil
+		view.View = &catalog.View{Definition: tc.definition, Flagged: true, ColumnList: tc.columnList}
+		src := []byte("select * from v")
+		stmt, err := parse.Parse(src, parse.Mode{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		bound, err := semantics.Bind(src, stmt, semantics.Env{VSchema: cluster, Database: "k", Catalog: known})
+		if e, ok := errcode.Of(err); ok && e.Code() == errcode.InvalidView {
+			got = []string{"invalid"}
+		} else if err == nil {
+			for _, c := range bound.Sources[0].Columns {
+				got = append(got, c.Name)
+			}
+		}
+		if strings.Join(got, " ") != tc.want {
+			t.Errorf("%s: %q, %v; want %s", tc.definition, got, err, tc.want)
 		}
 	}
 }

@@ -267,9 +267,9 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	return resp.Header.Revision, nil
 }
 
-// denialHint returns the likely causes of a denied transaction, or "". The members of `pelorus topo`
-// do not report their release, so `upgrade finalize` cannot find one that still has the access
-// rules of 0.3. Those lack the keys of databases and of journaled DDL.
+// denialHint returns the likely causes of a denied transaction, or "". The members of `pelorus
+// topo` do not report their release, so `upgrade finalize` cannot find one that still has the
+// access rules of 0.3. Those lack the keys of databases and of journaled DDL.
 func denialHint(ops []topo.Op) string {
 	isNewToGateways := func(op topo.Op) bool {
 		isWorkflowLock := strings.HasPrefix(op.Key, topo.LocksRange+"workflows/")
