@@ -293,7 +293,7 @@ func endsWithWorkflow(r vschema.Rule, m *reshardv1.Movement) bool {
 		slices.ContainsFunc(m.GetObjects(), func(o *reshardv1.MovedObject) bool {
 			prefix := map[string]string{
 				stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix,
-				stored.Procedure: vschema.ProcedurePrefix,
+				stored.Procedure: vschema.ProcedurePrefix, stored.Sequence: vschema.ViewPrefix,
 			}[o.GetKind()]
 			return prefix != "" && from == prefix+stored.IDOf(o).Name
 		})

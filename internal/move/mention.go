@@ -30,3 +30,8 @@ func beginsWithWord(s string) bool { return s != "" && inWord(s[0]) }
 func inWord(b byte) bool {
 	return b >= 0x80 || strings.IndexByte("abcdefghijklmnopqrstuvwxyz0123456789_$", b) >= 0
 }
+
+// IsSequenceFunction reports whether a function, in upper case, takes a sequence as its argument.
+func IsSequenceFunction(name string) bool {
+	return name == "NEXTVAL" || name == "LASTVAL" || name == "SETVAL"
+}

@@ -79,7 +79,12 @@ func (d Database) applyOne(
 			}
 		}
 		if len(others)+len(req.GetDrop())+len(req.GetEventStatus()) > 0 {
-			list, err := d.list(ctx, c, stored.Function, stored.View, stored.Event)
+			kinds := []string{stored.Function, stored.View, stored.Event}
+			// To list the sequences, MariaDB reads the definition of every table.
+			if slices.ContainsFunc(slices.Concat(others, req.GetDrop()), stored.IsSequence) {
+				kinds = append(kinds, stored.Sequence)
+			}
+			list, err := d.list(ctx, c, kinds...)
 			if err != nil {
 				return err
 			}
@@ -165,13 +170,14 @@ func (w *writer) drop(ctx context.Context, o *stored.Object) error {
 	return w.exec(ctx, "DROP "+o.GetKind()+" IF EXISTS "+value.Ident(o.GetName()))
 }
 
-// replace creates a view, routine or event, unless it exists with the same definition.
+// replace creates an object other than a trigger, unless it exists with the same definition.
 func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 	if old := w.existing[stored.IDOf(o)]; old != nil {
 		if err := describe(ctx, w.conn, old); err != nil || stored.Equal(old, o) {
 			return err
 		}
-		if o.GetKind() == stored.View { // replicas may be serving reads of it
+		// Replicas may be serving reads of a view, and an insert opens the sequences of its table.
+		if o.GetKind() == stored.View || stored.IsSequence(o) {
 			return w.create(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
 		}
 	}

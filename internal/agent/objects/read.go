@@ -56,6 +56,8 @@ var listQueries = map[string]string{
 		"WHERE ROUTINE_SCHEMA = %s ORDER BY 1, 2",
 	stored.View: "SELECT 'VIEW', TABLE_NAME, DEFINER, '' FROM information_schema.VIEWS WHERE TABLE_SCHEMA = %s " +
 		"ORDER BY 2",
+	stored.Sequence: "SELECT 'SEQUENCE', TABLE_NAME, '', '' FROM information_schema.TABLES WHERE TABLE_SCHEMA = %s " +
+		"AND TABLE_TYPE = 'SEQUENCE' ORDER BY 2",
 	stored.Event: "SELECT 'EVENT', EVENT_NAME, DEFINER, STATUS FROM information_schema.EVENTS " +
 		"WHERE EVENT_SCHEMA = %s ORDER BY 2",
 	stored.Trigger: "SELECT 'TRIGGER', TRIGGER_NAME, DEFINER, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS " +
@@ -111,6 +113,10 @@ func describe(ctx context.Context, c *dba.Conn, o *stored.Object) error {
 	o.SqlMode, o.TimeZone = new(row["sql_mode"]), new(row["time_zone"])
 	o.DatabaseCollation = new(row["Database Collation"])
 	o.CharacterSetClient, o.CollationConnection = new(row["character_set_client"]), new(row["collation_connection"])
+	if o.GetKind() == stored.Sequence { // it has no settings, and is printed in UTF-8
+		o.CharacterSetClient = new("utf8mb4")
+		o.CollationConnection = new("utf8mb4_bin")
+	}
 	return nil
 }
 
@@ -132,8 +138,12 @@ func (d Database) Read(ctx context.Context) (*tabletv1.ReadObjectsResponse, erro
 		}
 		for i := range r.Rows {
 			switch name, kind := r.Text(i, 0), r.Text(i, 1); {
-			case kind == "SEQUENCE":
-				out.Objects = append(out.Objects, &stored.Object{Kind: &kind, Name: &name})
+			case kind == stored.Sequence:
+				sequence := &stored.Object{Kind: &kind, Name: &name}
+				if err := describe(ctx, c, sequence); err != nil {
+					return err
+				}
+				out.Objects = append(out.Objects, sequence)
 			case kind != stored.View && !move.IsHelperTable(name):
 				out.Tables = append(out.Tables, name)
 			}

@@ -17,6 +17,8 @@ type Scope struct {
 	Tables   []string
 	// Everything also moves the objects that use no table.
 	Everything bool
+	// SameDatabase is true if clients know the source and the targets as one database.
+	SameDatabase bool
 	// Known holds the objects that moved earlier, which keep moving.
 	Known map[ID]*reshardv1.MovedObject
 	// MovesDatabase, if set, reports whether another database moves too, so that objects may use
@@ -67,6 +69,16 @@ func (s Scope) moves(database string) bool {
 	return s.MovesDatabase != nil && s.MovesDatabase(database)
 }
 
+// mayMoveSequence reports whether all users of a sequence will find it on the targets. Two copies
+// in use would hand out the same values.
+func (s Scope) mayMoveSequence(o *Object, source *tabletv1.ReadObjectsResponse) bool {
+	if s.SameDatabase || s.Known[IDOf(o)] != nil {
+		return true
+	}
+	stays := func(table string) bool { return !slices.Contains(s.Tables, table) }
+	return s.Everything && !slices.ContainsFunc(source.GetTables(), stays)
+}
+
 // Select finds the objects that move with the tables. An object moves if it uses one of them,
 // directly or through other objects. It cannot move if it also uses a table that stays.
 func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
@@ -102,6 +114,7 @@ func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
 			}
 		}
 		switch tableFree[n] = moved == nil && left == nil; {
+		case n.GetKind() == Sequence && !scope.mayMoveSequence(n.Object, source): // it stays
 		case moved != nil && left != nil:
 			slices.Sort(left)
 			s.refuse(n, fmt.Sprintf("it uses table %s, which moves, and %s, which stays", moved[0],
@@ -124,6 +137,9 @@ func Select(source *tabletv1.ReadObjectsResponse, scope Scope) Selection {
 		if known := scope.Known[IDOf(n)]; known != nil {
 			s.Shared[IDOf(n)] = tableFree[n] && known.GetShared()
 		}
+		if IsSequence(n.Object) { // only one side may use it
+			s.Shared[IDOf(n)] = false
+		}
 	}
 	return s
 }
@@ -141,9 +157,11 @@ func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope S
 		return name == "mysql" || name == "performance_schema" || name == "sys"
 	})
 	switch {
-	case n.GetKind() == "SEQUENCE":
-		s.refuse(n, "a server's sequence cannot be shared by shards",
-			"take the values from AUTO_INCREMENT or a sequence of the vschema, and drop it")
+	case n.GetKind() == Sequence && !scope.mayMoveSequence(n.Object, source):
+		s.refuse(n, "an object that moves uses it, and it moves only with all tables of its database",
+			"move all tables, or drop that object")
+	case n.GetKind() == Sequence && len(n.GetSql()) == 0 && n.GetProblem() == "":
+		s.refuse(n, "the agent does not report its definition", "upgrade the agent")
 	case strings.HasPrefix(n.GetKind(), "PACKAGE"):
 		s.refuse(n, "gateways cannot route calls into a package", "replace it with separate routines")
 	case n.GetProblem() != "":

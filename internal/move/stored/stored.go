@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Object is a view, routine, trigger or event.
+// Object is a view, routine, trigger, event or MariaDB sequence.
 type Object = tabletv1.StoredObject
 
 // Kinds of objects.
@@ -26,6 +26,7 @@ const (
 	View      = "VIEW"
 	Trigger   = "TRIGGER"
 	Event     = "EVENT"
+	Sequence  = "SEQUENCE"
 )
 
 // Named is an object, or a record of one.
@@ -39,11 +40,14 @@ type ID struct{ Kind, Name string }
 
 // IDOf returns the ID of an object. The names of routines and events are case-insensitive.
 func IDOf(o Named) ID {
-	if o.GetKind() == View || o.GetKind() == Trigger {
+	if o.GetKind() == View || o.GetKind() == Trigger || o.GetKind() == Sequence {
 		return ID{o.GetKind(), o.GetName()}
 	}
 	return ID{o.GetKind(), strings.ToLower(o.GetName())}
 }
+
+// IsSequence reports whether an object is a sequence.
+func IsSequence(o *Object) bool { return o.GetKind() == Sequence }
 
 // Describe returns the kind and name of an object for messages, such as "view sales".
 func Describe(o Named) string { return strings.ToLower(o.GetKind()) + " " + o.GetName() }
@@ -84,6 +88,9 @@ var removedModes = []string{
 // becomes disabled.
 func (d Destination) Translate(o *Object, definer string) *Object {
 	out := proto.CloneOf(o)
+	if o.GetKind() == Sequence { // it has no definer, and names nothing else
+		return out
+	}
 	var edits parse.Edits
 	// SHOW CREATE EVENT always has a status.
 	if x := parse.ParseHeader(o.GetSql(), modeOf(o)); x != nil && x.Stored != nil && x.Stored.Status != "" {

@@ -115,3 +115,24 @@ func FuzzSelect(f *testing.F) {
 		}
 	})
 }
+
+func TestSelectSequences(t *testing.T) {
+	source := &tabletv1.ReadObjectsResponse{Tables: []string{"item", "log"}, Objects: []*Object{
+		object(Trigger, "numbered", "BEFORE INSERT ON item FOR EACH ROW SET NEW.id = NEXT VALUE FOR ids"),
+		object(Sequence, "ids", ""),
+		object(Sequence, "unused", ""),
+	}}
+	for _, tc := range []struct {
+		scope          Scope
+		moved, refused int
+	}{
+		{Scope{Tables: []string{"item"}, Everything: true, SameDatabase: true}, 3, 0},
+		{Scope{Tables: []string{"item", "log"}, Everything: true}, 3, 0},
+		{Scope{Tables: []string{"item"}}, 1, 1},
+		{Scope{Tables: []string{"log"}, Everything: true}, 0, 0},
+	} {
+		if s := Select(source, tc.scope); len(s.Objects) != tc.moved || len(s.Obstacles) != tc.refused {
+			t.Errorf("%+v moves %v and refuses %v", tc.scope, s.Objects, s.Obstacles)
+		}
+	}
+}

@@ -12,6 +12,7 @@ import (
 type uses struct {
 	// tables includes views. calls holds every name that may be a routine.
 	tables, calls []string
+	sequences     []string
 	// qualifiers holds the names of other databases, as written.
 	qualifiers []string
 	// dynamic holds the string literals of a body that runs dynamic SQL.
@@ -66,9 +67,18 @@ func usesOf(o *Object, database string) (u uses) {
 			}
 			called := before == "CALL" || word(next) == "("
 			qualifiedByOther := next > i+1 && x.Name != database
+			inSequenceCall := before == "(" && move.IsSequenceFunction(word(i-2))
+			afterValueFor := before == "FOR" && word(i-2) == "VALUE"
+			inOracleForm := next > i+1 && (word(i+2) == "NEXTVAL" || word(i+2) == "CURRVAL")
+			atSequence := inSequenceCall || afterValueFor
+			isUsed := atTable || called || atSequence
 			switch {
-			case qualifiedByOther && (atTable || called):
+			case inOracleForm:
+				u.sequences = append(u.sequences, strings.ToLower(x.Name))
+			case qualifiedByOther && isUsed:
 				u.qualifiers = append(u.qualifiers, x.Name)
+			case atSequence:
+				u.sequences = append(u.sequences, strings.ToLower(name))
 			case atTable:
 				u.tables = append(u.tables, strings.ToLower(name))
 			case called:
@@ -116,6 +126,8 @@ func (u uses) mentions(o *Object) bool {
 	switch o.GetKind() {
 	case View:
 		return u.mentionsTable(o.GetName())
+	case Sequence:
+		return slices.Contains(u.sequences, strings.ToLower(o.GetName())) || u.mentionsTable(o.GetName())
 	case Trigger, Event:
 		return false
 	}

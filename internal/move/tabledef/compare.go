@@ -17,7 +17,7 @@ func Normalized(ctx context.Context, c Conn, database, table string) (string, er
 	if errno.IsMissingTable(err) {
 		return "", nil
 	}
-	return edit(text, (*ddl.Definition).Normalized), err
+	return edit(withLocalSequences(text, database), (*ddl.Definition).Normalized), err
 }
 
 // edit returns the result of change, or the text itself if it is not a table's definition.

@@ -108,7 +108,7 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 		}
 		text = text[:lit.from] + exact + text[lit.to:]
 	}
-	return text, nil
+	return withLocalSequences(text, database), nil
 }
 
 // ExactMembers returns exact literals, in order, for the ENUM and SET members that the server

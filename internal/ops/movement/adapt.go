@@ -602,7 +602,7 @@ func (a TableAdapter) prepareTarget(
 				if i < len(drops) {
 					statement = "DROP TABLE IF EXISTS " + value.Ident(name)
 				}
-				if err := ExecAll(ctx, conn, statement); IsRejected(err) {
+				if err := ExecAll(ctx, conn, append(placeholderSQL(statement), statement)...); IsRejected(err) {
 					rejected[name] = cmp.Or(rejected[name], shardPath(e.GetKeyspace(), e.GetShard())+": "+err.Error())
 				} else if err != nil {
 					return err

@@ -309,7 +309,8 @@ func (j *Job) withOtherTables(
 func tableDigest(part *reshardv1.Movement) string {
 	names := TableNames(part)
 	for _, o := range part.GetObjects() {
-		if o.GetKind() == stored.View && !o.GetGone() {
+		isListed := o.GetKind() == stored.View || o.GetKind() == stored.Sequence
+		if isListed && !o.GetGone() {
 			names = append(names, o.GetName())
 		}
 	}

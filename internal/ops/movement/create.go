@@ -262,6 +262,9 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 			}
 			for _, name := range toCreate[at] {
 				w.Progress()
+				if err := createPlaceholders(ctx, conn, definitions[name]); err != nil {
+					return err
+				}
 				if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}

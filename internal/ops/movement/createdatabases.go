@@ -180,6 +180,9 @@ func (j *Job) createTablesOf(ctx context.Context, part *reshardv1.Movement) erro
 			}
 			for _, name := range sortedNames(definitions) {
 				reportProgress(ctx)
+				if err := createPlaceholders(ctx, conn, definitions[name]); err != nil {
+					return fmt.Errorf("%s: %w", p.Path(), err)
+				}
 				// Only an earlier attempt can have created the table.
 				if _, err := conn.Exec(ctx, definitions[name]); err != nil && !errno.Is(err, errno.TableExists) {
 					return fmt.Errorf("create table %s on %s: %w", name, p.Path(), err)

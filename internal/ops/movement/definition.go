@@ -145,6 +145,9 @@ func (s *Sessions) trialDefinition(ctx context.Context, at int, name string, d *
 	if err := prepareForDDL(ctx, conn, e.GetDatabase()); err != nil {
 		return "", err
 	}
+	if err := createPlaceholders(ctx, conn, d.CreateSQL); err != nil {
+		return "", err
+	}
 	// An interrupted call may have left the trial table behind.
 	drop := "DROP TABLE IF EXISTS " + value.Ident(trial)
 	err := ExecAll(ctx, conn, drop,

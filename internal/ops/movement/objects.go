@@ -141,6 +141,7 @@ func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 	return stored.Scope{
 		From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[0].GetDatabase(), Tables: TableNames(m),
 		Everything: movesWholeDatabases(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
+		SameDatabase: movesWholeDatabases(m),
 	}
 }
 
@@ -163,7 +164,8 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 	find := r.Finder(shardCount(part))
 	existing := map[stored.ID]bool{}
 	// The workflow has created everything that a further database has on the targets.
-	mayMeetObjects := !move.IsFurtherPart(part) && (len(plan.Objects) > 0 || move.Reshards(part))
+	concernsObjects := len(plan.Objects) > 0 || plan.sourceHasSequences() || move.Reshards(part)
+	mayMeetObjects := !move.IsFurtherPart(part) && concernsObjects
 	if mayMeetObjects {
 		var existingMu sync.Mutex
 		obstacles := make([]error, len(part.GetTargets()))
@@ -257,19 +259,28 @@ func checkNamesFree(
 				preflight.Obstacle(stored.Describe(o), "only shard "+e.GetShard()+" has it, and streams would fire it",
 					"drop it there"))
 		}
+		if isPlaceholder(o) && onlyOnTarget && move.AcrossDatabases(m) {
+			errs = append(errs, preflight.Obstacle(stored.Describe(o),
+				"a moved table has used it, but it does not move",
+				"remove it from the table's defaults, and drop its copy in database "+move.DatabaseOf(e)))
+		}
 	}
 	for _, o := range plan.Objects {
 		id := stored.IDOf(o)
 		other := there[id]
-		// Views and tables share their names.
-		takenByTable := o.GetKind() == stored.View && slices.Contains(target.GetTables(), o.GetName())
+		// Views, sequences and tables share their names.
+		isNamedLikeTable := o.GetKind() == stored.View || stored.IsSequence(o)
+		// Two of these are different objects even if they have the same definition.
+		hasState := o.GetKind() == stored.Event || stored.IsSequence(o)
+		takenByTable := isNamedLikeTable && slices.Contains(target.GetTables(), o.GetName())
 		switch {
 		case known[id] != nil: // the movement has created or accepted it earlier
-		case other == nil && !takenByTable:
+		case other == nil && !takenByTable, isPlaceholder(other):
+		case stored.IsSequence(other) && move.KindOf(m) == move.KindDatabase: // the unused copy of a spread database
 		case other != nil && o.GetKind() == stored.Trigger && isMoved(other.GetTable()):
 			// The movement replaces all triggers of its tables.
 		case other != nil && move.Reshards(m),
-			other != nil && o.GetKind() != stored.Event && stored.SameCode(to.Translate(o, o.GetDefiner()), other):
+			other != nil && !hasState && stored.SameCode(to.Translate(o, o.GetDefiner()), other):
 			existing[id] = true
 		default:
 			errs = append(errs,
@@ -290,6 +301,11 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 		r := known[id]
 		if r == nil {
 			r = &reshardv1.MovedObject{Kind: o.Kind, Name: o.Name, Preexisting: new(existing[id] && !isReverse(m))}
+			// Every shard of a spread database keeps a copy, and a compact one is dropped as a
+			// whole.
+			if stored.IsSequence(o) && move.KindOf(m) == move.KindDatabase {
+				r.Preexisting = new(true)
+			}
 			m.Objects = append(m.Objects, r)
 		}
 		r.Shared = new(plan.Shared[id])
@@ -622,7 +638,9 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 		w.Note(j.ID, fmt.Sprintf("move %s with %s", prose.Count(n, "further database"),
 			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
 	}
-	for _, kind := range []string{stored.View, stored.Function, stored.Procedure, stored.Event, stored.Trigger} {
+	for _, kind := range []string{
+		stored.Sequence, stored.View, stored.Function, stored.Procedure, stored.Event, stored.Trigger,
+	} {
 		var names []string
 		for _, r := range m.GetObjects() {
 			if r.GetKind() == kind {
@@ -692,7 +710,10 @@ func (j *Job) RemainingDependents(
 	if err != nil {
 		return nil, err
 	}
-	s := stored.Select(there, stored.Scope{From: e.GetDatabase(), To: e.GetDatabase(), Tables: TableNames(m)})
+	s := stored.Select(there, stored.Scope{
+		From: e.GetDatabase(), To: e.GetDatabase(), Tables: TableNames(m),
+		SameDatabase: true, // a sequence is no obstacle here
+	})
 	known := stored.Index(m.GetObjects())
 	for _, o := range s.Objects {
 		if known[stored.IDOf(o)] == nil && !s.Shared[stored.IDOf(o)] {

@@ -45,7 +45,8 @@ func (j *Job) PlanSchema(ctx context.Context, m *reshardv1.Movement) error {
 			return err
 		}
 		// All rows of a compact database stay together, so its cascades work on any shard.
-		if len(plan.Objects) > 0 || cascades && !isCompact(m, part) {
+		hasSpreadCascades := cascades && !isCompact(m, part)
+		if len(plan.Objects) > 0 || plan.sourceHasSequences() || hasSpreadCascades {
 			return r.checkOnTargets(ctx, part)
 		}
 		return nil
@@ -121,6 +122,7 @@ func (r *review) checkOnTargets(ctx context.Context, m *reshardv1.Movement) erro
 	if schema.VSchema.Database(database) == nil {
 		return errors.Join(errs...)
 	}
+	errs = append(errs, checkSequences(m, schema.VSchema, shard))
 	for _, f := range schema.Faults(database) {
 		// Other checks report missing vschema entries, and keys that link different shards.
 		lacksEntry := f.Deferred && !strings.Contains(f.Reason, "may need")

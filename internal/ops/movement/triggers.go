@@ -71,7 +71,21 @@ func (j *Job) catchUpAndInstall(
 	if err := errors.Join(catchUp(), g.Wait()); err != nil {
 		return err
 	}
-	return j.installTriggers(withProgress(ctx, w.Progress), w, m, plan, changed)
+	ctx = withProgress(ctx, w.Progress)
+	revision := j.stopRevision
+	err := j.installTriggers(ctx, w, m, plan, changed)
+	if err == nil && j.stopRevision != revision { // it may have recorded new sequences
+		m, _, err = j.Movement(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	// This comes last, so that the sources have the least time to hand out further values.
+	if err := j.advanceServerSequences(ctx, m); err != nil {
+		j.stoppedWrites = false // another attempt must start over, with the streams running
+		return err
+	}
+	return nil
 }
 
 // installTriggers prepares the targets for application writes. Writes on the sources must be

@@ -298,7 +298,7 @@ func (j *job) readObjects(ctx context.Context, s spreading) (out definedObjects,
 	for _, o := range resp.Msg.GetObjects() {
 		switch kind := o.GetKind(); {
 		case kind == stored.Event, kind == stored.Trigger && move.IsHelperTable(o.GetTable()):
-		case kind == "SEQUENCE":
+		case kind == stored.Sequence:
 			out.sequences = append(out.sequences, o.GetName())
 		case kind == stored.View:
 			views.Objects = append(views.Objects, o)

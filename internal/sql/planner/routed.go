@@ -27,7 +27,7 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 	src := b.src
 	visitRoutine := func(name string, schema parse.Ident, nameStart int) {
 		database := cmp.Or(schema.Name, b.env.Database)
-		to := b.env.VSchema.RoutedObject(cmp.Or(b.env.TabletType, vschema.Primary), database, strings.ToLower(name))
+		to := b.env.VSchema.RoutedObject(cmp.Or(b.env.TabletType, vschema.Primary), database, name)
 		if to == nil || to.Name == database {
 			return
 		}
@@ -43,10 +43,16 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.CallStmt:
-			visitRoutine(vschema.ProcedurePrefix+x.Name.Name.Name, x.Name.Schema, x.Name.Name.Start)
+			visitRoutine(vschema.ProcedurePrefix+strings.ToLower(x.Name.Name.Name), x.Name.Schema, x.Name.Name.Start)
 		case *parse.FuncCall:
 			if props.IsStored(x, b.env.Mode) {
-				visitRoutine(vschema.FunctionPrefix+x.Name, x.Schema, x.NameSpan.Start)
+				visitRoutine(vschema.FunctionPrefix+strings.ToLower(x.Name), x.Schema, x.NameSpan.Start)
+			}
+			// A server finds a sequence as it does a routine. shop.ids is parsed like a column.
+			if props.UsesSequence(x, b.env.Mode) && len(x.Args) > 0 {
+				if name, ok := x.Args[0].(*parse.ColumnRef); ok {
+					visitRoutine(vschema.ViewPrefix+name.Name.Name, name.Table.Name, name.Name.Start)
+				}
 			}
 		case *parse.TableRef:
 			tables = append(tables, x.Table)

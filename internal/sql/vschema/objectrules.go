@@ -5,7 +5,7 @@ import "strings"
 // Views and routines have no vschema entries. Their routing rules are table rules for a name with
 // one of these prefixes.
 const (
-	// ViewPrefix precedes the name of a view.
+	// ViewPrefix precedes the name of a view or of a MariaDB sequence, which share one namespace.
 	ViewPrefix = "view:"
 	// FunctionPrefix and ProcedurePrefix precede the lower-case name of a routine.
 	FunctionPrefix, ProcedurePrefix = "function:", "procedure:"

@@ -45,6 +45,7 @@ func TestOperations(t *testing.T) {
 				{"compact move", operator.compactMove},
 				{"steps of a move", operator.stepsOfMove},
 				{"spread move", operator.spreadMove},
+				{"sequences", func(o operator) { o.sequences(flavor) }},
 				{"beside", operator.beside},
 				{"many tables", operator.manyTables},
 				{"control node dies", operator.controlNodeDies},
@@ -301,6 +302,38 @@ func (o operator) stepsOfMove() {
 	o.wantOnServer(home, "SELECT COUNT(*) FROM ops_steps.late", 2)
 	o.want(db, "SELECT COUNT(*) FROM later", 1)
 	o.exec(db, "INSERT INTO item (n, c) VALUES (1, 1)")
+}
+
+func (o operator) sequences(flavor string) {
+	if flavor != servers.MariaDB {
+		return
+	}
+	db := o.tenant("ops_sequences", "CREATE SEQUENCE pooled INCREMENT BY 50", "CREATE SEQUENCE ids NOCACHE",
+		"CREATE TABLE numbered (id BIGINT PRIMARY KEY DEFAULT NEXT VALUE FOR ids)")
+	var last int64
+	draw := func() {
+		o.t.Helper()
+		var next int64
+		err := db.QueryRowContext(o.t.Context(), "SELECT NEXT VALUE FOR pooled").Scan(&next)
+		if err != nil || next <= last || next%50 != 1 {
+			o.t.Errorf("the value after %d is %d, %v", last, next, err)
+		}
+		last = next
+		o.exec(db, "INSERT INTO numbered VALUES (), ()")
+	}
+	draw()
+	_, other := o.shards("ops_sequences")
+	o.run("database move ops_sequences --no-switch --wait --to-shard=" + other)
+	id := o.show("ops_sequences").GetMove()
+	o.exec(db, "CREATE SEQUENCE late_ids", "CREATE TABLE late (id BIGINT PRIMARY KEY DEFAULT NEXT VALUE FOR late_ids)")
+	for _, verb := range []string{"switch-traffic", "reverse-traffic", "cancel"} {
+		draw()
+		o.exec(db, "INSERT INTO late VALUES ()")
+		o.run("movedatabase " + verb + " --wait " + id)
+	}
+	o.run("database move ops_sequences --wait --to-shard=" + other)
+	draw()
+	o.exec(db, "INSERT INTO late VALUES ()")
 }
 
 func (o operator) spreadMove() {

@@ -176,7 +176,7 @@ func (j *job) Objects(
 			return !moves(db, o.GetTable())
 		case stored.Event:
 			return !atHome[strings.ToLower(o.GetName())]
-		case "SEQUENCE": // it has its state at the home, and the common checks refuse it
+		case stored.Sequence: // every shard has a copy, but its position is at the home
 			return false
 		}
 		return true

@@ -27,7 +27,7 @@ func tableAliases(source, target, table string) map[string]string {
 func objectRuleNames(m *reshardv1.Movement) (routed, unrouted []string) {
 	prefixes := map[string]string{
 		stored.View: vschema.ViewPrefix, stored.Function: vschema.FunctionPrefix,
-		stored.Procedure: vschema.ProcedurePrefix,
+		stored.Procedure: vschema.ProcedurePrefix, stored.Sequence: vschema.ViewPrefix,
 	}
 	for _, o := range m.GetObjects() {
 		switch name := prefixes[o.GetKind()] + stored.IDOf(o).Name; {

@@ -78,7 +78,7 @@ func CheckTables(ctx context.Context, conn *client.Conn, database string, names 
 	}
 	return errors.Join(checkBinlogSettings(ctx, conn), checkVersioning(tables),
 		checkTransactional(ctx, conn, tables), checkPeriodKeys(ctx, conn, database, tables),
-		checkHashedKeys(conn.ServerVersion(), tables), checkSequenceDefaults(tables),
+		checkHashedKeys(conn.ServerVersion(), tables), checkSequenceDefaults(database, tables),
 		checkTimeZoneDependence(ctx, conn, database, tables))
 }
 
@@ -102,6 +102,12 @@ func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table
 	if strings.HasPrefix(table, move.StagingTablePrefix) {
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
 			"end that with `pelorus materialize cancel`"))
+	}
+	definition, err := tabledef.Normalized(ctx, conn, database, table)
+	errs = append(errs, err)
+	if len(tabledef.SequenceUses(definition)) > 0 {
+		errs = append(errs, Obstacle("table "+table, "a default uses a sequence, which this workflow does not copy",
+			"drop the default"))
 	}
 	keys, err := tabledef.CascadingKeys(ctx, conn, database)
 	for _, k := range keys {
@@ -185,17 +191,17 @@ func checkHashedKeys(serverVersion string, tables []*catalog.Table) error {
 	return errors.Join(errs...)
 }
 
-// checkSequenceDefaults rejects tables with a default from a MariaDB sequence, because sequences
-// are not moved.
-func checkSequenceDefaults(tables []*catalog.Table) error {
+// checkSequenceDefaults rejects tables with a default from a MariaDB sequence of another database.
+// A sequence follows the home of its own.
+func checkSequenceDefaults(database string, tables []*catalog.Table) error {
 	var errs []error
+	isForeign := func(use tabledef.SequenceUse) bool { return use.Database != "" && use.Database != database }
 	for _, t := range tables {
 		for _, c := range t.Columns {
-			// The server prints NEXT VALUE FOR s in this form, too.
-			if c.DefaultIsExpr && strings.Contains(c.Default, "nextval(`") {
+			if c.DefaultIsExpr && slices.ContainsFunc(tabledef.SequenceUses(c.Default), isForeign) {
 				errs = append(errs, Obstacle("column "+c.Name+" of table "+t.Name,
-					"it takes its default from a sequence on the server, which is not moved",
-					"drop the default and give the table an `auto_increment` in the vschema"))
+					"it takes its default from a sequence of another database",
+					"use a sequence of database "+database+", or drop the default"))
 			}
 		}
 	}

@@ -56,8 +56,11 @@ func TestCheckTables(t *testing.T) {
 			run("ALTER TABLE shop.room DROP PRIMARY KEY, ADD PRIMARY KEY (id, since, until)")
 			try(root, "")
 			run("CREATE SEQUENCE shop.numbers", "ALTER TABLE shop.room ADD n INT DEFAULT (NEXT VALUE FOR shop.numbers)")
-			try(root, "column n of table room: it takes its default from a sequence")
-			run("DROP TABLE shop.room, shop.numbers")
+			try(root, "")
+			run("CREATE DATABASE numbering", "CREATE SEQUENCE numbering.ids",
+				"ALTER TABLE shop.room ADD m INT DEFAULT (NEXT VALUE FOR numbering.ids)")
+			try(root, "column m of table room: it takes its default from a sequence of another database")
+			run("DROP TABLE shop.room, shop.numbers", "DROP DATABASE numbering")
 		} else {
 			run("SET GLOBAL binlog_row_value_options = PARTIAL_JSON")
 			try(root, "binlog_row_value_options is PARTIAL_JSON")

@@ -46,6 +46,8 @@ type databasesFixture struct {
 	// answers holds the rows of queries that no step may change.
 	answers map[string][]string
 	mirrors []*mirror
+	// withSequences lists the databases of createSequences.
+	withSequences []string
 }
 
 // TestReshardDatabases splits and merges a keyspace with many databases while clients write to all
@@ -57,13 +59,18 @@ func TestReshardDatabases(t *testing.T) {
 			fx := newDatabasesFixture(t, flavor)
 			fx.step("objects across databases", (*databasesFixture).keepsLinkedDatabasesTogether)
 			fx.step("cancel", (*databasesFixture).cancels)
+			if flavor == servers.MariaDB {
+				fx.createSequences()
+			}
 			if !fx.step("split", (*databasesFixture).splits) {
 				return
 			}
+			fx.step("sequences after the split", (*databasesFixture).drawsFromSequences)
 			fx.step("rows away from the home", (*databasesFixture).findsStrayRows)
 			fx.step("movetables", (*databasesFixture).movesTables)
 			fx.step("materialize", (*databasesFixture).materializes)
 			fx.step("partial split and merge", (*databasesFixture).splitsOneShardAndMerges)
+			fx.step("sequences after the merge", (*databasesFixture).drawsFromSequences)
 			for _, m := range fx.mirrors {
 				m.waitInSync("-")
 			}
@@ -124,6 +131,25 @@ func newDatabasesFixture(t *testing.T, flavor string) *databasesFixture {
 		"SELECT `"+fx.high[0]+"`.twice(id) FROM `"+fx.high[0]+"`.item",
 		"SELECT schema_name, default_collation_name FROM information_schema.schemata WHERE schema_name LIKE 'Tenant%'")
 	return fx
+}
+
+// createSequences gives a spread and a compact database a sequence, and a table that uses it.
+func (fx *databasesFixture) createSequences() {
+	fx.withSequences = []string{"wide", fx.high[2]}
+	for _, name := range fx.withSequences {
+		execOn(fx.t, fx.DB(name), "CREATE SEQUENCE ids INCREMENT BY 50",
+			"CREATE TABLE numbered (id BIGINT PRIMARY KEY DEFAULT NEXT VALUE FOR ids)")
+	}
+	fx.drawsFromSequences()
+}
+
+// drawsFromSequences fails with a duplicate key if a sequence has started again.
+func (fx *databasesFixture) drawsFromSequences() {
+	for _, name := range fx.withSequences {
+		db := fx.DB(name)
+		id := rowsOf(fx.t, db, "SELECT NEXT VALUE FOR ids")[0]
+		execOn(fx.t, db, "INSERT INTO numbered VALUES ("+id+")", "INSERT INTO numbered VALUES (), ()")
+	}
 }
 
 // step runs a subtest, and reports whether it has passed.

@@ -41,7 +41,7 @@ func TestReshardGuarantees(t *testing.T) {
 				name  string
 				check func()
 			}{
-				{"objects that cannot be copied exactly", func() { w.rejectsUnsupportedObjects(flavor) }},
+				{"objects that cannot be copied exactly", func() { w.rejectsUnsupportedObjects() }},
 				{"concurrent creates", w.concurrentCreates},
 				{"cancel keeps existing tables", w.cancelKeepsExistingTables},
 				{"cancel in the middle of the copy", w.cancelDuringCopy},
@@ -139,10 +139,7 @@ func (w *workflowEnv) wantCreateRejected(reason, kind, definition string, on ...
 	}
 }
 
-func (w *workflowEnv) rejectsUnsupportedObjects(flavor string) {
-	if flavor == servers.MariaDB {
-		w.wantCreateRejected("sequence cannot be shared by shards", "SEQUENCE", "", sourceShard)
-	}
+func (w *workflowEnv) rejectsUnsupportedObjects() {
 	doc, rev, err := w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
 	more := strings.Replace(doc.GetJson(), `"country":`, `"other": {"type": "reference"}, "country":`, 1)
