@@ -166,7 +166,8 @@ func (checks) StoredRows(s *soak) {
 	for _, table := range furtherTables()[depot] {
 		query := fmt.Sprintf("SELECT COUNT(*) FROM %s.%s", depot, table)
 		isReference := s.placementOf(table) == "REFERENCE"
-		visible := s.rows(s.gateways[0], query)[0]
+		// In a restored cluster, s.gateways still lead to the original.
+		visible := s.rows(s.DB(depot), query)[0]
 		stored := 0
 		for _, shard := range s.serving(bank.Keyspace) {
 			var count int
