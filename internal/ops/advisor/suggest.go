@@ -148,7 +148,8 @@ func (a Advisor) observedQueries(
 	case !hasGateways:
 		return nil, unreadable
 	case err != nil && seen == 0:
-		out.Warnings = append(out.Warnings, err.Error())
+		out.Warnings = append(out.Warnings, "the gateways have seen no queries on the database, and the servers "+
+			"could not add any: "+err.Error())
 	}
 	return queries, nil
 }
@@ -220,8 +221,8 @@ func (a Advisor) serverDigests(
 		err := a.QueryPages(ctx, p, "SELECT @@performance_schema AND @@performance_schema_digests_size <> 0",
 			func(row []string) { on = row[0] == "1" })
 		if err == nil && !on {
-			return nil, errcode.Refused("performance_schema is off on %s, so it has no query digests; pass a "+
-				"file with --queries", p.Tablet.GetAlias())
+			return nil, errcode.Refused("%s keeps no query digests, because performance_schema is off or "+
+				"performance_schema_digests_size is 0; pass a file with --queries", p.Tablet.GetAlias())
 		}
 		if err == nil {
 			err = a.QueryPages(ctx, p, sql, func(row []string) {
