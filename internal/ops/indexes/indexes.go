@@ -146,3 +146,8 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		step("publish", "lets gateways read the indexes, and drops those that they replace", b.publish),
 	})}, nil
 }
+
+// Builds reports whether an open workflow builds the global indexes of a table.
+func Builds(w *workflowv1.Workflow, database, table string) bool {
+	return slices.Contains(w.GetClaims(), claim(database, table))
+}

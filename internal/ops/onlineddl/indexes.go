@@ -3,6 +3,7 @@ package onlineddl
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
@@ -33,4 +34,18 @@ func (j *job) buildIndexes(ctx context.Context, w *run.Work, database, table str
 	if outcome.Pending != "" {
 		w.Note(table, "its global indexes are not built yet: "+prose.OneLine(outcome.Pending))
 	}
+}
+
+// describeIndexBuild says which workflow is building the global indexes of a migration's table, or
+// returns "". A client's ALTER TABLE waits for that build after the migration has become idle.
+func (d Deps) describeIndexBuild(ctx context.Context, id, database, table string) string {
+	keyspace, _, _ := strings.Cut(id, ".")
+	open, _ := d.Topo.OpenWorkflows(ctx, keyspace) // the migration can be described without this
+	for _, entry := range open {
+		if indexes.Builds(entry.Record, database, table) {
+			return "the table is in use; workflow " + entry.Record.GetId() +
+				" is building its global indexes, and ALTER TABLE waits for that"
+		}
+	}
+	return ""
 }

@@ -244,6 +244,10 @@ func (d Deps) Describe(ctx context.Context, w *workflowv1.Workflow) (*controlv1.
 	if failure := w.GetOperation().GetError(); failure != "" && w.GetStage() != "" {
 		details = append(details, "the last "+w.GetOperation().GetName()+" command failed in "+failure)
 	}
+	hasCutOver := w.GetStage() == Switched || w.GetStage() == Reverted || step.GetName() == "replace indexes"
+	if hasCutOver && !workflow.Final(w.GetState()) {
+		details = append(details, d.describeIndexBuild(ctx, w.GetId(), m.Spec.GetKeyspace(), m.GetTable()))
+	}
 	if detail := cmp.Or(append(details, w.GetOperation().GetError())...); detail != "" {
 		m.Detail = &detail
 	}
