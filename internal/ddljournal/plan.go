@@ -229,7 +229,7 @@ func (o *firstOwner) storedVSchemas(ctx context.Context, known *vschema.Cluster)
 
 // check refuses a statement that would break a constraint or hide rows.
 func (o *firstOwner) check(ctx context.Context, d *decision) error {
-	err := d.Check(o.query(ctx))
+	err := d.check(ctx)
 	// Only an online schema change can number the rows of several shards.
 	if errcode.Has(err, errcode.PlacementChange) && o.onlineErr != nil {
 		return o.onlineErr

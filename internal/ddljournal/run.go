@@ -79,7 +79,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if !d.needsJournal {
-		if err := d.Check(x.query(ctx)); err != nil {
+		if err := d.check(ctx); err != nil {
 			return nil, err
 		}
 		return &Result{Remaining: d.SQL}, nil

@@ -11,6 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
@@ -51,13 +53,35 @@ func (g *gateway) checkVSchemaChange(ctx context.Context, database string, befor
 	}
 	snap := g.targets.Current()
 	schema := constraint.Schema{VSchema: before, Catalog: snap.Catalog}
-	return schema.CheckVSchema(after, func(database, sql string) (_ map[string][]string, err error) {
+	err = schema.CheckVSchema(after, func(database, sql string) (_ map[string][]string, err error) {
 		db, out := snap.Databases[database], map[string][]string{}
 		for i := 0; db != nil && err == nil && i < len(db.Shards); i++ {
 			out[db.Shards[i].Name], err = readColumn(ctx, db.Shards[i], sql)
 		}
 		return out, err
 	})
+	if err != nil {
+		return err
+	}
+	next := constraint.Schema{VSchema: after, Catalog: snap.Catalog}
+	return schema.CheckEvents(next, database, func(shard string) ([]*catalog.Routine, error) {
+		return readEvents(ctx, snap, database, shard)
+	})
+}
+
+func readEvents(ctx context.Context, snap *discovery.Snapshot, database, shard string) ([]*catalog.Routine, error) {
+	db := snap.Databases[database]
+	if db == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	at := slices.IndexFunc(db.Shards, func(sh *discovery.Shard) bool { return sh.Name == shard })
+	if at < 0 { // a reshard has just ended
+		return nil, errcode.New(errcode.VSchemaChanged, database)
+	}
+	reader := infoschema.Reader{DBName: snap.Catalog.Database(database).DBName}
+	// A server shows events only to an account with the EVENT privilege, as the gateway's own has.
+	reader.Query = func(sql string, row func([]string)) error { return readRows(ctx, db.Shards[at], nil, sql, row) }
+	return reader.Events()
 }
 
 // linkedDatabases returns the other databases that have lookup tables or copies of a database's
@@ -79,23 +103,34 @@ func linkedDatabases(c *vschema.Cluster, database string) []string {
 }
 
 func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []string, _ error) {
+	identity := backend.SharedIdentity(sh.Keyspace.Name)
+	err := readRows(ctx, sh, identity, sql, func(fields []string) { values = append(values, fields[0]) })
+	return values, err
+}
+
+// readRows runs a query on a primary. A nil identity selects the gateway's own account.
+func readRows(ctx context.Context, sh *discovery.Shard, identity *pool.Identity, sql string, row func([]string)) error {
 	if sh.Primary == nil {
-		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
+		return errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 	}
 	conn, err := sh.Primary.Pool.Acquire(ctx, pool.Request{
-		Use: pool.Held, Identity: backend.SharedIdentity(sh.Primary.Keyspace), Database: sh.Database.OnServers(),
+		Use: pool.Held, Identity: identity, Database: sh.Database.OnServers(),
 		Settings: &pool.Settings{SQL: "SET NAMES utf8mb4", Key: "row check"},
 	})
 	if busy := backend.BusyError(sh.Primary, err); busy != nil {
-		return nil, busy
+		return busy
 	}
 	if err != nil {
-		return nil, errcode.Wrap(errcode.ServerUnreachable, err, sh.Primary.Addr)
+		return errcode.Wrap(errcode.ServerUnreachable, err, sh.Primary.Addr)
 	}
 	defer conn.Discard() // a view may have changed its state
 	_, rows, err := conn.QueryAll(ctx, sql)
-	for _, row := range rows {
-		values = append(values, row[0].String())
+	for _, values := range rows {
+		fields := make([]string, len(values))
+		for i, v := range values {
+			fields[i] = v.String()
+		}
+		row(fields)
 	}
-	return values, err
+	return err
 }

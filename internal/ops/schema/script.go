@@ -224,7 +224,7 @@ func (s *script) predict(schema constraint.Schema, st placement.Statement, chang
 		schema.Catalog = change.After.Catalog
 		return schema
 	}
-	// Plan leaves out what cannot affect a vschema, such as views and DROP TRIGGER.
+	// Plan leaves out what cannot affect a vschema, such as DROP VIEW and DROP TRIGGER.
 	draft := ddl.NewDraft(current, s.mode)
 	draft.Apply(st.SQL, st.Tree)
 	schema.Catalog = catalog.New(0, append(schema.Catalog.Databases(), catalog.Merge(s.db.Name, &draft.Shard))...)

@@ -85,6 +85,10 @@ $T a $E IF EXISTS (SELECT 1 FROM b WHERE v = NEW.id) THEN SET @a = 1; END IF => 
 $T ref $E UPDATE ref2 SET v = NEW.v
 $T ref $E SET NEW.v = RAND() => copies
 $T free $E DELETE FROM a
+$T a $E SET NEW.v = (SELECT n FROM w) && CREATE VIEW w AS SELECT COUNT(*) n FROM ref
+$T a $E SET NEW.v = (SELECT n FROM w) && CREATE VIEW w AS SELECT COUNT(*) n FROM b => table b
+CREATE VIEW w AS SELECT 1 n && $P SELECT n FROM w && ALTER VIEW w (n) AS SELECT v FROM shop.b => table b
+CREATE VIEW w AS SELECT 1 id && $P SELECT * FROM w WHERE id = k && CREATE OR REPLACE VIEW w AS SELECT * FROM b
 $T a $E CALL p(NEW.v, 1) && $P DELETE FROM b WHERE id = k => call of p
 $P SELECT * FROM a LEFT JOIN b USING (id), ref WHERE a.id = k LIMIT j
 $P SELECT * FROM a LEFT JOIN b ON a.id = k AND b.id = k => table a

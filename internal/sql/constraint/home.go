@@ -67,6 +67,53 @@ func (c *checker) event(db *vschema.Database, event *catalog.Routine) *Fault {
 	return c.routine(db, event, true).Fault
 }
 
+// CheckEvents returns an error if a change that leads to after would break a scheduled event of a
+// database. The catalogs of gateways have no events, so read must return those of a shard. It is
+// called for the home, and for one other shard if the home has any.
+func (s Schema) CheckEvents(after Schema, database string, read func(shard string) ([]*catalog.Routine, error)) error {
+	s.VSchema = s.VSchema.WithoutRules()
+	after.VSchema = after.VSchema.WithoutRules()
+	old := s.VSchema.Database(database)
+	db := after.VSchema.Database(database)
+	if old == nil || db == nil || s.Catalog.Database(database) == nil {
+		return nil
+	}
+	home := vschema.Locate(old.Shards, old.Home)
+	if !db.Sharded || db.RequireEntries || home < 0 {
+		return nil
+	}
+	events, err := read(old.Shards[home].Name)
+	if err != nil || len(events) == 0 {
+		return err
+	}
+	shards := []*catalog.Shard{{Name: old.Shards[home].Name, Routines: events}}
+	if len(old.Shards) > 1 {
+		other := &catalog.Shard{Name: old.Shards[(home+1)%len(old.Shards)].Name}
+		if other.Routines, err = read(other.Name); err != nil {
+			return err
+		}
+		shards = append(shards, other)
+	}
+	for _, event := range catalog.Merge(database, shards...).Routines() {
+		// An event that is faulty already must not block other changes, such as its own repair.
+		if f := after.checker().provenFault(db, event); f != nil && s.checker().provenFault(old, event) == nil {
+			return f.Err()
+		}
+	}
+	return nil
+}
+
+// provenFault is like event, but ignores a fault that may come from a missing table or view.
+func (c *checker) provenFault(db *vschema.Database, event *catalog.Routine) *Fault {
+	if f := c.routine(db, event, false).Fault; f != nil && f.Deferred {
+		return nil
+	}
+	if f := c.event(db, event); f != nil && !f.Deferred {
+		return f
+	}
+	return nil
+}
+
 // KeyspaceIDOf returns the keyspace ID whose shard can run a client's statement that has no syntax
 // tree, or nil if it may need other shards. db must be spread. compound is true for a block of
 // statements, and false for syntax that the parser rejects.

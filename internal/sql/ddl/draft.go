@@ -66,6 +66,8 @@ func (d *Draft) Apply(src []byte, x *parse.DDLStmt) {
 		d.routine(x)
 	case x.Object == "TRIGGER":
 		d.trigger(x)
+	case x.Object == "VIEW":
+		d.view(x)
 	case AltersTable(x):
 		d.alter(x)
 	case x.Object != "TABLE":
@@ -127,6 +129,35 @@ func (d *Draft) sqlMode() string {
 		flags = append(flags, "NO_BACKSLASH_ESCAPES")
 	}
 	return strings.Join(flags, ",")
+}
+
+func (d *Draft) view(x *parse.DDLStmt) {
+	for _, table := range x.Tables {
+		name := table.Name.Name
+		if d.FoldNames {
+			name = strings.ToLower(name)
+		}
+		old := d.Tables[name]
+		isView := old != nil && old.View != nil
+		creates := old == nil && x.Verb == "CREATE"
+		replaces := isView && (x.OrReplace || x.Verb == "ALTER")
+		switch {
+		case isView && x.Verb == "DROP":
+			delete(d.Tables, name)
+			delete(d.Origins, name)
+		case x.Query != nil && (creates || replaces):
+			var columns []string
+			for _, c := range x.Stored.Columns {
+				columns = append(columns, c.Name)
+			}
+			// Only a server knows the types of the columns. Those of a flagged view are taken from
+			// its query.
+			d.Tables[name] = &catalog.Table{Name: name, View: &catalog.View{
+				Definition: d.src.Text(x.Query), Flagged: true, ColumnList: strings.Join(columns, "\x00"),
+				Collation: d.Collation,
+			}}
+		}
+	}
 }
 
 func (d *Draft) trigger(x *parse.DDLStmt) {

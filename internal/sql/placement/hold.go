@@ -3,7 +3,9 @@ package placement
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -104,4 +106,31 @@ func (p *planner) keysAround(n tableName) (found []*key) {
 		}
 	}
 	return found
+}
+
+// CheckNotMoving refuses a statement that alters, renames or drops a table while a migration moves
+// it. The copies have the old definition, so the cutover would fail.
+func CheckNotMoving(s constraint.Schema, st Statement) error {
+	x := st.Tree
+	keepsDefinition := x.Verb == "TRUNCATE" || x.Verb == "CREATE" && !x.OrReplace
+	changesTable := x.Object == "INDEX" || x.Object == "TABLE" && !keepsDefinition
+	if !changesTable {
+		return nil
+	}
+	for _, o := range ddl.Objects(x, st.Database) {
+		db := s.VSchema.Database(o.Database)
+		if !o.IsTarget || !db.IsMoving() {
+			continue
+		}
+		table := o.Name
+		if def := s.Catalog.Table(o.Database, table); def != nil { // the servers may ignore case
+			table = def.Name
+		}
+		if id := db.Document().Moving[table].Workflow; id != "" {
+			return errcode.New(errcode.PlacementRefused, "change table "+table, "migration "+id+" is moving it",
+				"let that finish (`pelorus migration cutover "+id+"` if it is postponed), or run "+
+					"`pelorus migration cancel "+id+"`")
+		}
+	}
+	return nil
 }

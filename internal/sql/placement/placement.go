@@ -140,6 +140,8 @@ func affectsPlacement(x *parse.DDLStmt) bool {
 		return true
 	case "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT":
 		return x.Verb != "DROP"
+	case "VIEW": // stored code may use it
+		return x.Verb == "CREATE" || x.Verb == "ALTER"
 	case "DATABASE":
 		return x.Verb == "DROP" || x.OrReplace
 	}

@@ -26,7 +26,7 @@ func (p *planner) apply() error {
 		return p.dropDatabase(database)
 	case ddl.AltersTable(x):
 		return p.alter()
-	case x.Object != "TABLE": // stored code
+	case x.Object != "TABLE": // stored code or a view
 		draft := ddl.NewDraft(p.before.Catalog.Database(database), p.before.Mode)
 		draft.Apply(p.SQL, x)
 		p.shards[database] = &draft.Shard

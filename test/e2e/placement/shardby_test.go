@@ -200,6 +200,8 @@ func (f *fixture) pauseAndCancel() {
 	l := f.load("x", 0)
 	m := f.migrate("ready", f.apply("ALTER TABLE x SHARD BY (id)", "--wait", "--postpone")...)
 	f.wantError("ALTER TABLE x SHARD BY (owner)", m.ID)
+	f.wantError("ALTER TABLE x ADD extra int", m.ID)
+	f.wantError("DROP TABLE x", m.ID)
 	f.migrate("paused", "migration", "pause", m.ID)
 	l.progress()
 	f.migrate("ready", "migration", "resume", m.ID)
@@ -224,6 +226,12 @@ func (f *fixture) refusals() {
 		"CREATE TRIGGER y_audit AFTER UPDATE ON y FOR EACH ROW INSERT INTO y_log VALUES (NEW.id)",
 		"UPDATE y SET n = 1 WHERE id IN (1, 4)", "DROP TRIGGER y_audit")
 	f.wantNumber("SELECT COUNT(*) FROM y_log WHERE id IN (1, 4)", 2)
+
+	f.exec("CREATE EVENT y_later ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM later")
+	f.wantError("CREATE TABLE later (id int PRIMARY KEY) SHARD BY (id)", "y_later")
+	f.wantError("CREATE VIEW later AS SELECT id FROM y", "y_later")
+	f.wantError("RENAME TABLE y_log TO later", "y_later")
+	f.exec("DROP EVENT y_later")
 
 	// Only a statement for one shard can create a duplicate. Row 4 is on the other shard.
 	if _, err := f.open(0, "shop:-80").Exec("UPDATE y SET code = 'é4' WHERE id = 1"); err != nil {

@@ -1,0 +1,90 @@
+package placement
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// twoShards returns a database with the sharded table s, and the table m, which is being moved.
+func twoShards(t *testing.T) constraint.Schema {
+	t.Helper()
+	in := vschema.Input{JSON: `{"sharded": true, "vindexes": {"h": {"type": "hash"}},
+		"moving": {"m": {"workflow": "shop.m-1"}},
+		"tables": {"s": {"column_vindexes": [{"column": "id", "name": "h"}]}}}`, Shards: []string{"-80", "80-"}}
+	c, problems := vschema.NewCluster(map[string]vschema.Input{"shop": in}, "", 0)
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	return constraint.Schema{VSchema: c, Catalog: catalogtest.New(map[string][]string{"shop": {
+		"s (id int primary key)", "u (id int primary key)", "m (id int primary key)", "r (n int)",
+		"v (n int) as select count(*) n from u",
+	}})}
+}
+
+func statementInShop(t *testing.T, sql string) Statement {
+	t.Helper()
+	tree, err := parse.Parse([]byte(sql), parse.Mode{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Statement{SQL: []byte(sql), Tree: ddl.Of(tree), Database: "shop"}
+}
+
+func TestDDLUnderEvent(t *testing.T) {
+	const create = "CREATE TABLE x (id INT PRIMARY KEY) SHARD BY (id)"
+	for _, c := range []struct {
+		body, sql           string
+		everywhere, refused bool
+	}{
+		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old, s TO u", false, true},
+		{"INSERT INTO r SELECT COUNT(*) FROM u", "RENAME TABLE u TO old", false, false},
+		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM s", false, true},
+		{"INSERT INTO r SELECT n FROM v", "ALTER VIEW v AS SELECT COUNT(*) n FROM m", false, false},
+		{"INSERT INTO r SELECT id FROM w", "CREATE VIEW w AS SELECT * FROM s", false, true},
+		{"DELETE FROM x", create, false, true},
+		{"DELETE FROM x", create, true, false},
+		{"DELETE FROM s", create, false, false}, // it is faulty already
+		{"CALL p(1)", "CREATE PROCEDURE p(k INT) DELETE FROM s WHERE id = k", false, true},
+		{"DO f(1)", "CREATE FUNCTION f(k INT) RETURNS INT RETURN (SELECT id FROM s WHERE id = k)", false, true},
+	} {
+		s := twoShards(t)
+		change, err := Plan(s, statementInShop(t, c.sql))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = s.CheckEvents(change.After, "shop", func(shard string) ([]*catalog.Routine, error) {
+			if shard != "-80" && !c.everywhere {
+				return nil, nil
+			}
+			return []*catalog.Routine{{Kind: catalog.Event, Name: "e", Body: c.body}}, nil
+		})
+		if (err != nil) != c.refused {
+			t.Errorf("%s under the event %s: got %v", c.sql, c.body, err)
+		}
+	}
+}
+
+func TestCheckNotMoving(t *testing.T) {
+	for sql, refused := range map[string]bool{
+		"ALTER TABLE m ADD y INT":                             true,
+		"CREATE INDEX i ON m (id)":                            true,
+		"DROP TABLE u, shop.m":                                true,
+		"RENAME TABLE m TO x":                                 true,
+		"TRUNCATE m":                                          false,
+		"CREATE TABLE IF NOT EXISTS m (id INT)":               false,
+		"ALTER TABLE u ADD FOREIGN KEY (id) REFERENCES m(id)": false,
+	} {
+		err := CheckNotMoving(twoShards(t), statementInShop(t, sql))
+		if strings.Contains(fmt.Sprint(err), "migration cancel shop.m-1") != refused {
+			t.Errorf("%s: got %v", sql, err)
+		}
+	}
+}
