@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -70,6 +72,10 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 	}
 	j.disconnect()
 	j.collectResponse()
+	// The statement has succeeded, and a redundant index only costs space.
+	if err := j.dropReplacedIndexes(ctx); err != nil {
+		j.log.Warn("a redundant index may remain on some shards", "workflow", w.ID(), "error", err)
+	}
 	if err := w.Point("applied"); err != nil {
 		return err
 	}
@@ -163,6 +169,46 @@ func (j *job) runRest(ctx context.Context, w *run.Work, statement int) error {
 		j.chosen = nil // the next attempt must wait for the tables again
 	}
 	return err
+}
+
+// dropReplacedIndexes keeps the shards equal after a statement that has added an index. A server
+// silently drops the index that it had generated for a foreign key if the new one can serve. On a
+// shard whose table was created from SHOW CREATE TABLE, that index is an ordinary one, and stays.
+func (j *job) dropReplacedIndexes(ctx context.Context) error {
+	main := j.plan.main()
+	if len(main.SQL) == 0 || len(main.Shards) < 2 || j.rejection != nil {
+		return nil
+	}
+	tree, err := parse.Parse(main.SQL, j.plan.Mode)
+	if err != nil {
+		return err
+	}
+	x := ddl.Of(tree)
+	if x == nil || !ddl.AltersTable(x) || !ddl.AddsIndex(x) {
+		return nil
+	}
+	table := main.Objects[0]
+	tables := make([]*ddl.Definition, len(main.Shards))
+	err = eachShard(main.Shards, func(i int, shard string) error {
+		return j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
+			def, err := readDefinition(ctx, c, table)
+			tables[i] = def.table
+			return err
+		})
+	})
+	if err != nil || slices.Contains(tables, nil) { // the statement may have renamed the table
+		return err
+	}
+	return eachShard(main.Shards, func(i int, shard string) error {
+		clauses := tables[i].ReplacedIndexClauses(x, tables)
+		if len(clauses) == 0 {
+			return nil
+		}
+		return onShard(shard, j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
+			_, err := c.Exec(ctx, "ALTER TABLE "+table.sql()+" "+strings.Join(clauses, ", ")+", LOCK = NONE")
+			return err
+		}))
+	})
 }
 
 // repairCopies handles a shard that has refused the statement with cause. Stored code runs DDL on

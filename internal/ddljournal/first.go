@@ -82,10 +82,29 @@ func (j *job) chooseFirst(ctx context.Context) (choice, error) {
 		return choice{}, err
 	case doomed != nil:
 		return choice{doomed, true}, nil
-	case differs && trial.IsPartial:
+	case !differs || !trial.IsPartial:
+		return choice{target: home}, nil
+	case !differOnlyInRedundantIndexes(targets, x):
 		return choice{}, errcode.New(errcode.DDLUnprovable, table.Name, differsHint)
 	}
-	return choice{target: home}, nil
+	// A statement that drops the index of a foreign key fails only where no other can serve.
+	return choice{target: slices.MinFunc(targets, func(a, b *target) int {
+		return cmp.Compare(len(a.definitions[0].table.Elements), len(b.definitions[0].table.Elements))
+	})}, nil
+}
+
+// differOnlyInRedundantIndexes reports whether all targets have a base table, which is the same but
+// for indexes that others cover. dropReplacedIndexes says where those come from.
+func differOnlyInRedundantIndexes(targets []*target, x *parse.DDLStmt) bool {
+	var texts []string
+	for _, t := range targets {
+		def := t.definitions[0].table
+		if def == nil {
+			return false
+		}
+		texts = append(texts, def.WithoutRedundantIndexes(x))
+	}
+	return len(slices.Compact(texts)) == 1
 }
 
 const differsHint = "its definition differs between the shards; see pelorus schema diff"
