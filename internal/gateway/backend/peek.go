@@ -270,7 +270,7 @@ func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began t
 		return nil
 	}
 	if r.lockTimeout == nil {
-		timeout, err := b.lockWaitTimeout()
+		timeout, err := b.ReadTimeout("innodb_lock_wait_timeout")
 		if err != nil {
 			return err
 		}
@@ -293,11 +293,11 @@ func (r *Statement) awaitKey(ctx context.Context, c *dml.ContendedError, began t
 	return timedOut()
 }
 
-// lockWaitTimeout returns the session's innodb_lock_wait_timeout.
-func (b *Backend) lockWaitTimeout() (timeout time.Duration, err error) {
+// ReadTimeout asks a server for the session's value of a variable that is in seconds.
+func (b *Backend) ReadTimeout(variable string) (timeout time.Duration, err error) {
 	err = b.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
 		// The cast and the LIMIT defeat the session's character_set_results and sql_select_limit.
-		_, rows, err := QueryAll(ctx, c, "SELECT CAST(@@innodb_lock_wait_timeout AS BINARY) LIMIT 1", 1)
+		_, rows, err := QueryAll(ctx, c, "SELECT CAST(@@"+variable+" AS BINARY) LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			timeout, err = time.ParseDuration(string(rows[0][0]) + "s")
 		}

@@ -50,6 +50,8 @@ type cutover struct {
 	held bool
 	// onlyWrites is true while statements that do not change the tables may pass.
 	onlyWrites bool
+	// copy is nil unless the cutover is a blocking copy that is in progress.
+	copy *blockingCopy
 	// onlyTxns is true while no statement is buffered for using the tables; see bus.Drain.
 	onlyTxns bool
 	// holdsTxnsUntil limits how long new transactions wait. Most do not use the table, and must go
@@ -119,6 +121,7 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 			x.swappedAt = next.epoch
 		}
 		x.expiry = nil
+		x.copy = nil
 		x.swapping = false
 		x.holdsTxnsUntil = time.Time{}
 	} else {
@@ -128,6 +131,9 @@ func (c *Cutovers) Apply(change bus.SchemaChange, db *catalog.Database) {
 		}
 		if x.released == nil {
 			x.released = make(chan struct{})
+		}
+		if change.Phase == bus.BufferWrites {
+			x.copy = newBlockingCopy(db, change.Names)
 		}
 		x.swapping = x.swapping || change.Phase == bus.Swap
 		letsReadsPass := change.Phase == bus.BufferWrites || change.Phase == bus.HoldWrites
@@ -157,6 +163,10 @@ type Observer struct {
 	epoch uint64        // when the transaction began
 	inTxn bool
 	txn   *transaction // nil until the session's first one
+	// blocksSwap is true if the transaction may hold a lock that a blocking copy needs.
+	blocksSwap bool
+	// awaited is the table for whose blocking copy the transaction has last waited.
+	awaited Name
 }
 
 // Observe must be called before each statement reads the catalog. inTxn says whether the session
@@ -167,6 +177,8 @@ func (c *Cutovers) Observe(o *Observer, inTxn bool) {
 	// The last statement that starts outside a transaction is the one that begins it on a server.
 	if o.state != nil && !inTxn {
 		o.epoch = o.state.epoch
+		o.blocksSwap = false
+		o.awaited = Name{}
 	}
 }
 
@@ -177,12 +189,16 @@ func (o *Observer) MayApply() bool {
 
 // Admit decides about the running statement, which uses the given objects. If it reaches a table
 // that is being cut over, Admit waits until that ends or ctx is done. The statement must then start
-// again with the new catalog. Without a wait, an error is errcode.TxnRolledBack, and the caller
-// must roll the transaction back.
+// again with the new catalog. Without a wait, an error is ErrCopying, or errcode.TxnRolledBack,
+// for which the caller must roll the transaction back.
 func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error) {
 	for table, x := range o.state.tables {
 		olderThanSwap := o.inTxn && (x.swapping || x.swappedAt > o.epoch)
-		if olderThanSwap && x.users.reachedBy(uses, table.Database) {
+		read := uses
+		if table == o.awaited && !x.swapping {
+			read = snapshotUses(uses, table)
+		}
+		if olderThanSwap && x.users.reachedBy(read, table.Database) {
 			return false, errcode.New(errcode.TxnRolledBack, "table "+table.Name+" was altered after it began")
 		}
 		// A transaction is not buffered while the cutover may be waiting for its locks.
@@ -196,6 +212,12 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 		if x.released == nil || x.onlyTxns || !x.buffered.reachedBy(relevant, table.Database) {
 			continue
 		}
+		// A statement that needs the old snapshot would only fail after the wait.
+		canAwaitCopy := x.copy != nil && !o.blocksSwap && !x.users.reachedBy(snapshotUses(uses, table), table.Database)
+		if o.inTxn && canAwaitCopy {
+			o.awaited = table
+			return false, ErrCopying
+		}
 		// The transaction may have read the table, and the DDL would then wait for it in turn. A
 		// server reports that as a deadlock too.
 		if o.inTxn && x.onlyWrites {
@@ -208,6 +230,7 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 			return true, ctx.Err()
 		}
 	}
+	o.noteLocks(uses)
 	return false, nil
 }
 

@@ -1,6 +1,7 @@
 package schematrack
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -177,6 +178,42 @@ func TestBufferWrites(t *testing.T) {
 		}
 		if waits(bus.BufferWrites, false) || !waits(bus.BufferWrites, true) || !waits(bus.Swap, false) {
 			t.Error("reads must wait only for the swap, and writes also for the copy")
+		}
+	})
+}
+
+func TestTransactionAwaitsCopy(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		var c Cutovers
+		announce := func(phase bus.Phase) {
+			c.Apply(bus.SchemaChange{Database: "shop", Names: []string{"t"}, Phase: phase}, nil)
+		}
+		admit := func(o *Observer, inTxn bool, table string, writes bool) error {
+			uses := Uses{IsPlainWrite: writes}
+			uses.AddTable(Name{"shop", table}, writes)
+			c.Observe(o, inTxn)
+			_, err := o.Admit(t.Context(), uses)
+			return err
+		}
+		announce(bus.BufferWrites)
+		announce(bus.HoldWrites)
+		var reader, writer Observer
+		if err := errors.Join(admit(&reader, false, "t", false), admit(&writer, false, "u", true)); err != nil {
+			t.Fatal(err)
+		}
+		if err := admit(&reader, true, "t", true); !errcode.Has(err, errcode.TxnRolledBack) {
+			t.Errorf("a write after a read of the table: %v", err)
+		}
+		if err := admit(&writer, true, "t", true); !errors.Is(err, ErrCopying) {
+			t.Fatalf("a write during the copy: %v", err)
+		}
+		announce(bus.Swap)
+		announce(bus.Release)
+		if err := errors.Join(writer.AwaitCopy(t.Context()), admit(&writer, true, "t", true)); err != nil {
+			t.Errorf("a write after the copy: %v", err)
+		}
+		if err := admit(&writer, true, "t", false); !errcode.Has(err, errcode.TxnRolledBack) {
+			t.Errorf("a read with the old snapshot: %v", err)
 		}
 	})
 }

@@ -20,6 +20,8 @@ type Uses struct {
 	Routines []Name
 	// DynamicIn is the database in which it runs SQL that cannot be known in advance, or "".
 	DynamicIn string
+	// IsPlainWrite is true if it is known to be an INSERT, UPDATE or DELETE without a query in it.
+	IsPlainWrite bool
 }
 
 // AddTable adds a table or view.

@@ -2,10 +2,14 @@ package session
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -30,7 +34,12 @@ func (s *Session) awaitCutovers(st *statement) error {
 			return errRestart
 		}
 	}
-	waited, err := s.cutovers.Admit(s.back.WaitContext(), s.objectsOf(st))
+	uses := s.objectsOf(st)
+	if s.back.Tx.OnServers() && len(uses.Written) > 0 {
+		err := s.parse(st.text)
+		uses.IsPlainWrite = err == nil && isPlainWrite(st.tree)
+	}
+	waited, err := s.cutovers.Admit(s.back.WaitContext(), uses)
 	switch {
 	case waited && err != nil:
 		return cmp.Or(s.back.Interrupted(), err)
@@ -40,9 +49,46 @@ func (s *Session) awaitCutovers(st *statement) error {
 		return nil
 	case s.back.Tx.Locked(): // it can use only the tables that it has locked, which no cutover can swap
 		return nil
+	case errors.Is(err, schematrack.ErrCopying):
+		return cmp.Or(s.awaitCopy(), errRestart)
 	}
 	// The error promises the client a rollback, as after a deadlock.
 	return s.back.Abort(err)
+}
+
+// awaitCopy waits for a blocking copy as a server waits for a metadata lock. A timeout fails only
+// the statement.
+func (s *Session) awaitCopy() error {
+	timeout, err := s.back.ReadTimeout("lock_wait_timeout")
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), timeout)
+	defer cancel()
+	if err := s.cutovers.AwaitCopy(ctx); err != nil {
+		if s.back.WaitContext().Err() != nil {
+			return cmp.Or(s.back.Interrupted(), err)
+		}
+		return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
+	}
+	return nil
+}
+
+// isPlainWrite gives the value of schematrack.Uses.IsPlainWrite.
+func isPlainWrite(stmt parse.Statement) bool {
+	isPlain := false
+	switch stmt.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+		isPlain = true
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch n.(type) {
+		case *parse.SelectStmt, *parse.TableStmt:
+			isPlain = false
+		}
+		return isPlain
+	})
+	return isPlain
 }
 
 // objectsOf returns the tables and routines that a statement uses directly. st has a plan, a tree

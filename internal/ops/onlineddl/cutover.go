@@ -351,6 +351,11 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 	if err := a.block(ctx); err != nil {
 		return err
 	}
+	// The block has outlasted all locks on the table, so open transactions can now wait too.
+	if a.c.GetBlocking() {
+		stopBuffering()
+		stopBuffering = a.buffer(ctx, bus.HoldWrites)
+	}
 	if err := a.filler.complete(ctx); err != nil {
 		return err
 	}
@@ -488,9 +493,10 @@ func (a *attempt) announce(ctx context.Context, change bus.SchemaChange) {
 	change.Verb, change.Object = "ALTER", "TABLE"
 	change.Names = append([]string{a.c.GetTable()}, a.c.GetParents()...)
 	// The children are in the way of the swap, but not of a copy.
+	isCopying := change.Phase == bus.BufferWrites || change.Phase == bus.HoldWrites
 	for _, s := range a.servers {
 		for _, child := range s.Children {
-			if change.Phase != bus.BufferWrites && !slices.Contains(change.Names, child) {
+			if !isCopying && !slices.Contains(change.Names, child) {
 				change.Names = append(change.Names, child)
 			}
 		}

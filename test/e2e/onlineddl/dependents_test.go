@@ -1,6 +1,7 @@
 package onlineddl
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -95,6 +96,7 @@ func TestDependents(t *testing.T) {
 			check()
 		})
 		f.run("AUTO_INCREMENT without a key", numberWithoutKey)
+		f.run("a transaction waits for a blocking copy", waitForCopy)
 		f.run("AUTO_INCREMENT online", numberOnline)
 		f.run("AUTO_INCREMENT in a reference table", numberReference)
 		f.run("a sharding column is renamed", renameShardingColumn)
@@ -148,6 +150,45 @@ func numberWithoutKey(f *fixture) {
 	f.onServers("SELECT id, doc_id FROM shop.tag ORDER BY id", func(results []string) bool {
 		return len(distinct(results)) == len(shards)
 	})
+}
+
+func waitForCopy(f *fixture) {
+	const doublings = 15
+	f.createTag()
+	defer f.exec("DROP TABLE tag")
+	for range doublings {
+		f.exec("INSERT INTO tag SELECT * FROM tag")
+	}
+	txn := f.session("BEGIN", "SELECT COUNT(*) FROM t")
+	done := make(chan error, 1)
+	go func() {
+		_, err := f.db.Exec("ALTER TABLE tag MODIFY label varchar(10)")
+		done <- err
+	}()
+	processes := f.Processes()
+	f.WaitFor("the copy", func() error {
+		for _, p := range processes {
+			if p.Role != devcluster.RoleMysqld || p.TabletType != "primary" {
+				continue
+			}
+			out, _ := f.QueryServer(p, "SELECT info FROM information_schema.processlist WHERE id <> CONNECTION_ID() "+
+				"AND info LIKE '%INSERT %INTO%SELECT%tag%'")
+			if strings.Contains(out, "INSERT") {
+				return nil
+			}
+		}
+		return errors.New("no server is copying")
+	})
+	insert := fmt.Sprintf("INSERT INTO tag VALUES (%d, 'y'), (%d, 'y')", lowKey, highKey)
+	for _, sql := range []string{insert, insert, "COMMIT"} {
+		if _, err := txn.ExecContext(f.t.Context(), sql); err != nil {
+			f.t.Errorf("%s: %v", sql, err)
+		}
+	}
+	if err := <-done; err != nil {
+		f.t.Fatal(err)
+	}
+	f.wantValue("SELECT COUNT(*) FROM tag", fmt.Sprint(10<<doublings+4))
 }
 
 func numberOnline(f *fixture) {
