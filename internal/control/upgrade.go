@@ -2,6 +2,8 @@ package control
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -23,6 +25,8 @@ const (
 	// asked at once.
 	releaseTimeout     = 5 * time.Second
 	maxReleaseRequests = 128
+	// memberTimeout is how long an etcd member has for the same.
+	memberTimeout = 2 * time.Second
 )
 
 // upgradeService implements UpgradeService.
@@ -108,8 +112,10 @@ func (s *Server) surveyProcesses(ctx context.Context) ([]upgrade.Process, error)
 			return nil
 		})
 	}
+	members := s.topoMembers(ctx)
 	_ = requests.Wait() // the functions return nil
 
+	processes = append(processes, members...)
 	for _, g := range gateways {
 		processes = append(processes, upgrade.Process{Kind: upgrade.Gateway, Name: g.Name, Release: g.Release})
 	}
@@ -120,6 +126,24 @@ func (s *Server) surveyProcesses(ctx context.Context) ([]upgrade.Process, error)
 		}
 	}
 	return append(processes, self), nil // this node counts even while its lease has lapsed
+}
+
+// topoMembers returns the members of `pelorus topo` among this node's endpoints. The access rules
+// of an old one refuse the keys that new features write. A member that does not answer is left out,
+// because it may be an external etcd.
+func (s *Server) topoMembers(ctx context.Context) []upgrade.Process {
+	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	defer cancel()
+	cfg := s.Security.Etcd
+	members := make([]upgrade.Process, len(cfg.Endpoints))
+	var requests sync.WaitGroup
+	for i, e := range cfg.Endpoints {
+		requests.Go(func() {
+			members[i] = upgrade.Process{Kind: upgrade.Topo, Name: e, Release: cfg.MemberRelease(ctx, e, s.Log)}
+		})
+	}
+	requests.Wait()
+	return slices.DeleteFunc(members, func(p upgrade.Process) bool { return p.Release == "" })
 }
 
 // agentRelease asks a tablet's agent for its release, and returns "" if that stays unknown.
@@ -140,7 +164,8 @@ func (s *Server) checkClusterVersion(ctx context.Context, f *doctor.Findings, co
 	if err != nil {
 		return // another finding reports the topology
 	}
-	var processes []upgrade.Process
+	processes := s.topoMembers(ctx)
+	f.CheckTopoMembers(processes, upgrade.Own())
 	for _, c := range components.GetComponents() {
 		processes = append(processes, upgrade.Process{Kind: c.GetKind(), Name: c.GetName(), Release: c.GetRelease()})
 	}

@@ -13,9 +13,10 @@ const (
 	Control = "control"
 	Gateway = "gateway"
 	Agent   = "agent"
+	Topo    = "topo"
 )
 
-// Process is a control node, a gateway or a tablet's agent.
+// Process is a control node, a gateway, a tablet's agent or a member of `pelorus topo`.
 type Process struct {
 	Kind, Name string
 	// Release is MAJOR.MINOR.PATCH, or empty if the process has not reported it.

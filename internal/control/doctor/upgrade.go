@@ -37,6 +37,18 @@ func (f *Findings) CheckClusterVersion(s upgrade.Status) {
 	}
 }
 
+// CheckTopoMembers reports each member of `pelorus topo` that is older than this control node.
+func (f *Findings) CheckTopoMembers(members []upgrade.Process, own upgrade.Version) {
+	for _, m := range members {
+		if v, known := upgrade.OfRelease(m.Release).Get(); known && v.Before(own) {
+			f.Add(Info, "version_skew", "etcd "+m.Name,
+				fmt.Sprintf("this member of `pelorus topo` runs release %s, whose access rules refuse the "+
+					"features of %s", m.Release, own),
+				fmt.Sprintf("restart it with release %s; `pelorus upgrade finalize` requires that", own))
+		}
+	}
+}
+
 // CheckServerVersions reports each release series of the servers that Pelorus is not tested with.
 func (f *Findings) CheckServerVersions(tablets []Tablet) {
 	aliases := map[string][]string{} // by warning

@@ -54,7 +54,7 @@ keyspaces:
 				case devcluster.RoleGateway:
 					dbs = append(dbs, fx.open(p.Port, "root", "", keyspace))
 					names = append(names, p.Name)
-				case devcluster.RoleControl, devcluster.RoleTablet:
+				case devcluster.RoleTopo, devcluster.RoleControl, devcluster.RoleTablet:
 					update(p.Name)
 				}
 			}

@@ -44,7 +44,7 @@ func TestUpgrade(t *testing.T) {
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, n}})
 			<-time.After(observeDuration())
 			fx.wantUndisturbed(before)
-			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs")
+			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs", "topo ")
 			fx.wantFeedRoleRefused()
 			fx.wantLargeWorkflowRefused()
 			fx.createClerk()
@@ -57,6 +57,8 @@ func TestUpgrade(t *testing.T) {
 
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}})
 			// The access rules of the last release keep gateways from recording databases and DDL.
+			fx.wantFinalizeRefused("topo ")
+			fx.waitForOutput("whose access rules refuse", "doctor", "--json")
 			fx.restartWith(fx.process("topo"), n)
 			fx.waitHealthy()
 			fx.Kill(replica)
