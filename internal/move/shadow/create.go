@@ -100,7 +100,9 @@ func createHelper(
 		return nil, nil, fmt.Errorf("create table %s: %w", helper, err)
 	}
 	checks, keys, err := loadConstraints(ctx, conn, c, c.GetTable())
-	if err == nil && len(keys) > 0 {
+	// An index stays generated after its key is dropped or has become remote, but only on the shard
+	// that created it. The statement would otherwise replace it there and keep it on the others.
+	if err == nil {
 		err = pinIndexes(ctx, conn, c, helper)
 	}
 	renamed = map[string]string{}
