@@ -25,6 +25,7 @@ func TestJournaledDDL(t *testing.T) {
 			f.run("numbered rows", (*fixture).numberedRows)
 			f.run("large table", (*fixture).largeTable)
 			f.run("no SELECT privilege", (*fixture).withoutSelect)
+			f.run("gateway dies during writes of remote keys", (*fixture).diesDuringKeyWrites)
 			f.run("gateway dies during a swap", (*fixture).diesDuringSwap)
 			f.run("gateway dies during a create", (*fixture).diesDuringCreate)
 			f.run("gateway dies during a view", (*fixture).diesDuringView)
