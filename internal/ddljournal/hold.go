@@ -158,9 +158,11 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 			if len(locks) == 0 || holdsLocks {
 				return c.Ping(ctx)
 			}
-			_, err := c.Exec(ctx, "LOCK TABLES "+strings.Join(locks, ", "))
-			if err == nil {
-				_, err = c.Exec(ctx, "UNLOCK TABLES")
+			// If this process hangs while it has the locks, the server frees the tables by ending
+			// the idle connection.
+			err := c.ExecAll(ctx, "SET SESSION wait_timeout = 2", "LOCK TABLES "+strings.Join(locks, ", "))
+			if c.ExecAll(ctx, "UNLOCK TABLES", "SET SESSION wait_timeout = DEFAULT") != nil {
+				_ = c.Close() // this releases the locks too, and the pool discards a closed connection
 			}
 			// The statement itself reports a table that is missing or damaged.
 			if isRefusal(err) {
