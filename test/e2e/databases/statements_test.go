@@ -243,10 +243,11 @@ func testMigrations(fx *fixture) {
 
 	// The migration is now in its revert window.
 	root.exec("SET ddl_strategy = ''", "DROP DATABASE migrated", "CREATE DATABASE migrated")
-	listed, err := root.rows("SHOW PELORUS MIGRATIONS LIKE " + value.String(id))
-	if !strings.HasPrefix(listed, id+" t complete ") {
-		fx.t.Errorf("after the drop, the migration is %q, %v", listed, err)
+	if shown := fx.Pelorus("migration", "show", id); !strings.Contains(shown, "complete") {
+		fx.t.Errorf("the drop has not completed the migration:\n%s", shown)
 	}
+	// The new database may belong to another tenant.
+	root.want("SHOW PELORUS MIGRATIONS LIKE "+value.String(id), "")
 }
 
 func testFirstDatabase(fx *fixture) {
