@@ -97,7 +97,7 @@ func TestSuggest(t *testing.T) {
 					}
 				}
 				out, err := c.Try("vschema", "suggest", "shop", "--source", "gateways")
-				if err == nil || !strings.Contains(out, "digests cannot be read") {
+				if err == nil || !strings.Contains(err.Error(), "digests cannot be read") {
 					t.Errorf("got %v and %s", err, out)
 				}
 			})
