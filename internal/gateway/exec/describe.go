@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -54,7 +55,16 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 
 // createEmpty creates table i without reading its rows.
 func (g *Gathering) createEmpty(ctx context.Context, i int) error {
-	// The route's values may be placeholders, so it is not routed. Any shard knows the types.
+	// The route's values may be placeholders, so it is not routed.
+	table, err := g.defineUnrouted(ctx, i)
+	if err != nil {
+		return err
+	}
+	return g.finisher.Workspace().Create(ctx, table)
+}
+
+// defineUnrouted is define for a table whose shards are not known. Any shard knows the types.
+func (g *Gathering) defineUnrouted(ctx context.Context, i int) (*gather.Table, error) {
 	route := g.op.Tables[i].Input
 	database := route.Database
 	// A route over information_schema has several databases, whose servers have the same columns.
@@ -63,11 +73,7 @@ func (g *Gathering) createEmpty(ctx context.Context, i int) error {
 	}
 	shards, err := g.session.Shards(database)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	table, err := g.define(ctx, i, AnyOf(database, shards))
-	if err != nil {
-		return err
-	}
-	return g.finisher.Workspace().Create(ctx, table)
+	return g.define(ctx, i, AnyOf(database, shards))
 }

@@ -151,6 +151,12 @@ func (g *Gathering) Close(err error) error {
 func (g *Gathering) loadTable(ctx context.Context, i int) error {
 	began := time.Now()
 	op := g.op.Tables[i]
+	if op.Recursion != 0 {
+		if i < len(g.tables) { // it was loaded with the first table of its recursion
+			return nil
+		}
+		return g.loadRecursion(ctx, i)
+	}
 	filters, err := g.readKeyFilters(ctx, op)
 	if err != nil {
 		return err

@@ -31,8 +31,12 @@ type Table struct {
 	Columns []Column
 	Indexes []catalog.Index // only the name PRIMARY, Unique and the columns and prefixes are used
 	Clone   string          // if set, the table on the same server whose definition is copied
+	// Growing marks a table that gets further rows after it has been queried. Its rows are ordered
+	// by the creation of their Writers.
+	Growing bool
 
 	created bool // guarded by Workspace.mu
+	writers int  // created so far, if Growing
 }
 
 // rowColumn is the primary key of a table that has no other. It makes the row order independent of
@@ -72,7 +76,8 @@ func (t *Table) createSQL(indexed bool) []byte {
 	}
 	for _, index := range t.Indexes {
 		// A unique key affects the answer, because ONLY_FULL_GROUP_BY derives dependencies from it.
-		if indexed || index.Unique {
+		// The final size of a growing table is not known.
+		if indexed || index.Unique || t.Growing {
 			parts = append(parts, index.UnnamedSQL())
 		}
 	}

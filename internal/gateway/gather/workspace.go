@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 
@@ -100,7 +101,9 @@ func (w *Workspace) create(t *Table, indexed bool) {
 		return
 	}
 	t.created = true
-	w.tables = append(w.tables, value.Ident(t.Name))
+	if name := value.Ident(t.Name); !slices.Contains(w.tables, name) { // see Drop
+		w.tables = append(w.tables, name)
+	}
 	isClone := t.Clone != ""
 	w.cloned = w.cloned || isClone
 	w.forgetEngines()
@@ -117,6 +120,16 @@ func (w *Workspace) create(t *Table, indexed bool) {
 	if limitWait {
 		w.push("SET lock_wait_timeout = DEFAULT")
 	}
+}
+
+// Drop queues the removal of t, which a Writer can then create again.
+func (w *Workspace) Drop(t *Table) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.beginLoad()
+	// The name stays in w.tables, because Close may discard this statement.
+	w.push("DROP TEMPORARY TABLE IF EXISTS " + value.Ident(t.Name))
+	t.created = false
 }
 
 // forgetEngines prevents MySQL's warning about writing to two storage engines in one transaction.

@@ -38,6 +38,11 @@ type Writer struct {
 // Writer returns a writer for t. The table's rows are ordered by source, which must be different
 // for each of its writers. sources is their number.
 func (w *Workspace) Writer(t *Table, source, sources int) *Writer {
+	// A source adds rows to a growing table many times, and must not repeat their numbers.
+	if t.Growing {
+		source = t.writers
+		t.writers++
+	}
 	return &Writer{
 		space:      w,
 		table:      t,

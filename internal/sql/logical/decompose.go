@@ -19,6 +19,7 @@ type Decomposition struct {
 	// Dependencies is true if the final query is valid under ONLY_FULL_GROUP_BY only through
 	// functional dependencies. It then keeps its tables, unique keys and equalities.
 	Dependencies bool
+	Recursions   []*Recursion // each precedes those that use it
 
 	pushed map[boundNode]bool        // conditions that the final query omits
 	inside map[*semantics.Block]bool // subqueries of those conditions
@@ -39,6 +40,7 @@ type Route struct {
 	Order      []semantics.Term
 	Limit      int64 // rows needed from each shard; 0 means all
 	KeyFilters []KeyFilter
+	Recursion  *Recursion // set if the route is one of its steps
 
 	within *Join
 	head   *semantics.Source // the route has at most one row per row of this table; may be nil
@@ -95,6 +97,7 @@ func (t *Tree) Decompose(fetch func(*semantics.Source) bool, dependencies bool) 
 	for _, r := range d.Routes {
 		d.pushLimit(r)
 	}
+	d.findRecursions()
 	d.schedule()
 	return d
 }

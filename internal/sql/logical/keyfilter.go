@@ -18,6 +18,10 @@ type KeyFilter struct {
 	Query    *semantics.Query  // or the result of this uncorrelated scalar subquery
 	Type     *catalog.Type     // of the values; nil for a number that must be rounded outwards
 	After    []*Route
+	// Recursion is set if From is a column of a recursive query. The values are then those of its
+	// rows that satisfy Conds, and After may be empty.
+	Recursion *Recursion
+	Conds     []*Cond
 }
 
 // Guesses for ordering routes. They affect only speed.
@@ -89,7 +93,8 @@ func (d *Decomposition) selectivity(r *Route) float64 {
 // schedule orders the routes, taking the smallest expected result first, and gives each the key
 // filters that the earlier ones make possible. All shares are fractions of a route's rows.
 func (d *Decomposition) schedule() {
-	pending := d.Routes
+	// The steps of a recursion already have their filters, and stay together.
+	pending := slices.DeleteFunc(d.Routes, func(r *Route) bool { return r.Recursion != nil })
 	d.Routes = nil
 	ownShare := map[*Route]float64{}
 	candidates := map[*Route][]KeyFilter{}
@@ -101,7 +106,7 @@ func (d *Decomposition) schedule() {
 
 	// If an earlier route returns a tenth of its rows, its keys are assumed to match a tenth here.
 	filterShare := func(f KeyFilter) float64 {
-		if f.Query != nil {
+		if f.Query != nil || f.Recursion != nil {
 			return equalSelectivity
 		}
 		return fetchedShare[f.After[0]]
@@ -133,8 +138,14 @@ func (d *Decomposition) schedule() {
 		return r.size() * rowsPerKey
 	}
 
+	d.scheduleSteps()
 	for len(pending) > 0 {
-		next := slices.MinFunc(pending, func(a, b *Route) int { return cmp.Compare(cost(a), cost(b)) })
+		// A recursive query gains nothing from the routes outside it, but may supply their keys.
+		choices := slices.DeleteFunc(slices.Clone(pending), func(r *Route) bool { return !d.feedsRecursion(r) })
+		if len(choices) == 0 {
+			choices = pending
+		}
+		next := slices.MinFunc(choices, func(a, b *Route) int { return cmp.Compare(cost(a), cost(b)) })
 		for i, f := range usable(next) {
 			repeats := slices.ContainsFunc(next.KeyFilters, func(chosen KeyFilter) bool {
 				return chosen.Operator == f.Operator && d.facts(next.within).equal(chosen.Column, f.Column)
@@ -148,6 +159,7 @@ func (d *Decomposition) schedule() {
 		fetchedShare[next] = share(next)
 		d.Routes = append(d.Routes, next)
 		pending = slices.DeleteFunc(pending, func(r *Route) bool { return r == next })
+		d.scheduleSteps()
 	}
 }
 
@@ -162,21 +174,24 @@ func filterable(c *semantics.Column) bool {
 	return false
 }
 
+// acceptsKeys reports whether r can have key filters. They would change which rows are within a
+// limit, or the word counts of a ranking.
+func (d *Decomposition) acceptsKeys(r *Route) bool { return r.Limit == 0 && !d.isWhole(r.Inputs[0]) }
+
 // keyFilters returns the key filters that would be valid for r if their routes were fetched first.
 func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
-	// A filter would change which rows are within the limit, or the word counts of a ranking.
-	if r.Limit > 0 || d.isWhole(r.Inputs[0]) {
+	if !d.acceptsKeys(r) {
 		return nil
 	}
 	// Facts do not leave a subquery in general. But a row passes IN or EXISTS only if the subquery
 	// has a match, so that subquery's equalities restrict the row as well.
-	known := []*facts{d.facts(r.within)}
+	joins := []*Join{r.within}
 	for _, cond := range r.within.Conds {
 		if cond.Pushed {
 			continue
 		}
 		if s := d.semijoin(cond); s != nil {
-			known = append(known, d.facts(s.Join))
+			joins = append(joins, s.Join)
 		}
 		if f, ok := d.scalarFilter(r, cond); ok {
 			out = append(out, f)
@@ -187,8 +202,8 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 			if !filterable(c) {
 				continue
 			}
-			for _, f := range known {
-				for _, equal := range f.classes[c] {
+			for _, j := range joins {
+				for _, equal := range d.facts(j).classes[c] {
 					// The values come from a temporary table, which must contain the column.
 					from := equal.Origin()
 					input := d.RouteOf[from.Source]
@@ -201,7 +216,7 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 			}
 		}
 	}
-	return out
+	return append(out, d.recursionFilters(r, joins)...)
 }
 
 // semijoin returns the subquery whose join must have a row for cond to be true, or nil.

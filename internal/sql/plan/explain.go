@@ -214,6 +214,9 @@ func (t *GatherTable) line() string {
 	for _, p := range t.KeyFilters {
 		out += "; key filter " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
 	}
+	if t.Recursion != 0 {
+		out += ", level by level"
+	}
 	return out
 }
 

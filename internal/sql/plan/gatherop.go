@@ -39,6 +39,10 @@ type GatherTable struct {
 	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
 	Indexes    []catalog.Index
 	KeyFilters []KeyFilter // optional ways to fetch fewer rows, the most promising first
+	// Recursion, unless it is 0, is the same for the adjacent tables of one recursive WITH query.
+	// Each has one key filter, whose keys depend on the rows of these tables themselves. The executor
+	// fetches the rows for new keys until there are none.
+	Recursion int
 }
 
 // GatherColumn is a column of a GatherTable.
@@ -57,7 +61,8 @@ type GatherColumn struct {
 // batches. If there are no values, no row matches.
 type KeyFilter struct {
 	// Values is a query over earlier temporary tables. It returns one column of distinct values
-	// without NULL, as written by transferText. A LIMIT clause can be appended.
+	// without NULL, as written by transferText. Further conditions on the value, which is called v,
+	// and a LIMIT clause can be appended.
 	Values   *Text
 	Source   string         // what Values returns, for EXPLAIN
 	Copied   string         // if set, Values returns the values of this column of table After[0]

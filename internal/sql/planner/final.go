@@ -314,9 +314,7 @@ func (g *gatherer) finalWith(q *semantics.Query) *plan.Text {
 				g.err = errcode.New(errcode.Unsupported,
 					"using the nondeterministic WITH query "+cte.Name.Name+" twice", "store its rows in a table first")
 			}
-			ed := g.finalEdits(use.Query.Unit, cte.Query)
-			ed.substitute(cte.Name.Span, plan.FixedText(name))
-			definitions = append(definitions, ed.compile(cte.Span))
+			definitions = append(definitions, g.finalDefinition(use, name))
 			previous = name
 		}
 	}
@@ -325,4 +323,11 @@ func (g *gatherer) finalWith(q *semantics.Query) *plan.Text {
 		keyword = "WITH RECURSIVE "
 	}
 	return new(plan.Text).AddClause(keyword, ", ", definitions)
+}
+
+// finalDefinition returns the definition of one use of a WITH query, under its name from cteName.
+func (g *gatherer) finalDefinition(use *semantics.Source, name string) *plan.Text {
+	ed := g.finalEdits(use.Query.Unit, use.CTE.Query)
+	ed.substitute(use.CTE.Name.Span, plan.FixedText(name))
+	return ed.compile(use.CTE.Span)
 }

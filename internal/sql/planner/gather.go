@@ -267,6 +267,9 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	for _, filter := range r.KeyFilters {
 		t.KeyFilters = append(t.KeyFilters, g.keyFilter(filter))
 	}
+	if r.Recursion != nil {
+		t.Recursion = slices.Index(g.parts.Recursions, r.Recursion) + 1
+	}
 	tieBreaker := t.addTieBreaker(r, primary)
 	t.Indexes = g.indexes(r, primary, tieBreaker)
 	t.Input = g.fetch(r, t.items, len(t.KeyFilters) > 0)
@@ -353,11 +356,15 @@ func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
 	}
 	var values *plan.Text
 	// The keys are the values of a join column, or else the result of a scalar subquery.
-	if filter.From != nil {
+	switch {
+	case filter.Recursion != nil:
+		out.Source = columnName(filter.From)
+		values = g.recursionKeys(filter)
+	case filter.From != nil:
 		out.Source = columnName(filter.From)
 		out.Copied = g.names[filter.From]
-		values = plan.Wrap("DISTINCT "+value.Ident(out.Copied)+" AS v FROM ", g.tableName(filter.After[0]), "")
-	} else {
+		values = plan.Wrap("SELECT DISTINCT "+value.Ident(out.Copied)+" AS v FROM ", g.tableName(filter.After[0]), "")
+	default:
 		out.Source = "a subquery"
 		values = plan.Wrap("(", g.finalText(filter.Query.Unit, filter.Query.Node), ")")
 		// An average may have more digits than a literal can show. A wider bound is safe, because
@@ -370,9 +377,9 @@ func (g *gatherer) keyFilter(filter logical.KeyFilter) plan.KeyFilter {
 			values = plan.Wrap("CEILING(", values, ") + 1.0")
 		}
 		// Without LIMIT, the server would merge the derived table and repeat the subquery.
-		values.AddFixed(" AS v LIMIT 1")
+		values = plan.Wrap("SELECT ", values, " AS v LIMIT 1")
 	}
-	out.Values = plan.Wrap("SELECT ", transferText(plan.FixedText("v"), &out.Type), " FROM (SELECT ")
+	out.Values = plan.Wrap("SELECT ", transferText(plan.FixedText("v"), &out.Type), " FROM (")
 	// IS NOT NULL would also reject zero dates in some versions.
 	out.Values.Add(plan.Wrap("", values, ") AS k WHERE NOT (v <=> NULL)"))
 	return out

@@ -223,6 +223,9 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 			}
 			printIf(out, true, "indexes of %s: %s", table.Label, strings.Join(indexes, ", "))
 			printIf(out, table.Clone != "", "clones %s", table.Clone)
+			if table.Recursion != 0 {
+				printIf(out, true, "new keys of %s: %s", table.Label, table.KeyFilters[0].Values)
+			}
 		}
 	}
 }
