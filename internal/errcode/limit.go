@@ -4,16 +4,17 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Limits that protect the gateway and the servers.
 const (
-	RowLimit       Code = 1501 // limit
-	ByteLimit      Code = 1502 // limit
-	TimeLimit      Code = 1503 // duration
-	StatementLimit Code = 1505 // what, limit
-	MemoryLimit    Code = 1506 // bytes
-	WriteRowLimit  Code = 1507 // rows, limit
-	ClientStalled  Code = 1509 // duration, what
-	GatherLimit    Code = 1520 // limit, unit, flag
-	GatherBusy     Code = 1521 // limit
-	GatherValue    Code = 1522
+	RowLimit         Code = 1501 // limit
+	ByteLimit        Code = 1502 // limit
+	TimeLimit        Code = 1503 // duration
+	StatementLimit   Code = 1505 // what, limit
+	MemoryLimit      Code = 1506 // bytes
+	WriteRowLimit    Code = 1507 // rows, limit
+	ClientStalled    Code = 1509 // duration, what
+	GatherLimit      Code = 1520 // limit, unit, flag
+	GatherBusy       Code = 1521 // limit
+	GatherValue      Code = 1522
+	RowsKeepChanging Code = 1529 // attempts
 )
 
 func limitErrors() []Info {
@@ -66,5 +67,11 @@ func limitErrors() []Info {
 			Cause: "The column's type has just changed, two shards have the same value of a unique key, or a " +
 				"JSON document contains a value taken from a BLOB or BIT column.",
 			Hint: "Retry after a schema change. Otherwise correct the rows, or query one shard."},
+		{Code: RowsKeepChanging, Errno: errno.LockWaitTimeout, RPC: Aborted, Retry: true,
+			Text: "cannot read one snapshot of each shard: the rows changed during each of %d attempts",
+			Args: []string{"attempts"},
+			Cause: "The statement reads a shard several times, in a READ COMMITTED transaction that has written " +
+				"or locked rows there. Only the statement has failed.",
+			Hint: "Retry, run the statement before the transaction's writes, or use REPEATABLE READ."},
 	}
 }

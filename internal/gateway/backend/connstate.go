@@ -34,6 +34,7 @@ func DirtiesConn(p *plan.Plan) bool {
 // connection. pl may be nil.
 func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	b.noteLockWaits(p, pl)
+	p.hasEffects = p.hasEffects || pl == nil || !pl.ReplicaSafe
 	if pl == nil {
 		return
 	}

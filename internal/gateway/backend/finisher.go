@@ -22,6 +22,10 @@ import (
 
 // KeepsConns reports whether the session keeps its connections after the statement's queries.
 func (r *Statement) KeepsConns() bool {
+	// An operator that abandons its queries and starts over must stay in the enclosing snapshot.
+	if r.view != nil && r.view.depth > 0 {
+		return true
+	}
 	r.b.txMu.Lock()
 	defer r.b.txMu.Unlock()
 	return r.b.Tx.Active()
@@ -53,7 +57,8 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 	defer end()
 	// A session with connections does not wait for its turn, because running gathers may wait for
 	// it.
-	if f.quota, err = b.cfg.Gather.Admit(waitCtx, len(b.Tx.shardSessions) > 0); err != nil {
+	holdsConns := len(b.Tx.shardSessions) > 0 || r.view.holdsConns()
+	if f.quota, err = b.cfg.Gather.Admit(waitCtx, holdsConns); err != nil {
 		return nil, b.orInterrupted(err)
 	}
 	if err := f.connect(waitCtx, op); err != nil {

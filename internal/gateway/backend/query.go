@@ -70,6 +70,12 @@ type shardQuery struct {
 	endpoint  *discovery.Endpoint
 	buffering route.BufferState
 	attempts  int
+
+	// These are set for a query of a read view.
+	view      *readView
+	held      *heldConn   // outside a transaction
+	beganHeld bool        // it is the first query on held
+	record    *readRecord // if its result must be verified
 }
 
 // visit resolves the shard and records the visit until the rows are closed.
@@ -98,6 +104,9 @@ func (x *shardQuery) result(rows *shardRows, err error) (exec.Rows, error) {
 	rows.span = x.span
 	// Most rows reach the client as they are, without their values being read.
 	rows.SplitLazily()
+	if x.record != nil {
+		return &digestRows{Rows: rows, seed: x.view.history.seed, digest: &x.record.rows}, nil
+	}
 	return rows, nil
 }
 
@@ -112,6 +121,12 @@ func (x *shardQuery) send() (err error) {
 	b.txMu.Unlock()
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
+	x.view = r.viewFor(q)
+	if !active && x.view != nil {
+		if sent, err := x.sendHeld(waitCtx); sent || err != nil {
+			return err
+		}
+	}
 	if !active {
 		// A locking read needs the primary just as a write does.
 		if x.endpoint, err = r.endpoint(waitCtx, x.shard, q.Write || q.Lock); err != nil {
@@ -131,13 +146,18 @@ func (x *shardQuery) send() (err error) {
 			return err
 		}
 	}
+	begunByView := x.view != nil && x.joinView(p)
+	switch {
+	case begunByView:
 	// A read shares a round trip with START TRANSACTION. A write cannot, because it would
 	// autocommit if that statement failed.
-	if !q.Write && slices.Equal(b.beginStatements(p), plainBegin) {
+	case !q.Write && slices.Equal(b.beginStatements(p), plainBegin):
 		p.Conn.Prepend(beginText)
 		b.markBegun(p)
-	} else if err := b.BeginOn(x.ctx, p); err != nil {
-		return r.handleTxnError(p, err, false)
+	default:
+		if err := b.BeginOn(x.ctx, p); err != nil {
+			return r.handleTxnError(p, err, false)
+		}
 	}
 	b.txMu.Lock()
 	b.NoteStatement(p, r.plan)
@@ -158,8 +178,20 @@ func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
 	r, b := x.r, x.r.b
 	for ; ; x.attempts++ {
 		briefWait := x.buffering.BriefWait(x.shard)
+		waitsForView := briefWait == 0 && x.view != nil
+		if waitsForView {
+			briefWait = unorderedWait
+		}
 		c, err := b.connectWithin(waitCtx, briefWait, x.buffering.Shard(x.shard), x.endpoint,
 			pool.Session, b.identity, b.Settings, x.q.Write)
+		if waitsForView && pool.IsBusy(err) {
+			x.notePoolBusy()
+			return b.ConnectError(x.endpoint, err)
+		}
+		if err == nil && x.view != nil {
+			x.shard = x.buffering.Shard(x.shard)
+			return x.holdNew(waitCtx, c)
+		}
 		if err == nil {
 			// In MariaDB, KILL QUERY does not stop a write that waits for its semi-sync ACK.
 			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
@@ -190,6 +222,11 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 		case x.session != nil: // a transaction cannot move to another connection
 			x.r.b.track(x.conn, false)
 			x.err = x.r.handleTxnError(x.session, err, x.q.Write)
+		case x.held != nil && x.beganHeld && isConnBroken(err):
+			x.forgetHeld()
+			x.err = x.resend(err)
+		case x.held != nil:
+			x.err = x.finishHeld(err)
 		default:
 			x.err = x.resend(err)
 		}
@@ -244,6 +281,9 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	// The warnings and state of the gateway's own queries are not the client's.
 	if !x.q.Internal {
 		r.finishQuery(x.conn, ok, err)
+	}
+	if x.held != nil {
+		return x.finishHeld(err)
 	}
 	if p == nil {
 		return r.finishAutocommit(x.shard, x.conn, ok, err, x.q.Write)

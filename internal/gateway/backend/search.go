@@ -18,6 +18,8 @@ const maxDataAge = globalindex.Grace / 2
 
 // Isolation levels, as the system variable spells them.
 const (
+	levelUncommitted  = "READ-UNCOMMITTED"
+	levelCommitted    = "READ-COMMITTED"
 	levelRepeatable   = "REPEATABLE-READ"
 	levelSerializable = "SERIALIZABLE"
 )

@@ -51,6 +51,11 @@ type Statement struct {
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
 	now atomic.Int64
+	// view is set while ReadInSnapshot calls its read function.
+	view *readView
+	// CheckTables, unless it is nil, returns an error if an online schema change may have replaced
+	// one of the statement's tables since the statement began.
+	CheckTables func() error
 	// InsertID is the new value of LAST_INSERT_ID(), or 0 if it is unchanged.
 	InsertID uint64
 	// Found is the new value of FOUND_ROWS() if HasFound is set.

@@ -29,6 +29,7 @@ type ShardSession struct {
 	maybeBegun   bool                // a statement failed with autocommit=0; ERR packets carry no status
 	wrote        bool                // it may have changed rows, even if a savepoint has undone that
 	unused       bool                // it has a consistent snapshot, but has run no statement
+	hasEffects   bool                // the transaction has run more than plain reads, or changed settings
 	pushed       string              // the SET statement of the last PushState
 	redo         []redo.Statement
 	redoSettings *pool.Settings // settings of the first redo statement
@@ -64,6 +65,7 @@ func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.unused = false, false, false
 	p.wrote, p.rowLocks = false, false
+	p.hasEffects = false
 	p.checkedKeys = false
 	p.lockedParents = false
 	p.redo, p.redoSettings = nil, nil
@@ -207,6 +209,7 @@ func (b *Backend) ApplySettings(sql string) error {
 		// A replay must run the later statements with the same settings.
 		if p.mayBeInTxn() {
 			p.appendRedo(redo.Statement{SQL: []byte(sql)})
+			p.hasEffects = true // a new transaction could get another level or access mode
 		}
 		p.Conn.MarkSettings(b.Settings)
 	}

@@ -9,7 +9,7 @@
 // Most callers need only Run. Package dml, which writes row by row, drives an Executor:
 //
 //	routing        Targets, MapValues, LookupShards
-//	reading        Open, LoadTables
+//	reading        Open, LoadTables, InSnapshot
 //	global indexes Hasher, ReadEntries, ClaimEntries, ReleaseEntries
 //	transactions   Atomic, Write, LockInOrder, Parallelism
 //	accounting     Memory
@@ -118,6 +118,11 @@ type Executor struct {
 	// confirms is true while the caller is going to call confirmSearches for unconfirmed.
 	confirms    bool
 	unconfirmed []*Located
+
+	// These are the state of InSnapshot.
+	inSnapshot    bool
+	earlySearches []earlySearch
+	avoidsIndexes bool
 }
 
 // NewExecutor returns an executor for the operators of one statement.

@@ -106,6 +106,9 @@ func (f *fake) Memoized(string) (any, bool) { return nil, false }
 
 func (f *fake) MarkWarnings() func() { return func() {} }
 
+func (f *fake) ReadInSnapshot(_ context.Context, read func() error, _ func()) error { return read() }
+func (f *fake) HasRead(exec.ShardRef) bool                                          { return false }
+
 func (f *fake) CanSend() bool       { return false }
 func (f *fake) Interrupted() error  { return nil }
 func (f *fake) SetFoundRows(uint64) {}

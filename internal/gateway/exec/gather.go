@@ -86,7 +86,21 @@ func (e *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, err
 
 // LoadTables creates and fills all tables of op. On success, the caller must close the result.
 func (e *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering, error) {
-	return e.buildTables(ctx, op, (*Gathering).loadTable)
+	if !needsSnapshot(op) {
+		return e.buildTables(ctx, op, (*Gathering).loadTable)
+	}
+	var g *Gathering
+	load := func() (err error) {
+		g, err = e.buildTables(ctx, op, (*Gathering).loadTable)
+		return err
+	}
+	// If the tables cannot be dropped, Close has discarded their connection or aborted the
+	// transaction.
+	discard := func() { _ = g.Close(nil) }
+	if err := e.InSnapshot(ctx, load, discard); err != nil {
+		return nil, err
+	}
+	return g, nil
 }
 
 // buildTables takes a connection and calls build with the position of each table.

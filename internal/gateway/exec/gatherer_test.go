@@ -133,6 +133,12 @@ func (f *serverSession) QueryIndex(context.Context, exec.ShardRef, exec.IndexQue
 
 func (f *serverSession) HasAllCommits(context.Context, exec.ShardRef) bool { return true }
 
+func (f *serverSession) ReadInSnapshot(_ context.Context, read func() error, _ func()) error {
+	return read()
+}
+
+func (f *serverSession) HasRead(exec.ShardRef) bool { return false }
+
 func (f *serverSession) NoteRemovedParent() {}
 
 func (f *serverSession) HasPrivilegeOn(string, string) bool { return true }

@@ -12,12 +12,24 @@ const maxJoinBytes = 2 << 20
 
 // openJoin reads both inputs of a join, or runs its fallback if they are too large.
 func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) {
-	rows, err := e.hashJoin(ctx, op)
-	// A join without a fallback is the input of another, whose fallback replaces both.
-	if op.Fallback != nil && isOutOfMemory(err) {
+	// A join without a fallback is the input of another, whose snapshot and fallback cover both.
+	if op.Fallback == nil {
+		return e.hashJoin(ctx, op)
+	}
+	var rows Stream
+	read := func() (err error) {
+		rows, err = e.hashJoin(ctx, op)
+		return err
+	}
+	err := e.InSnapshot(ctx, read, func() {}) // the rows are in memory
+	// The fallback uses none of the rows read so far, so it can take snapshots of its own.
+	if isOutOfMemory(err) {
 		return e.Open(ctx, op.Fallback)
 	}
-	return rows, err
+	if err != nil {
+		return nil, err
+	}
+	return rows, nil
 }
 
 // hashJoin reads the left input, fetches the right rows that can match it, and pairs them.

@@ -326,7 +326,11 @@ func (e *Executor) narrow(
 	access := e.session.IndexAccess(search.Index, route.Write || route.Lock)
 	// A write continues on the other shards if it has missed a row. A query must start again.
 	canRecover := e.confirms && (route.Write || search.Repeatable)
-	access.Usable = access.Usable && (!access.Locks || canRecover)
+	access.Usable = access.Usable && (!access.Locks || canRecover) && !e.avoidsIndexes
+	// A shard's snapshot can have a row that has been deleted since it was taken.
+	if e.inSnapshot && !access.Locks {
+		access.Read = globalindex.Recent
+	}
 	if earlier := e.input.Located; access.Usable && earlier.answers(search, tuples, access) {
 		earlier.reused = true
 		l = new(*earlier)
@@ -336,6 +340,9 @@ func (e *Executor) narrow(
 	}
 	if access.Locks && l.omitsShards() {
 		e.unconfirmed = append(e.unconfirmed, l)
+	}
+	if !access.Locks {
+		e.noteEarlySearch(l)
 	}
 	return l, nil
 }

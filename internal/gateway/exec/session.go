@@ -17,6 +17,7 @@ type Session interface {
 	Querier
 	Gatherer
 	Indexer
+	Snapshotter
 	// EnterTxn makes the following queries atomic across shards, until exit is called with the
 	// outcome.
 	EnterTxn(ctx context.Context) (exit func(err error) error, err error)

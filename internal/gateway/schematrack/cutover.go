@@ -234,6 +234,27 @@ func (o *Observer) Admit(ctx context.Context, uses Uses) (waited bool, err error
 	return false, nil
 }
 
+// SwappedSince reports whether a table that the running statement reaches may have been replaced
+// since Observe. A snapshot that the statement has taken before that can lack rows of the new
+// table.
+func (c *Cutovers) SwappedSince(o *Observer, uses func() Uses) bool {
+	current := c.state.Load()
+	if current == o.state {
+		return false
+	}
+	var epoch uint64
+	if o.state != nil {
+		epoch = o.state.epoch
+	}
+	for table, x := range current.tables {
+		swapped := x.swapping || x.swappedAt > epoch
+		if swapped && x.users.reachedBy(uses(), table.Database) {
+			return true
+		}
+	}
+	return false
+}
+
 // AnnouncePhase applies a phase of a statement of this gateway, and has the others do the same.
 func (t *Tracker) AnnouncePhase(ctx context.Context, c bus.SchemaChange) error {
 	c.Origin = t.id

@@ -56,6 +56,15 @@ func (s *Session) awaitCutovers(st *statement) error {
 	return s.back.Abort(err)
 }
 
+// checkSwaps implements backend.Statement.CheckTables for the running statement.
+func (s *Session) checkSwaps(st *statement) error {
+	uses := func() schematrack.Uses { return s.objectsOf(st) }
+	if c := s.shared.Cutovers; c != nil && c.SwappedSince(&s.cutovers, uses) {
+		return errRestart // awaitCutovers then buffers it until the swap has ended
+	}
+	return nil
+}
+
 // awaitCopy waits for a blocking copy as a server waits for a metadata lock. A timeout fails only
 // the statement.
 func (s *Session) awaitCopy() error {

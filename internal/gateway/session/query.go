@@ -201,6 +201,9 @@ func (s *Session) respond(st *statement, res result, err error) error {
 // runClientPlan is runPlan for a statement sent by the client.
 func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) (wire.OK, error) {
 	p := q.plan
+	if p.Fast == nil {
+		r.CheckTables = func() error { return s.checkSwaps(&s.stmt) }
+	}
 	if p.Uses&props.ReturnsExpression != 0 {
 		return s.runReturning(r, q, out)
 	}

@@ -1,0 +1,132 @@
+package exec
+
+import (
+	"context"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// Snapshotter is the part of a Session that gives several queries one snapshot of each shard. See
+// docs/design/isolation.md.
+type Snapshotter interface {
+	// ReadInSnapshot implements Executor.InSnapshot.
+	ReadInSnapshot(ctx context.Context, read func() error, discard func()) error
+	// HasRead reports whether the running call of read has queried a shard.
+	HasRead(sh ShardRef) bool
+}
+
+// earlySearch is a search of a global index that has ruled out shards before the statement had
+// their snapshots.
+type earlySearch struct {
+	*Located
+	unread []int // their positions in shards
+}
+
+// InSnapshot calls read, whose queries without locks then see one snapshot of each shard. An
+// operator needs it if it can query a shard more than once for the same result. Calls may nest.
+//
+// read may be called again, so it must not write or send anything to the client. It must close the
+// results of all shards. discard releases what a successful call of read has produced. It is called
+// before read is repeated, and if InSnapshot fails after read has succeeded.
+func (e *Executor) InSnapshot(ctx context.Context, read func() error, discard func()) error {
+	if e.inSnapshot {
+		return e.session.ReadInSnapshot(ctx, read, discard)
+	}
+	e.inSnapshot = true
+	defer func() {
+		e.inSnapshot = false
+		e.earlySearches = nil
+		e.avoidsIndexes = false
+	}()
+
+	dropWarnings := e.session.MarkWarnings()
+	rows, bytes := e.memory.Rows, e.memory.Bytes
+	unconfirmed := len(e.unconfirmed)
+	// Each attempt starts without the traces of the previous one.
+	readAfresh := func() error {
+		dropWarnings()
+		e.memory.Rows, e.memory.Bytes = rows, bytes
+		e.unconfirmed = e.unconfirmed[:unconfirmed]
+		e.earlySearches = nil
+		return read()
+	}
+	attempt := func() error {
+		if err := readAfresh(); err != nil {
+			return err
+		}
+		missed, err := e.searchesMissedRows(ctx)
+		if err == nil && !missed {
+			return nil
+		}
+		discard()
+		if err != nil {
+			return err
+		}
+		// A scatter cannot miss a row, whereas another search could lose the same race.
+		e.avoidsIndexes = true
+		return readAfresh()
+	}
+	return e.session.ReadInSnapshot(ctx, attempt, discard)
+}
+
+// noteEarlySearch records a search without locks for searchesMissedRows.
+func (e *Executor) noteEarlySearch(l *Located) {
+	// A transaction that remembers its searches has chosen not to see the later entries.
+	if !e.inSnapshot || l.access.Remembered != nil {
+		return
+	}
+	search := earlySearch{Located: l}
+	for at := range l.shards {
+		lacksShard := func(positions []int) bool { return !slices.Contains(positions, at) }
+		if slices.ContainsFunc(l.places, lacksShard) && !e.session.HasRead(l.ref(at)) {
+			search.unread = append(search.unread, at)
+		}
+	}
+	if len(search.unread) > 0 {
+		e.earlySearches = append(e.earlySearches, search)
+	}
+}
+
+func (l *Located) ref(at int) ShardRef {
+	return ShardRef{l.search.Index.Table.Database.Name, l.shards[at].Name}
+}
+
+// searchesMissedRows reports whether a shard's snapshot may have a row that a search has not looked
+// for there. The row must have been inserted between the search and the shard's first query.
+func (e *Executor) searchesMissedRows(ctx context.Context) (bool, error) {
+	for _, search := range e.earlySearches {
+		// Nothing can contradict the search on a shard that the statement has never read.
+		readSince := slices.DeleteFunc(search.unread, func(at int) bool { return !e.session.HasRead(search.ref(at)) })
+		if len(readSince) == 0 {
+			continue
+		}
+		// A row has its entry before it commits, and Recent still returns that after a deletion.
+		now, err := e.ReadEntries(ctx, search.search.Index, search.hashes, globalindex.Recent, search.access.Optional)
+		if err != nil && search.access.Optional {
+			return true, e.session.Interrupted()
+		}
+		if err != nil {
+			return false, err
+		}
+		for i, hash := range search.hashes {
+			wasMissed := func(at int) bool {
+				return slices.Contains(readSince, at) && !slices.Contains(search.places[i], at)
+			}
+			if slices.ContainsFunc(now.Shards(hash), wasMissed) {
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}
+
+// needsSnapshot reports whether the inputs of op can read rows of one shard in several queries
+// without locking them.
+func needsSnapshot(op *plan.Gather) bool {
+	// Servers do not read information_schema from a snapshot.
+	readsSnapshot := func(table *plan.GatherTable) bool { return !table.Input.Lock && table.Like == "" }
+	// The first table has no key filter, so it takes one query for each shard.
+	return len(op.Tables) > 1 && slices.ContainsFunc(op.Tables, readsSnapshot)
+}
