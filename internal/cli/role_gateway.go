@@ -64,7 +64,8 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.DurationVar(&cfg.QueryTimeout, "query-timeout", cfg.QueryTimeout,
 			"abort read-only statements with error 3024 after this long (0 disables)")
 		f.DurationVar(&cfg.WriteTimeout, "write-timeout", cfg.WriteTimeout,
-			"disconnect a client that stops reading its results for this long")
+			"disconnect a client that stops reading its results for this long; sessions can override it with SET "+
+				"net_write_timeout (0 disables)")
 		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime,
 			"time allowed at shutdown for running statements and transactions to finish before clients are "+
 				"disconnected")

@@ -261,9 +261,15 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 			Attrs: map[string]string{"program_name": "pelorus-gateway"},
 		},
 		Max: g.cfg.PoolSize, Shared: true, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
-		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, Log: g.log,
+		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, PeerTimeout: serverPeerTimeout, Log: g.log,
 	})
 }
+
+// serverPeerTimeout is how long a server waits for the gateway to read a result or to send the next
+// command. One shard's rows stay unread for as long as a slow client reads those of the others, and
+// a transaction's other connections stay idle meanwhile. The gateway itself ends a client that has
+// stopped, so this only limits what a frozen gateway keeps.
+const serverPeerTimeout = 7 * 24 * time.Hour
 
 // primaryPool returns the pool of the serving primary at addr, or nil.
 func (g *gateway) primaryPool(addr string) *pool.Pool {
@@ -346,6 +352,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Variables: &variables.Config{
 			Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB,
+			WriteTimeout: g.cfg.WriteTimeout,
 		},
 		Clients: reg, Server: server,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,

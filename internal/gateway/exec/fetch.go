@@ -50,7 +50,7 @@ func abandonable(ctx context.Context, s Querier) (context.Context, func()) {
 }
 
 // fetch reads the sources concurrently and passes each row to add, with the index of its source. No
-// source holds a connection while it waits for another, so fetch cannot deadlock on the pools.
+// source waits for another.
 func (e *Executor) fetch(
 	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
 ) (fetched, error) {

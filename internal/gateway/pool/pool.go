@@ -99,6 +99,9 @@ type Config struct {
 	// IdleTimeout is the longest time for which an unused connection stays open; see
 	// capacity.Load.IdleTime.
 	IdleTimeout time.Duration
+	// PeerTimeout, unless it is 0, replaces the server's net_write_timeout and wait_timeout on the
+	// connections that run clients' statements, whatever their settings.
+	PeerTimeout time.Duration
 	// MaxHandles is how many prepared statements are kept on each connection.
 	MaxHandles int
 	// StallTimeout is how long the server may be silent or complete no commit before statements
@@ -384,7 +387,7 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	if err != nil {
 		return nil, err
 	}
-	if state.Settings != nil || c.ReadOnly() {
+	if state.Settings != nil || c.ReadOnly() || c.waitsForClients() {
 		if err := c.apply(ctx, state.Settings); err != nil {
 			c.Discard()
 			return nil, err
@@ -597,12 +600,19 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 	if settings != nil {
 		sql = settings.SQL
 	}
+	if c.waitsForClients() {
+		seconds := int64(c.pool.cfg.PeerTimeout / time.Second)
+		sql += fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
+	}
 	if _, err := c.Exec(ctx, c.restrict(sql)); err != nil {
 		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings
 	return nil
 }
+
+// waitsForClients reports whether Config.PeerTimeout applies to the connection.
+func (c *Conn) waitsForClients() bool { return c.pool.cfg.PeerTimeout > 0 && c.lane.forClients() }
 
 // baseSQL restores the character set, which COM_RESET_CONNECTION resets to the server default in
 // MySQL.

@@ -36,7 +36,8 @@ type Values struct {
 	Warnings      int // count for all levels
 	Errors        int // count for level Error
 	WaitTimeout   time.Duration
-	MaxPacket     int // maximum command size in bytes
+	WriteTimeout  time.Duration // net_write_timeout
+	MaxPacket     int           // maximum command size in bytes
 	// UserVars maps lower-case names to SQL literals.
 	UserVars map[string]string
 	// KeepVars leaves user variables in the text, for a server to which they are copied.
@@ -407,6 +408,8 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return w.unsigned(x, uint64(v.Warnings)), true
 	case "error_count":
 		return w.unsigned(x, uint64(v.Errors)), true
+	case "net_write_timeout":
+		return w.unsigned(x, uint64(v.WriteTimeout.Seconds())), x.Scope != "GLOBAL"
 	case "wait_timeout":
 		return w.unsigned(x, uint64(v.WaitTimeout.Seconds())), true
 	// A command must pass both the gateway and the server.

@@ -272,7 +272,7 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 	sh := &Shared{
 		ClusterVersion: version,
 		Targets:        targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{
-			Settings: variables.NewSettingsTable(), MaxUser: 10,
+			Settings: variables.NewSettingsTable(), MaxUser: 10, WriteTimeout: time.Minute,
 		}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg,
 		Server: fakeConfig("9.7.4-pelorus"), Cutovers: new(schematrack.Cutovers),
 		Backend: &backend.Config{

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -25,7 +26,8 @@ func (s *Session) Values() *rewrite.Values {
 		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount,
 		TxnMode:  s.back.Tx.Mode.String(),
 		Warnings: len(s.last.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
-		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
+		WriteTimeout: s.resp.Conn.WriteTimeout(),
+		MaxPacket:    s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
 	}
 	for _, w := range s.last.warnings {
@@ -206,6 +208,9 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 func (s *Session) AddWarnings(list []backend.Warning) {
 	s.stmt.conditions = append(s.stmt.conditions, list[:min(len(list), backend.MaxWarnings-len(s.stmt.conditions))]...)
 }
+
+// SetWriteTimeout sets the value of net_write_timeout.
+func (s *Session) SetWriteTimeout(d time.Duration) { s.resp.Conn.SetWriteTimeout(d) }
 
 // SetLastInsertID sets the value of LAST_INSERT_ID().
 func (s *Session) SetLastInsertID(n uint64) { s.last.insertID = n }

@@ -13,10 +13,11 @@ import (
 // that describe that server rather than the cluster.
 type showVariablesSink struct {
 	exec.Sink
-	Completion  string        // completion_type
-	Version     string        // as announced to clients
-	WaitTimeout time.Duration // the session's idle timeout
-	MaxPacket   int           // maximum command size in bytes
+	Completion   string        // completion_type
+	Version      string        // as announced to clients
+	WaitTimeout  time.Duration // the session's idle timeout
+	WriteTimeout time.Duration // the session's net_write_timeout
+	MaxPacket    int           // maximum command size in bytes
 }
 
 // Row forwards one variable, overriding its value if necessary.
@@ -50,6 +51,8 @@ func (v *showVariablesSink) override(name string) (string, bool) {
 		return "Pelorus", true
 	case "hostname":
 		return "pelorus", true
+	case "net_write_timeout":
+		return strconv.Itoa(int(v.WriteTimeout.Seconds())), true
 	case "wait_timeout":
 		return strconv.Itoa(int(v.WaitTimeout.Seconds())), true
 	}

@@ -125,11 +125,17 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		n, _ := strconv.ParseUint(value, 10, 64) // 0 if not numeric
 		ch.after = append(ch.after, func() error { v.session.SetLastInsertID(n); return nil })
 	case "wait_timeout":
-		limit, err := parseWaitTimeout(value, v.cfg.IdleTimeout)
+		limit, err := parseTimeout(name, value, v.cfg.IdleTimeout)
 		if err != nil {
 			return err
 		}
 		ch.after = append(ch.after, func() error { v.client.SetIdleTimeout(limit); return nil })
+	case "net_write_timeout":
+		limit, err := parseTimeout(name, value, v.cfg.WriteTimeout)
+		if err != nil {
+			return err
+		}
+		ch.after = append(ch.after, func() error { v.session.SetWriteTimeout(limit); return nil })
 	case "insert_id":
 		return errcode.New(errcode.SettingRefused, name, "specify the id in the INSERT statement")
 	case "sql_auto_is_null": // IS NULL would find the row that another client has inserted
@@ -165,15 +171,15 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 	return nil
 }
 
-// parseWaitTimeout parses wait_timeout in seconds and clamps it to between one second and one year.
-// The gateway enforces it and does not send it to servers.
-func parseWaitTimeout(value string, byDefault time.Duration) (time.Duration, error) {
+// parseTimeout parses wait_timeout or net_write_timeout in seconds, and clamps it to between one
+// second and one year. The gateway enforces both and does not send them to servers.
+func parseTimeout(name, value string, byDefault time.Duration) (time.Duration, error) {
 	if value == "" {
 		return byDefault, nil
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	if err != nil {
-		return 0, wire.Errorf(errno.WrongVariableType, "Incorrect argument type to variable 'wait_timeout'")
+		return 0, wire.Errorf(errno.WrongVariableType, "Incorrect argument type to variable '%s'", name)
 	}
 	const year = 365 * 24 * 3600
 	return time.Duration(min(max(n, 1), year)) * time.Second, nil

@@ -23,10 +23,11 @@ import (
 
 // Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
-	Settings    *SettingsTable
-	MaxUser     int           // maximum user variables per session
-	IdleTimeout time.Duration // default wait_timeout; 0 means none
-	MariaDB     bool          // the servers' flavor
+	Settings     *SettingsTable
+	MaxUser      int           // maximum user variables per session
+	IdleTimeout  time.Duration // default wait_timeout; 0 means none
+	WriteTimeout time.Duration // default net_write_timeout; 0 means none
+	MariaDB      bool          // the servers' flavor
 }
 
 // Session is the part of the client session that SET needs.
@@ -39,6 +40,8 @@ type Session interface {
 	AddWarnings([]backend.Warning)
 	// SetLastInsertID sets the value of LAST_INSERT_ID().
 	SetLastInsertID(n uint64)
+	// SetWriteTimeout sets how long the client may leave its results unread; 0 means no limit.
+	SetWriteTimeout(time.Duration)
 }
 
 // Variables holds one session's variables. Only the session's goroutine may use it. System
@@ -80,6 +83,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	}
 	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
+	v.session.SetWriteTimeout(v.cfg.WriteTimeout)
 	v.system, v.strategy = SystemVars{}, ddl.Strategy{}
 	v.system.SetNames(names)
 	v.back.Mode.Space = v.system.space()

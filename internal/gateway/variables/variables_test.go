@@ -24,6 +24,7 @@ func (s *fakeSession) Read(*discovery.Snapshot, []byte, exec.Sink) error {
 	return errcode.New(errcode.NotReady, "no server")
 }
 func (s *fakeSession) AddWarnings([]backend.Warning) {}
+func (s *fakeSession) SetWriteTimeout(time.Duration) {}
 func (s *fakeSession) SetLastInsertID(n uint64)      { s.lastID = n }
 func (s *fakeSession) Kill(bool)                     {}
 func (s *fakeSession) TimeOut(time.Duration)         {}
@@ -108,12 +109,12 @@ func TestSetAllOrNothing(t *testing.T) {
 	}
 }
 
-func TestParseWaitTimeout(t *testing.T) {
+func TestParseTimeout(t *testing.T) {
 	for value, want := range map[string]time.Duration{
 		"": time.Minute, "30": 30 * time.Second, "0": time.Second, "-5": time.Second, "99999999": 365 * 24 * time.Hour,
 		"'x'": -1, "1.5": -1,
 	} {
-		got, err := parseWaitTimeout(value, time.Minute)
+		got, err := parseTimeout("wait_timeout", value, time.Minute)
 		if err != nil {
 			got = -1
 		}

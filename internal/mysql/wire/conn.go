@@ -84,6 +84,9 @@ func (c *Conn) SetMaxPacket(n int) { c.maxPacket = n }
 // adds no overhead to writes that do not block.
 func (c *Conn) SetWriteTimeout(d time.Duration) { c.writeTimeout = d }
 
+// WriteTimeout returns the limit that SetWriteTimeout has set.
+func (c *Conn) WriteTimeout() time.Duration { return c.writeTimeout }
+
 // Stalled returns how long the peer has been stalled. A peer is stalled if it does not read
 // (detected only with a write timeout), or if it is too slow in sending a packet for which memory
 // is reserved. Stalled may be called from any goroutine.

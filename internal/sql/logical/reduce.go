@@ -142,6 +142,13 @@ func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 	if !inOwnClause || hasModifier {
 		return false
 	}
+	// The final query computes COUNT and AVG by an expression over sums. With such an expression in
+	// its select list, MySQL applies DISTINCT before HAVING, and loses rows.
+	becomesExpression := f.Name == "COUNT" || f.Name == "AVG"
+	filtersDistinctGroups := s.Distinct() && s.Having() != nil
+	if becomesExpression && filtersDistinctGroups && !isWithin(f, s.Having()) {
+		return false
+	}
 	if len(f.Args) != 1 {
 		return f.Star && f.Name == "COUNT"
 	}
@@ -172,6 +179,15 @@ func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 			!slices.ContainsFunc(d.inspect(s.Unit, arg).columns, isRounded)
 	}
 	return false
+}
+
+// isWithin reports whether n is a part of e.
+func isWithin(n parse.Node, e parse.Expr) (found bool) {
+	parse.Walk(e, func(part parse.Node) bool {
+		found = found || part == n
+		return !found
+	})
+	return found
 }
 
 // drives reports whether each row of r yields at least one row of its block's join.
