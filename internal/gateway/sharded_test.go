@@ -469,7 +469,7 @@ func (b *fixture) setStatement(t *testing.T) {
 		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR SELECT 1", "1")
 		mustExec(t, c, "USE shop")
 		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR SELECT v FROM sbtest1 WHERE id = 4", "4")
-		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR SELECT COUNT(*) FROM sbtest1", "error 1235")
+		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR SELECT COUNT(*) FROM sbtest1", "6")
 		expect(t, c, "SET STATEMENT max_statement_time = 5 FOR INSERT INTO sbtest1 (id, v) VALUES (8, 8)", "")
 		expect(t, c, "DELETE FROM sbtest1 WHERE id = 8", "")
 		expect(t, c, "BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'DELETE FROM sbtest1'; END", "error 1235")

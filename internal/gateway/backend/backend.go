@@ -236,8 +236,11 @@ func (b *Backend) Kill(reason error) {
 	b.wait.Load().cancel(reason)
 	// The generation tells the goroutine whether the session still waits for this very response.
 	gen := b.watchGen.Load()
+	// Killing the connection of a write makes its outcome unknown, which a time limit never does on
+	// a server.
+	mayClose := !errcode.Has(reason, errcode.TimeLimit)
 	if c := b.cur.Load(); c != nil {
-		hard := c.KillHard.Load()
+		hard := mayClose && c.KillHard.Load()
 		// Of this and Unwatch, exactly one succeeds. KillHard was read first, as releasing c clears
 		// it.
 		if b.cur.CompareAndSwap(c, nil) { // the session will not return c to the pool now
@@ -249,10 +252,18 @@ func (b *Backend) Kill(reason error) {
 	for c, killed := range b.running {
 		if !killed {
 			b.running[c] = true
-			go b.killOnServer(c, c.KillHard.Load(), func() bool { return b.isKillPending(c) })
+			go b.killOnServer(c, mayClose && c.KillHard.Load(), func() bool { return b.isKillPending(c) })
 		}
 	}
 	b.runMu.Unlock()
+}
+
+// ClearKill lets the command's next statement run, if Kill was called with reason. It must be
+// called between statements.
+func (b *Backend) ClearKill(reason error) {
+	if errors.Is(context.Cause(b.WaitContext()), reason) && b.ctx.Err() == nil {
+		b.resetWaitContext()
+	}
 }
 
 // Abandon records that the client no longer reads results, so the remaining rows are not fetched.

@@ -52,11 +52,12 @@ func (r *Statement) WithCounter(
 }
 
 // ResetCounter restarts a table's AUTO_INCREMENT counter after DDL. If that fails, a lower value
-// leaves a gap, and the agents pass on a higher one.
-func (b *Backend) ResetCounter(database, table string) {
+// leaves a gap, and the agents pass on a higher one. It reports whether the table is known to
+// have a counter that was not reset.
+func (b *Backend) ResetCounter(database, table string) (failed bool) {
 	t := autoinc.Table{Database: database, Name: table}
 	if b.locateCounter(b.cfg.Targets.Current(), &t) != nil {
-		return
+		return false
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, resetTimeout)
 	defer cancel()
@@ -68,6 +69,7 @@ func (b *Backend) ResetCounter(database, table string) {
 	if err != nil || t.Legacy {
 		b.cfg.counters.Suspect(database, table, t.Servers.Shards())
 	}
+	return err != nil && t.Column != ""
 }
 
 // ReadCounter returns the highest value that a table's AUTO_INCREMENT column may have been given.

@@ -127,6 +127,13 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 			edits.Replace(n.Range(), text)
 			changed = append(changed, n.Range())
 		}
+		// MySQL spells a column of this table as the query does, and one of a derived table as that
+		// table does.
+		if t, isTable := n.(*parse.TableRef); isTable && ok {
+			if !w.mariaDB && strings.EqualFold(t.Table.Name.Name, "processlist") {
+				changed = append(changed, bareColumns(items)...)
+			}
+		}
 		return !ok
 	})
 	for _, f := range filters {
@@ -137,6 +144,16 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		w.out.SQL = edits.Apply(nil, sql)
 	}
 	return w.out
+}
+
+// bareColumns returns the spans of the items that are only a column's name.
+func bareColumns(items []parse.SelectItem) (spans []parse.Span) {
+	for _, it := range items {
+		if ref, ok := it.Expr.(*parse.ColumnRef); ok {
+			spans = append(spans, ref.Span)
+		}
+	}
+	return spans
 }
 
 // keepNames adds an alias to each item that contains a changed span.
@@ -300,6 +317,8 @@ func topItems(stmt parse.Statement) []parse.SelectItem {
 			return q.Returning
 		case *parse.DDLStmt:
 			stmt = q.Query
+		case *parse.SetStmt: // MariaDB's SET STATEMENT ... FOR
+			stmt = q.Body
 		case *parse.SetOpStmt:
 			stmt = q.Left
 		case *parse.ParenQuery:
@@ -414,7 +433,8 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return w.unsigned(x, uint64(v.WaitTimeout.Seconds())), true
 	// A command must pass both the gateway and the server.
 	case "max_allowed_packet":
-		return "LEAST(@@max_allowed_packet, " + strconv.Itoa(v.MaxPacket) + ")", true
+		// LEAST of a signed and an unsigned integer is a DECIMAL.
+		return "(LEAST(@@max_allowed_packet, " + strconv.Itoa(v.MaxPacket) + ") | 0)", true
 	// The query may run on a replica, from which a driver would conclude that it cannot write.
 	case "read_only", "super_read_only", "innodb_read_only":
 		return "0", true

@@ -131,7 +131,7 @@ func TestStatement(t *testing.T) {
 			"`VERSION()`, 'Pelorus' AS `@@version_comment`",
 		"SELECT @@warning_count, @@error_count, @@max_allowed_packet": "SELECT (2 | 0) AS `@@warning_count`, " +
 			"(1 | 0) AS " +
-			"`@@error_count`, LEAST(@@max_allowed_packet, 0) AS `@@max_allowed_packet`",
+			"`@@error_count`, (LEAST(@@max_allowed_packet, 0) | 0) AS `@@max_allowed_packet`",
 		"SELECT s.USER(), 'LAST_INSERT_ID()', `@a` FROM t": "",
 		"INSERT INTO t VALUES (@a, LAST_INSERT_ID())":      "INSERT INTO t VALUES ((7), 5)",
 		"SELECT * FROM (SELECT @a) x":                      "SELECT * FROM (SELECT (7) AS `@a`) x",

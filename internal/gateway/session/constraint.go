@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -160,7 +161,12 @@ func (s *Session) queryShards(database, sql string) (map[string][]string, error)
 func (s *Session) resetCounters(succeeded bool) {
 	if succeeded {
 		for _, t := range s.stmt.counters {
-			s.back.ResetCounter(t.Database.Name, t.Name)
+			if s.back.ResetCounter(t.Database.Name, t.Name) {
+				s.stmt.conditions = append(s.stmt.conditions, backend.Warning{
+					Level: "Warning", Code: errno.AutoIncReadFailed,
+					Text: "The AUTO_INCREMENT counter of " + t.String() + " was not reset; new values can leave a gap",
+				})
+			}
 		}
 	}
 	s.stmt.counters = nil

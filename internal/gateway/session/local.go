@@ -22,7 +22,7 @@ func isLocal(stmt parse.Statement) bool {
 	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
-		return st.Special != "STATEMENT" // MariaDB's SET STATEMENT ... FOR runs another statement
+		return st.Special != "STATEMENT" || isLocal(st.Body) // MariaDB's SET STATEMENT ... FOR runs another statement
 	// These change the session's state, or have a way of their own to the shards.
 	case *parse.UseStmt, *parse.TxnStmt, *parse.KillStmt, *parse.LockTablesStmt, *parse.PrepareStmt,
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
@@ -80,8 +80,14 @@ func (s *Session) runLocal(local *statement) error {
 		return s.alterVSchema(sql)
 	case *parse.LoadDataStmt:
 		s.stmt.digest.Type = plan.MultiShard // unlike the others, it does its work on the shards
+		if s.shared.MariaDB {                // MySQL limits only queries
+			s.startTimer(local)
+		}
 		return s.loadData(local, st)
 	case *parse.DoStmt:
+		if s.shared.MariaDB {
+			s.startTimer(local)
+		}
 		// Each expression is a query of its own, so that a named lock or a subquery gets its shard.
 		for _, e := range st.Exprs {
 			if err := s.vars.Do(snap, e, sql); err != nil {
@@ -137,6 +143,10 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 		harmless := []string{"TABLES", "TABLE", "STATUS", "LOCAL", "NO_WRITE_TO_BINLOG"}
 		if len(st.Words) > 1 && slices.Contains(harmless, st.Words[1]) && !locksTables(sql, s.back.Mode) {
 			return s.sendOK() // a no-op: the servers close their files themselves
+		}
+		if locksTables(sql, s.back.Mode) {
+			return s.fail(errcode.New(errcode.PrivilegeNeeded,
+				"RELOAD (no user can lock whole servers; dump with --single-transaction or --lock-tables)"))
 		}
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
 	default:

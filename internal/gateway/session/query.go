@@ -120,6 +120,7 @@ func (s *Session) execute(st *statement) (result, error) {
 		defer s.killOnHangUp()()
 	}
 
+	insertID := s.last.insertID
 	res.run = s.back.Statement(st.snap)
 	res.run.AllowReplicas(p)
 	var err error
@@ -154,8 +155,34 @@ func (s *Session) execute(st *statement) (result, error) {
 		return res, s.back.HandleError(err)
 	}
 	s.back.AfterPlan(p)
+	// A server reports the argument of LAST_INSERT_ID() as the insert ID of an UPDATE. Here the
+	// query that selects the rows may have evaluated the call.
+	mayHaveCalled := s.last.insertID != insertID || res.ok.Affected > 0
+	if res.ok.InsertID == 0 && mayHaveCalled && s.updateSetsInsertID(st) {
+		res.ok.InsertID = s.last.insertID
+	}
 	res.warn(omissions...)
 	return res, nil
+}
+
+// updateSetsInsertID reports whether st is an UPDATE that selects its rows first, and whose own
+// text calls LAST_INSERT_ID with an argument.
+func (s *Session) updateSetsInsertID(st *statement) (found bool) {
+	_, selectsFirst := st.plan.Root.(*plan.Modify)
+	setsID := st.plan.Effects != nil && st.plan.Effects.SetsInsertID
+	if !selectsFirst || !setsID || s.parse(st.text) != nil {
+		return false
+	}
+	if _, isUpdate := st.tree.(*parse.UpdateStmt); !isUpdate {
+		return false
+	}
+	parse.Walk(st.tree, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && call.Name == "LAST_INSERT_ID" {
+			found = found || len(call.Args) > 0
+		}
+		return !found
+	})
+	return found
 }
 
 // respond is the respond stage. It ends the response to a statement that execute has run, and
@@ -252,6 +279,15 @@ func (s *Session) runPlan(r *backend.Statement, q *query, sink exec.Sink) (wire.
 		return ok, err
 	}
 	// A vindex cannot map one of the values, so its rows may be on any shard. Nothing has run yet.
+	if st := &s.stmt; q == &st.query {
+		if err := s.parse(st.text); err != nil {
+			return wire.OK{}, err
+		}
+		// The single shard would have found the settings in the text.
+		if s.hasUnappliedSettings(st) {
+			return wire.OK{}, s.restartWithSettings(st)
+		}
+	}
 	env := s.env(r.Snapshot())
 	env.Unbound = true
 	p, err := s.authorizedPlan(q.text, env)

@@ -620,8 +620,12 @@ func (s *Session) clientError(my *wire.MySQLError) *wire.MySQLError {
 	}
 	if my.Errno == errno.Interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
-			return toMySQLError(reason)
+			my = toMySQLError(reason)
 		}
+	}
+	// MariaDB has its own number for max_statement_time, by which drivers recognize a timeout.
+	if my.Errno == errno.QueryTimeout && s.shared.MariaDB && s.stmt.settings.stopTimer != nil {
+		return &wire.MySQLError{Errno: errno.MariaDBStatementTimeout, State: "70100", Message: my.Message}
 	}
 	return my
 }

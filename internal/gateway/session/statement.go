@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
@@ -47,6 +48,8 @@ type statement struct {
 	fingerprinted bool // key and the slots are valid
 	local         bool // the session runs it without a plan
 	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
+
+	settings ownSettings
 
 	// The state of forwarding.
 	shard      *discovery.Shard
@@ -96,6 +99,7 @@ var errRestart = errors.New("the statement must start again")
 // runStatement runs st, which begin has returned, and records it in the statistics.
 func (s *Session) runStatement(st *statement) error {
 	err := s.runAttempts(st)
+	err = cmp.Or(err, s.endSettings(st))
 	s.end(st, err)
 	return err
 }
@@ -159,6 +163,18 @@ func (s *Session) runStages(st *statement) error {
 		}
 	}
 
+	if q.plan != nil && st.lacksSettings() {
+		if st.prepared != nil {
+			return s.restartAsText(st)
+		}
+		// On MariaDB, the cached plan only leads here. On MySQL the next attempt has the same text,
+		// and would run it without the checks of runUncacheable.
+		if needsPlan && s.shared.MariaDB {
+			s.cachePlan(st)
+		}
+		return s.fail(s.restartWithSettings(st))
+	}
+
 	// The rest of admission depends on the statement's tables, which are known only now.
 	if err := s.awaitSchemas(st); err != nil {
 		return s.fail(err)
@@ -206,6 +222,7 @@ func (s *Session) runStages(st *statement) error {
 		return s.restartAsText(st)
 	}
 	s.beginPlan(q.plan)
+	s.limitPlan(st)
 	s.noteTemporaryChanges(q)
 	s.back.NoteShardWrite(q.plan)
 	if st.canForward() && !editsWarnings {
@@ -226,6 +243,7 @@ func (s *Session) runStages(st *statement) error {
 		res.warn(warningOf(errcode.New(errcode.GlobalIndexBypassed, bypassed)))
 	}
 	if err == nil && st.plan.Class == plan.DDL {
+		res.warn(st.conditions...) // see resetCounters
 		res.warn(s.awaitIndexes()...)
 	}
 
@@ -324,6 +342,13 @@ func (s *Session) parseSource(st *statement) error {
 	}
 	if err := s.parse(st.text); err != nil {
 		return s.planUnparsed(st, err)
+	}
+	// Drivers put their timeout before any statement, and no server must get a COMMIT or a SET.
+	if body := props.Body(st.tree); body != st.tree && isLocal(body) {
+		if !s.shared.MariaDB {
+			return errcode.New(errcode.SyntaxError, "MySQL has no SET STATEMENT")
+		}
+		return s.restartWithSettings(st)
 	}
 	// This precedes authorization, so that the audit log also names the objects of denied DDL.
 	s.auditDDL(st.tree, st.sql)

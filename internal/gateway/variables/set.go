@@ -95,7 +95,13 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 	if err != nil {
 		return err
 	}
-	switch name := strings.ToLower(it.Var.Name); name {
+	return v.assign(ch, strings.ToLower(it.Var.Name), value, it.Var.Scope == "" && sql[it.Start] == '@')
+}
+
+// assign adds the assignment of a system variable to ch. value is SQL, or "" for the default.
+// unscoped is true for the form @@name.
+func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) error {
+	switch name {
 	case "autocommit":
 		on, err := ParseBool(name, value)
 		if err != nil {
@@ -107,7 +113,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		ch.after = append(ch.after, func() error { v.completion = member; return nil })
 		return err
 	case "transaction_isolation", "transaction_read_only", "tx_isolation", "tx_read_only":
-		return v.addCharacteristic(ch, name, value, it.Var.Scope == "" && sql[it.Start] == '@')
+		return v.addCharacteristic(ch, name, value, unscoped)
 	case "read_splitting":
 		return v.addSplitMode(ch, value)
 	case "max_replica_lag":

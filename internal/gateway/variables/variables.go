@@ -52,6 +52,7 @@ type Variables struct {
 	back       *backend.Backend
 	client     *clients.Client
 	system     SystemVars
+	overridden overridden // by the running statement
 	conversion conversion
 	user       map[string]string // lower-case name to SQL literal
 	typed      map[string]string // see userValue

@@ -253,6 +253,7 @@ const (
 	MariaDBBadData          = 1918 // ER_BAD_DATA
 	MariaDBConnectionKilled = 1927 // ER_CONNECTION_KILLED
 	MariaDBGTIDOutOfOrder   = 1950 // ER_GTID_STRICT_OUT_OF_ORDER
+	MariaDBStatementTimeout = 1969 // ER_STATEMENT_TIMEOUT
 	MariaDBCannotConvert    = 1977 // ER_CANNOT_CONVERT_CHARACTER
 	MariaDBCheckViolated    = 4025 // ER_CONSTRAINT_FAILED
 	MariaDBAccountBlocked   = 4150 // ER_USER_IS_BLOCKED

@@ -83,6 +83,8 @@ type compressed struct {
 	body io.LimitedReader // unread part of the current frame
 	z    io.ReadCloser    // inflates body; nil for an uncompressed frame
 	left int              // uncompressed bytes remaining in the frame
+
+	startsCommand bool // the next frame is the first of a client's command
 }
 
 // Compressed switches to the compressed protocol. Both sides must call it immediately after the OK
@@ -135,6 +137,11 @@ func (z *compressed) next() error {
 	}
 	size := int(h[0]) | int(h[1])<<8 | int(h[2])<<16
 	plain := int(h[4]) | int(h[5])<<8 | int(h[6])<<16
+	// A driver that has tried to compress a command may have used up the first number.
+	if z.seq == 0 && z.startsCommand && h[3] == 1 {
+		z.seq = 1
+	}
+	z.startsCommand = false
 	if h[3] != z.seq {
 		return fmt.Errorf("%w: got compressed packet %d, expected %d", ErrSequence, h[3], z.seq)
 	}

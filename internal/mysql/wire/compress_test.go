@@ -107,7 +107,8 @@ func TestBadCompressedFrames(t *testing.T) {
 		"truncated header":       {good[:5], io.ErrUnexpectedEOF},
 		"truncated stream":       {good[:len(good)-6], io.ErrUnexpectedEOF},
 		"nothing":                {nil, io.EOF},
-		"command out of order":   {frameOf(t, command, 0), ErrSequence},
+		"packet with a number":   {frameOf(t, command, 0), nil},
+		"first frame is 1":       {frameOf(t, command, 1), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := NewConn(scripted{r: bytes.NewReader(c.in)}, 0).Compressed()

@@ -7,15 +7,22 @@ import (
 	"time"
 )
 
-// ReadCommand waits for the client's next command, which must start with sequence number 0. payload
-// is the command without packet headers. raw includes the header, for forwarding, and is nil if the
-// command spans several chunks (16 MiB or more). Both are valid until the next read or Release. The
-// connection holds no buffer while it waits for the first byte.
+// ReadCommand waits for the client's next command, which must start with sequence number 0 unless
+// it is compressed. payload is the command without packet headers. raw includes the header, for
+// forwarding, and is nil if the command spans several chunks (16 MiB or more). Both are valid until
+// the next read or Release. The connection holds no buffer while it waits for the first byte.
 func (c *Conn) ReadCommand() (payload, raw []byte, err error) {
 	c.Release()
 	c.SetSeq(0)
-	if payload, raw, err = c.readPacket(); err == nil && raw != nil && raw[3] != 0 {
-		err = fmt.Errorf("%w: command starts with sequence number %d", ErrSequence, raw[3])
+	if c.frames != nil {
+		c.frames.startsCommand = true
+	}
+	payload, raw, err = c.readPacket()
+	// Only inside a compressed frame can the number be another, and servers ignore it there. Some
+	// drivers advance it when they find that a short command does not compress.
+	if err == nil && raw != nil && raw[3] != 0 {
+		raw[3] = 0 // the packet may be forwarded without compression
+		c.seq = 1
 	}
 	return payload, raw, err
 }

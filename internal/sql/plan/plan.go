@@ -49,6 +49,9 @@ type Plan struct {
 	Temporary bool
 	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
 	ReadsMetadata bool
+	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply
+	// to all its work. The session must adopt them, and plan the statement again.
+	NeedsSettings bool
 
 	props.Properties
 }

@@ -86,7 +86,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		// The keys are known only when the earlier routes have run.
 		where = append(where, plan.FilterText())
 	}
-	query := new(plan.Text).AddClause("SELECT ", ", ", items)
+	query := new(plan.Text).AddClause("SELECT "+g.routeHints(r), ", ", items)
 	query.Add(plan.Wrap(" FROM ", w.from(&r.Join), ""))
 	query.AddClause(" WHERE ", " AND ", where)
 	if r.Grouped {

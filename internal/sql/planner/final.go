@@ -86,6 +86,7 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 // merged, it also writes FROM and WHERE, and adds their nodes to generated.
 func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse.Node]bool) {
 	sel := s.Block.Select
+	g.dropTableHints(ed, s)
 	// As a semijoin over tables without indexes, MySQL can repeat the rows that have no match.
 	if s.FiltersOuterJoin() && !g.b.env.Mode.MariaDB {
 		// The hint must directly follow SELECT, and a block can have only one hint comment.

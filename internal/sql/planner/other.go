@@ -57,6 +57,15 @@ func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 	if kind := showKind(x); kind == "PROCEDURE STATUS" || kind == "FUNCTION STATUS" {
 		return b.showRoutines(x)
 	}
+	if showKind(x) == "STATUS" {
+		b.private = true // the pattern decides, and the fingerprint omits it
+		// mariadb-dump --master-data asks this, and would record the position of an arbitrary
+		// server.
+		if x.HasLike && strings.HasPrefix(strings.ToLower(x.Like), "binlog_snapshot") {
+			return nil, errcode.New(errcode.Unsupported, "a binlog position for the whole cluster",
+				"dump without --master-data, or use `pelorus backup`")
+		}
+	}
 	b.readsMetadata = showsObjects(x)
 	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table, showsTable(x))
 }
@@ -226,6 +235,17 @@ func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 // setStatement plans SET STATEMENT ... FOR by planning the inner statement.
 func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 	b.applyKeyChecks(x)
+	// The session applies the variables to the queries of a plan; see plan.Plan.NeedsSettings. Only
+	// a statement that one shard runs keeps the prefix.
+	if body := props.Body(x); b.env.Mode.MariaDB && props.IsRowStatement(body) {
+		whole := b.subSpan
+		b.subSpan = body.Range()
+		p, err := b.statement(body)
+		if err != nil || p.Fast == nil {
+			return p, err
+		}
+		b.subSpan = whole
+	}
 	inner, err := b.statement(x.Body)
 	if err != nil {
 		return nil, err
@@ -233,9 +253,9 @@ func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 	// DDL keeps its text. Only the checks of the journal look inside SET STATEMENT.
 	op, isBroadcast := inner.Root.(*plan.Broadcast)
 	keepsPrefix := isBroadcast && inner.Class == plan.DDL && !b.database(op.Database).RequireEntries
-	if inner.Fast == nil && !keepsPrefix { // generated queries would lack it
-		return nil, errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement",
-			"set the variables with SET SESSION first")
+	inner.NeedsSettings = inner.Fast == nil && !keepsPrefix // generated queries would lack it
+	if inner.NeedsSettings && !b.env.Mode.MariaDB {
+		return nil, errcode.New(errcode.SyntaxError, "MySQL has no SET STATEMENT")
 	}
 	return inner, nil
 }

@@ -43,7 +43,8 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 
 	// The operators are final, so the properties describe what the servers will run.
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
-	p.Offset = b.offsetOf(stmt)
+	p.Offset = b.offsetOf(props.Body(stmt))
+	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
 	if p.Shortcut != nil {
 		single := p.Shortcut.Plan
 		single.Tables = p.Tables
@@ -86,6 +87,9 @@ func EffectsOf(p *plan.Plan, src []byte, stmt parse.Statement, env plan.Env) *pr
 
 // describe returns the facts about a planned statement from which its properties follow.
 func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
+	if body := props.Body(stmt); props.IsRowStatement(body) {
+		stmt = body
+	}
 	s := props.Statement{
 		Src: b.src, Tree: stmt, Class: p.Class, Tables: p.Tables, Locks: p.Locks, ExactLimit: b.exactLimit,
 	}

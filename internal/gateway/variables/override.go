@@ -1,0 +1,140 @@
+package variables
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// overridden is what EndOverride needs to restore the session's own variables.
+type overridden struct {
+	names  []string
+	system SystemVars
+	mode   parse.Mode
+}
+
+// TimeLimit returns the max_execution_time or max_statement_time that the session has set, or 0.
+func (v *Variables) TimeLimit() time.Duration {
+	limit, _ := props.ParseTimeLimit(v.system.Value(props.TimeLimitVariable(v.cfg.MariaDB)), v.cfg.MariaDB)
+	return limit
+}
+
+// Override gives the session the settings of one statement. The caller enforces the time limit, and
+// must call EndOverride after the statement, also if Override fails.
+func (v *Variables) Override(s props.Settings) error {
+	list := s.Variables
+	// The servers would end each query at the session's limit, which may be the shorter one.
+	if s.HasTimeLimit && v.TimeLimit() > 0 {
+		list = append(slices.Clone(list), props.Setting{Name: props.TimeLimitVariable(v.cfg.MariaDB), Value: "0"})
+	}
+	err := v.override(list)
+	if v.cfg.MariaDB || !isRejection(err) {
+		return err
+	}
+	// MySQL ignores a hint with an invalid value. The query that has the hint gets the warning.
+	for _, setting := range list {
+		if err := v.override([]props.Setting{setting}); err != nil && !isRejection(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// isRejection reports whether a working server has refused an assignment.
+func isRejection(err error) bool {
+	_, fromGateway := errcode.Of(err)
+	_, fromServer := errors.AsType[*wire.MySQLError](err)
+	return fromServer && !fromGateway
+}
+
+func (v *Variables) override(list []props.Setting) error {
+	if len(list) == 0 {
+		return nil
+	}
+	ch := pendingSet{next: v.system}
+	for _, s := range list {
+		// The gateway itself acts on these, or a server changes other variables with them.
+		isSpecial := slices.ContainsFunc([]string{"tx_", "transaction_", "character_set_", "collation_"},
+			func(prefix string) bool { return strings.HasPrefix(s.Name, prefix) })
+		if isSpecial || !selfContained(s.Value) {
+			return refuseOverride("this value of " + s.Name)
+		}
+		if err := v.assign(&ch, s.Name, s.Value, false); err != nil {
+			return err
+		}
+		if len(ch.after) > 0 {
+			return refuseOverride(s.Name)
+		}
+	}
+
+	o := &v.overridden
+	if o.names == nil { // the text of an EXECUTE can add settings to those of the EXECUTE itself
+		o.system = v.system
+		o.mode = v.back.Mode
+	}
+	for _, s := range list {
+		o.names = append(o.names, s.Name)
+		if s.Name == "max_join_size" { // see SystemVars.Set
+			o.names = append(o.names, "sql_big_selects")
+		}
+	}
+	mode := v.back.Mode
+	if err := v.applySettings(&ch.next); err != nil {
+		return err
+	}
+	mode.IgnoreSpace = v.back.Mode.IgnoreSpace // drivers turn it on, and it moves no token's end
+	// A server has parsed the statement before its settings apply. The shards would parse their
+	// queries afterwards, and could disagree with the client on where a string ends.
+	if v.back.Mode != mode {
+		return refuseOverride("an sql_mode with another syntax than the session's")
+	}
+	return nil
+}
+
+func refuseOverride(what string) error {
+	return errcode.New(errcode.Unsupported, "setting "+what+" for one statement on sharded tables",
+		"use SET SESSION before the statement")
+}
+
+// EndOverride undoes Override. It does nothing if no variable is overridden. After an error, the
+// session's connections have unknown settings, so the session must end.
+func (v *Variables) EndOverride() error {
+	o := v.overridden
+	if o.names == nil {
+		return nil
+	}
+	v.overridden = overridden{}
+	// Other variables keep their values, because the statement may itself be a SET.
+	before, next := v.system, v.system
+	var defaults []string
+	for _, name := range o.names {
+		next.Set(name, "") // or else the flags of optimizer_switch would be merged
+		if own := o.system.Value(name); own != "" {
+			next.Set(name, own)
+			defaults = append(defaults, "SESSION "+name+" = DEFAULT")
+		}
+	}
+	if slices.Contains(o.names, "sql_mode") {
+		o.mode.Space = v.back.Mode.Space
+		v.back.Mode = o.mode
+	}
+	v.system = next
+	settings := v.cfg.Settings.Intern(&next)
+	if settings == v.back.Settings {
+		return nil
+	}
+	v.back.Settings = settings
+	// The session's optimizer_switch or sql_mode can be relative to the default.
+	if len(defaults) > 0 {
+		if err := v.back.ApplySettings("SET " + strings.Join(defaults, ", ")); err != nil {
+			return err
+		}
+	}
+	return v.back.ApplySettings(before.ChangeSQL(&next))
+}
