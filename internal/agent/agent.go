@@ -154,6 +154,8 @@ type Agent struct {
 	statements request.Memory
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
+	// timeZonesRetryAt is zero unless loading the time zones has failed.
+	timeZonesRetryAt time.Time
 }
 
 // Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when

@@ -10,7 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
-	"github.com/pelorusdb/pelorus/internal/agent/timezones"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -331,6 +330,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 		if time.Since(a.setupCheckedAt) < a.cfg.ReconcileInterval/2 { // checked recently; do not delay a role change
 			return nil
 		}
+		if !a.timeZonesRetryAt.IsZero() && time.Now().After(a.timeZonesRetryAt) {
+			a.loadTimeZones(ctx, known.Flavor())
+		}
 		err := a.restoreSetup(ctx, known, database)
 		if err == nil {
 			a.setupCheckedAt = time.Now()
@@ -359,14 +361,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 		a.log.Warn("server_version_untested", "version", fl.Version(), "reason", warning)
 	}
 	a.setUpAccounts(ctx, fl, database)
-	// The tables of an adopted server are its administrator's. A server can serve without them.
-	if a.srv != nil {
-		if loaded, err := timezones.Load(ctx, a.db, fl); err != nil {
-			a.log.Warn("failed to load the named time zones; restart the agent to try again", "error", err)
-		} else if loaded {
-			a.log.Info("time_zones_loaded", "version", timezones.Version)
-		}
-	}
+	a.loadTimeZones(ctx, fl)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	rp.WithSecurity(sourceSecurity{a})
 	if a.cfg.MaxApplierWait > 0 {
