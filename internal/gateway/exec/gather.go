@@ -248,6 +248,12 @@ func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gathe
 	// Only a server can derive the type of an expression.
 	if op.Like != "" {
 		table.Columns, err = g.session.ColumnTypes(ctx, shard, []byte(op.Like))
+		// MySQL sends TABLES.VERSION as a BIGINT, but its few digits make a copy of it an INT.
+		isNarrowed := func(c gather.Column) bool { return c.Name == "VERSION" && c.Base == "int" }
+		if at := slices.IndexFunc(table.Columns, isNarrowed); at >= 0 {
+			table.Columns = slices.Clone(table.Columns) // they are cached
+			table.Columns[at].Type = catalog.ParseType("bigint", "")
+		}
 		return table, err
 	}
 	for _, planned := range op.Columns {
