@@ -149,8 +149,13 @@ func (s *soak) rows(db *sql.DB, query string) (rows []string) {
 	return rows
 }
 
-func queryRows(ctx context.Context, db *sql.DB, query string) (lines []string, err error) {
-	rows, err := db.QueryContext(ctx, query)
+// querier is a pool or a transaction.
+type querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+}
+
+func queryRows(ctx context.Context, db querier, query string, args ...any) (lines []string, err error) {
+	rows, err := db.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,61 @@
+package soak
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// Pages reads pages of a cross-shard join with a prepared statement, and sends every parameter as a
+// string. Article n costs n tenths, and refers to article n/2.
+func (clients) Pages(s *soak) client {
+	const articles, pageSize = 500, 10
+	s.createSharded("article", "id bigint PRIMARY KEY, related bigint NOT NULL, price decimal(10,2) NOT NULL")
+	var rows []string
+	for id := range articles {
+		rows = append(rows, fmt.Sprintf("(%d, %d, %d / 10)", id, id/2, id))
+	}
+	s.setUp(s.gateways[0], "INSERT INTO article VALUES "+strings.Join(rows, ", "))
+
+	tripled := func(tenths int) float64 {
+		// MySQL gives the parameter the type of the price. MariaDB converts a string to DOUBLE, in
+		// which three times 0.1 is not 0.3.
+		if s.Flavor == servers.MariaDB {
+			return float64(tenths) / 10 * 3
+		}
+		return float64(3*tenths) / 10
+	}
+	const query = "SELECT a.id, b.price * ? FROM article a JOIN article b ON b.id = a.related " +
+		"ORDER BY a.id LIMIT ? OFFSET ?"
+	l := s.repeatAfterUpgrade("pages", 1, time.Second, func(ctx context.Context, rng *rand.Rand, _, n int) error {
+		offset := pick(rng, 0, rng.IntN(articles-pageSize))
+		page, err := queryRows(ctx, s.gateways[n%len(s.gateways)], query,
+			"3", strconv.Itoa(pageSize), strconv.Itoa(offset))
+		if err != nil {
+			return err
+		}
+		var want, got []string
+		for id := offset; id < offset+pageSize; id++ {
+			want = append(want, fmt.Sprint(id, " ", tripled(id/2)))
+		}
+		for _, row := range page {
+			id, text, _ := strings.Cut(row, "\t")
+			price, err := strconv.ParseFloat(text, 64)
+			if err != nil {
+				return fmt.Errorf("%w: article %s: %w", errWrong, id, err)
+			}
+			got = append(got, fmt.Sprint(id, " ", price))
+		}
+		if !slices.Equal(got, want) {
+			return fmt.Errorf("%w: the page at offset %d is %q, want %q", errWrong, offset, got, want)
+		}
+		return nil
+	})
+	return client{progress: l.progress, check: l.check}
+}
