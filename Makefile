@@ -103,7 +103,7 @@ soak: ## age one cluster under operations and faults (DURATION=45m SERVER=mysql-
 	  go test -count=1 -timeout 0 -v -run TestSoak ./test/soak -duration $(DURATION) -server "$$server" $(SOAK)
 
 .PHONY: fuzz-sql
-fuzz-sql: setup ## compare 200,000 random statements on shards with a single server
+fuzz-sql: setup ## compare 200,000 random statements and concurrent sessions with a single server
 	@PELORUS_SEED=$${PELORUS_SEED:-$$((RANDOM + 1))} scripts/scratch.sh \
 	  go test -count=1 -timeout 12h -v -run TestSQL//random ./test/sqlfuzz -statements $(STATEMENTS)
 

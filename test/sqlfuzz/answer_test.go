@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -26,6 +27,7 @@ type session struct {
 type answer struct {
 	names, types, rows []string
 	columns            []wire.Column
+	values             [][]client.Value // of rows
 	ok                 wire.OK
 	err                error
 }
@@ -43,6 +45,11 @@ func (s *session) run(ctx context.Context, st script.Statement) (a answer) {
 	}
 	for rows.Next() {
 		a.rows = append(a.rows, formatRow(rows.Values()))
+		var row []client.Value
+		for _, v := range rows.Values() {
+			row = append(row, slices.Clone(v))
+		}
+		a.values = append(a.values, row)
 	}
 	a.ok = rows.OK()
 	if err := rows.Close(); err != nil {
@@ -137,6 +144,14 @@ func (a answer) outcome() string {
 // violatesKey reports whether the error is that of a unique or foreign key.
 func (a answer) violatesKey() bool {
 	return errno.Is(a.err, errno.DuplicateEntry, errno.RowIsReferenced, errno.NoParentRow, errno.CascadeDuplicate)
+}
+
+// metLock reports whether the statement has failed on a lock, on a server or in a gateway.
+func (a answer) metLock() bool { return errno.IsLockConflict(a.err) || a.hasCode(errcode.Deadlock) }
+
+func (a answer) hasCode(code errcode.Code) bool {
+	e, ok := errors.AsType[*wire.MySQLError](a.err)
+	return ok && strings.Contains(e.Message, code.String())
 }
 
 var errorCode = regexp.MustCompile(`PLR[0-9]+.{0,70}`)

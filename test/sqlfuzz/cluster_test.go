@@ -105,6 +105,12 @@ type cluster struct {
 	unsharded server
 	shards    []server
 	addr      string
+	// secondAddr is the address of a second gateway, and relay is between the gateways and the
+	// shards. Only concurrent scripts have them.
+	secondAddr string
+	relay      *relay
+	// waitTolerance is how long only a gateway may wait for a lock before that is a difference.
+	waitTolerance time.Duration
 	// inputs returns the current vschemas, which DDL can change.
 	inputs func() map[string]vschema.Input
 	// hasForeignKeys is true if a write can change any table.
@@ -122,6 +128,13 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	all := f.take(t, s.Shards+2)
 	c := &cluster{t: t, reference: all[0], unsharded: all[1], shards: all[2:], stats: newStats()}
 	c.hasForeignKeys = s.HasForeignKeys()
+	_, steps := s.Steps()
+	isConcurrent := len(steps) > 0
+	if isConcurrent {
+		c.waitTolerance = defaultWaitTolerance
+		c.relay = &relay{}
+		c.shards = c.relay.interpose(t, c.shards)
+	}
 	top := topo.New(mem.New())
 	c.inputs = func() map[string]vschema.Input {
 		inputs, err := top.VSchemaInputs(t.Context())
@@ -134,23 +147,34 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	}
 	_, err := top.PutUser(t.Context(), userstest.Root(), 0)
 	must(t, err)
-	cfg, done := gateway.DefaultConfig(), make(chan error, 1)
-	c.addr = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
-	cfg.Listen, cfg.HTTP, cfg.DrainTime, cfg.StallTimeout = c.addr, "127.0.0.1:0", 0, 0
-	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	go func() {
-		done <- gateway.Serve(t.Context(), cfg, f.creds, top, log)
-	}()
-	t.Cleanup(func() {
-		c.disconnect()
-		must(t, <-done)
-	})
+	c.addr = f.startGateway(t, top)
+	t.Cleanup(c.disconnect)
 	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
 	execute(t, c.want.conn, s.Schema...)
 	execute(t, c.got.conn, s.Schema...)
-	c.dropSomeIndexes()
+	if isConcurrent {
+		c.secondAddr = f.startGateway(t, top)
+	} else {
+		c.dropSomeIndexes()
+	}
 	c.describeTables()
 	return c
+}
+
+// startGateway returns the address of a new gateway, which stops when t ends.
+func (f *fleet) startGateway(t *testing.T, top *topo.Topo) string {
+	cfg := gateway.DefaultConfig()
+	cfg.Listen = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
+	cfg.HTTP = "127.0.0.1:0"
+	cfg.DrainTime = 0
+	cfg.StallTimeout = 0
+	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	done := make(chan error, 1)
+	go func() {
+		done <- gateway.Serve(t.Context(), cfg, f.creds, top, log)
+	}()
+	t.Cleanup(func() { must(t, <-done) })
+	return cfg.Listen
 }
 
 // dropSomeIndexes drops the global indexes of about half of the tables, whose statements then ask

@@ -39,6 +39,9 @@ func TestSQL(t *testing.T) {
 			t.Run("planted", f.planted)
 			t.Run("random", f.random)
 			t.Run("random-keys", f.randomKeys)
+			t.Run("random-application", f.randomApplication)
+			t.Run("planted-concurrent", f.plantedConcurrent)
+			t.Run("random-concurrent", f.randomConcurrent)
 		})
 	}
 }
@@ -71,6 +74,18 @@ func (f *fleet) randomKeys(t *testing.T) {
 		})
 	// Gateways refuse to move a row that has local children, and many writes must violate a key.
 	if total.refusals.total() > total.statements/20 || total.errors.total() > total.statements/3 {
+		t.Error("too many statements were refused or failed")
+	}
+}
+
+// randomApplication is random with the statements and parameter types of gen.NewApplication.
+func (f *fleet) randomApplication(t *testing.T) {
+	if *statementsFlag == 0 {
+		testenv.Require(t, testenv.Full)
+	}
+	const share, scripts = 3, 8
+	total := f.generate(t, statementCount(12_000)/share, scripts, gen.NewApplication)
+	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/5 {
 		t.Error("too many statements were refused or failed")
 	}
 }
@@ -115,6 +130,10 @@ func (f *fleet) replay(t *testing.T) {
 			s, err := script.Parse(string(text), f.flavor)
 			must(t, err)
 			c := f.start(t, s)
+			if _, steps := s.Steps(); len(steps) > 0 {
+				c.replayConcurrent(s)
+				return
+			}
 			for _, line := range append(s.Statements, "COMMIT") {
 				if d := c.step(line); d != nil {
 					t.Errorf("%s\ndifferent %s\n%s", line, d.kind, d.detail)

@@ -14,9 +14,15 @@ type stats struct {
 	statements, queries, nonEmpty, changes, prepared, differences int
 	otherTypes, otherRows                                         int // see cluster.dependsOnPlan
 	refusals, errors                                              counts
+
+	// These count the events of concurrent scripts.
+	waits, interrupted int
+	held               int    // queries during which a write committed
+	skewed             int    // reads that differ, and that no single state has to explain
+	parted             counts // scripts that an allowed difference has ended, by its cause
 }
 
-func newStats() *stats { return &stats{refusals: counts{}, errors: counts{}} }
+func newStats() *stats { return &stats{refusals: counts{}, errors: counts{}, parted: counts{}} }
 
 type counts map[string]int
 
@@ -43,6 +49,12 @@ func (s *stats) String() string {
 		s.refusals, s.errors)
 }
 
+func (s *stats) concurrency() string {
+	return fmt.Sprintf("lock waits: %d, and %d that were interrupted\nwrites in the middle of a query: %d\n"+
+		"unchecked reads with read skew: %d\nscripts that ended early: %s",
+		s.waits, s.interrupted, s.held, s.skewed, s.parted)
+}
+
 func (s *stats) add(st script.Statement, want answer) {
 	if st.Query {
 		s.queries++
@@ -57,14 +69,19 @@ func (s *stats) add(st script.Statement, want answer) {
 	s.changes += int(min(want.ok.Affected, 1))
 }
 
+// tampered returns a statement as a gateway is to receive it.
+func (c *cluster) tampered(st script.Statement) script.Statement {
+	if c.tamper != nil {
+		st.SQL = c.tamper.Replace(st.SQL)
+	}
+	return st
+}
+
 // step runs one statement on both sides. After a write, it also compares the tables that it can
 // change.
 func (c *cluster) step(line string) *difference {
 	ctx, st := c.t.Context(), script.Decode(line)
-	sent := st
-	if c.tamper != nil {
-		sent.SQL = c.tamper.Replace(st.SQL)
-	}
+	sent := c.tampered(st)
 	var written []*table
 	for _, t := range c.tables {
 		if !st.Query && !t.lookup && strings.Contains(st.SQL, t.Name) {

@@ -10,7 +10,7 @@
 //   - A write that depends on the order of rows has an ORDER BY.
 //   - No AUTO_INCREMENT value is generated after a statement that may leave a gap.
 //
-// Foreign keys need further rules, which foreignkeys.go lists.
+// Foreign keys need further rules, which foreignkeys.go lists, and so do the scripts of Concurrent.
 package gen
 
 import (
@@ -34,6 +34,7 @@ type Generator struct {
 	tables        []*table      // including views
 	keys          []*foreignKey // only NewRelated creates any
 	moves         bool          // scripts change the placement of tables
+	application   bool          // see NewApplication
 
 	variants bool            // the data has strings that are equal but spelled differently
 	gaps     map[*table]bool // the next AUTO_INCREMENT value is unspecified
@@ -73,9 +74,12 @@ func (g *Generator) Script(n int) script.Script {
 			seed = g.values.Uint64()
 		}
 		g.shape = rand.New(rand.NewPCG(seed, 0))
-		if g.keys != nil {
+		switch {
+		case g.keys != nil:
 			s.Statements = append(s.Statements, g.relatedStatement())
-		} else {
+		case g.application:
+			s.Statements = append(s.Statements, g.applicationStatements(writes)...)
+		default:
 			s.Statements = append(s.Statements, g.statement(writes))
 		}
 	}
@@ -102,7 +106,7 @@ func (g *Generator) statement(writes int) string {
 	}
 	g.reading = true
 	if g.chance(20) {
-		return prefix + g.fromTemplate()
+		return prefix + g.fromTemplate(templates)
 	}
 	return prefix + g.topQuery()
 }

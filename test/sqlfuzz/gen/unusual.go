@@ -40,7 +40,7 @@ func coercible(a, b expr) bool {
 // templates are queries that the grammar does not produce. They read the tables $A and $B under the
 // aliases a and b. $L links them, and $P and $Q are conditions on each. Of table a, $x is any
 // comparable value, $c such a column, $i a number and $O a total order. $y and $j are like $x and
-// $i for table b. $n is a small number.
+// $i for table b. $n is a small number. $R is a total order of table b.
 const templates = `SELECT * FROM $A NATURAL JOIN $B WHERE $P
 SELECT * FROM $A NATURAL LEFT JOIN $B
 SELECT id, COUNT(*), SUM($j) FROM $A RIGHT JOIN $B USING (id) GROUP BY id ORDER BY id
@@ -79,7 +79,7 @@ SELECT JSON_OBJECT('k', $c), b.id FROM $A JOIN $B ON $L
 SELECT $x, $y FROM $A JOIN $B ON $L ORDER BY 1, 2 LIMIT $n FOR UPDATE
 WITH p AS (SELECT a.id FROM $A WHERE $P), q AS (SELECT MAX(id) AS m FROM p) SELECT * FROM p, q WHERE id < m`
 
-func (g *Generator) fromTemplate() string {
+func (g *Generator) fromTemplate(templates string) string {
 	g.hidden = []*table{}
 	t, o := g.readable(), g.readable()
 	if g.mariaDB { // it loses references from subqueries to the grouping columns of a view
@@ -92,9 +92,13 @@ func (g *Generator) fromTemplate() string {
 			"SELECT a.*, COUNT(*), SUM($j) FROM $A LEFT JOIN $B ON $L GROUP BY "+commas(a.identity, exprSQL))
 	}
 	g.budget = min(g.budget, 1)
-	return strings.NewReplacer("$A", t.name+" a", "$B", o.name+" b", "$L", g.link(a, b), "$P", g.test(g.value(a)),
+	sql := strings.NewReplacer("$A", t.name+" a", "$B", o.name+" b", "$L", g.link(a, b), "$P", g.test(g.value(a)),
 		"$Q", g.condition(b), "$x", g.distinguished(g.value(a)).sql, "$y", g.distinguished(g.value(b)).sql,
 		"$c", g.choose(filter(a.columns, func(e expr) bool { return !g.ambiguous(e) })).sql,
 		"$i", g.summable(a).sql, "$j", g.summable(b).sql, "$O", g.order(a, a.identity), "$n", g.count(7),
 	).Replace(g.oneOf(all...))
+	if strings.Contains(sql, "$R") {
+		sql = strings.ReplaceAll(sql, "$R", g.order(b, b.identity))
+	}
+	return sql
 }
