@@ -114,11 +114,25 @@ func CloseHandle(c *pool.Conn, id uint32) error {
 	return w.Flush()
 }
 
-// Handle returns the statement's handle on c, preparing the statement if necessary. The error is
-// either a *ConnLostError or the server's error for the statement.
-func (b *Backend) Handle(c *pool.Conn, text *pool.Statement) (uint32, error) {
+// Handle returns the statement's handle on c for an execution with the given param.Signature,
+// preparing the statement if necessary. The error is either a *ConnLostError or the server's error
+// for the statement.
+func (b *Backend) Handle(c *pool.Conn, text *pool.Statement, signature uint64) (uint32, error) {
 	if id, ok := c.Handle(text); ok {
-		return id, nil
+		previous := c.Signature(text)
+		if previous == signature {
+			return id, nil
+		}
+		if previous == 0 { // the handle still has the derived types
+			c.SetSignature(text, signature)
+			return id, nil
+		}
+		// MySQL would convert the values to the types of an earlier execution, which may be another
+		// client's. After one integer for a VARCHAR column, it would store '007' as '7'.
+		c.RemoveHandle(text)
+		if err := CloseHandle(c, id); err != nil {
+			return 0, &ConnLostError{Err: err}
+		}
 	}
 	b.Watch(c) // preparing blocks while the table is locked
 	ps, err := c.Prepare(b.ctx, text.SQL)
@@ -134,5 +148,6 @@ func (b *Backend) Handle(c *pool.Conn, text *pool.Statement) (uint32, error) {
 	if err := b.CacheHandle(c, text, ps.ID); err != nil {
 		return 0, &ConnLostError{Err: err}
 	}
+	c.SetSignature(text, signature)
 	return ps.ID, nil
 }

@@ -17,7 +17,10 @@ type handleKey struct {
 	database Database
 }
 
-type handle struct{ id uint32 }
+type handle struct {
+	id        uint32
+	signature uint64 // see SetSignature
+}
 
 // Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL
 // share a Statement, so each connection prepares it only once for each default database.
@@ -70,6 +73,22 @@ func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool)
 	h.byKey[key] = &handle{id: id}
 	h.order = append(h.order, key)
 	return evicted, evict
+}
+
+// Signature returns the value that SetSignature has stored with a statement's handle, or 0.
+func (c *Conn) Signature(s *Statement) uint64 {
+	if h, ok := c.handles.byKey[handleKey{s, c.database}]; ok {
+		return h.signature
+	}
+	return 0
+}
+
+// SetSignature records the parameter types that an execution leaves in a cached handle; see
+// param.Signature.
+func (c *Conn) SetSignature(s *Statement, signature uint64) {
+	if h, ok := c.handles.byKey[handleKey{s, c.database}]; ok {
+		h.signature = signature
+	}
 }
 
 // RemoveHandle removes a statement's handle from the cache, for example after the server reported

@@ -19,6 +19,8 @@ type Cursor struct {
 	Conn *pool.Conn
 	ID   uint32 // the server's id of the statement
 	stmt *Statement
+
+	signature uint64 // of the handle; see pool.Conn.Signature
 }
 
 // Cursors tracks the open cursors of one session. It is not safe for concurrent use.
@@ -37,8 +39,8 @@ func (cs *Cursors) Full() bool { return len(cs.open) >= maxCursors }
 // BeginOpen removes a handle from the connection's cache and assigns it to the cursor that the next
 // execution may open.
 func (cs *Cursors) BeginOpen(c *pool.Conn, st *Statement, id uint32) {
+	cs.opening = &Cursor{stmt: st, Conn: c, ID: id, signature: c.Signature(st.Text)}
 	c.RemoveHandle(st.Text)
-	cs.opening = &Cursor{stmt: st, Conn: c, ID: id}
 }
 
 // CancelOpen clears the pending cursor, regardless of the execution's outcome.
@@ -68,6 +70,7 @@ func (cs *Cursors) returnHandle(cu *Cursor) {
 		err = backend.CloseHandle(cu.Conn, cu.ID)
 	} else {
 		err = cs.back.CacheHandle(cu.Conn, cu.stmt.Text, cu.ID)
+		cu.Conn.SetSignature(cu.stmt.Text, cu.signature)
 	}
 	if err != nil {
 		_ = cu.Conn.Close() // the next user detects the broken connection

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/param"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -37,6 +38,10 @@ type Statement struct {
 	Plan       *plan.Plan
 	Version    uint64
 	Conversion shardkey.Session // with which Plan was built
+	Contexts   Contexts
+
+	aliased      []byte // SQL with the aliases of KeepNames; nil if it needs none
+	aliasedSlots []parse.Slot
 
 	types   []wire.ParamType // from the last EXECUTE that included types
 	long    [][]byte         // COM_STMT_SEND_LONG_DATA since the last EXECUTE; nil if none
@@ -48,13 +53,30 @@ type Statement struct {
 
 // New creates a statement from its SQL and slots.
 func New(sql []byte, slots []parse.Slot, scope *route.Scope, mode parse.Mode) *Statement {
-	st := &Statement{SQL: sql, Slots: slots, Scope: scope, Mode: mode}
+	return &Statement{SQL: sql, Slots: slots, Scope: scope, Mode: mode, Params: CountParams(slots)}
+}
+
+// CountParams returns the number of placeholders among slots.
+func CountParams(slots []parse.Slot) int {
+	n := 0
 	for _, sl := range slots {
 		if sl.Kind == parse.SlotParam {
-			st.Params++
+			n++
 		}
 	}
-	return st
+	return n
+}
+
+// KeepNames makes WithParams add an alias to each column whose name contains a placeholder. tree is
+// that of the statement. It must be called before Set.Add.
+func (st *Statement) KeepNames(tree parse.Statement) {
+	if st.Params == 0 {
+		return
+	}
+	if sql := rewrite.NameParams(tree, st.SQL, st.Mode); len(sql) != len(st.SQL) {
+		st.aliased = sql
+		st.aliasedSlots, _ = parse.Slots(sql, st.Mode)
+	}
 }
 
 // UntypedParams returns generic parameter definitions, for a statement that was not prepared on a
@@ -181,29 +203,22 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool
 				"Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning")
 		}
 	}
-	unicode := current == nil || !current.NonUTF8Client
-	values := make([][]byte, len(ex.Params))
+	values := make([]param.Value, len(ex.Params))
 	for i := range ex.Params {
-		p := &ex.Params[i]
-		if !unicode && p.IsBytes() && paramValue(p, nil).Kind == vindex.Text {
-			// AppendSQL would treat invalid UTF-8 as binary.
-			values[i] = wire.AppendQuoted(nil, p.Raw, mode.NoBackslashEscapes)
-			continue
-		}
 		var err error
-		if values[i], err = p.AppendSQL(nil, mode.NoBackslashEscapes); err != nil {
+		if values[i], err = param.FromProtocol(&ex.Params[i]); err != nil {
 			return nil, errcode.New(errcode.MalformedPacket, err.Error())
 		}
 	}
-	text, n := rewrite.Params(st.SQL, st.Slots, values)
-	if n != len(values) {
-		return nil, errcode.New(errcode.BadParameterCount, n, len(values))
+	session := param.Session{Mode: mode, NonUTF8Client: current != nil && current.NonUTF8Client}
+	if st.aliased != nil {
+		return st.Contexts.inline(st.aliased, st.aliasedSlots, values, session)
 	}
-	return text, nil
+	return st.Contexts.inline(st.SQL, st.Slots, values, session)
 }
 
 // size returns the bytes that the statement's text and slots occupy.
 func (st *Statement) size() int {
 	const slotBytes = 12
-	return len(st.SQL) + slotBytes*len(st.Slots)
+	return len(st.SQL) + len(st.aliased) + slotBytes*(len(st.Slots)+len(st.aliasedSlots))
 }

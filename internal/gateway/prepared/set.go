@@ -1,6 +1,7 @@
 package prepared
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/param"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -159,6 +161,8 @@ func (s *Set) AddNamed(name string, st Named) error {
 type Named struct {
 	SQL   string       // with aliases that keep the names of result columns once values are inlined
 	Scope *route.Scope // at prepare time
+	// Contexts is shared by the copies of the statement. The first EXECUTE fills it.
+	Contexts *Contexts
 
 	isCall bool
 }
@@ -170,7 +174,7 @@ func NewNamed(tree parse.Statement, sql []byte, scope *route.Scope, mode parse.M
 		sql = rewrite.NameParams(tree, sql, mode)
 	}
 	_, isCall := tree.(*parse.CallStmt)
-	return Named{SQL: string(sql), Scope: scope, isCall: isCall}
+	return Named{SQL: string(sql), Scope: scope, Contexts: &Contexts{}, isCall: isCall}
 }
 
 // Named returns a named statement. It fails with errcode.UnknownStatement.
@@ -203,13 +207,13 @@ func CheckNotNested(stmt parse.Statement) error {
 	return nil
 }
 
-// Bind replaces the placeholders with literals, as EXECUTE ... USING does. using contains the
-// expressions from which the values came.
-func (st Named) Bind(mode parse.Mode, using []parse.Expr, values [][]byte) ([]byte, error) {
+// Bind replaces the placeholders with constants, as EXECUTE ... USING does. using contains the
+// expressions from which the literals came.
+func (st Named) Bind(mode parse.Mode, using []parse.Expr, literals [][]byte) ([]byte, error) {
 	if st.isCall { // a variable may be an OUT parameter, so it must stay a variable
 		for i, e := range using {
 			if v, ok := e.(*parse.Variable); ok && !v.System {
-				values[i] = []byte("@" + value.Ident(v.Name))
+				literals[i] = []byte("@" + value.Ident(v.Name))
 			}
 		}
 	}
@@ -217,9 +221,13 @@ func (st Named) Bind(mode parse.Mode, using []parse.Expr, values [][]byte) ([]by
 	if !ok {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
 	}
-	full, n := rewrite.Params([]byte(st.SQL), slots, values)
-	if n != len(values) {
-		return nil, errcode.New(errcode.BadParameterCount, n, len(values))
+	values := make([]param.Value, len(literals))
+	for i, literal := range literals {
+		var content []byte
+		if bytes.HasPrefix(literal, []byte("'")) {
+			content = []byte(rewrite.Unquote(string(literal), mode))
+		}
+		values[i] = param.FromSQL(string(literal), content)
 	}
-	return full, nil
+	return st.Contexts.inline([]byte(st.SQL), slots, values, param.Session{Mode: mode, InSQL: true})
 }

@@ -40,6 +40,8 @@ type Values struct {
 	MaxPacket     int           // maximum command size in bytes
 	// UserVars maps lower-case names to SQL literals.
 	UserVars map[string]string
+	// TypedVars has expressions with the exact types of some of those variables.
+	TypedVars map[string]string
 	// KeepVars leaves user variables in the text, for a server to which they are copied.
 	KeepVars bool
 	// KeyVarsOnly replaces only the user variables that are compared with a column for equality.
@@ -104,6 +106,7 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode parse.Mode, v *Values) *Result {
 	w := &rewriter{
 		v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}, keys: map[parse.Node]bool{},
+		operands: map[parse.Node]bool{},
 	}
 	parse.Walk(stmt, w.collect)
 	var edits parse.Edits
@@ -194,6 +197,8 @@ type rewriter struct {
 	// the planner needs a literal to route by them.
 	plain map[parse.Node]bool
 	keys  map[parse.Node]bool // the variables that are compared with a column
+	// operands contains the variables that are operands of arithmetic.
+	operands map[parse.Node]bool
 }
 
 func (w *rewriter) markKeys(column parse.Expr, values ...parse.Expr) {
@@ -201,6 +206,17 @@ func (w *rewriter) markKeys(column parse.Expr, values ...parse.Expr) {
 	for _, e := range values {
 		if _, variable := e.(*parse.Variable); ok && variable {
 			w.keys[e] = true
+		}
+	}
+}
+
+func (w *rewriter) markOperands(list ...parse.Expr) {
+	for _, e := range list {
+		switch x := e.(type) {
+		case *parse.Paren:
+			w.markOperands(x.Expr)
+		case *parse.Variable:
+			w.operands[e] = true
 		}
 	}
 }
@@ -259,6 +275,10 @@ func (w *rewriter) collect(n parse.Node) bool {
 			w.markPlain(x.Left, x.Right)
 			w.markKeys(x.Left, x.Right)
 			w.markKeys(x.Right, x.Left)
+		}
+		switch x.Op {
+		case "+", "-", "*", "DIV", "MOD":
+			w.markOperands(x.Left, x.Right)
 		}
 		if v, ok := x.Left.(*parse.Variable); ok && x.Op == ":=" && !v.System {
 			w.assigned = append(w.assigned, strings.ToLower(v.Name))
@@ -360,10 +380,17 @@ func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 		return "", false
 	}
 	w.out.ReplacedVars = true
-	if v, ok := w.v.UserVars[name]; ok {
-		return "(" + v + ")", true
+	literal, ok := w.v.UserVars[name]
+	if !ok {
+		return "NULL", true
 	}
-	return "NULL", true
+	// In arithmetic, it matters whether 5 is unsigned or a decimal. The typed form of a string is
+	// not used, because its COLLATE clause would override the collation of a column.
+	typed := w.v.TypedVars[name]
+	if isNumber := strings.HasPrefix(typed, "CAST("); isNumber && w.operands[x] {
+		return "(" + typed + ")", true
+	}
+	return "(" + VariableValue(literal) + ")", true
 }
 
 func (w *rewriter) function(x *parse.FuncCall) (string, bool) {

@@ -45,6 +45,19 @@ func Literal(col wire.Column, v []byte) string {
 	}
 }
 
+// VariableValue returns a constant with the value of a user variable that was assigned literal. The
+// variable makes x'32' a binary string, which counts as 2. The literal itself would count as 50.
+func VariableValue(literal string) string {
+	if len(literal) < 2 {
+		return literal
+	}
+	switch strings.ToLower(literal[:2]) {
+	case "x'", "0x", "b'", "0b":
+		return "_binary " + literal
+	}
+	return literal
+}
+
 func bits(v []byte) string {
 	var b strings.Builder
 	for _, x := range v {
@@ -85,13 +98,25 @@ func Params(sql []byte, slots []parse.Slot, values [][]byte) ([]byte, int) {
 			continue
 		}
 		if n < len(values) {
-			out = append(append(out, sql[at:sl.Start]...), values[n]...)
+			out = append(out, sql[at:sl.Start]...)
 			at = int(sl.End)
+			// A placeholder needs no spaces, as in LIMIT?OFFSET?, but its value would join the
+			// words.
+			if len(out) > 0 && joinsValue(out[len(out)-1]) {
+				out = append(out, ' ')
+			}
+			out = append(out, values[n]...)
+			if at < len(sql) && joinsValue(sql[at]) {
+				out = append(out, ' ')
+			}
 		}
 		n++
 	}
 	return append(out, sql[at:]...), n
 }
+
+// joinsValue reports whether the byte b could form one token with an adjacent value.
+func joinsValue(b byte) bool { return b > ' ' && !strings.ContainsRune("(),;=<>+-*/%|&^!~", rune(b)) }
 
 // ContainsNumber reports whether any literal or parameter of the statement equals n.
 func ContainsNumber(sql []byte, slots []parse.Slot, params []wire.Param, n uint64) bool {

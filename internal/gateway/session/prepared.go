@@ -62,6 +62,7 @@ func (s *Session) prepareOnce(t *text) error {
 	}
 	// No server could describe it. It runs as text, and is authorized then.
 	if isLocal(t.tree) {
+		st.Contexts = prepared.NewContexts(t.tree, st.Params, nil, nil, snap)
 		return s.registerPrepared(st, nil, nil)
 	}
 	if err := variables.CheckStatementSet(t.tree); err != nil {
@@ -82,61 +83,43 @@ func (s *Session) prepareOnce(t *text) error {
 	if goesUnchanged(p) && !needsSession {
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
-	// Once the values are inlined, a column that a server would call "?" needs that as an alias.
-	if st.Plan == nil && st.Params > 0 {
-		st.SQL = rewrite.NameParams(t.tree, t.sql, mode)
-		st.Slots, _ = parse.Slots(st.SQL, mode)
-	}
+	st.KeepNames(t.tree) // even with a plan, it runs as text if its values select several shards
 
 	// The rest finds the definitions of the parameters and the columns.
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
-	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansDatabases(p)) { // no server has all its tables
+	if g := finalQueryOf(p); g != nil {
 		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: t.sql, Slots: t.slots}, s.back.Statement(snap))
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
 		}
-		return s.registerPrepared(st, nil, cols)
-	}
-	// The types of the columns must be those of the text that will run.
-	sql := t.sql
-	if uses.SQL != nil {
-		sql = uses.SQL
-	}
-	if !goesUnchanged(p) {
-		tree := t.tree
-		if uses.SQL != nil { // see substitute
-			rewritten, _ := s.parseDerived(sql) // the server reports an error
-			tree = rewritten.tree
-		}
-		if described, database := planner.Describe(sql, tree, s.env(snap)); described != nil {
-			sql = described
-			if p.Fast == nil || p.Fast.Database != database { // otherwise only its shard may have all tables
-				p = &plan.Plan{Fast: &plan.Fast{Database: database}}
+		var params []wire.Column
+		if st.Params > 0 {
+			if params, err = s.describeParameters(t, p, snap); err != nil {
+				return s.fail(err)
 			}
 		}
+		st.Contexts = prepared.NewContexts(t.tree, st.Params, params, p, snap)
+		return s.registerPrepared(st, params, cols)
 	}
-	to, err := s.back.DescribeTarget(snap, p) // all shards have the same schema
-	if err != nil {
-		return s.fail(err)
-	}
-	translated, err := s.back.ForServer(to.Shard, sql)
+	d, err := s.describable(t, uses.SQL, p, snap)
 	if err != nil {
 		return s.fail(err)
 	}
 	// Forwarding would neither translate database names nor decode the response.
-	if !bytes.Equal(translated, sql) || needsDecoding(snap, p) {
+	if d.isTranslated || needsDecoding(snap, d.plan) {
 		st.Plan = nil
 	}
 	// Sessions that prepare the same text share its handles on the pooled connections.
-	st.Text = s.shared.Prepared.Table.Retain(string(translated))
-	params, cols, err := s.back.Describe(to, st.Text)
+	st.Text = s.shared.Prepared.Table.Retain(string(d.sql))
+	params, cols, err := s.back.Describe(d.to, st.Text)
 	if err != nil {
 		s.shared.Prepared.Table.Release(st.Text)
 		return s.fail(err)
 	}
-	return s.registerPrepared(st, params, resultNamesOf(snap, p).columns(cols))
+	st.Contexts = prepared.NewContexts(t.tree, st.Params, params, p, snap)
+	return s.registerPrepared(st, params, resultNamesOf(snap, d.plan).columns(cols))
 }
 
 // goesUnchanged reports whether p sends the statement to one shard without edits.
@@ -284,11 +267,11 @@ func isPrepareError(err error) bool {
 // executeOn sends COM_STMT_EXECUTE with the connection's handle for the running statement, and
 // forwards the response. ss is the shard session that owns c, or nil outside a transaction.
 func (s *Session) executeOn(c *pool.Conn, st *statement, ss *backend.ShardSession) error {
-	id, err := s.back.Handle(c, st.prepared.Text)
+	ex := &s.buf.execute
+	id, err := s.back.Handle(c, st.prepared.Text, st.prepared.Contexts.Signature(ex.Params))
 	if err != nil {
 		return err
 	}
-	ex := &s.buf.execute
 	flags, response := byte(0), wire.ResponseQuery
 	// A server may ignore the request for a cursor, so clients accept rows instead.
 	wantsCursor := ex.Flags&wire.CursorReadOnly != 0 && st.plan.Class == plan.Read
@@ -330,6 +313,9 @@ func (s *Session) sendPacket(c *pool.Conn) error {
 // restartAsText inlines the parameters of a prepared statement that no single server can execute.
 // The client still gets binary rows.
 func (s *Session) restartAsText(st *statement) error {
+	if err := s.refreshParameters(st); err != nil {
+		return s.fail(err)
+	}
 	sql, err := st.prepared.WithParams(&s.buf.execute, s.back.Mode, s.back.Settings)
 	if err != nil {
 		return s.fail(err)
@@ -432,15 +418,20 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 		}
 		values[i] = []byte(literal)
 	}
-	bound, err := named.Bind(s.back.Mode, execute.Using, values)
-	if err != nil {
-		return s.fail(err)
-	}
 	// It runs in the database in which it was prepared. If that is the current one, a prepared USE
 	// stays in effect.
 	if current := s.back.Route.Scope; named.Scope != current {
 		s.back.Route.Scope = named.Scope
 		defer func() { s.back.Route.Scope = current }()
+	}
+	if len(values) > 0 && !named.Contexts.IsCurrent(snap) {
+		if err := s.deriveContexts(named.Contexts, []byte(named.SQL), snap); err != nil {
+			return s.fail(err)
+		}
+	}
+	bound, err := named.Bind(s.back.Mode, execute.Using, values)
+	if err != nil {
+		return s.fail(err)
 	}
 	st := &s.stmt
 	st.replaceSource(bound)

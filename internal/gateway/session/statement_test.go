@@ -54,7 +54,7 @@ func TestStatementsAreParsedOnce(t *testing.T) {
 		{"SHOW TABLES", 1, 1},
 		{"DROP TABLE plain.t", 1, 1},
 		{"PREPARE s FROM 'SELECT c FROM t WHERE id = ? AND 1'", 2, 2}, // PREPARE and its body
-		{"EXECUTE s USING @a", 2, 1},                                  // the body's plan gets cached
+		{"EXECUTE s USING @a", 3, 1},                                  // its types and its plan are kept
 		{"SELECT CONNECTION_ID()", 2, 2},                              // the rewritten text is new
 	} {
 		for _, want := range []uint64{test.first, test.next} {

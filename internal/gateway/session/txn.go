@@ -14,6 +14,12 @@ import (
 // forwardInTxn forwards st on the transaction's connection to its shard.
 func (s *Session) forwardInTxn(st *statement, req request) error {
 	p, scan := st.plan, &s.buf.scan
+	// The text for a replay must have the parameter types with which the server runs the write.
+	if st.prepared != nil && p.Writes() {
+		if err := s.refreshParameters(st); err != nil {
+			return s.fail(err)
+		}
+	}
 	// These errors can abort the transaction, which HandleError then rolls back.
 	if err := s.back.CheckShardAllowed(st.shard, p.Writes()); err != nil {
 		return s.fail(s.back.HandleError(err))

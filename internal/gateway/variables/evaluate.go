@@ -193,7 +193,7 @@ func (o *singleValueSink) RawRow(row []byte) error {
 // Parameter returns the literal for one value of EXECUTE ... USING.
 func (v *Variables) Parameter(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	if x, ok := e.(*parse.Variable); ok && !x.System {
-		return cmp.Or(v.user[strings.ToLower(x.Name)], "NULL"), nil
+		return rewrite.VariableValue(cmp.Or(v.user[strings.ToLower(x.Name)], "NULL")), nil
 	}
 	if !v.cfg.MariaDB {
 		return "", errcode.New(errcode.SyntaxError, "EXECUTE ... USING takes only user variables")

@@ -14,7 +14,7 @@ import (
 // HandshakeNames converts the collation ID from a client's handshake into a clause for SetNames. It
 // returns "" if pooled connections already use that collation. An ID that the server flavor does
 // not know means utf8mb4_general_ci.
-func HandshakeNames(id uint8, mariaDB bool) string {
+func HandshakeNames(id uint16, mariaDB bool) string {
 	const generalUTF8MB4, newestUTF8MB4 = 45, 255
 	if id == generalUTF8MB4 || id == 0 {
 		return ""
@@ -26,7 +26,7 @@ func HandshakeNames(id uint8, mariaDB bool) string {
 	if mariaDB {
 		flavor = gtid.MariaDB
 	}
-	c, ok := value.CollationByID(flavor, uint16(id))
+	c, ok := value.CollationByID(flavor, id)
 	if !ok || CheckClientCharset(c.Charset) != nil {
 		return ""
 	}
@@ -38,12 +38,12 @@ func HandshakeNames(id uint8, mariaDB bool) string {
 
 // CheckHandshakeCharset rejects a client whose character set the gateway cannot parse. Substituting
 // another one would allow SQL injection, because the client escapes strings for its own.
-func CheckHandshakeCharset(id uint8, mariaDB bool) error {
+func CheckHandshakeCharset(id uint16, mariaDB bool) error {
 	flavor := gtid.MySQL
 	if mariaDB {
 		flavor = gtid.MariaDB
 	}
-	if c, ok := value.CollationByID(flavor, uint16(id)); ok {
+	if c, ok := value.CollationByID(flavor, id); ok {
 		return CheckClientCharset(c.Charset)
 	}
 	return nil

@@ -61,13 +61,14 @@ func parseSet(t *testing.T, sql string) *parse.SetStmt {
 
 func TestHandshakeNames(t *testing.T) {
 	for _, c := range []struct {
-		id      uint8
+		id      uint16
 		mariaDB bool
 		want    string
 	}{
 		{0, false, ""}, {45, true, ""}, {8, false, "NAMES 'latin1' COLLATE 'latin1_swedish_ci'"},
 		{33, true, "NAMES 'utf8mb3' COLLATE 'utf8mb3_general_ci'"},
 		{255, false, "NAMES 'utf8mb4'"}, {255, true, ""},
+		{278, false, "NAMES 'utf8mb4' COLLATE 'utf8mb4_0900_as_cs'"}, // from COM_CHANGE_USER
 	} {
 		if got := HandshakeNames(c.id, c.mariaDB); got != c.want {
 			t.Errorf("id %d, mariadb %v: %q, want %q", c.id, c.mariaDB, got, c.want)

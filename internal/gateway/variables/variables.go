@@ -104,6 +104,10 @@ func (v *Variables) AllowsNonStandardKeys() bool {
 	return v.isSetTo("restrict_fk_on_non_standard_key", "0", "OFF", "FALSE")
 }
 
+// Typed returns expressions with the exact types of the user variables whose literals lack them, by
+// lower-case name. The caller must not modify the result.
+func (v *Variables) Typed() map[string]string { return v.typed }
+
 // SetsServerCharset reports whether the session has set the default character set or collation of
 // new databases.
 func (v *Variables) SetsServerCharset() bool {

@@ -271,7 +271,7 @@ func (c *Conn) SetOption(ctx context.Context, option uint16) error {
 func (c *Conn) ChangeUser(ctx context.Context, user, password, database string) error {
 	a := auth{c: c, password: password, plugin: c.greeting.Plugin, nonce: c.greeting.Nonce}
 	h := &wire.HandshakeResponse{
-		Caps: c.caps, Charset: c.cfg.Charset, User: user, Database: database, Attrs: c.cfg.Attrs,
+		Caps: c.caps, Charset: uint16(c.cfg.Charset), User: user, Database: database, Attrs: c.cfg.Attrs,
 	}
 	var err error
 	// COM_CHANGE_USER gives the response a one-byte length. If the server wants another plugin, it

@@ -180,7 +180,7 @@ func (c *Conn) login(ctx context.Context) error {
 		c.cfg.TLS = nil
 	}
 	h := &wire.HandshakeResponse{
-		Caps: c.caps, MaxPacket: uint32(min(c.cfg.MaxPacket, defaultMaxPacket)), Charset: c.cfg.Charset,
+		Caps: c.caps, MaxPacket: uint32(min(c.cfg.MaxPacket, defaultMaxPacket)), Charset: uint16(c.cfg.Charset),
 		User: c.cfg.User, Database: c.cfg.Database, Attrs: c.cfg.Attrs, Plugin: g.Plugin,
 	}
 	if c.cfg.TLS != nil {

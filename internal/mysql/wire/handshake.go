@@ -80,7 +80,7 @@ type HandshakeResponse struct {
 	// offered take effect.
 	Caps      Capability
 	MaxPacket uint32
-	Charset   uint8
+	Charset   uint16 // a collation ID; only COM_CHANGE_USER has room for its high byte
 	User      string
 	Auth      []byte
 	Database  string
@@ -93,7 +93,7 @@ type HandshakeResponse struct {
 func AppendSSLRequest(dst []byte, h *HandshakeResponse) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(h.Caps))
 	dst = binary.LittleEndian.AppendUint32(dst, h.MaxPacket)
-	dst = append(dst, h.Charset)
+	dst = append(dst, byte(h.Charset))
 	dst = append(dst, make([]byte, 19)...)
 	ext := uint32(h.Caps >> 32)
 	if h.Caps.Has(ClientMySQL) {
@@ -132,7 +132,7 @@ const sslRequestLen = 32
 func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeResponse, partial bool, err error) {
 	r := reader{p: payload}
 	sent := Capability(r.u32())
-	h = &HandshakeResponse{MaxPacket: r.u32(), Charset: r.u8()}
+	h = &HandshakeResponse{MaxPacket: r.u32(), Charset: uint16(r.u8())}
 	r.bytes(19)
 	ext := r.u32()
 	// These bytes are reserved unless both sides have identified themselves as MariaDB.
@@ -255,7 +255,7 @@ func AppendChangeUser(dst []byte, h *HandshakeResponse) []byte {
 	dst = append(append(dst, h.User...), 0)
 	dst = append(append(dst, byte(len(h.Auth))), h.Auth...)
 	dst = append(append(dst, h.Database...), 0)
-	dst = append(dst, h.Charset, 0)
+	dst = append(dst, byte(h.Charset), byte(h.Charset>>8))
 	if h.Caps.Has(ClientPluginAuth) {
 		dst = append(append(dst, h.Plugin...), 0)
 	}
@@ -280,7 +280,7 @@ func ParseChangeUser(payload []byte, caps Capability) (*HandshakeResponse, error
 	}
 	h.Database = lastString(&r)
 	if len(r.p) >= 2 {
-		h.Charset = byte(r.u16())
+		h.Charset = r.u16()
 	}
 	if caps.Has(ClientPluginAuth) && len(r.p) > 0 {
 		h.Plugin = lastString(&r)

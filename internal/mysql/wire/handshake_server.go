@@ -52,7 +52,7 @@ type ServerConfig struct {
 type Login struct {
 	User, Database string
 	Caps           Capability // negotiated capabilities
-	Charset        uint8
+	Charset        uint16
 	Attrs          map[string]string
 	MaxPacket      uint32 // the client's maximum packet size in bytes
 	TLS            bool
