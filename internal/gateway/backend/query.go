@@ -121,7 +121,7 @@ func (x *shardQuery) send() (err error) {
 	b.txMu.Unlock()
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
-	x.view = r.viewFor(q)
+	x.view = r.viewFor(x.shard, q)
 	if !active && x.view != nil {
 		if sent, err := x.sendHeld(waitCtx); sent || err != nil {
 			return err

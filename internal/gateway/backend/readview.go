@@ -41,8 +41,8 @@ const (
 //   - If the session's connection has nothing to lose, the view borrows it for such a transaction.
 //   - Otherwise the queries take their own snapshots, and verifyReads checks that they agree.
 type readView struct {
-	level string // the isolation level of the session or its transaction
-	depth int    // of nested calls
+	chosenLevel string // see Backend.chosenLevel
+	depth       int    // of nested calls
 
 	// wanted has the shards whose connections the attempts so far have needed, by shardName.
 	// ordered has those that the next attempt takes in advance.
@@ -86,12 +86,10 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 		defer func() { v.depth-- }()
 		return read()
 	}
-	level := r.isolationLevel()
-	// READ UNCOMMITTED has no snapshots, and locked tables cannot change.
-	if level == levelUncommitted || r.b.Tx.locked {
+	if r.b.Tx.locked { // the tables cannot change
 		return read()
 	}
-	v := &readView{level: level, wanted: map[string]*discovery.Shard{}}
+	v := &readView{chosenLevel: r.b.chosenLevel(), wanted: map[string]*discovery.Shard{}}
 	began := time.Now()
 	for attempts := 1; ; attempts++ {
 		again, err := r.attemptView(ctx, v, read, discard)
@@ -113,25 +111,14 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 	}
 }
 
-// isolationLevel returns the level at which the servers run the statement's queries.
-func (r *Statement) isolationLevel() string {
-	if level := r.b.chosenLevel(); level != "" || r.plan == nil {
-		return cmp.Or(level, levelRepeatable)
+// levelOn returns the isolation level at which a shard runs the session's queries. Keyspaces can
+// have different defaults.
+func (r *Statement) levelOn(v *readView, sh *discovery.Shard) string {
+	var byDefault string
+	if schema := r.snap.Catalog.Database(sh.Database.Name); schema != nil {
+		byDefault = schema.Isolation
 	}
-	// Keyspaces can have different defaults. What is right for READ COMMITTED is right for all.
-	var level string
-	for _, table := range r.plan.Tables {
-		database, _, _ := strings.Cut(table, ".")
-		schema := r.snap.Catalog.Database(database)
-		switch {
-		case schema == nil || schema.Isolation == "":
-		case level == "" || level == schema.Isolation:
-			level = schema.Isolation
-		default:
-			return levelCommitted
-		}
-	}
-	return cmp.Or(level, levelRepeatable)
+	return cmp.Or(v.chosenLevel, byDefault, levelRepeatable)
 }
 
 // attemptView calls read once. If again is true, the attempt has left nothing behind, and err is
@@ -208,9 +195,12 @@ func (v *readView) holdsConns() bool {
 }
 
 // viewFor returns the read view to which a query belongs, or nil.
-func (r *Statement) viewFor(q exec.Query) *readView {
-	// These use the latest rows, at any isolation level.
-	if q.Write || q.Lock {
+func (r *Statement) viewFor(sh *discovery.Shard, q exec.Query) *readView {
+	// Writes and locking reads use the latest rows, at any isolation level.
+	if r.view == nil || q.Write || q.Lock {
+		return nil
+	}
+	if r.levelOn(r.view, sh) == levelUncommitted { // it has no snapshots
 		return nil
 	}
 	return r.view
@@ -323,7 +313,7 @@ func (x *shardQuery) beginHeld() {
 	}
 	// Under SERIALIZABLE the queries would take locks. This point is reached at that level only if
 	// they need none, as on a replica.
-	if v.level != levelRepeatable {
+	if x.r.levelOn(v, x.shard) != levelRepeatable {
 		held.Prepend(setRepeatableRead)
 	}
 	held.Prepend(beginText)
@@ -409,7 +399,8 @@ func (x *shardQuery) joinView(p *ShardSession) (begun bool) {
 		return true
 	}
 	inTxn := b.Tx.needsBegin() || !b.Tx.Autocommit || p.mayBeInTxn()
-	if inTxn && v.level != levelCommitted { // the transaction has a snapshot or takes locks
+	// The transaction has a snapshot or takes locks.
+	if inTxn && r.levelOn(v, x.shard) != levelCommitted {
 		return false
 	}
 	if !r.canBorrow(p) {

@@ -326,7 +326,8 @@ func (e *Executor) narrow(
 	access := e.session.IndexAccess(search.Index, route.Write || route.Lock)
 	// A write continues on the other shards if it has missed a row. A query must start again.
 	canRecover := e.confirms && (route.Write || search.Repeatable)
-	access.Usable = access.Usable && (!access.Locks || canRecover) && !e.avoidsIndexes
+	isSafe := !access.Locks || canRecover
+	access.Usable = access.Usable && isSafe && !e.avoidsIndexes
 	// A shard's snapshot can have a row that has been deleted since it was taken.
 	if e.inSnapshot && !access.Locks {
 		access.Read = globalindex.Recent

@@ -127,6 +127,8 @@ func (e *Executor) searchesMissedRows(ctx context.Context) (bool, error) {
 func needsSnapshot(op *plan.Gather) bool {
 	// Servers do not read information_schema from a snapshot.
 	readsSnapshot := func(table *plan.GatherTable) bool { return !table.Input.Lock && table.Like == "" }
-	// The first table has no key filter, so it takes one query for each shard.
-	return len(op.Tables) > 1 && slices.ContainsFunc(op.Tables, readsSnapshot)
+	// A single table takes one query for each shard, unless it is loaded level by level.
+	isRecursive := func(table *plan.GatherTable) bool { return table.Recursion != 0 }
+	repeatsShards := len(op.Tables) > 1 || slices.ContainsFunc(op.Tables, isRecursive)
+	return repeatsShards && slices.ContainsFunc(op.Tables, readsSnapshot)
 }
