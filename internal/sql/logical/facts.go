@@ -112,6 +112,14 @@ func (t *Tree) Constant(c *semantics.Column) (semantics.Expr, bool) {
 	return semantics.Expr{}, false
 }
 
+// SelectsOneRow reports whether the conditions equate a unique key of s with constants.
+func (t *Tree) SelectsOneRow(s *semantics.Source) bool {
+	return hasUniqueKey(s, func(c *semantics.Column) bool {
+		_, fixed := t.Constant(c)
+		return fixed
+	})
+}
+
 // derivation holds the consequences of one condition.
 type derivation struct {
 	pairs   [][2]*semantics.Column

@@ -270,11 +270,7 @@ func (d *Decomposition) scalarFilter(r *Route, cond *Cond) (_ KeyFilter, ok bool
 	// one.
 	if from := result.Column; from != nil && x.Op == "=" && semantics.Comparable(from.Type, column.Type) {
 		count, _, _ := d.Bounds(q)
-		isFixed := func(c *semantics.Column) bool {
-			_, fixed := d.Constant(c)
-			return fixed
-		}
-		oneRow := count == 1 || len(q.Block.Sources) == 1 && hasUniqueKey(from.Source, isFixed)
+		oneRow := count == 1 || len(q.Block.Sources) == 1 && d.SelectsOneRow(from.Source)
 		if input := d.RouteOf[from.Source]; input != nil && oneRow {
 			filter.From = from
 			filter.Type = from.Type

@@ -105,6 +105,7 @@ func mainShard(version string) *catalog.Shard {
 		"token (id int primary key, a int, secret varchar(36) default uuid())",
 		"stamped (id int primary key, a int, changed datetime on update current_timestamp)",
 		"audited (id int primary key, a int)",
+		"manual (id bigint primary key, body text, fulltext (body))",
 		"recent (id) as select id from log where a > unix_timestamp()",
 		"ids (id) as select id from log",
 		"rates (code) as select code from currency")

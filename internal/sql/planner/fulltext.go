@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"slices"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -12,6 +14,7 @@ import (
 func (a *analysis) rankedSources() (out []*semantics.Source) {
 	// The walk visits a parent first, so a search is entered here before it is examined.
 	isCondition := map[parse.Node]bool{}
+	rankings := a.implicitRankings()
 	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
 		for _, e := range a.conditionsIn(u, n) {
 			isCondition[semantics.Unparen(e)] = true
@@ -24,8 +27,11 @@ func (a *analysis) rankedSources() (out []*semantics.Source) {
 		if column == nil || !isSharded(column.Source) {
 			return true
 		}
-		modifier := parse.Lexemes(u.Src[search.Against.Range().End:search.End], a.b.env.Mode)
-		usesScore := !isCondition[search]
+		modifier := a.modifierOf(u, search)
+		sortsRows := slices.ContainsFunc(rankings, func(r ranking) bool {
+			return r.search == search && r.block.Unit == u
+		})
+		usesScore := !isCondition[search] || sortsRows
 		// Query expansion searches again with the words of the best rows.
 		expands := modifier.Has("EXPANSION")
 		// In natural language mode, MyISAM ignores words that occur in half of the rows.
@@ -36,6 +42,131 @@ func (a *analysis) rankedSources() (out []*semantics.Source) {
 		return true
 	})
 	return out
+}
+
+// modifierOf returns the words after the search string, such as IN BOOLEAN MODE.
+func (a *analysis) modifierOf(u *semantics.Unit, search *parse.Match) parse.Cursor {
+	return parse.Lexemes(u.Src[search.Against.Range().End:search.End], a.b.env.Mode)
+}
+
+// ranking is a search that sorts the rows of a block without ORDER BY, the most relevant first.
+type ranking struct {
+	block  *semantics.Block
+	search *parse.Match
+	source *semantics.Source
+}
+
+// implicitRankings returns the searches whose order of rows can affect the statement's result.
+func (a *analysis) implicitRankings() (out []ranking) {
+	for _, block := range a.Blocks {
+		search := a.sortingSearch(block)
+		if search == nil {
+			continue
+		}
+		column := block.ColumnOf(search.Columns[0])
+		if column != nil && column.Source.Stored() && a.orderMatters(block) {
+			out = append(out, ranking{block, search, column.Source})
+		}
+	}
+	return out
+}
+
+// sortingSearch returns the search through whose index a server reads the rows of a block in the
+// order of their relevance, or nil. That takes a conjunct in natural language mode. The manuals
+// promise no order for boolean mode, and MySQL does not keep one under LIMIT.
+func (a *analysis) sortingSearch(block *semantics.Block) *parse.Match {
+	for _, cond := range a.Selects[block].Join.Conds {
+		operand := cond.Node
+		if x, ok := operand.(*parse.Binary); ok && (x.Op == ">" || x.Op == ">=") {
+			operand = semantics.Unparen(x.Left)
+		}
+		if search, ok := operand.(*parse.Match); ok && !a.modifierOf(block.Unit, search).Has("BOOLEAN") {
+			return search
+		}
+	}
+	return nil
+}
+
+// orderMatters reports whether the client or a LIMIT depends on the order in which a block reads
+// its rows.
+func (a *analysis) orderMatters(block *semantics.Block) bool {
+	if a.rowsAreAlike(block) {
+		return false
+	}
+	// The query of a write is planned as a subplan, and the client does not see its rows.
+	matters := a.b.client == nil && passesOrder(block, a.Root)
+	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if node, ok := n.(parse.Query); ok && u.Queries[node].Limit != nil {
+			matters = matters || passesOrder(block, u.Queries[node])
+		}
+		return !matters
+	})
+	return matters
+}
+
+// rowsAreAlike reports whether a block returns the same result for any order of its rows, as in
+// SELECT 1 ... LIMIT 1, or if it selects one row by a unique key.
+func (a *analysis) rowsAreAlike(block *semantics.Block) bool {
+	isConstant := func(o *semantics.Output) bool {
+		return o.Expr != nil && a.IsConstant(semantics.Expr{Unit: block.Unit, Node: o.Expr})
+	}
+	if a.Selects[block].IgnoresStars() || !block.Open && all(block.Outputs, isConstant) {
+		return true
+	}
+	return len(block.Sources) == 1 && a.SelectsOneRow(block.Sources[0])
+}
+
+// passesOrder reports whether q keeps the order in which block, which may be its own, reads rows.
+// SQL leaves the order of groups and of set operations open.
+func passesOrder(block *semantics.Block, q *semantics.Query) bool {
+	switch {
+	case len(q.OrderBy) > 0:
+		return false
+	case q.Block == nil:
+		return len(q.Arms) == 1 && passesOrder(block, q.Arms[0])
+	case q.Block.Grouped():
+		return false
+	}
+	// A server merges a derived table or view into the block that reads it.
+	return q.Block == block || slices.ContainsFunc(q.Block.Sources, func(s *semantics.Source) bool {
+		return s.Query != nil && passesOrder(block, s.Query)
+	})
+}
+
+// withExplicitRankings returns the text of the query with an ORDER BY for each implicit ranking of
+// a table that one server has whole, or nil if there is none. Gathering would otherwise lose the
+// order, because the temporary table has no full-text index.
+func (a *analysis) withExplicitRankings() *plan.Text {
+	ed := &editor{b: a.b}
+	edited := map[*parse.SelectStmt]bool{} // the uses of a WITH query share their text
+	for _, r := range a.implicitRankings() {
+		block := r.block
+		// A server ignores ORDER BY in a derived table without LIMIT. With DISTINCT, MySQL accepts
+		// only keys that are selected.
+		obeysOrder := block.Limit != nil || block == a.Root.Unparen().Block
+		isEditable := block.Select != nil && block.View == nil && !block.Distinct()
+		if isSharded(r.source) || !obeysOrder || !isEditable {
+			continue
+		}
+		if edited[block.Select] {
+			continue
+		}
+		edited[block.Select] = true
+
+		// In ORDER BY, an unqualified column could mean a select item of the same name.
+		key := &editor{b: a.b}
+		for _, e := range r.search.Columns {
+			if c := block.ColumnOf(e); c != nil {
+				key.replace(e.Range(), columnName(c))
+			}
+		}
+		at := limitPosition(block.Query)
+		ed.put(parse.Span{Start: at, End: at}, plan.Wrap(" ORDER BY ", key.compile(r.search.Span), " DESC "))
+	}
+	if len(edited) == 0 {
+		return nil
+	}
+	return ed.compile(a.b.statementSpan())
 }
 
 // isMyISAM reports whether a table uses MyISAM or its successor Aria. Unlike InnoDB, they allow
@@ -61,8 +192,21 @@ func (a *analysis) copyRankedSources() bool {
 	return len(ranked) > 0
 }
 
-// checkFullText refuses searches that need word counts which no server has.
+// checkFullText refuses searches that need word counts which no server has, and those whose order
+// of rows would be lost.
 func (a *analysis) checkFullText() error {
+	for _, r := range a.implicitRankings() {
+		switch {
+		case slices.Contains(a.Whole, r.source): // its copy has the index
+		case isSharded(r.source):
+			return errcode.New(errcode.Unsupported,
+				"the order by relevance of a full-text search, which depends on each shard's word counts,",
+				"add an ORDER BY without MATCH, search IN BOOLEAN MODE, or leave the table unsharded")
+		default:
+			return errcode.New(errcode.Unsupported, "the implicit order by relevance of this full-text search",
+				"give the query an ORDER BY, which may use MATCH")
+		}
+	}
 	if len(a.rankedSources()) == len(a.Whole) {
 		return nil
 	}

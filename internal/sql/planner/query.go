@@ -79,7 +79,16 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 
 // withLimit returns the text of a query that has no LIMIT clause, with one added.
 func (a *analysis) withLimit(rows uint64) *plan.Text {
-	q := a.Root.Unparen()
+	ed := &editor{b: a.b}
+	ed.insert(limitPosition(a.Root.Unparen()), limitClause(rows)+" ")
+	return ed.compile(a.b.statementSpan())
+}
+
+// limitPosition returns the offset at which the LIMIT clause of q starts, or would start.
+func limitPosition(q *semantics.Query) int {
+	if q.Limit != nil {
+		return q.Limit.Start
+	}
 	// LIMIT precedes a locking clause and a trailing INTO. INTO may also stand before FROM.
 	at := q.Node.Range().End
 	if q.Lock != nil {
@@ -91,15 +100,16 @@ func (a *analysis) withLimit(rows uint64) *plan.Text {
 			at = min(at, q.Into.Start)
 		}
 	}
-	ed := &editor{b: a.b}
-	ed.insert(at, limitClause(rows)+" ")
-	return ed.compile(a.b.statementSpan())
+	return at
 }
 
 // combine plans a query that needs more than one shard. shards is nil unless each shard can
 // evaluate its joins and subqueries.
 func (a *analysis) combine(shards *routing, ed *editor) (*plan.Plan, error) {
 	a.guardPositions()
+	if ranked := a.withExplicitRankings(); ranked != nil {
+		return a.b.subplan(ranked)
+	}
 	if err := a.checkDistributable(); err != nil {
 		return nil, err
 	}
