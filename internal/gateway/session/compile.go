@@ -116,7 +116,18 @@ func (s *Session) substitute(q *query) error {
 }
 
 // plan is the plan stage. The caller must authorize q.plan.
-func (s *Session) plan(q *query) (err error) {
+func (s *Session) plan(q *query) error {
+	if err := s.planWithVariables(q); err != nil {
+		return err
+	}
+	if q.plan.Sizes != nil && q.plan.Class != plan.Show {
+		return s.planWithSizes(q)
+	}
+	return nil
+}
+
+// planWithVariables sets q.plan, and decides which user variables q has as literals.
+func (s *Session) planWithVariables(q *query) (err error) {
 	q.plan, err = s.buildPlan(q.text, s.env(q.snap))
 	if err != nil || !q.uses.ReplacedVars {
 		return err

@@ -111,6 +111,13 @@ func (s *Session) execute(st *statement) (result, error) {
 		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {
 			return res, err
 		}
+		if p.Sizes != nil {
+			sizes, err := s.readSizes(st.snap, p.Sizes)
+			if err != nil {
+				return res, err
+			}
+			res.rows.sizes = sizes[p.Sizes.Databases[0]] // SHOW describes one database
+		}
 	}
 	// A transaction loses its earlier statements with its primary, and a procedure may have
 	// committed part of its work. Both are known now, and not after the rollback.

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // responseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
@@ -123,6 +124,8 @@ type rowWriter struct {
 	tableColumn int
 	// definition is nil except for SHOW CREATE.
 	definition definitionEdit
+	// sizes is nil except for SHOW TABLE STATUS, which also sets listsTables.
+	sizes map[string]plan.TableSize
 }
 
 // Started reports whether any part of the result has been written.
@@ -164,6 +167,9 @@ func (r *rowWriter) Row(values [][]byte) error {
 	}
 	if r.definition != nil {
 		values = r.definition.row(r.cols, values)
+	}
+	if r.sizes != nil {
+		values = statusWithSizes(values, r.sizes)
 	}
 	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {

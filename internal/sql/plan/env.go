@@ -48,6 +48,9 @@ type Env struct {
 	// cached.
 	Variables map[string]string
 
+	// Sizes answers the Plan.Sizes of an earlier plan for the same statement. It may be nil.
+	Sizes TableSizes
+
 	// Temporary lists the session's temporary tables. One that hides nothing changes no plan, so
 	// the plan can still be shared.
 	Temporary []catalog.Temporary

@@ -30,6 +30,8 @@ type builder struct {
 	needsParamValues bool              // parameter values affect more than routing
 	private          bool              // the plan depends on Env.Visible, Privileges or Temporary
 	readsMetadata    bool              // see plan.Plan
+	sizes            *plan.SizeRequest // see plan.Plan
+	sizeColumns      []string          // the columns of information_schema.TABLES that need sizes
 	variesByShard    bool              // it calls a function that has opted out of the checks
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	exactLimit       bool              // see props.Statement

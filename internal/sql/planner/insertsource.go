@@ -306,6 +306,7 @@ func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, err
 	if err := a.checkDistributable(); err != nil {
 		return nil, err
 	}
+	a.requestSizes()
 	p, err := a.gather()
 	if err != nil {
 		return nil, err

@@ -37,6 +37,10 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	}
 	p.Tables = b.tableNames()
 	p.ReadsMetadata = b.readsMetadata
+	if b.sizes != nil {
+		p.Sizes = b.sizes
+		p.NoCache = true // a cached plan would keep the numbers, and the name of the table
+	}
 	if err := checkDrift(p, stmt, b.env); err != nil {
 		return nil, err
 	}

@@ -42,6 +42,7 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	if locks && b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
 	}
+	a.requestSizes()
 	shards, ed := a.routeSystem(a.route())
 	var shortcut *plan.Shortcut
 	needsRanking := a.copyRankedSources() // even a search that one shard could run needs all rows

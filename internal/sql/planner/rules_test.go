@@ -124,6 +124,8 @@ func sessionOf(t *testing.T, text string, mysql, mariadb plan.Env) (env plan.Env
 			env.Conversion.TimeZone = "europe/berlin"
 		case "sees-only-shop":
 			env.Visible = func(database string) bool { return database != "main" && database != "archive" }
+		case "sizes":
+			env.Sizes = plan.TableSizes{"shop": {"orders": {Rows: 12, DataLength: 32768}}}
 		case "@c=7":
 			env.Variables = map[string]string{"c": "7"}
 		default:
@@ -193,6 +195,7 @@ func printIf(out *strings.Builder, condition bool, format string, args ...any) {
 func printExecution(out *strings.Builder, p *plan.Plan) {
 	printIf(out, p.NoCache, "not cached")
 	printIf(out, p.Offset != nil, "has an offset")
+	printIf(out, p.Sizes != nil, "needs the sizes %+v", p.Sizes)
 	switch op := p.Root.(type) {
 	case *plan.Insert:
 		printIf(out, op.Staged, "staged")

@@ -78,8 +78,8 @@ func (a *analysis) routeSystem(shards *routing) (*routing, *editor) {
 		}
 		names := []string{database}
 		staysAsIs := func(s *semantics.Source) bool {
-			hidesMarks := a.b.metadataColumns(s) != "*" && !resistsFilter(s)
-			return !hidesMarks && len(a.b.remoteKeysIn(s, names)) == 0
+			changesValues := a.b.metadataColumns(s) != "*" && !resistsFilter(s)
+			return !changesValues && len(a.b.remoteKeysIn(s, names)) == 0
 		}
 		switch edited := slices.DeleteFunc(tables, staysAsIs); {
 		case len(edited) == 0:
@@ -258,8 +258,12 @@ func (a *analysis) onlyDatabase(tables []*semantics.Source) (database string) {
 }
 
 // metadataColumns returns the select list for a table of information_schema. It hides
-// ddl.CheckMark, because migration tools look a constraint up before they drop it.
+// ddl.CheckMark, because migration tools look a constraint up before they drop it. It also has the
+// sizes of sharded tables.
 func (b *builder) metadataColumns(s *semantics.Source) string {
+	if b.root().sizes != nil && listsTables(s) {
+		return b.columnsWithSizes()
+	}
 	if b.env.Mode.MariaDB || databaseColumn(s) == "" {
 		return "*"
 	}
