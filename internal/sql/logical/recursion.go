@@ -114,8 +114,12 @@ func (d *Decomposition) addArms(rec *Recursion, q *semantics.Query) bool {
 	}
 	if q.Block == nil {
 		op, isSetOp := q.Node.(*parse.SetOpStmt)
-		removesRows := isSetOp && op.Op != "UNION" || q != rec.Use.Query && q.Limit != nil
-		return !removesRows && all(q.Arms, func(arm *semantics.Query) bool { return d.addArms(rec, arm) })
+		subtractsRows := isSetOp && op.Op != "UNION"
+		hasInnerLimit := q != rec.Use.Query && q.Limit != nil // showsAllLevels checks the outer one
+		if subtractsRows || hasInnerLimit {
+			return false
+		}
+		return all(q.Arms, func(arm *semantics.Query) bool { return d.addArms(rec, arm) })
 	}
 	arm := d.Selects[q.Block]
 	references := slices.DeleteFunc(slices.Clone(arm.Join.Inputs), func(s *semantics.Source) bool {

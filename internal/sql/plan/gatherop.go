@@ -40,8 +40,8 @@ type GatherTable struct {
 	Indexes    []catalog.Index
 	KeyFilters []KeyFilter // optional ways to fetch fewer rows, the most promising first
 	// Recursion, unless it is 0, is the same for the adjacent tables of one recursive WITH query.
-	// Each has one key filter, whose keys depend on the rows of these tables themselves. The executor
-	// fetches the rows for new keys until there are none.
+	// Each has one key filter, whose keys depend on the rows of these tables themselves. The
+	// executor fetches the rows for new keys until there are none.
 	Recursion int
 }
 

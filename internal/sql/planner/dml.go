@@ -310,6 +310,10 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 			return d.invalidPlan(), nil
 		}
 	}
+	forwarded := shards.singleShard() && !needsRows && copied == nil
+	if err := d.checkRanking(forwarded); err != nil {
+		return nil, err
+	}
 	switch {
 	case copied != nil:
 		// This comes before routing, which would choose just any one copy.

@@ -94,10 +94,18 @@ func (a *analysis) orderMatters(block *semantics.Block) bool {
 		return false
 	}
 	// The query of a write is planned as a subplan, and the client does not see its rows.
-	matters := a.b.client == nil && passesOrder(block, a.Root)
+	_, isQuery := a.Root.Node.(parse.Query)
+	showsOrder := isQuery && a.b.client == nil || a.Root.Limit != nil
+	matters := showsOrder && passesOrder(block, a.Root)
+	// Any rows within the LIMIT satisfy EXISTS. The walk visits it before its query.
+	isTested := map[parse.Query]bool{}
 	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
-		if node, ok := n.(parse.Query); ok && u.Queries[node].Limit != nil {
-			matters = matters || passesOrder(block, u.Queries[node])
+		switch x := n.(type) {
+		case *parse.Subquery:
+			isTested[x.Query] = x.Kind == "EXISTS"
+		case parse.Query:
+			choosesRows := u.Queries[x].Limit != nil && !isTested[x]
+			matters = matters || choosesRows && passesOrder(block, u.Queries[x])
 		}
 		return !matters
 	})
@@ -110,7 +118,8 @@ func (a *analysis) rowsAreAlike(block *semantics.Block) bool {
 	isConstant := func(o *semantics.Output) bool {
 		return o.Expr != nil && a.IsConstant(semantics.Expr{Unit: block.Unit, Node: o.Expr})
 	}
-	if a.Selects[block].IgnoresStars() || !block.Open && all(block.Outputs, isConstant) {
+	// UPDATE and DELETE have no outputs.
+	if len(block.Outputs) > 0 && !block.Open && all(block.Outputs, isConstant) {
 		return true
 	}
 	return len(block.Sources) == 1 && a.SelectsOneRow(block.Sources[0])
@@ -196,15 +205,10 @@ func (a *analysis) copyRankedSources() bool {
 // of rows would be lost.
 func (a *analysis) checkFullText() error {
 	for _, r := range a.implicitRankings() {
-		switch {
-		case slices.Contains(a.Whole, r.source): // its copy has the index
-		case isSharded(r.source):
-			return errcode.New(errcode.Unsupported,
-				"the order by relevance of a full-text search, which depends on each shard's word counts,",
-				"add an ORDER BY without MATCH, search IN BOOLEAN MODE, or leave the table unsharded")
-		default:
-			return errcode.New(errcode.Unsupported, "the implicit order by relevance of this full-text search",
-				"give the query an ORDER BY, which may use MATCH")
+		// A copy has the index. Query expansion is refused below, because no ORDER BY would help.
+		expands := isSharded(r.source) && a.modifierOf(r.block.Unit, r.search).Has("EXPANSION")
+		if !slices.Contains(a.Whole, r.source) && !expands {
+			return r.refusal()
 		}
 	}
 	if len(a.rankedSources()) == len(a.Whole) {
@@ -212,6 +216,28 @@ func (a *analysis) checkFullText() error {
 	}
 	return errcode.New(errcode.Unsupported, "full-text relevance, which depends on each shard's word counts,",
 		"use MATCH only as a condition, or keep the table in an unsharded keyspace")
+}
+
+// checkRanking refuses an UPDATE or DELETE whose LIMIT takes the most relevant rows. forwarded is
+// true if one server gets the client's statement; otherwise the rows are taken in key order.
+func (d *dmlPlanner) checkRanking(forwarded bool) error {
+	for _, r := range d.implicitRankings() {
+		if r.block == d.Root.Block && (isSharded(r.source) || !forwarded) {
+			return r.refusal()
+		}
+	}
+	return nil
+}
+
+// refusal returns the error for a statement that would lose the order of r.
+func (r ranking) refusal() error {
+	if isSharded(r.source) {
+		return errcode.New(errcode.Unsupported,
+			"the order by relevance of a full-text search, which depends on each shard's word counts,",
+			"add an ORDER BY without MATCH, search IN BOOLEAN MODE, or leave the table unsharded")
+	}
+	return errcode.New(errcode.Unsupported, "the implicit order by relevance of this full-text search",
+		"add an ORDER BY, which may use MATCH")
 }
 
 // clone makes t a full copy of s, with its engine and indexes.

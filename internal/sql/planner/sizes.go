@@ -84,7 +84,8 @@ func (a *analysis) tablePattern(listing *semantics.Source) string {
 	client := a.b.root()
 	client.guardSlot(ref.Slot)
 	v, err := ref.Resolve(client.src, client.slots, nil)
-	// Unlike =, LIKE interprets backslashes and compares trailing spaces. Wildcards only match more.
+	// Unlike =, LIKE interprets backslashes and compares trailing spaces. Wildcards only match
+	// more.
 	if err != nil || v.Kind != vindex.Text || strings.ContainsAny(string(v.Raw), `\ `) {
 		return ""
 	}
