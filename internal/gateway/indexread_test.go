@@ -88,10 +88,11 @@ func (b indexReadFixture) statements(t *testing.T) {
 		{1, "SELECT id FROM parcel WHERE id = NULL", ""},
 		{2, "SELECT id FROM parcel WHERE id IN (10, 40, 99) ORDER BY id DESC", "40 10"},
 		{2, "SELECT SUM(id) FROM parcel WHERE tag = 2", "70"},
-		{2, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
+		// Two shards return candidates, one gets a claim, and two get the statement.
+		{5, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
 		{1, "SELECT p.code FROM scan s JOIN parcel p ON p.id = s.parcel_id WHERE s.id = 1", "b"},
 		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id", "10 40"},
-		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
+		{5, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
 		{1, "SELECT COUNT(*) FROM parcel WHERE id = 99 OR code = 'x'", "0"},
 		{4, "SELECT COUNT(*) FROM parcel WHERE id = 10 OR code = 0", "3"},
 		{1, "SELECT id FROM parcel WHERE code = BINARY 'b'", "30"},
@@ -149,7 +150,7 @@ func (b indexReadFixture) encodedKeys(t *testing.T) {
 }
 
 // await polls a condition.
-func (indexReadFixture) await(t *testing.T, what string, condition func() bool) {
+func (*fixture) await(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -88,6 +88,7 @@ type Backend struct {
 	pinned       []*pool.Conn // one entry per call to Pin
 	commandBytes atomic.Int64 // bytes reserved until the command ends
 	wait         atomic.Pointer[waitState]
+	killReason   atomic.Pointer[error] // of the command's last Kill, other than for a deadlock
 	account      atomic.Pointer[users.Account]
 	bound        atomic.Pointer[binding] // the last result of identity
 
@@ -143,6 +144,7 @@ func (b *Backend) BeginCommand(bytes int) {
 	// A buffered statement counts against the failover buffer with this size.
 	b.Route.Bytes = bytes
 	b.waiter.Begin()
+	b.killReason.Store(nil)
 	// The context is replaced only after a kill, so that commands do not allocate.
 	if b.wait.Load().ctx.Err() != nil && b.ctx.Err() == nil {
 		b.resetWaitContext()
@@ -233,6 +235,10 @@ func (b *Backend) Interrupted() error {
 // executing on servers. reason is the error returned to the client. A COMMIT in progress is not
 // interrupted. Kill is safe for concurrent use.
 func (b *Backend) Kill(reason error) {
+	// The context keeps only its first cause, which resumeAfterDeadlock may withdraw.
+	if !errcode.Has(reason, errcode.Deadlock) {
+		b.killReason.Store(new(reason))
+	}
 	b.wait.Load().cancel(reason)
 	// The generation tells the goroutine whether the session still waits for this very response.
 	gen := b.watchGen.Load()
@@ -262,6 +268,7 @@ func (b *Backend) Kill(reason error) {
 // called between statements.
 func (b *Backend) ClearKill(reason error) {
 	if errors.Is(context.Cause(b.WaitContext()), reason) && b.ctx.Err() == nil {
+		b.killReason.Store(nil)
 		b.resetWaitContext()
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -73,7 +74,7 @@ func (r *Statement) Peek(
 	return found && err == nil, err
 }
 
-// TablesLocked implements dml.Session.
+// TablesLocked implements exec.Locker.
 func (r *Statement) TablesLocked() bool { return r.b.Tx.locked }
 
 // Limits of HasAllCommits. A healthy commit has its redo record for a few milliseconds.
@@ -191,6 +192,9 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
 		ok, err := r.runUndoable(ctx, p, in, sink)
+		if err = r.lockDuplicate(ctx, err); errors.Is(err, errDuplicateGone) {
+			err = &dml.ContendedError{Key: strings.Join(p.OwnTables(), ", ")}
+		}
 		contended, is := errors.AsType[*dml.ContendedError](err)
 		if !is {
 			return ok, r.b.ExplainDenial(err)

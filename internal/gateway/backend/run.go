@@ -25,7 +25,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		if err := r.b.AdmitEffects(nil, p); err != nil {
 			return wire.OK{}, err
 		}
-		return r.runOperators(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
+		return r.runRestartable(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 	}
 	to, err := r.b.Find(r.snap, p.Fast, sql, slots, nil)
 	// These values do not select a single shard, although the plan's usually do.

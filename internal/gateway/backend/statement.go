@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -47,6 +48,8 @@ type Statement struct {
 	regenerations int
 	// lockTimeout is the session's innodb_lock_wait_timeout, once awaitKey has needed it.
 	lockTimeout *time.Duration
+	// duplicate is the row on another shard that has made the attempt fail, or nil.
+	duplicate *duplicateRow
 	// depth is the number of open savepoints of the statement.
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
@@ -362,6 +365,10 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 			}
 			// A shard that has joined since has only the work of this statement.
 			n, hasSavepoint := redoLen[p]
+			// If it has changed nothing, it keeps the server's lock on the duplicate row.
+			if !hasSavepoint && !p.wrote && errno.Is(err, errno.DuplicateEntry) {
+				continue
+			}
 			q := "ROLLBACK"
 			if hasSavepoint {
 				q = "ROLLBACK TO " + name

@@ -539,11 +539,16 @@ func (b *Backend) finishTxn() {
 	t.explicit = false
 	t.begin, t.next = beginOptions{}, characteristics{}
 	t.savepoints, t.snapshot = nil, nil
-	t.redoBytes, t.firstWriter = 0, nil
 	t.view = txnView{}
-	t.removedParents = false
+	t.forgetWrites()
 	b.Fence.EndTransaction()
 	b.releaseConns()
+}
+
+// forgetWrites records that no shard has uncommitted changes of the transaction.
+func (t *Txn) forgetWrites() {
+	t.redoBytes, t.firstWriter = 0, nil
+	t.removedParents = false
 }
 
 // releaseConns releases all connections that are not reserved.

@@ -41,6 +41,9 @@ const (
 	calmTime = 2 * time.Second
 	// warnInterval limits the warnings about servers that cannot be observed.
 	warnInterval = time.Minute
+	// restartableOffset makes a statement younger than all that cannot restart. With a field of its
+	// own, gateways of release 0.3 would choose another victim than later ones.
+	restartableOffset = 1 << 60
 )
 
 // Session is the detector's view of a client session. Only the session's goroutine may call its
@@ -56,6 +59,8 @@ type Session struct {
 	tracked bool
 	// mayWait is true if the running command can wait for a row lock.
 	mayWait atomic.Bool
+	// restartable is the argument of SetRestartable.
+	restartable atomic.Bool
 	// command is odd while a command runs.
 	command atomic.Uint64
 	// ending makes Abort and the end of a command mutually exclusive.
@@ -71,6 +76,10 @@ func (s *Session) Begin() {
 // MayWait records that the running command can wait for a row lock. The detector ignores all other
 // commands, which cannot be part of a cycle. It is safe for concurrent use.
 func (s *Session) MayWait() { s.mayWait.Store(true) }
+
+// SetRestartable records whether the session would repeat the running statement after Abort,
+// unnoticed by its client. Such a statement is the preferred victim.
+func (s *Session) SetRestartable(restartable bool) { s.restartable.Store(restartable) }
 
 // End records the end of a command.
 func (s *Session) End() {
@@ -161,6 +170,9 @@ func (d *Detector) scan() (slow []waiter) {
 			continue
 		}
 		w := e.waiter
+		if s.restartable.Load() {
+			w.Began += restartableOffset
+		}
 		w.running = slices.DeleteFunc(s.Running(), func(c Conn) bool { return !slices.Contains(e.Conns, c) })
 		// Otherwise it waits for something else, such as a connection or its client.
 		if len(w.running) > 0 {

@@ -14,6 +14,7 @@ type Conn struct {
 // waiter describes a statement of a transaction with several connections.
 type waiter struct {
 	// Began is the time at which the transaction got its second connection, in Unix microseconds.
+	// It may include restartableOffset.
 	Began int64 `json:"t"`
 	// ID is random, and differs for each statement.
 	ID    uint64 `json:"id"`

@@ -34,8 +34,12 @@ type Session interface {
 	// modes that run in the transaction can leave a lock. A trusted query may run without the
 	// user's SELECT privilege. It must fail on a view, and contain no expression that a user wrote.
 	Peek(ctx context.Context, sh exec.ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
-	// TablesLocked reports whether LOCK TABLES is in effect. Peek then runs in the transaction.
-	TablesLocked() bool
+	// NoteDuplicate records that the statement is about to fail because of a row on a shard. lock
+	// is a query that locks and returns that row.
+	NoteDuplicate(sh exec.ShardRef, lock []byte)
+	// ReadsWithoutLocks reports whether the isolation level on a database's shards lets
+	// INSERT ... SELECT read its source without locks.
+	ReadsWithoutLocks(database string) bool
 	// HasAllCommits reports whether the shard's primary is writable, and has finished every
 	// cross-shard commit that it had begun before the call. It waits only briefly, and returns
 	// false if it cannot tell.

@@ -54,7 +54,7 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	// do not deadlock across shards. Plain inserts write all shards at once.
 	spansShards := slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return key.Scope != plan.LocalKey })
 	var group errgroup.Group
-	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards))
+	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(byShard)))
 	var mu sync.Mutex // guards the warnings and the memory account
 	var parts []*shardInsert
 	for _, shard := range exec.SortedShards(byShard) {

@@ -77,7 +77,11 @@ func (ins *inserter) stage(
 	if err != nil {
 		return err
 	}
-	s.gathered, err = ins.executor.LoadTables(ctx, ins.op.Source)
+	source := ins.op.Source
+	if ins.op.UnlockedSource != nil && ins.session.ReadsWithoutLocks(source.Database) {
+		source = ins.op.UnlockedSource
+	}
+	s.gathered, err = ins.executor.LoadTables(ctx, source)
 	if err != nil {
 		return err
 	}

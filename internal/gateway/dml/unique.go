@@ -83,7 +83,7 @@ func (t *storedTable) checkShards(ctx context.Context, search *keySearch, rows [
 		})
 		// The message needs a query, which must wait until the concurrent checks have ended.
 		if taken, ok := errors.AsType[*takenError](err); ok {
-			return search.duplicate(ctx, taken.row)
+			return search.reportTaken(ctx, taken)
 		}
 		if err != nil {
 			return err
@@ -128,9 +128,27 @@ func (t *storedTable) onPossibleShards(
 }
 
 // takenError identifies a row whose key value exists on another shard.
-type takenError struct{ row storedRow }
+type takenError struct {
+	row   storedRow
+	shard exec.ShardRef // the other shard
+}
 
 func (*takenError) Error() string { return "the key value exists on another shard" }
+
+// reportTaken returns error 1062 for a row, and has the session lock the row that has the value.
+func (k *keySearch) reportTaken(ctx context.Context, taken *takenError) error {
+	where, err := k.condition([]storedRow{taken.row})
+	if err != nil {
+		return err
+	}
+	// A scan would also lock the rows that have other values.
+	if k.pointLookup() {
+		lock := fmt.Appendf(nil, "SELECT 1 FROM %s WHERE %s LIMIT 1 LOCK IN SHARE MODE", value.Ident(k.table.Name),
+			where)
+		k.session.NoteDuplicate(taken.shard, lock)
+	}
+	return k.duplicate(ctx, taken.row)
+}
 
 // onShards calls f concurrently for the shards of table. It returns the error of the first shard
 // in key range order, so that the result does not depend on timing.
@@ -204,7 +222,7 @@ func (k *keySearch) check(ctx context.Context, shard exec.ShardRef, rows []store
 	case errors.Is(err, ErrLocked):
 		return k.contended(shard, rows)
 	case found:
-		return &takenError{rows[0]}
+		return &takenError{row: rows[0], shard: shard}
 	}
 	return err
 }

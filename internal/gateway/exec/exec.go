@@ -102,6 +102,8 @@ type Input struct {
 	Params []vindex.Value
 	// Located is a search that has already run, or nil. The first route that needs it uses it.
 	Located *Located
+	// LockInOrder has the effect of Executor.LockInOrder.
+	LockInOrder bool
 }
 
 // Executor is the state of one plan execution.
@@ -127,7 +129,7 @@ type Executor struct {
 
 // NewExecutor returns an executor for the operators of one statement.
 func NewExecutor(env *plan.Env, in Input, s Session) *Executor {
-	return &Executor{input: in, env: env, session: s, memory: Memory{limits: s.Limits()}}
+	return &Executor{input: in, env: env, session: s, memory: Memory{limits: s.Limits()}, lockInOrder: in.LockInOrder}
 }
 
 // Memory returns the account of the rows that the statement keeps.
@@ -235,6 +237,8 @@ func (e *Executor) openOperator(ctx context.Context, op plan.Op) (Stream, error)
 		return e.openRoute(ctx, op, 0)
 	case *plan.Gather:
 		return e.openGather(ctx, op)
+	case *plan.OrderedLock:
+		return e.openOrderedLock(ctx, op)
 	case *plan.Spill:
 		return e.openSpill(ctx, op)
 	case *plan.Join:

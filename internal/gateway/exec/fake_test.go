@@ -73,6 +73,7 @@ func (f *fake) Query(_ context.Context, sh exec.ShardRef, q exec.Query) (exec.Ro
 }
 
 func (f *fake) InTransaction() bool { return true }
+func (f *fake) TablesLocked() bool  { return false }
 
 func (f *fake) EnterTxn(context.Context) (func(error) error, error) {
 	f.txns = append(f.txns, "begin")

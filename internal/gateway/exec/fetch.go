@@ -59,7 +59,7 @@ func (e *Executor) fetch(
 	defer abandon()
 	f := &fetcher{session: e.session, abandon: abandon}
 	var group errgroup.Group
-	group.SetLimit(e.Parallelism(route.Lock))
+	group.SetLimit(e.Parallelism(route.Lock, len(sources)))
 	for i, src := range sources {
 		e.measure(route, measurement{queries: len(src.queries)})
 		group.Go(func() error {

@@ -154,3 +154,12 @@ func (f *serverSession) Describers(databases []string) (list []exec.Describer) {
 	}
 	return list
 }
+
+// QueryLatest uses the session's connection, because these tests have no concurrent writers.
+func (f *serverSession) QueryLatest(ctx context.Context, sh exec.ShardRef, q exec.Query, _ bool) (exec.Rows, error) {
+	return f.Query(ctx, sh, q)
+}
+
+func (f *serverSession) HasWritten() bool                    { return true }
+func (f *serverSession) NoteDuplicate(exec.ShardRef, []byte) {}
+func (f *serverSession) ReadsWithoutLocks(string) bool       { return false }

@@ -23,11 +23,12 @@ type Target struct {
 	Shard    ShardRef
 	SQL      []byte
 	bindings plan.Bindings // from which SQL was rendered
+	keys     keyRange      // see sortByKeys
 }
 
-// Targets returns the shards of a route with the SQL for each, in key range order. It always
-// returns at least one: if no row can match, any healthy shard produces the empty result. See
-// plan.Bindings for numericKeys.
+// Targets returns the shards of a route with the SQL for each, in key range order unless it
+// locks a list of keys. It always returns at least one: if no row can match, any healthy shard
+// produces the empty result. See plan.Bindings for numericKeys.
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
 	if route.Dest.Kind == plan.DestEachDatabase {
@@ -60,6 +61,10 @@ func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys u
 			target.SQL = route.Text.Fill(nil, target.bindings)
 		}
 		targets[i] = target
+	}
+	locksList := route.Dest.Kind == plan.DestIn && (route.Lock || route.Write)
+	if locksList && len(lists) > 1 {
+		e.sortByKeys(route, targets, lists)
 	}
 	return targets, nil
 }
@@ -169,7 +174,6 @@ func (e *Executor) shardsForValues(
 	if err != nil {
 		return nil, nil, err
 	}
-	// The shards come out in key range order, in which all statements lock them.
 	for at, list := range byShard {
 		if len(list) > 0 {
 			chosen = append(chosen, at)

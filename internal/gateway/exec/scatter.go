@@ -21,15 +21,19 @@ const MaxParallel = 32
 // That saves CPU time, but it opens missing connections one after the other.
 const maxInline = 8
 
-// LockInOrder makes the locking queries that follow visit one shard at a time.
+// maxInTurn is the number of shards up to which every locking query visits one at a time. With
+// more, their latencies would add up to too much.
+const maxInTurn = 8
+
+// LockInOrder makes the locking queries that follow visit one shard at a time, however many.
 func (e *Executor) LockInOrder() { e.lockInOrder = true }
 
-// Parallelism returns how many shards a query may be sent to at once. lock is true if the query
-// takes row locks.
-func (e *Executor) Parallelism(lock bool) int {
-	// Writes that lock the shards in the same order wait for each other, instead of deadlocking
+// Parallelism returns to how many of its shards a query may be sent at once. lock is true if the
+// query takes row locks.
+func (e *Executor) Parallelism(lock bool, shards int) int {
+	// Statements that lock the shards in the same order wait for each other, instead of deadlocking
 	// where no server can detect it.
-	if lock && e.lockInOrder {
+	if lock && (e.lockInOrder || shards <= maxInTurn) {
 		return 1
 	}
 	return MaxParallel
@@ -111,7 +115,7 @@ type concatStream struct {
 func (c *concatStream) nextResult() (Rows, error) {
 	// A window of queries runs ahead of the reader. Each closed result makes room for one more, and
 	// the shards beyond the window are never queried if LIMIT ends the statement first.
-	window := min(c.next+c.executor.Parallelism(c.lock), len(c.targets))
+	window := min(c.next+c.executor.Parallelism(c.lock, len(c.targets)), len(c.targets))
 	for ; c.sent < window; c.sent++ {
 		c.queries[c.sent].receive = c.executor.send(c.ctx, c.targets[c.sent], c.lock, len(c.targets))
 	}
@@ -172,7 +176,7 @@ func (c *concatStream) Close() error {
 // results.
 func (e *Executor) openAll(ctx context.Context, targets []Target, lock bool) (_ []Rows, err error) {
 	results := make([]Rows, len(targets))
-	if len(targets) <= min(maxInline, e.Parallelism(lock)) {
+	if len(targets) <= min(maxInline, e.Parallelism(lock, len(targets))) {
 		// All queries are sent before the first response is read, so the shards work concurrently.
 		receivers := make([]func() (Rows, error), len(targets))
 		for i, target := range targets {
@@ -189,7 +193,7 @@ func (e *Executor) openAll(ctx context.Context, targets []Target, lock bool) (_ 
 		// There are too many shards for one goroutine, or they must be locked one at a time. A
 		// goroutine ends with the first response, so a slow reader does not keep later shards
 		// waiting.
-		group.SetLimit(e.Parallelism(lock))
+		group.SetLimit(e.Parallelism(lock, len(targets)))
 		for i, target := range targets {
 			group.Go(func() (err error) {
 				results[i], err = e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Lock: lock})

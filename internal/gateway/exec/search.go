@@ -427,7 +427,7 @@ func (e *Executor) writeByIndex(ctx context.Context, route *plan.Route, sink Sin
 	}
 	// Even one shard needs a transaction if others may follow.
 	err = e.Atomic(ctx, len(targets) > 1 || len(e.unconfirmed) > 0, func() error {
-		ok, err = e.writeAll(ctx, targets, sink)
+		ok, err = e.writeInOrder(ctx, route, targets, sink)
 		if err != nil {
 			return err
 		}

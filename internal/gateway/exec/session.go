@@ -18,6 +18,7 @@ type Session interface {
 	Gatherer
 	Indexer
 	Snapshotter
+	Locker
 	// EnterTxn makes the following queries atomic across shards, until exit is called with the
 	// outcome.
 	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
@@ -76,6 +77,19 @@ type Gatherer interface {
 	// ColumnTypes is gather.Describe on a shard.
 	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
 	Catalog() *catalog.Catalog
+}
+
+// Locker is the part of a Session that a plan.OrderedLock needs.
+type Locker interface {
+	// QueryLatest runs a query on a shard's primary, outside the transaction but with the session's
+	// settings. It sees the latest committed rows, or also the uncommitted ones. The caller must
+	// close the rows before it waits for anything else.
+	QueryLatest(ctx context.Context, sh ShardRef, q Query, uncommitted bool) (Rows, error)
+	// HasWritten reports whether the transaction may have changed rows.
+	HasWritten() bool
+	// TablesLocked reports whether LOCK TABLES is in effect. Only the session's own connections can
+	// then read its tables.
+	TablesLocked() bool
 }
 
 // Indexer is the part of a Session that global indexes need. It is safe for concurrent use.

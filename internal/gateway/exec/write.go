@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -33,7 +34,7 @@ func (e *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (ok 
 	// One statement on one shard is atomic by itself.
 	err = e.Atomic(ctx, len(targets) > 1, func() error {
 		if !route.CountOnce {
-			ok, err = e.writeAll(ctx, targets, sink)
+			ok, err = e.writeInOrder(ctx, route, targets, sink)
 			return err
 		}
 		// The targets are the copies of a reference table. The first goes alone, because its locks
@@ -68,16 +69,32 @@ func (e *Executor) Atomic(ctx context.Context, several bool, f func() error) err
 	return exit(f())
 }
 
-// writeAll runs writes on several shards at once and returns the sum of their responses.
+// writeInOrder is writeAll for the targets of a route, whose rows it first locks in order.
+func (e *Executor) writeInOrder(ctx context.Context, route *plan.Route, targets []Target, sink Sink) (wire.OK, error) {
+	if route.Ordered != nil && len(targets) > 1 {
+		if _, err := e.claimRows(ctx, route.Ordered); err != nil {
+			return wire.OK{}, err
+		}
+	}
+	return e.writeAll(ctx, targets, sink)
+}
+
+// writeAll runs writes on several shards and returns the sum of their responses.
 func (e *Executor) writeAll(ctx context.Context, targets []Target, sink Sink) (wire.OK, error) {
 	oks := make([]wire.OK, len(targets))
+	var failed atomic.Bool
 	var mu sync.Mutex // sink is not safe for concurrent use
 	// A failure does not cancel the other queries. That would close their connections, and so end
 	// the client's transaction instead of only this statement.
 	var group errgroup.Group
-	group.SetLimit(MaxParallel)
+	group.SetLimit(e.Parallelism(true, len(targets)))
 	for i, target := range targets {
-		group.Go(func() error {
+		group.Go(func() (err error) {
+			// The statement will be undone, so it need not wait for the locks of further shards.
+			if failed.Load() {
+				return nil
+			}
+			defer func() { failed.CompareAndSwap(false, err != nil) }()
 			rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true})
 			if err != nil {
 				return err

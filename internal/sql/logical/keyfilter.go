@@ -81,6 +81,10 @@ func (d *Decomposition) selectivity(r *Route) float64 {
 			}
 		}
 	}
+	// Another route that went first would lock the rows of its whole table.
+	if d.BoundedLocks && r.leadsLocks() {
+		share = min(share, rowsPerKey/r.size())
+	}
 	if r.Having {
 		share *= equalSelectivity * equalSelectivity
 	}

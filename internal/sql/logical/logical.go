@@ -49,6 +49,12 @@ type Tree struct {
 	// Whole lists the tables whose routes must return all rows. The caller sets it before
 	// Decompose.
 	Whole []*semantics.Source
+	// FirstCopies lists the reference tables that must be read on their first shard, and so are
+	// not co-located with other tables. The caller sets it before it asks for any placement.
+	FirstCopies []*semantics.Source
+	// BoundedLocks is true if a condition ends each locking block at about its LIMIT, in the order
+	// of its ORDER BY. The caller sets it before Decompose.
+	BoundedLocks bool
 
 	ctx  Context
 	home map[*semantics.Source]*Join

@@ -86,6 +86,10 @@ func (t *Tree) SingleShard(sources []*semantics.Source) *Target {
 	if !ok {
 		return nil
 	}
+	// The key or the home that selects the shard may not lead to the first one.
+	if t.needsFirstCopy(sources) && (len(databases) > 1 || slices.ContainsFunc(sources, distributed)) {
+		return nil
+	}
 	target := t.shardOfRows(sources, databases)
 	if len(databases) < 2 {
 		return target
@@ -148,7 +152,7 @@ type locality struct {
 func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
 	together := slices.Concat(drivers, sources)
 	databases, ok := databasesOf(together)
-	if !ok {
+	if !ok || len(sources) > 0 && t.needsFirstCopy(together) {
 		return nil
 	}
 	l := &locality{Tree: t, local: map[*semantics.Source]bool{}}

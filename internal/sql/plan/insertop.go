@@ -35,7 +35,10 @@ type Insert struct {
 	// Source loads the tables that the values read. If Select is set, its Final is the query of
 	// INSERT ... SELECT. Otherwise Final is nil, or the rows with their numbers as first values.
 	Source *Gather
-	Select bool
+	// UnlockedSource replaces Source under READ COMMITTED, where the query of INSERT ... SELECT
+	// takes no locks. It has the same Final, and may be nil.
+	UnlockedSource *Gather
+	Select         bool
 	// Staged is true if one server must evaluate the rows before the shards can store them.
 	Staged bool
 

@@ -54,6 +54,8 @@ type Route struct {
 	Hidden       int      // columns appended for merging, at the end of each row
 	Copies       []*Route // the same write in other databases, in the same transaction
 	CountOnce    bool     // count affected rows once, not per shard (reference tables)
+	// Ordered locks the rows of a write before the shards get it. It may be nil.
+	Ordered *OrderedLock
 }
 
 // Column is a column index. A negative index counts from the end of the row, where -1 is the last
@@ -142,6 +144,9 @@ type Limit struct {
 // Inputs implements Op.
 func (r *Route) Inputs() []Op {
 	var out []Op
+	if r.Ordered != nil {
+		out = append(out, r.Ordered)
+	}
 	for _, c := range r.Copies {
 		out = append(out, c)
 	}

@@ -27,6 +27,8 @@ func AsGather(o Op) *Gather {
 		return nil
 	case *Gather:
 		return x
+	case *OrderedLock:
+		return AsGather(x.Input)
 	case *Limit:
 		// A limit does not change the columns.
 		return AsGather(x.Input)

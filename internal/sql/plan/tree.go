@@ -33,6 +33,8 @@ func (p *Plan) Type() Type {
 	switch op := p.Root.(type) {
 	case *Profile:
 		return op.Plan.Type()
+	case *OrderedLock:
+		return (&Plan{Root: op.Input, Env: p.Env}).Type()
 	case *Lines:
 		return Local
 	case *Join:
@@ -109,7 +111,7 @@ func (p *Plan) node(o Op) Node {
 	n := Node{Scatter: p.usesAllShards(o)}
 	n.Operator, n.Detail, _ = strings.Cut(o.line(), " ")
 	switch o.(type) {
-	case *Route, *Broadcast, *Gather:
+	case *OrderedLock, *Route, *Broadcast, *Gather:
 		// The lines of these operators end with their query.
 		n.Detail, n.SQL, _ = strings.Cut(n.Detail, ": ")
 	}

@@ -167,7 +167,7 @@ func (p *assignmentPlanner) placeColumn(named *semantics.Column, place *placemen
 // shardExpr returns e as the row's shard evaluates it. The largest parts that Select must and can
 // compute become placeholders. column receives the value, and may be nil.
 func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *plan.Text {
-	ed := p.uncommented()
+	ed := p.b.uncommented()
 	isOperand := map[parse.Node]bool{} // of arithmetic that stays on the shard
 	parse.Walk(e, func(n parse.Node) bool {
 		place := p.placementOf(n)

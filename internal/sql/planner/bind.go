@@ -36,6 +36,8 @@ type builder struct {
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
 	exactLimit       bool              // see props.Statement
 	keptCalls        []*parse.FuncCall // likewise
+	write            *selectForWrite   // set while Modify.Select is being planned
+	claimsByKey      bool              // src is a query of a plan.OrderedLock
 
 	// For generated text, client plans the client's statement. origin maps the offset of each
 	// literal that was copied from that statement to its slot there.
@@ -176,6 +178,7 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 	if err != nil {
 		return nil, err
 	}
+	firstCopies := b.firstCopies(bound.Sources)
 	for _, s := range bound.Sources {
 		b.noteTemporary(s)
 		if databaseColumn(s) != "" {
@@ -192,6 +195,8 @@ func (b *builder) analyze(stmt parse.Statement) (*analysis, error) {
 	}
 	a := &analysis{b: b}
 	a.Tree = logical.Build(bound, a)
+	a.FirstCopies = firstCopies
+	a.BoundedLocks = b.root().claimsByKey
 	// GROUP BY 1 and GROUP BY 2 share a fingerprint, but only one may name the sharding key.
 	// Without sharded tables, a statement that goes to one server need not care.
 	if slices.ContainsFunc(a.Sources, isSharded) {

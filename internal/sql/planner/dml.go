@@ -363,6 +363,7 @@ func (d *dmlPlanner) planForEach(shards *routing) (*plan.Plan, error) {
 			return p, nil
 		}
 	}
+	direct.Ordered = d.orderWriteLocks(shards)
 	return &plan.Plan{Class: plan.Write, Root: direct, Reason: shards.reason}, nil
 }
 

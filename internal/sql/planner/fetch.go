@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -214,6 +213,9 @@ func (g *gatherer) lockClause(r *logical.Route) (out string) {
 	if r.Select.Locking == nil {
 		return ""
 	}
+	if g.onlyReadsForWrite(r) {
+		return " LOCK IN SHARE MODE"
+	}
 	for _, part := range r.Select.Locking.Parts {
 		if len(part.Of) == 0 {
 			out += " " + part.Strength + part.Wait
@@ -222,11 +224,7 @@ func (g *gatherer) lockClause(r *logical.Route) (out string) {
 		// A server rejects FOR UPDATE OF a table that is not in its query.
 		var names []string
 		for _, s := range r.Sources() {
-			named := s // the client names the outermost view around the table
-			for named.Block.View != nil {
-				named = named.Block.View
-			}
-			if slices.ContainsFunc(part.Of, func(t parse.TableName) bool { return t.Name.Name == named.Name }) {
+			if logical.Covers(part, s) {
 				names = append(names, value.Ident(s.Name))
 			}
 		}

@@ -273,7 +273,7 @@ func (d *dmlPlanner) unchangedRoute(shards *routing) *plan.Route {
 		return nil
 	}
 	// The statement may run in addition to the Modify, and a replay repeats it as it is.
-	hasClauses := d.Root.Limit != nil || len(d.returns) > 0 || len(d.uncommented().edits) > 0
+	hasClauses := d.Root.Limit != nil || len(d.returns) > 0 || len(d.b.uncommented().edits) > 0
 	if hasClauses || d.Effect != logical.Pure || d.changesState() {
 		return nil
 	}

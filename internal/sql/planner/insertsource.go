@@ -226,8 +226,16 @@ func (ins *insertPlanner) planSource() (err error) {
 		ed.put(parse.Span{Start: end, End: end}, plan.Wrap(", ", item, " "))
 	}
 	op.Staged = true
-	op.Source, err = ins.b.gatherLocked(ed.compile(x.Query.Range()), op.Table.Database.Name)
-	return err
+	query := ed.compile(x.Query.Range())
+	if op.Source, err = ins.b.gatherLocked(query, op.Table.Database.Name); err != nil {
+		return err
+	}
+	// The plan serves all isolation levels.
+	if op.UnlockedSource, err = ins.b.gatherText(query); err != nil {
+		return err
+	}
+	op.UnlockedSource.Database = op.Source.Database
+	return nil
 }
 
 // readsTables reports whether e has a subquery with a table.
@@ -291,9 +299,8 @@ func (ins *insertPlanner) inDerivedTable(s *semantics.Source) bool {
 	})
 }
 
-// gatherLocked is like subplan, but always gathers, and reads the latest rows with shared locks as
-// an INSERT does. database runs a query that names no other.
-func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, error) {
+// gatherText is like subplan, but always gathers.
+func (b *builder) gatherText(t *plan.Text) (*plan.Gather, error) {
 	sub, stmt, err := b.derive(t)
 	if err != nil {
 		return nil, err
@@ -311,7 +318,16 @@ func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, err
 	if err != nil {
 		return nil, err
 	}
-	gather := plan.AsGather(p.Root)
+	return plan.AsGather(p.Root), nil
+}
+
+// gatherLocked is like gatherText, but reads the latest rows with shared locks as an INSERT does.
+// database runs a query that names no other.
+func (b *builder) gatherLocked(t *plan.Text, database string) (*plan.Gather, error) {
+	gather, err := b.gatherText(t)
+	if err != nil {
+		return nil, err
+	}
 	if len(gather.Tables) == 0 && !gather.Session { // nothing ties the query to a server
 		gather.Database = database
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -53,7 +54,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 	resolved := len(d.Unresolved) == 0 && len(d.Positions) == 0
 	unordered := d.Root.Limit == nil && len(d.Root.OrderBy) == 0
 
-	m := &modifier{dmlPlanner: d, ed: d.uncommented(), exposed: map[*semantics.Source][]string{}}
+	m := &modifier{dmlPlanner: d, ed: d.b.uncommented(), exposed: map[*semantics.Source][]string{}}
 	m.op = &plan.Modify{
 		Check: d.check(), Simple: oneTable && resolved && unordered, Direct: direct,
 		Delete: d.verb == "DELETE", Ignore: d.ignores(), Unrestricted: d.unrestricted(),
@@ -70,11 +71,20 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 	if m.err != nil {
 		return nil, m.err
 	}
-	if m.op.Select, err = d.b.subplan(query); err != nil {
+	d.b.root().write = &selectForWrite{
+		ordered: len(d.Root.OrderBy) > 0, ownLocks: props.TakesRowLocks(d.Root.Node), readOnly: d.readOnlyTables(),
+	}
+	m.op.Select, err = d.b.subplan(query)
+	d.b.root().write = nil
+	if err != nil {
 		return nil, err
 	}
 	// A query may reuse the result of a subquery where the write would evaluate it again.
 	if d.b.env.Mode.MariaDB && correlatesByText(d.Tree.Statement) {
+		// The queries of an OrderedLock are planned later, and would use the cache.
+		if ordered, ok := m.op.Select.Root.(*plan.OrderedLock); ok {
+			m.op.Select.Root = ordered.Input
+		}
 		disableSubqueryCache(m.op.Select.Root)
 	}
 	return d.modifyPlan(m.op, reason), nil
@@ -86,14 +96,14 @@ func (d *dmlPlanner) ignores() bool {
 
 // uncommented returns an editor that removes the delimiters of executable comments, which a part of
 // the statement may contain unpaired.
-func (d *dmlPlanner) uncommented() *editor {
-	ed := &editor{b: d.b}
-	src := d.b.src
+func (b *builder) uncommented() *editor {
+	ed := &editor{b: b}
+	src := b.src
 	if !bytes.Contains(src, []byte("/*!")) && !bytes.Contains(src, []byte("/*M!")) {
 		return ed
 	}
 	// The contents of such a comment are tokens, so its delimiters lie in the gaps between tokens.
-	tokens := parse.Lexemes(src, d.b.env.Mode)
+	tokens := parse.Lexemes(src, b.env.Mode)
 	for i := 1; i < len(tokens); i++ {
 		gap := parse.Span{Start: tokens[i-1].End, End: tokens[i].Start}
 		if bytes.ContainsRune(gap.Text(src), '*') {
@@ -244,7 +254,7 @@ func (m *modifier) query() *plan.Text {
 		query.AddFixed(limitClause(allRows))
 	}
 	// The rows must not change between this query and the writes.
-	query.AddFixed(" FOR UPDATE")
+	query.AddFixed(m.writeLockClause())
 
 	// A string would be converted to character_set_results, so its bytes and character set are
 	// selected too. They come from a derived table, because repeating UUID() gives another value.

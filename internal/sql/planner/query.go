@@ -67,7 +67,13 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 		a.preserveColumnNames(ed)
 		p = b.push(plan.Read, shards, ed.rewrite(b.statementSpan()))
 	default:
+		// This comes first, because gathering takes the joins of the logical tree apart.
+		ordered := a.orderReadLocks(shards)
 		p, err = a.combine(shards, ed)
+		if err == nil && ordered != nil {
+			ordered.Input = p.Root
+			p.Root = ordered
+		}
 	}
 	if err != nil {
 		return nil, err

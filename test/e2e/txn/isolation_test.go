@@ -278,13 +278,13 @@ func testAutocommitLockingRead(t *testing.T, c *cluster.Cluster) {
 	for _, x := range [][2]string{
 		{"REPEATABLE READ", " FOR UPDATE"}, {"REPEATABLE READ", " LOCK IN SHARE MODE"}, {"SERIALIZABLE", ""},
 	} {
-		a.exec("UPDATE counter SET n = 0", "BEGIN", "UPDATE counter SET n = -1 WHERE id = 1")
+		a.exec("UPDATE counter SET n = 0", "BEGIN", "UPDATE counter SET n = -1 WHERE id = 4")
 		b.exec("SET SESSION TRANSACTION ISOLATION LEVEL " + x[0])
 		total, read := 0, make(chan error, 1)
 		go func() { read <- b.c.QueryRowContext(t.Context(), "SELECT SUM(n) FROM counter"+x[1]).Scan(&total) }()
 		c.WaitFor("the sum to lock the other shard", func() error {
 			for range 5 { // a lock that ends with the shard's query is not seen five times
-				if <-probe.start("SELECT n FROM counter WHERE id = 4 FOR UPDATE NOWAIT") == nil {
+				if <-probe.start("SELECT n FROM counter WHERE id = 1 FOR UPDATE NOWAIT") == nil {
 					return errors.New("the row is not locked")
 				}
 			}

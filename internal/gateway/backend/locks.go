@@ -1,0 +1,130 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+)
+
+// HasWritten implements exec.Locker.
+func (r *Statement) HasWritten() bool {
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	return slices.ContainsFunc(r.b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote })
+}
+
+// QueryLatest implements exec.Locker.
+func (r *Statement) QueryLatest(
+	ctx context.Context, ref exec.ShardRef, q exec.Query, uncommitted bool,
+) (exec.Rows, error) {
+	b := r.b
+	to, err := r.target(ref)
+	if err != nil {
+		return nil, err
+	}
+	sh := to.Shard
+	if q.SQL, err = b.ForServer(sh, q.SQL); err != nil {
+		return nil, err
+	}
+	waitCtx, end := b.waitContextWithin(ctx)
+	defer end()
+	ep, err := b.Route.Primary(waitCtx, sh)
+	if err != nil {
+		return nil, b.orInterrupted(err)
+	}
+	c, err := b.connectScratch(waitCtx, sh, ep, b.identity, b.Class, b.Settings)
+	if err != nil {
+		return nil, b.ConnectError(ep, err)
+	}
+	b.track(c, true)
+	c.Dirty = c.Dirty || DirtiesConn(r.plan)
+	span := b.Visits.Begin("query", sh)
+
+	level := "READ COMMITTED"
+	if uncommitted {
+		level = "READ UNCOMMITTED"
+	}
+	// DDL that is waiting for the session's transaction would keep this query waiting in turn.
+	c.Prepend("SET @_pelorus_wait = @@lock_wait_timeout, lock_wait_timeout = 1")
+	c.Prepend("SET TRANSACTION ISOLATION LEVEL " + level)
+	// The session's settings may turn autocommit off, so the transaction is explicit in any case.
+	c.Prepend(beginText)
+	release := func(err error) error {
+		b.track(c, false)
+		if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
+			c.Discard()
+			// With this code, a statement outside a transaction is buffered and retried.
+			return b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
+		}
+		const restore = "SET lock_wait_timeout = @_pelorus_wait, @_pelorus_wait = NULL"
+		if c.ExecAll(b.ctx, "ROLLBACK AND NO CHAIN NO RELEASE", restore) != nil {
+			c.Discard()
+		} else {
+			c.Release()
+		}
+		return err
+	}
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, sh, q))
+	if err != nil {
+		span.End(true)
+		return nil, release(err)
+	}
+	return &shardRows{Rows: rows, b: b, conn: c, done: release, span: span}, nil
+}
+
+// ReadsWithoutLocks implements dml.Session.
+func (r *Statement) ReadsWithoutLocks(database string) bool {
+	level := r.b.chosenLevel()
+	if schema := r.snap.Catalog.Database(database); schema != nil {
+		level = cmp.Or(level, schema.Isolation)
+	}
+	return level == "READ-COMMITTED" || level == "READ-UNCOMMITTED"
+}
+
+// duplicateRow is the argument of NoteDuplicate.
+type duplicateRow struct {
+	shard exec.ShardRef
+	lock  []byte
+}
+
+// NoteDuplicate implements dml.Session.
+func (r *Statement) NoteDuplicate(shard exec.ShardRef, lock []byte) {
+	r.duplicate = &duplicateRow{shard, lock}
+}
+
+// errDuplicateGone means that the row which an attempt has reported as a duplicate was deleted.
+var errDuplicateGone = errors.New("the duplicate row no longer exists")
+
+// lockDuplicate returns the error for an attempt that has been undone after err. A server keeps a
+// shared lock on the row that has caused error 1062, so that a "get or create" can go on to read
+// it. If that row is on another shard, lockDuplicate takes this lock. It cannot be taken earlier,
+// because undoing the attempt rolls back the shards that it has added to the transaction.
+func (r *Statement) lockDuplicate(ctx context.Context, err error) error {
+	row := r.duplicate
+	r.duplicate = nil
+	isWholeStatement := r.depth == 0 && r.b.Tx.implicit == 0
+	transactionGoesOn := isWholeStatement && r.InTransaction() && r.b.abortErr == nil
+	if row == nil || !transactionGoesOn || !errno.Is(err, errno.DuplicateEntry) {
+		return err
+	}
+	found := false
+	query := exec.Query{SQL: row.lock, Lock: true, Internal: true}
+	lockErr := exec.ForEachRow(ctx, r, row.shard, query, func([][]byte) error {
+		found = true
+		return nil
+	})
+	switch {
+	// A user who may not read the row has no use for the lock.
+	case found, errno.Is(lockErr, errno.TableAccessDenied, errno.ColumnAccessDenied):
+		return err
+	case lockErr != nil:
+		return lockErr
+	}
+	return errDuplicateGone
+}

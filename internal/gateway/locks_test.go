@@ -1,0 +1,284 @@
+package gateway
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const locksVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
+ "job": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+ "done": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+ "author": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+ "coupon": {"type": "reference"}}}`
+
+// lockFixture has the jobs and authors 1 to 8. The ids 1, 2, 3 and 5 are on the first shard.
+type lockFixture struct{ *fixture }
+
+// TestRowLocks checks which rows a statement on several shards locks, and in which order.
+func TestRowLocks(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		ks := keyspaceLayout{name: "queue", vschema: locksVSchema, shards: []string{"-80", "80-"}}
+		l := layout{servers: 2, keyspaces: []keyspaceLayout{ks}}
+		b := lockFixture{newFixtureOn(t, flavor, l, func(*Config) {})}
+		c := b.dial(t, "queue")
+		expectAll(t, c, "CREATE TABLE job (id bigint PRIMARY KEY, author_id bigint, n int NOT NULL DEFAULT 0)",
+			"CREATE TABLE done (id bigint PRIMARY KEY, n int)",
+			"CREATE TABLE author (id bigint PRIMARY KEY, email varchar(20) UNIQUE, active bool)",
+			"CREATE TABLE coupon (id bigint PRIMARY KEY, uses int)", "INSERT INTO coupon VALUES (1, 1), (2, 1)")
+		for _, scenario := range []struct {
+			name string
+			run  func(*testing.T)
+		}{
+			{"reference row", b.referenceRow}, {"key order", b.keyOrder}, {"restart", b.restart},
+			{"skip locked", b.skipLocked}, {"latest rows", b.latestRows}, {"limit", b.waitingLimit},
+			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
+		} {
+			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
+			for id := 1; id <= 8; id++ {
+				mustExec(t, c, fmt.Sprintf("INSERT INTO job VALUES (%d, %d, 0)", id, 9-id))
+				mustExec(t, c, fmt.Sprintf("INSERT INTO author VALUES (%d, 'a%[1]d', 1)", id))
+			}
+			t.Run(scenario.name, scenario.run)
+		}
+	})
+}
+
+// session returns a connection whose mistaken lock waits do not take long.
+func (b lockFixture) session(t *testing.T) *client.Conn {
+	c := b.dial(t, "queue")
+	mustExec(t, c, "SET innodb_lock_wait_timeout = 20")
+	return c
+}
+
+// lockedError is the response to NOWAIT.
+func (b lockFixture) lockedError() string {
+	if b.flavor == servers.MariaDB {
+		return "error 1205"
+	}
+	return "error 3572"
+}
+
+// expectLocked checks which of the rows 1 to 8 of a table refuse a locking clause.
+func (b lockFixture) expectLocked(t *testing.T, table, clause, want string) {
+	t.Helper()
+	probe := b.session(t)
+	var locked []string
+	for id := 1; id <= 8; id++ {
+		got := runLine(probe, fmt.Sprintf("SELECT * FROM %s WHERE id = %d %s NOWAIT", table, id, clause))
+		if strings.HasPrefix(got, b.lockedError()) {
+			locked = append(locked, fmt.Sprint(id))
+		}
+	}
+	if got := strings.Join(locked, " "); got != want {
+		t.Errorf("the locked rows of %s are %q, want %q", table, got, want)
+	}
+}
+
+// startWaiting runs a statement until it waits for a row lock. The returned function waits for its
+// end, and checks its result as expect does.
+func (b lockFixture) startWaiting(t *testing.T, c *client.Conn, sql, want string) (finish func()) {
+	t.Helper()
+	first, second := b.direct(t, 0, ""), b.direct(t, 1, "")
+	waits := func() string {
+		const query = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'"
+		return rows(t, first, query) + rows(t, second, query)
+	}
+	before := waits()
+	var running sync.WaitGroup
+	running.Go(func() { expect(t, c, sql, want) })
+	t.Cleanup(running.Wait)
+	b.await(t, sql+" waits for a lock", func() bool { return waits() != before })
+	return running.Wait
+}
+
+func (b lockFixture) referenceRow(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	const join = "SELECT k.uses FROM job j JOIN coupon k ON k.id = j.n + 1 WHERE j.id = "
+	expectAll(t, x, "BEGIN", join+"4 FOR UPDATE => 1")
+	for _, sql := range []string{
+		join + "2 FOR UPDATE NOWAIT", join + "6 LOCK IN SHARE MODE NOWAIT",
+		"SELECT uses FROM coupon WHERE id = 1 FOR UPDATE NOWAIT",
+	} {
+		expect(t, y, sql, b.lockedError())
+	}
+	finish := b.startWaiting(t, y, "UPDATE coupon SET uses = 1 WHERE id = 1", "")
+	mustExec(t, x, "COMMIT")
+	finish()
+}
+
+// keyOrder has one transaction lock two rows in key order, while another statement that wants both
+// is waiting. That one follows a write, so a deadlock would reach one of the clients.
+func (b lockFixture) keyOrder(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	for _, test := range []struct {
+		first, second int
+		sql, want     string
+	}{
+		{1, 4, "UPDATE job SET n = n + 1 WHERE id IN (1, 4)", ""},
+		{4, 5, "UPDATE job SET n = n + 1 WHERE id IN (5, 4)", ""},
+		{4, 5, "UPDATE job SET n = n + 1 WHERE id IN (1, 4, 5, 6)", ""},
+		{4, 5, "SELECT COUNT(*) FROM job WHERE id IN (1, 4, 5) FOR UPDATE", "3"},
+		{4, 5, "SELECT id FROM job WHERE id BETWEEN 3 AND 6 ORDER BY id FOR UPDATE", "3 4 5 6"},
+		{6, 5, "SELECT id FROM job WHERE id IN (5, 6, 7) ORDER BY id DESC FOR UPDATE", "7 6 5"},
+		{4, 5, "DELETE FROM job WHERE id > 3 ORDER BY id LIMIT 2", ""},
+	} {
+		expectAll(t, x, "BEGIN", fmt.Sprint("UPDATE job SET n = n + 1 WHERE id = ", test.first))
+		expectAll(t, y, "BEGIN", "INSERT INTO done VALUES (1, 0)")
+		finish := b.startWaiting(t, y, test.sql, test.want)
+		expectAll(t, x, fmt.Sprint("UPDATE job SET n = n + 1 WHERE id = ", test.second), "COMMIT")
+		finish()
+		mustExec(t, y, "ROLLBACK")
+	}
+}
+
+// restart makes a statement hold row 5 while it waits for row 4, whose owner then wants row 5.
+func (b lockFixture) restart(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	for _, begin := range []string{"DO 0", "BEGIN", "SET autocommit = 0"} {
+		for sql, want := range map[string]string{
+			"UPDATE job SET n = n + 10 WHERE id BETWEEN 4 AND 5":        "",
+			"SELECT n FROM job WHERE id BETWEEN 4 AND 5 FOR UPDATE":     "1 1",
+			"SELECT SUM(n) FROM job WHERE id > 3 AND id < 6 FOR UPDATE": "2",
+		} {
+			expectAll(t, x, "UPDATE job SET n = 0", "BEGIN", "UPDATE job SET n = n + 1 WHERE id = 4")
+			mustExec(t, y, begin)
+			finish := b.startWaiting(t, y, sql, want)
+			expectAll(t, x, "UPDATE job SET n = n + 1 WHERE id = 5", "COMMIT")
+			finish()
+			if begin != "DO 0" { // the transaction has survived
+				expect(t, x, "SELECT n FROM job WHERE id = 5 FOR UPDATE NOWAIT", b.lockedError())
+			}
+			mustExec(t, y, "COMMIT")
+			if want == "" {
+				expect(t, x, "SELECT n FROM job WHERE id IN (4, 5)", "11 11")
+			}
+		}
+	}
+}
+
+func (b lockFixture) skipLocked(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	const join = "SELECT j.id FROM job j STRAIGHT_JOIN author a ON a.id = j.author_id WHERE a.active "
+	for _, test := range []struct{ sql, first, second, jobs, authors string }{
+		{"SELECT id FROM job ORDER BY id LIMIT 1", "1", "2", "1 2", ""},
+		{"SELECT id FROM job ORDER BY id LIMIT 3", "1 2 3", "4 5 6", "1 2 3 4 5 6", ""},
+		{"SELECT id FROM job WHERE n = 0 ORDER BY n, author_id LIMIT 2", "8 7", "6 5", "5 6 7 8", ""},
+		{"SELECT id FROM job WHERE id > 5 ORDER BY id LIMIT 3", "6 7 8", "", "6 7 8", ""},
+		{join + "ORDER BY j.id LIMIT 1", "1", "2", "1 2", "7 8"},
+		{join + "ORDER BY a.id LIMIT 2", "8 7", "6 5", "5 6 7 8", "1 2 3 4"},
+	} {
+		mustExec(t, x, "BEGIN")
+		mustExec(t, y, "BEGIN")
+		expect(t, x, test.sql+" FOR UPDATE SKIP LOCKED", test.first)
+		expect(t, y, test.sql+" FOR UPDATE SKIP LOCKED", test.second)
+		b.expectLocked(t, "job", "FOR UPDATE", test.jobs)
+		b.expectLocked(t, "author", "FOR UPDATE", test.authors)
+		mustExec(t, x, "ROLLBACK")
+		mustExec(t, y, "ROLLBACK")
+	}
+}
+
+// latestRows checks that the candidates come neither from the transaction's snapshot nor start it.
+func (b lockFixture) latestRows(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	const last = "SELECT id FROM job ORDER BY id DESC LIMIT 1 FOR UPDATE"
+	expectAll(t, x, "BEGIN", "SELECT COUNT(*) FROM job => 8")
+	mustExec(t, y, "INSERT INTO job VALUES (9, 1, 0)")
+	expectAll(t, x, last+" SKIP LOCKED => 9", last+" => 9", "INSERT INTO job VALUES (10, 1, 0)",
+		last+" SKIP LOCKED => 10", last+" => 10", "ROLLBACK")
+
+	expectAll(t, x, "BEGIN", "UPDATE job SET n = 7 WHERE id = 1")
+	mustExec(t, y, "BEGIN")
+	finish := b.startWaiting(t, y, "SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE", "1")
+	mustExec(t, x, "COMMIT")
+	finish()
+	expectAll(t, y, "SELECT n FROM job WHERE id = 1 => 7", "ROLLBACK")
+}
+
+func (b lockFixture) waitingLimit(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	const readCommitted = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+	expectAll(t, x, readCommitted, "BEGIN", "UPDATE job SET n = 1 WHERE n = 0 ORDER BY id LIMIT 2")
+	b.expectLocked(t, "job", "FOR UPDATE", "1 2")
+	// The change may be rolled back, so the rows cannot be passed over.
+	finish := b.startWaiting(t, y, "SELECT id FROM job WHERE n = 0 ORDER BY id LIMIT 2 FOR UPDATE", "3 4")
+	mustExec(t, x, "COMMIT")
+	finish()
+
+	// The first row becomes the last while the statement is waiting for it.
+	expectAll(t, x, "BEGIN", "UPDATE job SET author_id = 20 WHERE id = 8")
+	finish = b.startWaiting(t, y, "SELECT id FROM job ORDER BY author_id LIMIT 1 FOR UPDATE", "7")
+	mustExec(t, x, "COMMIT")
+	finish()
+
+	// An insert that is not committed is no candidate, but comes first.
+	expectAll(t, x, "BEGIN", "INSERT INTO job VALUES (9, 1, 0)")
+	finish = b.startWaiting(t, y, "SELECT id FROM job ORDER BY id DESC LIMIT 1 FOR UPDATE", "9")
+	mustExec(t, x, "COMMIT")
+	finish()
+}
+
+// workers checks that each job is done once. The primary key of done refuses a second time.
+func (b lockFixture) workers(t *testing.T) {
+	const jobs, workers = 120, 6
+	c := b.session(t)
+	for id := 9; id <= jobs; id++ {
+		mustExec(t, c, fmt.Sprintf("INSERT INTO job VALUES (%d, 1, 0)", id))
+	}
+	var running sync.WaitGroup
+	for range workers {
+		w := b.session(t)
+		running.Go(func() {
+			for {
+				expectAll(t, w, "BEGIN")
+				_, next, err := w.QueryAll(t.Context(), "SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED")
+				if err != nil {
+					t.Error(err)
+				}
+				if len(next) == 0 || t.Failed() {
+					expectAll(t, w, "ROLLBACK")
+					return
+				}
+				id := next[0][0].String()
+				expectAll(t, w, "INSERT INTO done VALUES ("+id+", 0)", "DELETE FROM job WHERE id = "+id, "COMMIT")
+			}
+		})
+	}
+	running.Wait()
+	expect(t, c, "SELECT COUNT(*) FROM done", fmt.Sprint(jobs))
+}
+
+func (b lockFixture) sharedLocks(t *testing.T) {
+	x := b.session(t)
+	expectAll(t, x, "BEGIN", "UPDATE job j JOIN author a ON a.id = j.author_id SET j.n = a.active WHERE j.id = 1")
+	b.expectLocked(t, "author", "LOCK IN SHARE MODE", "")
+	b.expectLocked(t, "author", "FOR UPDATE", "8")
+	mustExec(t, x, "ROLLBACK")
+
+	for level, want := range map[string]string{"READ COMMITTED": "", "REPEATABLE READ": "1 2 3 4 5 6 7 8"} {
+		expectAll(t, x, "SET TRANSACTION ISOLATION LEVEL "+level, "BEGIN",
+			"INSERT INTO done SELECT author_id, n FROM job")
+		b.expectLocked(t, "job", "FOR UPDATE", want)
+		mustExec(t, x, "ROLLBACK")
+	}
+}
+
+// duplicateIsLocked checks the "get or create" of a value on another shard, and on the row's own.
+func (b lockFixture) duplicateIsLocked(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	mustExec(t, y, "DELETE FROM author WHERE id = 1")
+	for _, id := range []string{"4", "2"} {
+		expectAll(t, x, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
+			"1062 INSERT INTO author VALUES (1, 'a"+id+"', 1)")
+		finish := b.startWaiting(t, y, "DELETE FROM author WHERE id = "+id, "")
+		expectAll(t, x, "SELECT id FROM author WHERE email = 'a"+id+"' => "+id, "COMMIT")
+		finish()
+	}
+}
