@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/timezones"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
@@ -63,8 +64,8 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 	if err != nil {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d|%s|%d|%d|%s",
-		templateFormat, real, st.Size(), st.ModTime().UnixNano(), out))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d|%s|%s|%d|%d|%s",
+		templateFormat, timezones.Version, real, st.Size(), st.ModTime().UnixNano(), out))
 	b.key = b.FlavorName + "-" + hex.EncodeToString(sum[:8])
 	return b, nil
 }

@@ -8,16 +8,18 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/timezones"
 	"github.com/pelorusdb/pelorus/internal/filelock"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 const (
 	// templateFormat is incremented to invalidate cached templates when their contents change.
-	templateFormat = 2
+	templateFormat = 3
 	// initStallLimit is how long the initialization of a data directory may make no progress.
 	initStallLimit = 3 * time.Minute
 )
@@ -130,7 +132,7 @@ func dropIdentity(dir string) error {
 	return nil
 }
 
-// initializeInto runs the server's initialization command. It skips disk flushes, because a crash
+// initializeInto runs the server's initialization commands. It skips disk flushes, because a crash
 // leaves only a temporary directory that is never used.
 func (s *Server) initializeInto(ctx context.Context, dir string) error {
 	// MariaDB deletes all temporary tables in its tmpdir when it starts, so it must not be shared.
@@ -139,31 +141,61 @@ func (s *Server) initializeInto(ctx context.Context, dir string) error {
 		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
-	out, err := runWhileWorking(ctx, initStallLimit,
-		func(ctx context.Context) (*exec.Cmd, error) { return s.initCommand(ctx, dir, tmp) })
+	commands, err := s.initCommands(dir, tmp)
 	if err != nil {
-		os.RemoveAll(dir)
-		return fmt.Errorf("initialize a data directory for %s: %w: %s", s.Binary().Path, err, lastBytes(out, 600))
+		return err
+	}
+	for _, c := range commands {
+		out, err := runWhileWorking(ctx, initStallLimit, func(ctx context.Context) (*exec.Cmd, error) {
+			cmd := exec.CommandContext(ctx, c.program, c.args...)
+			cmd.Stdin = strings.NewReader(c.input)
+			return cmd, nil
+		})
+		if err != nil {
+			os.RemoveAll(dir)
+			return fmt.Errorf("initialize a data directory for %s: %w: %s", s.Binary().Path, err, lastBytes(out, 600))
+		}
 	}
 	return nil
 }
 
-func (s *Server) initCommand(ctx context.Context, dir, tmp string) (*exec.Cmd, error) {
+type initCommand struct {
+	program string
+	args    []string
+	input   string
+}
+
+// initCommands returns the commands that create the system tables in dir. They also fill the time
+// zone tables, so that the agent of a new server does not have to load them before it can serve.
+func (s *Server) initCommands(dir, tmp string) ([]initCommand, error) {
+	zones, err := timezones.Script()
+	if err != nil {
+		return nil, err
+	}
 	args := []string{"--no-defaults", "--datadir=" + dir, "--tmpdir=" + tmp, "--innodb-flush-log-at-trx-commit=0"}
 	if os.Geteuid() == 0 {
 		args = append(args, "--user=root")
 	}
 	if s.Binary().FlavorName == FlavorMySQL {
-		args = append(args, "--initialize-insecure", "--skip-log-bin", "--loose-innodb-redo-log-capacity=33554432")
-		return exec.CommandContext(ctx, s.Binary().Path, args...), nil
+		script := filepath.Join(tmp, "timezones.sql")
+		if err := os.WriteFile(script, []byte(zones), 0o600); err != nil {
+			return nil, fmt.Errorf("write the time zone script: %w", err)
+		}
+		args = append(args, "--initialize-insecure", "--skip-log-bin", "--loose-innodb-redo-log-capacity=33554432",
+			"--init-file="+script)
+		return []initCommand{{program: s.Binary().Path, args: args}}, nil
 	}
 	tool, err := s.Binary().Tool("mariadb-install-db", "mysql_install_db")
 	if err != nil {
 		return nil, err
 	}
-	args = append(args, "--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve", "--force",
-		"--innodb-log-file-size=8388608")
-	return exec.CommandContext(ctx, tool, args...), nil
+	args = append(args, "--innodb-log-file-size=8388608")
+	installArgs := []string{"--auth-root-authentication-method=normal", "--skip-test-db", "--skip-name-resolve",
+		"--force"}
+	return []initCommand{
+		{program: tool, args: slices.Concat(args, installArgs)},
+		{program: s.Binary().Path, args: slices.Concat(args, []string{"--bootstrap"}), input: zones},
+	}, nil
 }
 
 func isExecutable(path string) bool {

@@ -2,8 +2,8 @@
 // time_zone accept names such as Europe/Berlin.
 //
 // The rules are part of the binary. The hosts' own copies can differ, and shards that disagree
-// about a zone would give wrong answers. Each server is loaded by its own agent, without the
-// binlog.
+// about a zone would give wrong answers. A new data directory gets the rules when it is
+// initialized. Any other server is loaded by its own agent, without the binlog.
 package timezones
 
 import (
@@ -12,6 +12,8 @@ import (
 	_ "embed"
 	"fmt"
 	"io"
+	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -43,15 +45,16 @@ func Load(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (loaded bool, err 
 	if err != nil {
 		return false, fmt.Errorf("check the time zone tables: %w", err)
 	}
-	files, err := zip.NewReader(strings.NewReader(archive), int64(len(archive)))
+	files, err := openArchive()
 	if err != nil {
-		return false, fmt.Errorf("open the time zone database: %w", err)
+		return false, err
 	}
 	names, _ := strconv.Atoi(r.Text(0, 0)) // COUNT is a number
 	if !needsLoad(names, r.Text(0, 1), len(files.File)+1) {
 		return false, nil
 	}
-	statements, err := loadStatements(files)
+	// MariaDB's tables have no transactions and commit each statement, so fewer ones are faster.
+	statements, err := loadStatements(files, math.MaxInt32)
 	if err != nil {
 		return false, err
 	}
@@ -75,6 +78,30 @@ func Load(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (loaded bool, err 
 	return true, nil
 }
 
+// Script returns the SQL that fills the tables while a data directory is initialized, with one
+// statement on each line.
+func Script() (string, error) {
+	files, err := openArchive()
+	if err != nil {
+		return "", err
+	}
+	// A server reads the script through a fixed buffer. This keeps each line below 10,000 bytes.
+	const rowsPerInsert = 250
+	statements, err := loadStatements(files, rowsPerInsert)
+	if err != nil {
+		return "", err
+	}
+	return strings.Join(statements, ";\n") + ";\n", nil
+}
+
+func openArchive() (*zip.Reader, error) {
+	files, err := zip.NewReader(strings.NewReader(archive), int64(len(archive)))
+	if err != nil {
+		return nil, fmt.Errorf("open the time zone database: %w", err)
+	}
+	return files, nil
+}
+
 // needsLoad decides from the number of names on a server and its marker, which may be "". complete
 // is the number of names after a load of this Version.
 func needsLoad(names int, marker string, complete int) bool {
@@ -90,7 +117,7 @@ func needsLoad(names int, marker string, complete int) bool {
 }
 
 // loadStatements returns the statements that replace the contents of the tables.
-func loadStatements(files *zip.Reader) ([]string, error) {
+func loadStatements(files *zip.Reader, rowsPerInsert int) ([]string, error) {
 	var t tables
 	ids := map[string]int{} // aliases such as Europe/Vatican have equal files, and share their rows
 	var names []string
@@ -115,20 +142,23 @@ func loadStatements(files *zip.Reader) ([]string, error) {
 		}
 	}
 	// A server finds a zone by its name, so the names go first and return last.
-	return []string{
+	statements := []string{
 		"START TRANSACTION",
 		"DELETE FROM mysql.time_zone_name ORDER BY Name LIKE '" + markerPrefix + "%'",
 		"DELETE FROM mysql.time_zone",
 		"DELETE FROM mysql.time_zone_transition_type",
 		"DELETE FROM mysql.time_zone_transition",
-		"INSERT INTO mysql.time_zone (Time_zone_id, Use_leap_seconds) VALUES " + strings.Join(t.zones, ","),
-		"INSERT INTO mysql.time_zone_transition_type (Time_zone_id, Transition_type_id, `Offset`, Is_DST, " +
-			"Abbreviation) VALUES " + strings.Join(t.types, ","),
-		"INSERT INTO mysql.time_zone_transition (Time_zone_id, Transition_time, Transition_type_id) VALUES " +
-			strings.Join(t.transitions, ","),
-		"INSERT INTO mysql.time_zone_name (Name, Time_zone_id) VALUES " + strings.Join(names, ","),
-		"COMMIT",
-	}, nil
+	}
+	insert := func(into string, rows []string) {
+		for batch := range slices.Chunk(rows, rowsPerInsert) {
+			statements = append(statements, "INSERT INTO mysql."+into+" VALUES "+strings.Join(batch, ","))
+		}
+	}
+	insert("time_zone (Time_zone_id, Use_leap_seconds)", t.zones)
+	insert("time_zone_transition_type (Time_zone_id, Transition_type_id, `Offset`, Is_DST, Abbreviation)", t.types)
+	insert("time_zone_transition (Time_zone_id, Transition_time, Transition_type_id)", t.transitions)
+	insert("time_zone_name (Name, Time_zone_id)", names)
+	return append(statements, "COMMIT"), nil
 }
 
 func readFile(f *zip.File) ([]byte, error) {

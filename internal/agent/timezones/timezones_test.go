@@ -1,9 +1,10 @@
-package timezones
+package timezones_test
 
 import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/timezones"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -30,10 +31,17 @@ func TestLoad(t *testing.T) {
 		}
 		load := func(state string, want bool) {
 			t.Helper()
-			if loaded, err := Load(ctx, db, fl); err != nil || loaded != want {
+			if loaded, err := timezones.Load(ctx, db, fl); err != nil || loaded != want {
 				t.Fatalf("%s: loaded %t, %v", state, loaded, err)
 			}
 		}
+		const checksums = "SELECT CONCAT(COUNT(*), ' ', SUM(CRC32(CONCAT_WS(' ', Name, Transition_time, `Offset`)))) " +
+			"FROM mysql.time_zone_name JOIN mysql.time_zone_transition USING (Time_zone_id) " +
+			"JOIN mysql.time_zone_transition_type USING (Time_zone_id, Transition_type_id)"
+		load("new", false)
+		initialized := text(checksums)
+		text("DELETE FROM mysql.time_zone_name")
+
 		position, readOnly := "SELECT @@gtid_binlog_pos", "read_only"
 		if !fl.IsMariaDB() {
 			position, readOnly = "SELECT @@GLOBAL.gtid_executed", "super_read_only"
@@ -42,6 +50,9 @@ func TestLoad(t *testing.T) {
 		before := text(position)
 		load("empty", true)
 		load("complete", false)
+		if loaded := text(checksums); loaded != initialized {
+			t.Errorf("the loaded rules have the checksum %s, and those of a new server %s", loaded, initialized)
+		}
 		if after := text(position); after != before {
 			t.Errorf("the position has changed from %q to %q", before, after)
 		}
