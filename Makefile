@@ -73,6 +73,7 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 test-full: setup ## also run crash sweeps and fault matrices (AREA=movement selects an area)
 	@scripts/setup.sh versions
 	@scripts/setup.sh apps
+	@scripts/setup.sh java
 	@scripts/setup.sh s3
 	@scripts/setup.sh browser
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
@@ -81,6 +82,7 @@ test-full: setup ## also run crash sweeps and fault matrices (AREA=movement sele
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
 	@scripts/setup.sh versions
 	@scripts/setup.sh apps
+	@scripts/setup.sh java
 	@scripts/setup.sh s3
 	@scripts/setup.sh browser
 	@scripts/test.sh long $(AREA)

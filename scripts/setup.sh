@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all|versions|apps|npm|browser|s3
+# Usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server   MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
@@ -7,6 +7,7 @@
 #   all      the gate's servers, and the clients, drivers, ORMs and promtool that the tests run
 #   versions every tested server version; see server.sh
 #   apps     WordPress and MediaWiki, unpacked into bin/apps, their PHP modules, and Django
+#   java     a JDK and MariaDB Connector/J
 #   npm      the npm packages of the web console
 #   browser  also Chromium, for its tests
 #   s3       SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
@@ -65,10 +66,14 @@ bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
 versions) ;;
 apps) need_apps ;;
+java)
+  need default-jdk-headless has javac # a runtime alone cannot run a source file
+  need libmariadb-java test -r /usr/share/java/mariadb-java-client.jar
+  ;;
 s3) need zstd has zstd ;;
 npm) need nodejs has node; need npm has npm ;;
 browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
-*) echo "usage: setup.sh server|bench|all|versions|apps|npm|browser|s3" >&2; exit 2 ;;
+*) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3" >&2; exit 2 ;;
 esac
 
 as_root() {

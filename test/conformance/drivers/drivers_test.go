@@ -88,12 +88,18 @@ var scripts = []script{
 	},
 }
 
-func (s script) run(t *testing.T, c *cluster.Cluster) {
-	if s.requiredFile != "" {
-		if _, err := os.Stat(s.requiredFile); err != nil {
-			t.Fatalf("%s is not installed: run `make setup` (%v)", s.name, err)
-		}
+func (s script) requireInstalled(t *testing.T) {
+	t.Helper()
+	if s.requiredFile == "" {
+		return
 	}
+	if _, err := os.Stat(s.requiredFile); err != nil {
+		t.Fatalf("%s is not installed: run `make setup` and `scripts/setup.sh java` (%v)", s.name, err)
+	}
+}
+
+func (s script) run(t *testing.T, c *cluster.Cluster) {
+	s.requireInstalled(t)
 	out := run(t, c, nil, tool(t, s.program), s.args...)
 	got := 0
 	for line := range strings.Lines(out) {
@@ -138,11 +144,19 @@ func try(
 	t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string,
 ) (out, errOut string, err error) {
 	t.Helper()
+	return tryAt(t, c.Gateway, c.Flavor, stdin, program, args...)
+}
+
+// tryAt is like try for the gateway or server at addr.
+func tryAt(
+	t *testing.T, addr, flavor string, stdin []byte, program string, args ...string,
+) (out, errOut string, err error) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
-	host, port := address(c)
-	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FLAVOR="+c.Flavor,
+	host, port, _ := strings.Cut(addr, ":")
+	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FLAVOR="+flavor,
 		"PYTHONDONTWRITEBYTECODE=1")
 	cmd.Stdin = strings.NewReader(string(stdin))
 	var o, e strings.Builder

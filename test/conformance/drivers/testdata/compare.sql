@@ -1,0 +1,20 @@
+CREATE TABLE product (
+  id BIGINT NOT NULL PRIMARY KEY,
+  code VARCHAR(30) NOT NULL,
+  price DECIMAL(20,2),
+  serial BIGINT,
+  added DATETIME(6),
+  UNIQUE KEY product_code (code)
+) DEFAULT CHARSET utf8mb4 SHARD BY (id);
+CREATE TABLE sale (
+  id BIGINT NOT NULL PRIMARY KEY,
+  product_id BIGINT NOT NULL,
+  quantity INT NOT NULL DEFAULT 1,
+  KEY sale_product (product_id),
+  CONSTRAINT sale_of_product FOREIGN KEY (product_id) REFERENCES product (id) ON DELETE CASCADE
+) DEFAULT CHARSET utf8mb4 SHARD BY (id);
+CREATE TABLE event (
+  id BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY,
+  n INT NOT NULL,
+  body LONGTEXT
+) DEFAULT CHARSET utf8mb4 SHARD BY (id);

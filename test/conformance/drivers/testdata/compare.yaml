@@ -1,0 +1,4 @@
+keyspaces:
+  - name: app
+    shards: ["-80", "80-"]
+    replicas: 0
