@@ -273,6 +273,7 @@ func (b lockFixture) sharedLocks(t *testing.T) {
 // duplicateIsLocked checks the "get or create" of a value on another shard, and on the row's own.
 func (b lockFixture) duplicateIsLocked(t *testing.T) {
 	x, y := b.session(t), b.session(t)
+	expectAll(t, x, "BEGIN", "1062 UPDATE author SET email = 'same' WHERE id IN (1, 4)", "ROLLBACK")
 	mustExec(t, y, "DELETE FROM author WHERE id = 1")
 	for _, id := range []string{"4", "2"} {
 		expectAll(t, x, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",

@@ -125,6 +125,11 @@ func (r *Statement) lockDuplicate(ctx context.Context, err error) error {
 		return err
 	case lockErr != nil:
 		return lockErr
+	// The row is also gone if the attempt itself has written it, because it has one value twice.
+	// Every further attempt would then end here.
+	case r.missedDuplicate:
+		return err
 	}
+	r.missedDuplicate = true
 	return errDuplicateGone
 }

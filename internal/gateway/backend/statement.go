@@ -50,6 +50,8 @@ type Statement struct {
 	lockTimeout *time.Duration
 	// duplicate is the row on another shard that has made the attempt fail, or nil.
 	duplicate *duplicateRow
+	// missedDuplicate is true once such a row was gone when the statement tried to lock it.
+	missedDuplicate bool
 	// depth is the number of open savepoints of the statement.
 	depth int
 	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
