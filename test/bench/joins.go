@@ -30,6 +30,7 @@ type joinReport struct {
 	Sharded       []float64 `json:"two_shards_ms"`
 	GeometricMean float64   `json:"geometric_mean_ratio"`
 	Selective     []float64 `json:"selective_join_ms"` // at a tenth of the size, then at full size
+	FirstPage     []float64 `json:"first_page_ms"`     // on one server, then on two shards
 	Refused       int64     `json:"oversized_refused"`
 	PeakMB        int       `json:"gateway_peak_mb"`
 }
@@ -59,6 +60,10 @@ func runJoinBench(ctx context.Context, cfg *config, w io.Writer) error {
 		return err
 	}
 	if err := r.measureMemory(ctx, b.target(targetShards)); err != nil {
+		return err
+	}
+	// This comes last, because it replaces two of the tables.
+	if err := r.measureFirstPage(ctx, b, cfg.pagedRows, w); err != nil {
 		return err
 	}
 	fmt.Fprintf(w, "%d oversized queries at once: %d refused, gateway peak %d MB\n",
@@ -143,6 +148,40 @@ func (r *joinReport) measureQueries(ctx context.Context, b *fixture, rounds int,
 	}
 	r.GeometricMean = math.Exp(logSum / float64(len(r.Single)))
 	fmt.Fprintf(w, "geometric mean of the ratios: %.2f\n", r.GeometricMean)
+	return nil
+}
+
+// measureFirstPage times the first page of a cross-shard join over a table of the given size.
+func (r *joinReport) measureFirstPage(ctx context.Context, b *fixture, rows int, w io.Writer) error {
+	var conns []*client.Conn
+	for _, t := range []*target{b.target(targetDirect), b.target(targetShards)} {
+		c, err := t.dial(ctx)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		for sql := range orders.LoadSales(rows) {
+			if _, err := c.Exec(ctx, sql); err != nil {
+				return fmt.Errorf("%.40s: %w", sql, err)
+			}
+		}
+		conns = append(conns, c)
+	}
+	// The targets take turns, so that a busy moment of the machine affects both.
+	var one, two timings
+	for range 500 {
+		want, err1 := one.query(ctx, conns[0], orders.FirstPage)
+		got, err2 := two.query(ctx, conns[1], orders.FirstPage)
+		if err := errors.Join(err1, err2); err != nil {
+			return fmt.Errorf("first page: %w", err)
+		}
+		if !reflect.DeepEqual(got, want) {
+			return errors.New("first page: the result differs from that of a single server")
+		}
+	}
+	r.FirstPage = []float64{one.median(), two.median()}
+	fmt.Fprintf(w, "first page of a join over %d rows: %.2f ms on one server, %.2f ms on two shards, ratio %.2f\n",
+		rows, one.median(), two.median(), two.median()/one.median())
 	return nil
 }
 

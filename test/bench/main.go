@@ -73,6 +73,7 @@ type config struct {
 	scale     scaleConfig
 	moved     rows.Config
 	lineItems int
+	pagedRows int
 	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
 	// repeated.
 	MaxOtherCPU float64 `json:"max_other_cpu_percent"`
@@ -182,6 +183,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 		"divide TPC-C's numbers of items, customers and orders by this; 1 gives the specified size")
 	fs.IntVar(&c.scale.Users, "users", 10_000, "number of users in the ORM workload")
 	fs.IntVar(&c.lineItems, "line-items", 600_000, "number of line items in the joins benchmark")
+	fs.IntVar(&c.pagedRows, "paged-rows", 1_000_000, "number of rows behind the first page in the joins benchmark")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
 	fs.IntVar(&c.moved.Writes, "moved-writes", 200,

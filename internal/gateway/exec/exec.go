@@ -116,6 +116,8 @@ type Executor struct {
 	countsFound bool                     // FOUND_ROWS() is not simply the number of rows sent
 	lockInOrder bool                     // see Parallelism
 	measured    map[plan.Op]*measurement // nil unless the plan is being profiled
+	rowLimit    int64                    // plan.Bindings.Limit for the routes that are opened now
+	located     []byte                   // likewise, plan.Bindings.Located
 
 	// confirms is true while the caller is going to call confirmSearches for unconfirmed.
 	confirms    bool
@@ -239,6 +241,10 @@ func (e *Executor) openOperator(ctx context.Context, op plan.Op) (Stream, error)
 		return e.openGather(ctx, op)
 	case *plan.OrderedLock:
 		return e.openOrderedLock(ctx, op)
+	case *plan.Page:
+		return e.openPage(ctx, op)
+	case *plan.Seek:
+		return e.openSeek(ctx, op)
 	case *plan.Spill:
 		return e.openSpill(ctx, op)
 	case *plan.Join:

@@ -70,6 +70,12 @@ func (e *Executor) openGather(ctx context.Context, op *plan.Gather) (Stream, err
 	if err != nil {
 		return nil, err
 	}
+	return g.openFinal(ctx)
+}
+
+// openFinal starts the final query. It closes g if that fails, and otherwise with the stream.
+func (g *Gathering) openFinal(ctx context.Context) (Stream, error) {
+	e, op := g.executor, g.op
 	// Reading FOUND_ROWS() from the server costs a round trip. It is needed only if the value is
 	// not the number of rows sent, and it includes the rows that OFFSET skips.
 	var foundRows *uint64
@@ -285,16 +291,39 @@ func (g *Gathering) define(ctx context.Context, i int, shard ShardRef) (_ *gathe
 // copyRows copies the rows of all sources into table.
 func (g *Gathering) copyRows(
 	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
-) (_ loadedTable, err error) {
+) (loadedTable, error) {
+	return g.storeRows(ctx, table, len(sources), func(add func(int, [][]byte) error) (fetched, error) {
+		if !g.finisher.Workspace().Shared() {
+			return g.executor.fetch(ctx, route, sources, add)
+		}
+		// The connection may be one of the sources, and cannot load rows while it is sending them.
+		summary, rows, err := g.executor.fetchAll(ctx, route, sources, &g.executor.memory)
+		if err != nil {
+			return fetched{}, err
+		}
+		for _, row := range rows {
+			if err := add(0, row); err != nil {
+				return fetched{}, err
+			}
+		}
+		return summary, nil
+	})
+}
+
+// storeRows fills table with the rows that read passes to add, from that number of sources.
+func (g *Gathering) storeRows(
+	ctx context.Context, table *gather.Table, sources int,
+	read func(add func(source int, row [][]byte) error) (fetched, error),
+) (loadedTable, error) {
 	workspace := g.finisher.Workspace()
 	quota := g.finisher.Quota()
 	reserve := g.executor.memory.limits.Reserve
 	// The sources call add concurrently, so each has its own element of these slices.
-	writers := make([]*gather.Writer, len(sources))
-	largestRow := make([]int, len(sources))
-	kept := make([][][][]byte, len(sources))
+	writers := make([]*gather.Writer, sources)
+	largestRow := make([]int, sources)
+	kept := make([][][][]byte, sources)
 	for i := range writers {
-		writers[i] = workspace.Writer(table, i, len(sources))
+		writers[i] = workspace.Writer(table, i, sources)
 	}
 	var totalBytes, keptBytes atomic.Int64
 	add := func(i int, row [][]byte) error {
@@ -324,24 +353,9 @@ func (g *Gathering) copyRows(
 		return writers[i].Add(ctx, row)
 	}
 
-	var summary fetched
-	if workspace.Shared() {
-		// The connection may be one of the sources, and cannot load rows while it is sending them.
-		var rows [][][]byte
-		summary, rows, err = g.executor.fetchAll(ctx, route, sources, &g.executor.memory)
-		if err != nil {
-			return loadedTable{}, err
-		}
-		for _, row := range rows {
-			if err := add(0, row); err != nil {
-				return loadedTable{}, err
-			}
-		}
-	} else {
-		summary, err = g.executor.fetch(ctx, route, sources, add)
-		if err != nil {
-			return loadedTable{}, err
-		}
+	summary, err := read(add)
+	if err != nil {
+		return loadedTable{}, err
 	}
 	// Only now is the size known, which decides whether a small table gets its indexes.
 	for _, writer := range writers {

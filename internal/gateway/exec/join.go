@@ -34,14 +34,24 @@ func (e *Executor) openJoin(ctx context.Context, op *plan.Join) (Stream, error) 
 
 // hashJoin reads the left input, fetches the right rows that can match it, and pairs them.
 func (e *Executor) hashJoin(ctx context.Context, op *plan.Join) (Stream, error) {
-	// The join has its own account, so that a fallback does not start over the limit.
-	memory := &Memory{limits: e.memory.limits}
-	memory.limits.MaxBytes = maxJoinBytes
+	memory := e.joinMemory()
 	left, err := e.readAll(ctx, op.Left, memory)
 	if err != nil {
 		return nil, err
 	}
+	return e.joinRight(ctx, op, left, memory)
+}
 
+// joinMemory returns a separate account for a join, so that a fallback does not start over the
+// limit.
+func (e *Executor) joinMemory() *Memory {
+	memory := &Memory{limits: e.memory.limits}
+	memory.limits.MaxBytes = maxJoinBytes
+	return memory
+}
+
+// joinRight is hashJoin for left rows that have been read.
+func (e *Executor) joinRight(ctx context.Context, op *plan.Join, left *memoryStream, memory *Memory) (Stream, error) {
 	// The right side gets WHERE key IN (the left keys), in a few queries instead of one per row.
 	// Only the first key filters. The hash table compares them all.
 	filter := &keyList{KeyFilter: &op.KeyFilter}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -78,17 +79,11 @@ func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byt
 		dst = append(dst, "IF("...)
 	}
 	dst = append(dst, k.Column+" "+k.Operator+" ("...)
-	// MySQL would give the client a deprecation warning for each literal in utf8mb3, which is the
-	// character set of information_schema. utf8mb4 encodes the same characters with the same bytes.
-	literalType := k.Type
-	if literalType.Charset == "utf8mb3" {
-		literalType.Charset = "utf8mb4"
-	}
 	for i, key := range keys {
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		dst, err = exact.AppendLiteral(dst, k.at(key), &literalType)
+		dst, err = appendKey(dst, k.at(key), k.Type)
 		if err != nil {
 			return nil, err
 		}
@@ -98,6 +93,16 @@ func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byt
 		dst = append(dst, ", 1, 0)"...)
 	}
 	return dst, nil
+}
+
+// appendKey appends the literal for a value of type t, as encoded by exact.Select.
+func appendKey(dst, v []byte, t catalog.Type) ([]byte, error) {
+	// MySQL would give the client a deprecation warning for each literal in utf8mb3, which is the
+	// character set of information_schema. utf8mb4 encodes the same characters with the same bytes.
+	if t.Charset == "utf8mb3" {
+		t.Charset = "utf8mb4"
+	}
+	return exact.AppendLiteral(dst, v, &t)
 }
 
 // vindexValue converts key i for routing. ok is false if the key must go to all shards.

@@ -31,6 +31,8 @@ type Target struct {
 // produces the empty result. See plan.Bindings for numericKeys.
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
+	bindings.Limit = e.rowLimit
+	bindings.Located = e.located
 	if route.Dest.Kind == plan.DestEachDatabase {
 		return e.databaseTargets(route, bindings), nil
 	}

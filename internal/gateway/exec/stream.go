@@ -133,6 +133,11 @@ func (e *Executor) openLimit(ctx context.Context, op *plan.Limit) (Stream, error
 	if err != nil {
 		return nil, err
 	}
+	return e.limit(input, op), nil
+}
+
+// limit applies op to the rows of input.
+func (e *Executor) limit(input Stream, op *plan.Limit) Stream {
 	limit := &limitStream{Stream: input, skip: op.Offset, left: op.Count, countRest: op.CalcFound}
 	// Even without SQL_CALC_FOUND_ROWS, FOUND_ROWS() includes the rows that OFFSET skips.
 	if op.CalcFound || op.Offset > 0 {
@@ -140,7 +145,7 @@ func (e *Executor) openLimit(ctx context.Context, op *plan.Limit) (Stream, error
 		e.foundRows = 0
 		limit.found = &e.foundRows
 	}
-	return limit, nil
+	return limit
 }
 
 // nextInput advances to the next input row and counts it.

@@ -21,6 +21,8 @@ type Decomposition struct {
 	Dependencies bool
 	Recursions   []*Recursion // each precedes those that use it
 
+	Page *Page // set by SchedulePage
+
 	pushed map[boundNode]bool        // conditions that the final query omits
 	inside map[*semantics.Block]bool // subqueries of those conditions
 }
@@ -44,6 +46,7 @@ type Route struct {
 
 	within *Join
 	head   *semantics.Source // the route has at most one row per row of this table; may be nil
+	share  float64           // the fraction of its rows that schedule expects it to return
 }
 
 // Optional reports whether the route is on the inner side of an outer join.
@@ -467,7 +470,10 @@ func (d *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
 	}
 	// The gateway evaluates no expressions and no later clauses.
 	combinesRows := s.Grouped() || s.Distinct() || s.Having() != nil
-	finishesResult := len(s.Order) > 0 || s.Limit != nil || s.Select.Procedure.End > 0
+	// A page of the first route has the order of the result, and the gateway can count its rows.
+	isPaged := d.Page != nil && d.Page.Select == s && !d.Page.KeepsTies
+	sortsOrLimits := len(s.Order) > 0 || s.Limit != nil
+	finishesResult := sortsOrLimits && !isPaged || s.Select.Procedure.End > 0
 	selectsColumns := !s.Open && all(s.Outputs, func(o *semantics.Output) bool { return o.Column != nil })
 	if combinesRows || finishesResult || !selectsColumns {
 		return nil

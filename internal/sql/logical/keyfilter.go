@@ -88,6 +88,9 @@ func (d *Decomposition) selectivity(r *Route) float64 {
 	if r.Having {
 		share *= equalSelectivity * equalSelectivity
 	}
+	if slices.Contains(r.Inputs, d.Located) {
+		share = min(share, rowsPerKey/r.size())
+	}
 	if r.Limit > 0 {
 		share = min(share, float64(r.Limit)/r.size())
 	}
@@ -106,14 +109,13 @@ func (d *Decomposition) schedule() {
 		ownShare[r] = d.selectivity(r)
 		candidates[r] = d.keyFilters(r)
 	}
-	fetchedShare := map[*Route]float64{} // of the routes that are scheduled
 
 	// If an earlier route returns a tenth of its rows, its keys are assumed to match a tenth here.
 	filterShare := func(f KeyFilter) float64 {
 		if f.Query != nil || f.Recursion != nil {
 			return equalSelectivity
 		}
-		return fetchedShare[f.After[0]]
+		return f.After[0].share
 	}
 	// usable returns the filters whose inputs are scheduled, the most selective first.
 	usable := func(r *Route) (out []KeyFilter) {
@@ -146,7 +148,9 @@ func (d *Decomposition) schedule() {
 	for len(pending) > 0 {
 		// A recursive query gains nothing from the routes outside it, but may supply their keys.
 		choices := slices.DeleteFunc(slices.Clone(pending), func(r *Route) bool { return !d.feedsRecursion(r) })
-		if len(choices) == 0 {
+		if urgent := d.urgent(pending); len(urgent) > 0 {
+			choices = urgent
+		} else if len(choices) == 0 {
 			choices = pending
 		}
 		next := slices.MinFunc(choices, func(a, b *Route) int { return cmp.Compare(cost(a), cost(b)) })
@@ -160,7 +164,7 @@ func (d *Decomposition) schedule() {
 				next.KeyFilters = append(next.KeyFilters, f)
 			}
 		}
-		fetchedShare[next] = share(next)
+		next.share = share(next)
 		d.Routes = append(d.Routes, next)
 		pending = slices.DeleteFunc(pending, func(r *Route) bool { return r == next })
 		d.scheduleSteps()

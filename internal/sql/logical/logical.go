@@ -55,6 +55,9 @@ type Tree struct {
 	// BoundedLocks is true if a condition ends each locking block at about its LIMIT, in the order
 	// of its ORDER BY. The caller sets it before Decompose.
 	BoundedLocks bool
+	// Located is set for the second step of a Seek. The executor restricts this table to the rows
+	// within the statement's LIMIT, so the OFFSET no longer applies.
+	Located *semantics.Source
 
 	ctx  Context
 	home map[*semantics.Source]*Join

@@ -232,7 +232,7 @@ func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {
 		return 0, 0, false
 	}
 	count, ok = t.number(q.Unit, q.Limit.Count)
-	if ok && q.Limit.Offset != nil {
+	if ok && q.Limit.Offset != nil && !t.SkipsOffset(q) {
 		offset, ok = t.number(q.Unit, q.Limit.Offset)
 	}
 	return count, offset, ok

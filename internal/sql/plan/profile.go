@@ -1,6 +1,9 @@
 package plan
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Profile runs a query, discards its rows and returns the plan with measurements. It implements
 // EXPLAIN ANALYZE FORMAT=PELORUS.
@@ -26,8 +29,10 @@ func Annotate(root Op, measured func(Op) string) []string {
 			visit(in, depth+1)
 		}
 		// A fallback is shown only if it has run.
-		if f := fallbackOf(o); f != nil && measured(f) != "" {
-			visit(f, depth+1)
+		fallback := fallbackOf(o)
+		hasRun := fallback != nil && measured(fallback) != ""
+		if hasRun && !slices.Contains(o.Inputs(), fallback) {
+			visit(fallback, depth+1)
 		}
 	}
 	visit(root, 0)

@@ -11,11 +11,17 @@ func (*Spill) line() string { return "Gather instead if too large" }
 
 // fallbackOf returns the operator that runs if o exceeds its memory, or nil.
 func fallbackOf(o Op) Op {
-	if j, ok := o.(*Join); ok && j.Fallback != nil {
-		return j.Fallback
-	}
-	if s, ok := o.(*Spill); ok {
-		return s.Fallback
+	switch x := o.(type) {
+	case *Join:
+		if x.Fallback != nil {
+			return x.Fallback
+		}
+	case *Spill:
+		return x.Fallback
+	case *Page:
+		return x.Whole
+	case *Seek:
+		return x.Fallback
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/hex"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -27,6 +28,8 @@ const (
 	pieceWeight                   // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
 	pieceTable                    // the name of a temporary table of a Gather
 	pieceFilter                   // the condition of a KeyFilter
+	pieceLocated                  // the condition that selects the rows of a Seek
+	pieceLimit                    // the LIMIT clause of an attempt of a Page, or else constant text
 )
 
 type piece struct {
@@ -47,6 +50,8 @@ type Bindings struct {
 	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
 	Tables        []string // quoted names of the temporary tables of a Gather
 	Filter        []byte   // condition built from KeyFilters; empty means TRUE
+	Located       []byte   // condition built from the keys of a Seek
+	Limit         int64    // the rows that an attempt of a Page reads; 0 means all
 }
 
 // Append renders the template for a statement with the plan's fingerprint and appends it to dst.
@@ -70,6 +75,14 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			// The executor may decide to apply none of the key filters.
 			if len(f.Filter) == 0 {
 				dst = append(dst, "TRUE"...)
+			}
+		case pieceLocated:
+			dst = append(dst, f.Located...)
+		case pieceLimit:
+			if f.Limit > 0 {
+				dst = strconv.AppendInt(append(dst, " LIMIT "...), f.Limit, 10)
+			} else {
+				dst = append(dst, p.fixed...)
 			}
 		case pieceList:
 			dst = p.appendList(dst, f)
@@ -138,8 +151,10 @@ func (t *Text) String() string {
 	for i := range t.pieces {
 		p := &t.pieces[i]
 		switch p.kind {
-		case pieceFixed:
+		case pieceFixed, pieceLimit:
 			out = append(out, p.fixed...)
+		case pieceLocated:
+			out = append(out, "::page"...)
 		case pieceSlot:
 			out = append(out, '?')
 		case pieceTable:
@@ -259,6 +274,12 @@ func TableText(n int) *Text { return &Text{[]piece{{kind: pieceTable, slot: n}}}
 
 // FilterText returns a placeholder for Bindings.Filter.
 func FilterText() *Text { return &Text{[]piece{{kind: pieceFilter}}} }
+
+// LocatedText returns a placeholder for Bindings.Located.
+func LocatedText() *Text { return &Text{[]piece{{kind: pieceLocated}}} }
+
+// LimitText returns a LIMIT clause with Bindings.Limit. If that is 0, the text is otherwise.
+func LimitText(otherwise string) *Text { return &Text{[]piece{{kind: pieceLimit, fixed: otherwise}}} }
 
 // WeightText returns the hidden sort key of the string e. number is the key's bit in
 // Bindings.NumericKeys. noPad is true if e is known to have a NO PAD collation.

@@ -42,6 +42,13 @@ func (p *Plan) Type() Type {
 		return Joined
 	case *Gather:
 		return Gathered
+	case *Page:
+		if op.Join != nil {
+			return Joined
+		}
+		return Gathered
+	case *Seek:
+		return (&Plan{Root: op.Fallback, Env: p.Env}).Type()
 	case *NextValue:
 		return SingleShard
 	}

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -81,6 +82,12 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 	for _, filter := range r.Implied {
 		where = append(where, g.implied(r, filter))
 	}
+	if slices.Contains(r.Inputs, g.Located) {
+		where = append(where, plan.LocatedText())
+	}
+	if g.drivesPage(r) {
+		items = slices.Concat(items, g.sortItems)
+	}
 	if filtered {
 		// The keys are known only when the earlier routes have run.
 		where = append(where, plan.FilterText())
@@ -107,11 +114,11 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		order = append(order, key)
 	}
 	query.AddClause(" ORDER BY ", ", ", order)
-	if r.Limit > 0 {
+	if r.Limit > 0 && !g.drivesPage(r) {
 		query.AddFixed(limitClause(uint64(r.Limit)))
 	} else {
 		// sql_select_limit applies to the final result only.
-		query.AddFixed(g.b.noLimit())
+		query.Add(plan.LimitText(g.b.noLimit()))
 	}
 	query.AddFixed(g.lockClause(r))
 	return &plan.Route{

@@ -69,6 +69,9 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 	if q.With != nil {
 		ed.substitute(q.With.Span, g.finalWith(q))
 	}
+	if g.SkipsOffset(q) {
+		ed.replace(logical.OffsetSpan(q.Limit), "")
+	}
 	if q.Lock != nil { // the routes have locked the real rows
 		ed.replace(q.Lock.Span, "")
 	}

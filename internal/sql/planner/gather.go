@@ -21,13 +21,14 @@ import (
 // gatherer lowers a logical.Decomposition to a Gather.
 type gatherer struct {
 	*analysis
-	parts    *logical.Decomposition
-	op       *plan.Gather
-	names    map[*semantics.Column]string // in the temporary tables
-	computed map[semantics.Expr]string    // replacements for the expressions that routes compute
-	joined   map[*semantics.Column]bool   // columns by which the final query may look up rows
-	metadata metadataDatabases
-	err      error
+	parts     *logical.Decomposition
+	op        *plan.Gather
+	names     map[*semantics.Column]string // in the temporary tables
+	computed  map[semantics.Expr]string    // replacements for the expressions that routes compute
+	joined    map[*semantics.Column]bool   // columns by which the final query may look up rows
+	metadata  metadataDatabases
+	sortItems []*plan.Text // the hidden columns of the route that drives a page
+	err       error
 }
 
 // gather plans any query or DO. Routes copy the rows that it needs into temporary tables on one
@@ -38,7 +39,7 @@ func (a *analysis) gather() (*plan.Plan, error) {
 		computed: map[semantics.Expr]string{}, joined: map[*semantics.Column]bool{},
 		metadata: a.neededDatabases(),
 	}
-	if limit := a.Root.Unparen().Limit; limit != nil {
+	if limit := a.Root.Unparen().Limit; limit != nil && a.Located == nil {
 		g.op.HasOffset = limit.Offset != nil || limit.Raw // the parser does not analyze a raw clause
 	}
 	if err := g.chooseServer(); err != nil {
@@ -49,12 +50,8 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	knowsDependencies := !a.b.env.Mode.MariaDB
 	g.parts = a.Decompose(needsRoute, knowsDependencies)
 
-	// The tables come first, because they decide the names that the final query uses.
 	g.findJoinColumns()
-	for _, r := range g.parts.Routes {
-		g.op.Tables = append(g.op.Tables, g.table(r))
-	}
-	g.op.Final = g.finalEdits(a.Unit, a.Root.Node).compile(a.b.statementSpan())
+	g.writeQueries()
 	if g.err != nil {
 		return nil, g.err
 	}
@@ -67,7 +64,19 @@ func (a *analysis) gather() (*plan.Plan, error) {
 	if join := g.join(); join != nil {
 		return &plan.Plan{Root: join, Reason: "the gateway pairs rows with equal integer keys"}, nil
 	}
+	if page := g.page(); page != nil {
+		return &plan.Plan{Root: page, Reason: "the first rows of one table can fill the LIMIT"}, nil
+	}
 	return &plan.Plan{Root: g.op, Reason: "one server combines the rows of several shards"}, nil
+}
+
+// writeQueries sets the tables and the final query of the Gather.
+func (g *gatherer) writeQueries() {
+	// The tables come first, because they decide the names that the final query uses.
+	for _, r := range g.parts.Routes {
+		g.op.Tables = append(g.op.Tables, g.table(r))
+	}
+	g.op.Final = g.finalEdits(g.Unit, g.Root.Node).compile(g.b.statementSpan())
 }
 
 // chooseServer selects the database that runs the final query, and the shard if that matters. It

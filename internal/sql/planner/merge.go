@@ -51,6 +51,9 @@ func (a *analysis) merge(shards *routing, ed *editor) *plan.Plan {
 		// The gateway has no operators for these.
 		return nil
 	default:
+		if a.Located != nil {
+			a.restrictToLocated(ed, sel)
+		}
 		m := &merger{
 			analysis: a, block: q.Block, ed: ed, keys: map[semantics.Term]plan.Key{}, partial: !shards.stages.Groups,
 		}
@@ -93,7 +96,8 @@ func (m *merger) operators(route *plan.Route, stages logical.Stages) plan.Op {
 		m.require(!block.Open) // every column must be a key
 		root = dedup
 	}
-	if m.partial && len(block.OrderBy) > 0 { // sorting partial groups would be wasted
+	sortsInVain := m.partial && len(block.OrderBy) > 0 && !m.limitsGroups()
+	if sortsInVain {
 		m.ed.replace(block.Select.OrderBySpan, "")
 	}
 	// The limit comes after DISTINCT, because it counts the rows that remain.
@@ -143,7 +147,7 @@ func (m *merger) limit(input plan.Op) plan.Op {
 	m.require(ok)
 	clause := m.block.Limit.Span
 	switch {
-	case m.partial || m.CalcFound():
+	case m.partial && !m.limitsGroups() || m.CalcFound():
 		// Any row may belong to one of the first groups, or must be counted.
 		m.ed.replace(clause, m.b.noLimit())
 	case offset > 0:
@@ -153,21 +157,28 @@ func (m *merger) limit(input plan.Op) plan.Op {
 	return &plan.Limit{Input: input, Count: count, Offset: offset, CalcFound: m.CalcFound()}
 }
 
+// limitsGroups reports whether the shards can apply ORDER BY and LIMIT to partial groups. If the
+// order is exactly by the grouping keys, the first n groups are among the first n of each shard.
+func (m *merger) limitsGroups() bool {
+	block := m.block
+	if block.Limit == nil || len(block.Group) == 0 || m.CalcFound() {
+		return false
+	}
+	isSorted := func(key semantics.Term) bool {
+		return logical.SortsByWholeValue(m.Unit, key) &&
+			slices.ContainsFunc(block.Order, func(term semantics.Term) bool { return m.SameTerm(m.Unit, key, term) })
+	}
+	return all(block.Order, m.isGroupKey) && all(block.Group, isSorted)
+}
+
 // outputTerm returns result column i as a sort key.
 func (m *merger) outputTerm(i int) semantics.Term {
 	o := m.block.Outputs[i]
 	return semantics.Term{Expr: o.Expr, Column: o.Column, Output: i}
 }
 
-func (m *merger) sameTerm(x, y semantics.Term) bool {
-	if x.Column != nil || y.Column != nil { // a column from * has no expression
-		return x.Column == y.Column
-	}
-	return m.Same(m.Unit, x.Expr, y.Expr)
-}
-
 func (m *merger) isGroupKey(t semantics.Term) bool {
-	return slices.ContainsFunc(m.block.Group, func(g semantics.Term) bool { return m.sameTerm(g, t) })
+	return slices.ContainsFunc(m.block.Group, func(g semantics.Term) bool { return m.SameTerm(m.Unit, g, t) })
 }
 
 // output returns the index of the result column that has t's value, or -1.
@@ -176,7 +187,7 @@ func (m *merger) output(term semantics.Term) int {
 		return term.Output
 	}
 	for i := range m.block.Outputs {
-		if m.sameTerm(term, m.outputTerm(i)) {
+		if m.SameTerm(m.Unit, term, m.outputTerm(i)) {
 			return i
 		}
 	}
@@ -219,7 +230,7 @@ func (m *merger) newKey(term semantics.Term) plan.Key {
 	case term.Expr != nil:
 		text = m.ed.compile(term.Expr.Range())
 		key.Name = text.String()
-		needsWeight = m.exprNeedsWeight(term.Expr)
+		needsWeight = m.exprNeedsWeight(m.Unit, term.Expr)
 	default: // a position that is invalid, or within a star of unknown width
 		m.inexact = true
 		return key
@@ -276,7 +287,7 @@ func (m *merger) fixedOffset() bool {
 }
 
 // exprNeedsWeight is columnNeedsWeight for other expressions, which must be valid as select items.
-func (m *merger) exprNeedsWeight(e parse.Expr) bool {
+func (m *merger) exprNeedsWeight(u *semantics.Unit, e parse.Expr) bool {
 	// The hidden column has other random numbers than the ORDER BY, but any order is correct.
 	if f, ok := semantics.Unparen(e).(*parse.FuncCall); ok && f.Name == "RAND" && !m.partial {
 		return false
@@ -287,7 +298,7 @@ func (m *merger) exprNeedsWeight(e parse.Expr) bool {
 			m.require(singleLevel(strings.ToLower(x.Name)))
 		case *parse.ColumnRef:
 			// ORDER BY total + 1 may name an alias, which the select list itself cannot.
-			ref := m.Refs[x]
+			ref := u.Refs[x]
 			m.require(ref.Column != nil && ref.Output == nil)
 			// The result may inherit the column's collation or time zone.
 			if ref.Column != nil && isTimeOrText(semantics.Classify(ref.Column.Type).Class) {
@@ -297,8 +308,8 @@ func (m *merger) exprNeedsWeight(e parse.Expr) bool {
 		return true
 	})
 	// The hidden column is a second evaluation, and its text must show all of its value.
-	class := m.TypeOf(e).Class
-	m.require(m.EffectOf(m.Unit, e) == logical.Pure && (class == semantics.Exact || isTimeOrText(class)))
+	class := u.TypeOf(e).Class
+	m.require(m.EffectOf(u, e) == logical.Pure && (class == semantics.Exact || isTimeOrText(class)))
 	return class == semantics.Text
 }
 

@@ -69,7 +69,7 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	default:
 		// This comes first, because gathering takes the joins of the logical tree apart.
 		ordered := a.orderReadLocks(shards)
-		p, err = a.combine(shards, ed)
+		p, err = a.combineOrSeek(stmt, shards, ed)
 		if err == nil && ordered != nil {
 			ordered.Input = p.Root
 			p.Root = ordered

@@ -69,6 +69,10 @@ func reachOfOp(op plan.Op, env plan.Env) (r Reach) {
 		return AllShards
 	case *plan.Spill:
 		return reachOfOp(o.Input, env)
+	case *plan.Page:
+		return reachOfOp(o.Whole, env)
+	case *plan.Seek:
+		return reachOfOp(o.Fallback, env)
 	case *plan.Join:
 		return Combined
 	case *plan.Gather:

@@ -45,25 +45,9 @@ type table struct {
 func Load(lines int, seed uint64) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		g := generator{rand.New(rand.NewPCG(seed, 0)), lines, max(40, lines/600), lines / 40, lines / 30}
+		literal := func(v any) string { return strings.ReplaceAll(fmt.Sprintf("%#v", v), `"`, "'") }
 		for _, t := range g.tables() {
-			if !yield("DROP TABLE IF EXISTS "+t.name) || !yield("CREATE TABLE "+t.name+" ("+t.columns+")") {
-				return
-			}
-			var rows []string
-			for i := 1; i <= t.rows; i++ {
-				var values []string
-				for _, v := range t.row(i) {
-					values = append(values, strings.ReplaceAll(fmt.Sprintf("%#v", v), `"`, "'"))
-				}
-				if rows = append(rows, strings.Join(values, ",")); len(rows) < 2000 && i < t.rows {
-					continue
-				}
-				if !yield("INSERT INTO " + t.name + " VALUES (" + strings.Join(rows, "),(") + ")") {
-					return
-				}
-				rows = rows[:0]
-			}
-			if !yield("ANALYZE TABLE " + t.name) {
+			if !t.load(literal, yield) {
 				return
 			}
 		}

@@ -1,0 +1,301 @@
+package exec
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+const (
+	// maxDrivingRows is the number of rows from which an ordered scan is given up. It must exceed
+	// every plan.Page.FirstRows.
+	maxDrivingRows = 1 << 22
+	// minWholeRows is the first limit for a plan.Page.Whole that is expected to be small. Loading
+	// so many rows costs about as much as another attempt.
+	minWholeRows = 500
+)
+
+// errNextAttempt ends an attempt of a plan.Page that has not found the result within its limit.
+var errNextAttempt = errors.New("the page needs more rows")
+
+// openPage makes attempts with growing limits until one finds the result. An attempt uses nothing
+// of the earlier ones, so each has its own snapshots. See docs/design/paging.md.
+func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) {
+	drivingRows := op.FirstRows
+	var wholeRows int64
+	if op.WholeFirst {
+		wholeRows = max(minWholeRows, 2*drivingRows)
+	}
+	competes := op.Competes
+	inGateway := op.Join != nil
+	for drivingRows <= maxDrivingRows {
+		// KILL QUERY can arrive between two attempts, when there is no query to kill.
+		if err := e.session.Interrupted(); err != nil {
+			return nil, err
+		}
+		// No statistics tell how many rows the other inputs reject. The two plans take turns with
+		// similar limits, so the total stays within a small factor of the better one.
+		if wholeRows > 0 {
+			rows, err := e.tryWhole(ctx, op.Whole, wholeRows)
+			if errcode.Has(err, errcode.GatherLimit) { // only the ordered plan can still succeed
+				competes = false
+				wholeRows = 0
+			} else if !errors.Is(err, errNextAttempt) {
+				return rows, err
+			}
+		}
+
+		var rows Stream
+		var err error
+		var unfiltered int64
+		if inGateway {
+			rows, err = e.tryJoin(ctx, op, drivingRows)
+			inGateway = !isOutOfMemory(err)
+		}
+		if !inGateway {
+			rows, unfiltered, err = e.tryOrdered(ctx, op, drivingRows)
+		}
+		// The other schedule may fit where this one does not. If not, it reports the limit.
+		if isOutOfMemory(err) || errcode.Has(err, errcode.GatherLimit) {
+			break
+		}
+		if !errors.Is(err, errNextAttempt) {
+			return rows, err
+		}
+
+		// Each attempt fetches the tables without a key filter again. Taking as many driving rows
+		// keeps those from dominating the cost.
+		drivingRows = max(op.Growth*drivingRows, unfiltered)
+		if competes {
+			wholeRows = max(2*wholeRows, 2*drivingRows)
+		}
+	}
+	return e.Open(ctx, op.Whole)
+}
+
+// attempt calls read in a snapshot, as InSnapshot does. If that fails, it leaves no warnings or
+// memory counts behind.
+func (e *Executor) attempt(ctx context.Context, read func() error, discard func()) error {
+	dropWarnings := e.session.MarkWarnings()
+	rows, bytes := e.memory.Rows, e.memory.Bytes
+	err := e.InSnapshot(ctx, read, discard)
+	if err != nil {
+		dropWarnings()
+		e.memory.Rows, e.memory.Bytes = rows, bytes
+		e.countsFound = false
+	}
+	return err
+}
+
+// tryGather is openGather with another function for loading the tables.
+func (e *Executor) tryGather(
+	ctx context.Context, op *plan.Gather, load func(*Gathering, context.Context, int) error,
+) (Stream, error) {
+	began := time.Now()
+	var g *Gathering
+	read := func() (err error) {
+		g, err = e.buildTables(ctx, op, load)
+		return err
+	}
+	// If the tables cannot be dropped, Close has discarded their connection.
+	discard := func() { _ = g.Close(nil) }
+	if err := e.attempt(ctx, read, discard); err != nil {
+		return nil, err
+	}
+	rows, err := g.openFinal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return e.timed(op, began, rows), nil
+}
+
+// tryWhole runs op if each of its tables has fewer than limit rows.
+func (e *Executor) tryWhole(ctx context.Context, op *plan.Gather, limit int64) (Stream, error) {
+	// The shards stop by themselves, because a query in a transaction cannot be abandoned.
+	e.rowLimit = limit
+	defer func() { e.rowLimit = 0 }()
+	return e.tryGather(ctx, op, func(g *Gathering, ctx context.Context, i int) error {
+		if err := g.loadTable(ctx, i); err != nil {
+			return err
+		}
+		if g.tables[i].rows >= limit { // a shard may have more
+			return errNextAttempt
+		}
+		return nil
+	})
+}
+
+// tryOrdered runs op.Ordered if the first limit rows of the driving route fill the page. unfiltered
+// is the number of rows in the other tables that have no key filter.
+func (e *Executor) tryOrdered(ctx context.Context, op *plan.Page, limit int64) (_ Stream, unfiltered int64, _ error) {
+	exhausted := false
+	rows, err := e.tryGather(ctx, op.Ordered, func(g *Gathering, ctx context.Context, i int) (err error) {
+		if i == 0 {
+			unfiltered = 0
+			exhausted, err = g.loadDriving(ctx, op, limit)
+		} else {
+			err = g.loadTable(ctx, i)
+		}
+		if err != nil {
+			return err
+		}
+		if i > 0 && len(op.Ordered.Tables[i].KeyFilters) == 0 {
+			unfiltered += g.tables[i].rows
+		}
+		if exhausted || i+1 != op.ProbeTables {
+			return nil
+		}
+		var found int64
+		if err := g.finisher.Workspace().Scan(ctx, g.Fill(op.Probe), func([][]byte) { found++ }); err != nil {
+			return err
+		}
+		if found < op.Count {
+			return errNextAttempt
+		}
+		return nil
+	})
+	return rows, unfiltered, err
+}
+
+// loadDriving is loadTable for the first table of op.Ordered. See scanFirst.
+func (g *Gathering) loadDriving(ctx context.Context, op *plan.Page, limit int64) (exhausted bool, _ error) {
+	began := time.Now()
+	planned := op.Ordered.Tables[0]
+	shards, err := g.session.Shards(planned.Input.Database)
+	if err != nil {
+		return false, err
+	}
+	table, err := g.define(ctx, 0, AnyOf(planned.Input.Database, shards))
+	if err != nil {
+		return false, err
+	}
+	loaded, err := g.storeRows(ctx, table, 1, func(add func(int, [][]byte) error) (summary fetched, err error) {
+		summary, exhausted, err = g.executor.scanFirst(ctx, op, planned.Input, limit, func(row [][]byte) error {
+			return add(0, row)
+		})
+		return summary, err
+	})
+	if err != nil {
+		return false, err
+	}
+	g.tables = append(g.tables, loaded)
+	g.executor.measure(planned, measurement{rows: loaded.rows, bytes: loaded.bytes, time: time.Since(began)})
+	return exhausted, nil
+}
+
+// tryJoin returns the page from op.Join if the first limit rows of the driving route fill it.
+func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Stream, error) {
+	began := time.Now()
+	var page *memoryStream
+	read := func() error {
+		memory := e.joinMemory()
+		left := &memoryStream{}
+		summary, exhausted, err := e.scanFirst(ctx, op, op.Join.Left.(*plan.Route), limit, func(row [][]byte) error {
+			row, err := memory.CopyRow(row)
+			left.rows = append(left.rows, row)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		left.cols = summary.cols
+		left.ok = summary.ok
+		joined, err := e.joinRight(ctx, op.Join, left, memory)
+		if err != nil {
+			return err
+		}
+		limited := e.limit(joined, &plan.Limit{Count: op.Count, Offset: op.Offset})
+		page, err = buffer(limited, e.joinMemory(), func() {})
+		if err != nil {
+			return err
+		}
+		if !exhausted && int64(len(page.rows)) < op.Count {
+			return errNextAttempt
+		}
+		return nil
+	}
+	if err := e.attempt(ctx, read, func() {}); err != nil {
+		return nil, err
+	}
+	return e.timed(op.Join, began, page), nil
+}
+
+// scanFirst passes at most the first limit rows of the driving route to add, which must not retain
+// them. exhausted is true if those were all.
+func (e *Executor) scanFirst(
+	ctx context.Context, op *plan.Page, route *plan.Route, limit int64, add func(row [][]byte) error,
+) (summary fetched, exhausted bool, err error) {
+	// One more row shows whether the route goes on, and whether the last rows tie with the rest.
+	rows, err := e.openLimited(ctx, route, op.Keys, limit+1)
+	if err != nil {
+		return fetched{}, false, err
+	}
+	defer func() {
+		err = CloseWithError(rows, err)
+		summary.ok = rows.OK()
+	}()
+	summary.cols = slices.Clone(rows.Columns())
+	keys, _, err := orderKeys(op.Keys, summary.cols)
+	if err != nil {
+		return summary, false, err
+	}
+
+	// Rows that tie are held back until a greater row shows that they are complete.
+	var tied [][][]byte
+	memory := Memory{limits: e.memory.limits}
+	release := func() error {
+		for _, row := range tied {
+			if err := add(row); err != nil {
+				return err
+			}
+		}
+		summary.rows += int64(len(tied))
+		tied = tied[:0]
+		memory.Rows, memory.Bytes = 0, 0
+		return nil
+	}
+	for read := int64(0); rows.Next(); read++ {
+		row := rows.Values()
+		if len(tied) > 0 && compareRows(tied[0], row, keys) != 0 {
+			if err := release(); err != nil {
+				return summary, false, err
+			}
+		}
+		if read == limit {
+			return summary, false, nil
+		}
+		if op.KeepsTies {
+			row, err = memory.CopyRow(row)
+			tied = append(tied, row)
+		} else {
+			err = add(row)
+			summary.rows++
+		}
+		// A shard that has already sent its rows has nothing left to kill.
+		if err == nil && read%interruptInterval == 0 {
+			err = e.session.Interrupted()
+		}
+		if err != nil {
+			return summary, false, err
+		}
+	}
+	if err := rows.Err(); err != nil {
+		return summary, false, err
+	}
+	err = release()
+	return summary, true, err
+}
+
+// openLimited returns the first limit rows of each shard of a route, merged by keys.
+func (e *Executor) openLimited(ctx context.Context, route *plan.Route, keys []plan.Key, limit int64) (Stream, error) {
+	e.rowLimit = limit
+	defer func() { e.rowLimit = 0 }()
+	if len(keys) == 0 {
+		return e.Open(ctx, route)
+	}
+	return e.openMerge(ctx, &plan.Merge{Input: route, Keys: keys})
+}
