@@ -79,8 +79,17 @@ func TestPages(t *testing.T) {
 					w.same(sql, "@exec "+sql)
 				}
 			}
-			w.same("SELECT s.id"+salesWithBuyers+"ORDER BY s.id LIMIT 5, 10", "SELECT FOUND_ROWS() + 0e0 = 15",
-				"SELECT * FROM sale ORDER BY id LIMIT 500, 10", "SELECT FOUND_ROWS() + 0e0 = 510")
+			for sql, want := range map[string]string{
+				"SELECT s.id" + salesWithBuyers + "ORDER BY s.id LIMIT 5, 10": "15",
+				"SELECT * FROM sale ORDER BY id LIMIT 500, 10":                "510",
+				"SELECT * FROM sale ORDER BY id LIMIT 5000, 10":               "3000",
+			} {
+				mustExec(t, w.sharded, sql)
+				_, rows, err := w.sharded.QueryAll(t.Context(), "SELECT FOUND_ROWS()")
+				if err != nil || rows[0][0].String() != want {
+					t.Errorf("FOUND_ROWS() after %s: %v, %v, want %s", sql, rows, err, want)
+				}
+			}
 		})
 		t.Run("own writes", func(t *testing.T) {
 			w := b.twin(t)
@@ -115,9 +124,10 @@ func TestPages(t *testing.T) {
 			}
 			for i, sql := range proportionalQueries {
 				w.same(sql)
-				// The margin allows one more attempt, and is far below the size of sale.
+				// The margin is for an attempt of the ordinary plan, whose limit the smaller buyer
+				// table did not reach. It is far below the size of sale.
 				after := b.statusCost(t, w.sharded, "Handler_read%", sql)
-				if after > 2*before[i]+1500 {
+				if after > 2*before[i]+5000 {
 					t.Errorf("%s: %d rows were read, and %d in tables of a tenth of the size", sql, after, before[i])
 				}
 			}
