@@ -21,7 +21,7 @@ import (
 
 const (
 	processListSQL = "SELECT id, user, command, LEFT(info, 4096) FROM information_schema.processlist"
-	redoSQL        = "SELECT DISTINCT txn_id FROM " + flavor.Sidecar + ".redo"
+	redoSQL        = "SELECT DISTINCT txn_id FROM " + flavor.Sidecar + ".redo WHERE seq = 0"
 )
 
 // process is a row of the process list.

@@ -12,7 +12,7 @@ const (
 
 // SelectMarked returns a query for the IDs of the records that have the mark.
 func SelectMarked(m Mark) string {
-	return "SELECT txn_id FROM " + redoTable + " WHERE txn_id LIKE " + hex("%"+string(m)+"%")
+	return "SELECT txn_id FROM " + redoTable + " WHERE seq = 0 AND txn_id LIKE " + hex("%"+string(m)+"%")
 }
 
 // SelectUnheld is like SelectMarked, but omits the records of hold steps that are waiting or

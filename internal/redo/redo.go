@@ -14,7 +14,8 @@
 // A prepared participant waits for the decision inside a procedure; see Steps.Hold.
 //
 // A record is a single row, and every locking access specifies its full primary key. InnoDB thus
-// takes only record locks, and no gap locks that would block other transactions' records.
+// takes only record locks, and no gap locks that would block other transactions' records. The
+// statements of a large transaction are in further rows; see Manifest.
 //
 // The package builds SQL and encodes records, but performs no I/O. Gateways write the records and
 // agents replay them.
@@ -44,6 +45,10 @@ type Statement struct {
 	// means unknown.
 	Affected int64
 	Found    bool
+	// RemovesNewRows is true if SQL is a query that returns a DELETE statement for each row of a
+	// table. A replay runs those of the rows that it has added itself, at most Affected of them.
+	// Only a record with parts can have such a statement.
+	RemovesNewRows bool
 }
 
 // SetupSQL returns the SET statements that a replay runs before the statement.
@@ -85,6 +90,8 @@ type Record struct {
 	// Settings is the SET statement that the statements ran under, "" for none.
 	Settings   string
 	Statements []Statement
+	// Manifest replaces Statements if they have been saved in parts. Otherwise it is nil.
+	Manifest *Manifest
 	// Key is the signing key (see the function Key). If it is nil, the record is unsigned.
 	Key []byte
 }
@@ -112,6 +119,9 @@ func InsertRecord(r *Record) []byte { return AppendRecord(nil, RecordValues(r)) 
 // RecordValues encodes a record for AppendRecord.
 func RecordValues(r *Record) []byte {
 	packed, settings := pack(r.Statements, r.Database), r.Settings
+	if r.Manifest != nil {
+		packed = r.Manifest.pack()
+	}
 	if r.Key != nil {
 		settings = r.signedSettings(packed)
 	}
@@ -135,9 +145,9 @@ func AppendRecord(insert, values []byte) []byte {
 // txn_id, participant, coordinator, term, conn_id, coord_conn_id and the age in microseconds.
 // Records of the excluded coordinators are omitted.
 func SelectHeaders(limit int, excluded ...string) string {
-	where := ""
+	where := " WHERE seq = 0"
 	if len(excluded) > 0 {
-		where = " WHERE coordinator NOT IN (" + literals(excluded) + ")"
+		where += " AND coordinator NOT IN (" + literals(excluded) + ")"
 	}
 	return fmt.Sprintf(
 		"SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, TIMESTAMPDIFF(MICROSECOND, "+
@@ -163,7 +173,7 @@ func SelectRecord(txnID string) string {
 // CountByCoordinators returns a query that counts the records awaiting a decision from the given
 // coordinators. The list must not be empty.
 func CountByCoordinators(coordinators []string) string {
-	return "SELECT COUNT(*) FROM " + redoTable + " WHERE coordinator IN (" + literals(coordinators) + ")"
+	return "SELECT COUNT(*) FROM " + redoTable + " WHERE seq = 0 AND coordinator IN (" + literals(coordinators) + ")"
 }
 
 // DeleteRecord returns the statement that deletes a record. Inside the participant's transaction it
@@ -176,13 +186,13 @@ func DeleteRecord(txnID string) string {
 // record, and detaches it from its connections. It invalidates the signature.
 func Reassign(txnID, shard string) string {
 	return "UPDATE " + redoTable + " SET participant = " + hex(shard) + ", coordinator = " + hex(shard) +
-		", conn_id = 0, coord_conn_id = 0" + whereTxn(txnID)
+		", conn_id = 0, coord_conn_id = 0" + whereTxn(txnID) + " AND seq = 0"
 }
 
 // CountRecord returns a query that checks whether a participant still has a transaction's record,
 // locked or not.
 func CountRecord(txnID string) string {
-	return "SELECT COUNT(*) FROM " + redoTable + whereTxn(txnID)
+	return "SELECT COUNT(*) FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
 // InsertDecision returns the statement that records a decision. A duplicate key error (1062) means

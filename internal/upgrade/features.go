@@ -69,13 +69,17 @@ var Databases = Feature{Name: "managing databases", Since: Version{0, 4}}
 // a 0.3 control node could not finish the DDL.
 var Placement = Feature{Name: "placing tables with DDL", Since: Version{0, 4}}
 
+// RedoParts allows redo records that consist of several rows, for large transactions and for row
+// images. A 0.3 agent could not replay one, and would take each part for a record.
+var RedoParts = Feature{Name: "a redo record in several parts", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
-		Databases, Placement,
+		Databases, Placement, RedoParts,
 	}
 }
 

@@ -56,7 +56,7 @@ var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
-	"internal/agent/lease/keeper",
+	"internal/agent/lease/keeper", "internal/redo/newrows",
 }
 
 // maxFileLines limits files. Functions have no limit: a long one that reads from top to bottom is

@@ -290,10 +290,14 @@ func (r *reader) indexSidecar(t *openTxn, rows *event.Rows) error {
 				Shards: strings.Split(row.text("participants"), ","),
 			})
 		case table == redo.Table && rows.Change == event.Insert:
-			t.marks = append(t.marks, row.redoMark(backupv1.MarkKind_MARK_KIND_SAVE))
+			if row.isRecord() {
+				t.marks = append(t.marks, row.redoMark(backupv1.MarkKind_MARK_KIND_SAVE))
+			}
 		case table == redo.Table && rows.Change == event.Delete:
 			row.Row = rows.Before()
-			t.deletedRedo = append(t.deletedRedo, row.redoMark(backupv1.MarkKind_MARK_KIND_COMMIT))
+			if row.isRecord() {
+				t.deletedRedo = append(t.deletedRedo, row.redoMark(backupv1.MarkKind_MARK_KIND_COMMIT))
+			}
 		}
 		if row.err != nil {
 			return fmt.Errorf("read a row of %s.%s; binlog_row_image and binlog_row_metadata must be FULL: %w",
@@ -325,6 +329,9 @@ func (r *namedRow) micros(column string) int64 {
 	r.err = errors.Join(r.err, err)
 	return t.UnixMicro()
 }
+
+// isRecord reports whether a row of the redo table is a record, and not one of its parts.
+func (r *namedRow) isRecord() bool { return r.text("seq") == "0" }
 
 func (r *namedRow) redoMark(kind backupv1.MarkKind) *backupv1.Mark {
 	m := &backupv1.Mark{Kind: &kind, TxnId: []byte(r.text("txn_id")), SavedAt: new(r.micros("created_at"))}

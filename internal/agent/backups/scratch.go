@@ -282,7 +282,8 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 		statements = append(statements, "DROP TRIGGER "+value.Ident(res.Text(i, 0))+"."+value.Ident(res.Text(i, 1)))
 	}
 	res, err = db.Query(ctx,
-		"SELECT txn_id, coordinator, ROUND(UNIX_TIMESTAMP(created_at) * 1000000) FROM "+sidecar+".redo")
+		"SELECT txn_id, coordinator, ROUND(UNIX_TIMESTAMP(created_at) * 1000000) FROM "+sidecar+
+			".redo WHERE seq = 0")
 	if err == nil && res.Truncated {
 		err = fmt.Errorf("there are more than %d; choose another time", dba.MaxRows)
 	}

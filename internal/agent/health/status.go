@@ -397,7 +397,7 @@ func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 // statement.
 func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
 	// Younger ones are being committed.
-	const waiting = flavor.Sidecar + ".redo WHERE created_at < NOW(6) - INTERVAL 2 SECOND"
+	const waiting = flavor.Sidecar + ".redo WHERE seq = 0 AND created_at < NOW(6) - INTERVAL 2 SECOND"
 	const query = "SELECT (SELECT MAX(term) FROM " + flavor.Sidecar + ".term_marker)," +
 		" (SELECT TIMESTAMPDIFF(MICROSECOND, ts, UTC_TIMESTAMP(6)) FROM " + flavor.Sidecar +
 		".heartbeat ORDER BY term DESC, ts DESC LIMIT 1)," +

@@ -1,11 +1,13 @@
 package txresolver
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -39,9 +41,12 @@ type Transaction struct {
 	Attempts     int
 	Err          error
 	ReplayFailed bool
-	// Database and Statements are what a replay runs; only Find fills them in.
+	// Database and Statements are what a replay runs; only Find fills them in. Of a record with
+	// parts, Statements has only the beginning.
 	Database   string
 	Statements []redo.Statement
+
+	record *record
 }
 
 // List returns up to 256 of the oldest unresolved transactions.
@@ -89,8 +94,21 @@ func (r *Resolver) Find(ctx context.Context, txnID string) (Transaction, error) 
 		}
 	}
 	t.Database = rows[0][0]
-	t.Statements, err = redo.Unpack([]byte(rows[0][2]))
-	return t, err
+	if t.record, err = parseRecord(txnID, rows[0]); err != nil {
+		return t, err
+	}
+	size := 0
+	for st, err := range r.statements(ctx, r.cfg.App, t.record) {
+		if err != nil {
+			return t, err
+		}
+		t.Statements = append(t.Statements, st)
+		size += len(st.SQL)
+		if t.record.manifest != nil && size > maxShown*maxShownBytes {
+			break
+		}
+	}
+	return t, nil
 }
 
 // Retry clears a transaction's backoff, so that the next poll retries it.
@@ -137,7 +155,7 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 		return fmt.Errorf("discard %s: %w", txnID, err)
 	}
 	// The record is the only copy of the statements.
-	file, err := r.saveDiscarded(txnID, t.Database, t.Statements)
+	file, err := r.saveDiscarded(ctx, t.record)
 	if err != nil {
 		return fmt.Errorf("discard %s: save its statements: %w", txnID, err)
 	}
@@ -162,21 +180,40 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 
 // saveDiscarded writes statements to a file that only the agent's account can read, because they
 // contain rows. It returns the path.
-func (r *Resolver) saveDiscarded(txnID, database string, statements []redo.Statement) (string, error) {
+func (r *Resolver) saveDiscarded(ctx context.Context, rec *record) (string, error) {
 	if r.cfg.Dir == "" {
 		return "", nil
 	}
-	text := fmt.Appendf(nil, "USE %s;\n", value.Ident(database))
-	current := database
-	for i := range statements {
-		if next := cmp.Or(statements[i].Database, database); next != current {
-			text = fmt.Appendf(text, "USE %s;\n", value.Ident(next))
+	path := filepath.Join(r.cfg.Dir, "discarded-"+url.PathEscape(rec.txnID)+".sql")
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close()
+	// Flush reports the errors of the writes.
+	out := bufio.NewWriter(file)
+	current := rec.database
+	_, _ = fmt.Fprintf(out, "USE %s;\n", value.Ident(current))
+	for st, err := range r.statements(ctx, r.cfg.App, rec) {
+		// Discarding is the only way to remove a damaged record, so the readable part must do.
+		if errors.Is(err, redo.ErrInvalidEncoding) {
+			_, _ = fmt.Fprintf(out, "-- %v\n", err)
+			break
+		}
+		if err != nil {
+			return "", err
+		}
+		if next := cmp.Or(st.Database, rec.database); next != current {
+			_, _ = fmt.Fprintf(out, "USE %s;\n", value.Ident(next))
 			current = next
 		}
-		text = fmt.Appendf(text, "%s;\n", statements[i].SQL)
+		if st.RemovesNewRows {
+			_, _ = out.WriteString("-- The rows below replace those that the triggers have added.\n")
+			continue
+		}
+		_, _ = fmt.Fprintf(out, "%s;\n", st.SQL)
 	}
-	path := filepath.Join(r.cfg.Dir, "discarded-"+url.PathEscape(txnID)+".sql")
-	return path, atomicfile.Write(path, text, 0o600)
+	return path, errors.Join(out.Flush(), file.Sync(), atomicfile.SyncDir(r.cfg.Dir))
 }
 
 // queryOnNewConn runs one query on a dedicated connection.

@@ -34,7 +34,7 @@ func (r *Resolver) gcLoop(ctx context.Context) {
 }
 
 // collectDecisions deletes old decisions that no participant still needs. Decisions that involve an
-// unreachable shard are kept.
+// unreachable shard are kept. It then deletes the parts that have no record.
 func (r *Resolver) collectDecisions(ctx context.Context) error {
 	c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
 	if err != nil {
@@ -85,7 +85,7 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 	if deleted > 0 {
 		r.cfg.Log.Info("decisions_purged", "count", deleted)
 	}
-	return nil
+	return r.collectParts(ctx, local)
 }
 
 // resolvedOn returns the transactions among ids that have no redo record on a shard's primary. The

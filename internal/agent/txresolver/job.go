@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync"
 	"time"
@@ -144,7 +145,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 
 // replayOrDrop is run for a transaction that no longer exists on the server.
 func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
-	c, statements, err := j.lock(ctx)
+	c, rec, err := j.lock(ctx)
 	var failed *replayError
 	if errors.As(err, &failed) {
 		return j.dropUnreadable(ctx, err)
@@ -168,7 +169,7 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		}
 	}
 	if v != redo.Abort {
-		if j.changed, err = replay(ctx, c, statements); err != nil {
+		if j.changed, err = j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
 			// The server is still read-only for this account.
 			j.deferred = errno.Is(err, errno.OptionPrevents)
 			return v, err
@@ -203,11 +204,11 @@ func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, e
 // lock recreates the transaction's session, begins a transaction and locks the redo record. It
 // returns a nil connection and no error if the record does not exist. During BeforeOpen it retries
 // briefly, because a canceled replay may still hold the lock.
-func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) {
+func (j *job) lock(ctx context.Context) (*client.Conn, *record, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*localTimeout)
 	defer cancel()
-	record, err := j.read(ctx)
-	if err != nil || record == nil {
+	row, err := j.read(ctx)
+	if err != nil || row == nil {
 		return nil, nil, err
 	}
 	limit := time.Now().Add(busyTimeout)
@@ -216,9 +217,9 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 		if err != nil {
 			return nil, nil, err
 		}
-		statements, err := j.begin(ctx, c, record)
-		if err == nil && statements != nil {
-			return c, statements, nil
+		rec, err := j.begin(ctx, c, row)
+		if err == nil && rec != nil {
+			return c, rec, nil
 		}
 		if errors.Is(err, errBusy) && j.header.overdue(j.r.cfg.Timings) {
 			j.r.cfg.Log.Warn("txn_connection_killed", "txn", j.header.txnID, "age",
@@ -297,8 +298,10 @@ func (j *job) killHolder(ctx context.Context) error {
 	return kill(ctx, c, j.header.connID)
 }
 
-func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]redo.Statement, error) {
-	db, settings := record[0], record[1]
+// begin starts the replay's transaction and locks the record, whose columns are in row. It returns
+// nil and no error if the record no longer exists.
+func (j *job) begin(ctx context.Context, c *client.Conn, row []string) (*record, error) {
+	settings := row[1]
 	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"}
 	if settings != "" {
 		setup = append(setup, settings)
@@ -326,17 +329,11 @@ func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]red
 	} else if err != nil {
 		return nil, err
 	}
-	statements, err := redo.Unpack([]byte(record[2]))
+	rec, err := parseRecord(j.header.txnID, row)
 	if err != nil {
 		return nil, &replayError{fmt.Errorf("read the redo record of %s: %w", j.header.txnID, err)}
 	}
-	for i := range statements {
-		statements[i].Database = cmp.Or(statements[i].Database, db)
-	}
-	if statements == nil {
-		statements = []redo.Statement{} // nil tells the caller that there is no record
-	}
-	return statements, nil
+	return rec, nil
 }
 
 // transientErrnos lists the retryable errors: lock wait timeouts, deadlocks, and errors from a
@@ -348,35 +345,61 @@ func transientErrnos() []uint16 {
 	}
 }
 
-// replay executes the statements. changed describes the first one that affected a different number
-// of rows than it did originally.
-func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (changed string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
-	defer cancel()
+// replay executes the statements, by default in recordDatabase. changed describes the first one
+// that affected a different number of rows than it did originally.
+func (j *job) replay(
+	ctx context.Context, c *client.Conn, recordDatabase string, statements iter.Seq2[redo.Statement, error],
+) (changed string, _ error) {
 	database := "" // the last one selected here
-	for i := range statements {
-		st := &statements[i]
-		if st.Database != database {
-			if err := c.InitDBUTF8(ctx, st.Database); err != nil {
-				return "", classifyReplayError("USE "+value.Ident(st.Database), err)
-			}
-			database = st.Database
+	for st, err := range statements {
+		if errors.Is(err, redo.ErrInvalidEncoding) {
+			return "", &replayError{err}
 		}
-		for _, sql := range st.SetupSQL() {
-			if _, err := c.Exec(ctx, sql); err != nil {
-				return "", classifyReplayError(sql, err)
-			}
-		}
-		ok, err := c.Exec(ctx, string(st.SQL))
 		if err != nil {
-			return "", classifyReplayError(string(st.SQL), err)
+			return "", err
 		}
-		if changed == "" && !st.MatchesReplay(ok.Affected, ok.Info) {
-			changed = fmt.Sprintf("%q affected %d rows instead of the original %d",
-				abbreviate(string(st.SQL)), ok.Affected, st.Affected)
+		st.Database = cmp.Or(st.Database, recordDatabase)
+		difference, err := j.replayStatement(ctx, c, &st, st.Database != database)
+		if err != nil {
+			return "", err
 		}
+		database = st.Database
+		changed = cmp.Or(changed, difference)
 	}
 	return changed, nil
+}
+
+// replayStatement is replay for one statement.
+func (j *job) replayStatement(
+	ctx context.Context, c *client.Conn, st *redo.Statement, selectDatabase bool,
+) (changed string, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
+	defer cancel()
+	if selectDatabase {
+		if err := c.InitDBUTF8(ctx, st.Database); err != nil {
+			return "", classifyReplayError("USE "+value.Ident(st.Database), err)
+		}
+	}
+	if st.RemovesNewRows {
+		if err := j.removeNewRows(ctx, c, st); err != nil {
+			return "", classifyReplayError(string(st.SQL), err)
+		}
+		return "", nil
+	}
+	for _, sql := range st.SetupSQL() {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return "", classifyReplayError(sql, err)
+		}
+	}
+	ok, err := c.Exec(ctx, string(st.SQL))
+	if err != nil {
+		return "", classifyReplayError(string(st.SQL), err)
+	}
+	if st.MatchesReplay(ok.Affected, ok.Info) {
+		return "", nil
+	}
+	return fmt.Sprintf("%q affected %d rows instead of the original %d",
+		abbreviate(string(st.SQL)), ok.Affected, st.Affected), nil
 }
 
 // classifyReplayError wraps err in a replayError unless it is transient.

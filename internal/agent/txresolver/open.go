@@ -70,6 +70,13 @@ func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
 	if err := disableSuperReadOnly(ctx, db); err != nil {
 		return err
 	}
+	// A failure here must not keep the shard without a primary. At worst, a replay later meets a
+	// duplicate key and waits for an operator.
+	reserving, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	if err := r.reserveKeys(reserving, db, heads, true); err != nil {
+		r.cfg.Log.Warn("cannot reserve the AUTO_INCREMENT values of unresolved transactions", "error", err)
+	}
 	unlocked := r.takeLocks(ctx, heads)
 	if unlocked > 0 && ctx.Err() != nil {
 		return fmt.Errorf("take the row locks of %s: %w", prose.Count(unlocked, "cross-shard transaction"), ctx.Err())

@@ -28,7 +28,7 @@ func TestReplayChangesDatabases(t *testing.T) {
 			statements = append(statements,
 				redo.Statement{SQL: []byte("INSERT INTO t VALUES ('\xe9')"), Database: database, Affected: 1})
 		}
-		if changed, err := replay(ctx, c, statements); changed != "" || err != nil {
+		if changed, err := new(job).replay(ctx, c, "", listed(statements)); changed != "" || err != nil {
 			t.Fatal(changed, err)
 		}
 		if err := c.ExecAll(ctx, "SET NAMES utf8mb4"); err != nil {

@@ -75,8 +75,9 @@ const (
 	lockWaitSeconds = 5
 	// localTimeout bounds one statement on the local server, except replayed statements.
 	localTimeout = 5 * time.Second
-	// replayTimeout bounds a whole replay. A gateway saves at most 24 MB of statements.
-	replayTimeout = time.Minute
+	// replayTimeout bounds one replayed statement, which may change millions of rows. A replay that
+	// is cut short can only start again, so the limit is generous.
+	replayTimeout = time.Hour
 	// commitTimeout bounds the wait for a replay's commit, which may block on a semi-sync ACK. The
 	// commit continues on the server after a timeout.
 	commitTimeout = 3 * time.Second

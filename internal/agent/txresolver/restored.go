@@ -20,6 +20,9 @@ func (r *Resolver) CommitRestored(ctx context.Context, db *dba.DB) (committed in
 		if err != nil {
 			return committed, err
 		}
+		if err := r.reserveKeys(ctx, db, heads, false); err != nil {
+			return committed, fmt.Errorf("reserve the keys of restored transactions: %w", err)
+		}
 		for _, h := range heads {
 			if h.coordinator != h.participant {
 				return committed, fmt.Errorf("transaction %s was not left by a restore", h.txnID)
@@ -34,12 +37,12 @@ func (r *Resolver) CommitRestored(ctx context.Context, db *dba.DB) (committed in
 
 // commitDecided is like run for a transaction that is known to be committed.
 func (j *job) commitDecided(ctx context.Context) error {
-	c, statements, err := j.lock(ctx)
+	c, rec, err := j.lock(ctx)
 	if err != nil || c == nil {
 		return err
 	}
 	defer c.Close()
-	if _, err := replay(ctx, c, statements); err != nil {
+	if _, err := j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
 		return err
 	}
 	return j.commit(ctx, c)

@@ -11,6 +11,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"sync"
 	"time"
@@ -47,10 +48,15 @@ type Participant struct {
 	// Settings is the SET statement for the session's settings, or "". A replay runs it first.
 	Settings string
 	Redo     []redo.Statement
+	// Stream replaces Redo if the statements must be saved in parts; see redo.AppendStatement.
+	// Reserve then becomes redo.Manifest.Reserve.
+	Stream  io.Reader
+	Reserve []redo.Statement
 	// Primary waits until the shard has a primary and returns its pool. It is called only after the
 	// shard has failed to confirm its commit. If it is nil, the commit stays in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
 
+	manifest *redo.Manifest // of the parts that have been sent
 	hold *hold // set while the connection waits for the decision
 }
 
@@ -154,6 +160,10 @@ func (c *Committer) Commit(
 	if err := c.peers.mark(ctx, parts); err != nil {
 		return nil, err
 	}
+	// This takes time in proportion to the transaction, so it precedes the timer.
+	if err := saveParts(ctx, id, parts[1:]); err != nil {
+		return c.abort(ctx, id, parts), err
+	}
 	// One timer is cheaper than a context that every statement must watch.
 	timeout := time.AfterFunc(decisionTimeout, func() {
 		for i := range parts {
@@ -210,6 +220,10 @@ func (c *Committer) Commit(
 	// Recovery may still need the decision of a transaction that has lost a connection.
 	if len(broken) == 0 {
 		c.purger.enqueue(id, parts[0].Conn.Pool())
+		timeout.Stop() // deleting many parts can outlast it
+		for i := range parts {
+			c.deleteParts(ctx, id, &parts[i])
+		}
 	}
 	return broken, nil
 }
@@ -233,7 +247,8 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 		r := redo.Record{
 			TxnID: id, Participant: p.name(), Coordinator: parts[0].name(), Term: p.Term,
 			ConnID: uint64(p.Conn.ConnectionID()), CoordConnID: uint64(parts[0].Conn.ConnectionID()),
-			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Key: p.Conn.Pool().RecordKey(),
+			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Manifest: p.manifest,
+			Key: p.Conn.Pool().RecordKey(),
 		}
 		if err := c.saver.save(ctx, p.Conn.Pool(), &r); err != nil {
 			return prepareError(p, err)
@@ -314,7 +329,9 @@ func (c *Committer) abort(ctx context.Context, id string, parts []Participant) (
 		if err != nil {
 			c.log.Warn("cannot delete the redo record of an aborted transaction; leaving it to recovery", "txn", id,
 				"shard", p.name(), "error", err)
+			continue
 		}
+		c.deleteParts(ctx, id, p)
 	}
 	return broken
 }

@@ -19,7 +19,7 @@ const commitPollInterval = 5 * time.Millisecond
 // server. If their gateway has crashed, the agents complete them from the redo records. It checks
 // at least once and fails after timeout.
 func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout time.Duration) error {
-	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo"
+	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo WHERE seq = 0"
 	_, rows, err := conn.QueryAll(ctx, list)
 	if err != nil || len(rows) == 0 {
 		return err

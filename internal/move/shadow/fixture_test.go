@@ -39,7 +39,7 @@ func forServers(t *testing.T, fn func(t *testing.T, s *servers.Server)) {
 			must(t, f.dial("root").ExecAll(t.Context(), "CREATE DATABASE _pelorus",
 				"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE USER app@'127.0.0.1'", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO app@'127.0.0.1'",
-				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY)"))
+				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0)"))
 			fn(t, s)
 		})
 	}
