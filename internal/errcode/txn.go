@@ -56,10 +56,12 @@ func txnErrors() []Info {
 				"in a crash.",
 			Hint: "Use ordinary transactions. They are atomic across shards."},
 		{Code: RedoTooLarge, Errno: errno.TransactionCacheFull, RPC: ResourceExhausted,
-			Text:  "the cross-shard transaction has %d bytes of statements, more than the limit of %d",
-			Args:  []string{"bytes", "limit"},
-			Cause: "Atomic commit stores the statements until all shards have committed, up to a size limit.",
-			Hint:  "Split the transaction, or raise the limit."},
+			Text: "the cross-shard transaction has %d bytes of statements, more than the limit of %d",
+			Args: []string{"bytes", "limit"},
+			Cause: "Atomic commit stores the statements until all shards have committed. Beyond this limit, a " +
+				"gateway keeps them in a temporary file, which needs cluster version 0.4. The cause is " +
+				"appended to the message. The transaction was rolled back.",
+			Hint: "Finalize the upgrade, make room in the gateway's TMPDIR, or split the transaction."},
 		{Code: PartialWrite, Errno: errno.CommitFailed, RPC: Aborted,
 			Text:  "the transaction was committed on %d of %d shards only (transaction_mode is 'multi')",
 			Args:  []string{"committed", "total"},
@@ -70,14 +72,15 @@ func txnErrors() []Info {
 			Cause: "SET TRANSACTION and transaction_mode apply to transactions that begin later.",
 			Hint:  "COMMIT or ROLLBACK first."},
 		{Code: NotReplayable, Errno: errno.Unknown, RPC: FailedPrecondition,
-			Text: "the transaction was rolled back: its statements are unsafe for replay on both %s (%s) and %s (%s)",
+			Text: "a transaction cannot be unsafe for replay on both %s (%s) and %s (%s)",
 			Args: []string{"shard", "reason", "other shard", "other reason"},
 			Cause: "Atomic commit stores the statements of a cross-shard transaction so that recovery can replay " +
 				"them. A statement that depends on random values, row order or stored routines can produce a " +
 				"different result on replay. So can a trigger or default whose values the transaction has read. " +
-				"Only one shard of a transaction may run such statements.",
-			Hint: "Select nondeterministic values first and write them as constants, identify rows by key instead " +
-				"of with LIMIT, or give up atomicity with SET transaction_mode = 'multi'."},
+				"Only one shard of a transaction may run such statements, and the gateway could not rewrite this " +
+				"one. The statement had no effect, and the transaction stays open.",
+			Hint: "Select nondeterministic values first and write them as constants, read generated values after " +
+				"the COMMIT, or give up atomicity with SET transaction_mode = 'multi'."},
 		{Code: SessionLost, Errno: errno.ServerShutdown, RPC: Aborted, Retry: true, Closes: true,
 			Text: "this session's named locks, table locks or temporary tables were lost with their server; reconnect",
 			Cause: "This session state exists on a single server, which was fenced, has failed or is no longer the " +

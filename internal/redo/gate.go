@@ -82,7 +82,9 @@ func TurnLock(key []byte, shard string) string {
 }
 
 // SelectCoordinators returns a query for txn_id and coordinator of all records.
-func SelectCoordinators() string { return "SELECT txn_id, coordinator FROM " + redoTable + " WHERE seq = 0" }
+func SelectCoordinators() string {
+	return "SELECT txn_id, coordinator FROM " + redoTable + " WHERE seq = 0"
+}
 
 // SelectRecords returns a query that lists which of the transactions have a record. If wait is set,
 // it first waits for those that are locked. The list must not be empty.

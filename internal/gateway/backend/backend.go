@@ -45,7 +45,7 @@ type Config struct {
 	Merge         exec.Limits        // memory limits for a multi-shard statement
 	Gather        *gather.Manager
 	Replicas      *replicaread.Monitor
-	MaxRedoBytes  int // limit on one transaction's redo statements
+	MaxRedoBytes  int // memory for one transaction's redo statements; more go to a file
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary

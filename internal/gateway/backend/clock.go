@@ -17,7 +17,8 @@ func (b *Backend) setsTimestamp() bool {
 // true if the next query on c changes rows.
 func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) error {
 	b := r.b
-	if r.plan == nil || !r.plan.UsesClock || b.setsTimestamp() {
+	usesClock := r.plan != nil && (r.plan.UsesClock || r.plan.RepeatableCall)
+	if !usesClock || b.setsTimestamp() {
 		return nil
 	}
 	// A write outside EnterTxn is the statement's only one, unless a read has set the clock before.
@@ -50,7 +51,10 @@ func (r *Statement) resetClocks() {
 
 // pinsClock reports whether the statement of pl must run on p at a time that a replay can repeat.
 func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
-	writesTime := pl != nil && pl.UsesClock && pl.Class == plan.Write
+	if pl == nil {
+		return false
+	}
+	writesTime := pl.UsesClock && pl.Class == plan.Write || pl.RepeatableCall
 	// A time that the client has set is among the settings, which a replay restores.
 	return writesTime && b.mayBeReplayed(p, pl) && !b.setsTimestamp()
 }

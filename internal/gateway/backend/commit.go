@@ -160,11 +160,9 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 
 // commitAtomic commits atomically on several shards.
 func (b *Backend) commitAtomic(writers []*ShardSession) error {
-	// RecordWrite has stopped recording at the limit, so the redo logs are incomplete.
-	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
-		n := b.Tx.redoBytes
+	if err := b.Tx.redoErr; err != nil {
 		b.Rollback()
-		return errcode.New(errcode.RedoTooLarge, n, b.cfg.MaxRedoBytes)
+		return err
 	}
 	// This can refuse the transaction, so it precedes the first write of the protocol.
 	if err := coordinatorFirst(writers); err != nil {
@@ -173,12 +171,20 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	}
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
-		list[i] = txn.Participant{
-			Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn, Database: p.redoDatabase(), Redo: p.redo,
-		}
-		if p.redoSettings != nil {
-			list[i].Settings = p.redoSettings.SQL
+		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term, Conn: p.Conn}
+		// The coordinator is never replayed.
+		if i > 0 {
+			var err error
+			if p.showsAudits {
+				err = b.saveImages(p)
+			}
+			if err == nil {
+				err = b.setRedo(&list[i], p)
+			}
+			if err != nil {
+				b.Rollback()
+				return errcode.Wrap(errcode.PrepareFailed, err, p.name())
+			}
 		}
 		// The committer may have to finish the transaction on a new primary.
 		list[i].Primary = func(ctx context.Context) (*pool.Pool, error) {

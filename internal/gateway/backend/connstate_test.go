@@ -160,9 +160,9 @@ func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 		}
 	}
 	for _, p := range b.Tx.shardSessions {
-		if p.wrote || len(p.redo) > 0 || p.unsafeReason != "" || b.Tx.redoBytes != 0 {
-			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q, %d bytes",
-				p.shard.Name, p.wrote, len(p.redo), p.unsafeReason, b.Tx.redoBytes)
+		if p.wrote || p.redo.Size() > 0 || p.unsafeReason != "" {
+			t.Errorf("%s: wrote %v, %d bytes of redo, unsafe reason %q",
+				p.shard.Name, p.wrote, p.redo.Size(), p.unsafeReason)
 		}
 	}
 }

@@ -141,6 +141,9 @@ func (x *shardQuery) send() (err error) {
 	if err != nil {
 		return err
 	}
+	if err := b.AdmitReplay(waitCtx, p, r.plan, r.depth > 0); err != nil {
+		return err
+	}
 	if q.SeeksChildren {
 		if err := r.awaitAddedChildren(waitCtx, p); err != nil {
 			return err

@@ -20,7 +20,7 @@ import (
 )
 
 // A multi-shard transaction records its writes so that recovery can replay them. It also records
-// which writes are unsafe for replay, so that the commit can be rejected before any shard commits.
+// which writes are unsafe for replay; see conflict.go.
 
 // WriteRecord describes a write that a server executed on a transaction's connection.
 type WriteRecord struct {
@@ -37,6 +37,8 @@ type WriteRecord struct {
 	// Committed is true if the statement was autocommitted, so there is nothing to commit or
 	// replay.
 	Committed bool
+	// Failed is true for a procedure that has returned an error, but keeps its earlier writes.
+	Failed bool
 }
 
 // changedNothing reports whether the response proves that the write left every row as it was.
@@ -70,6 +72,11 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.rowLocks = true
 		return
 	}
+	// A temporary table ends with its connection, so the commit has nothing to protect.
+	if w.Plan != nil && changesOnlyTemporary(w.Plan) {
+		p.rowLocks = true
+		return
+	}
 	// This matters in every mode: the commit treats writers and readers differently.
 	p.wrote = true
 	if b.Tx.firstWriter == nil {
@@ -79,17 +86,13 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if b.Tx.Mode != txn.Atomic {
 		return
 	}
-	b.Tx.redoBytes += len(w.SQL)
-	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
-		return // a multi-shard commit will fail; a single shard needs no redo
-	}
 	// A replay repeats the generated ID and the time, and checks that it affects as many rows.
 	st := redo.Statement{
-		SQL: slices.Clone(w.SQL), InsertID: w.OK.InsertID, UnixMicro: w.Began.UnixMicro(),
+		SQL: w.SQL, InsertID: b.generatedID(&w), UnixMicro: w.Began.UnixMicro(),
 		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0, Database: p.database,
 	}
-	// With RETURNING, the response has no count for a replay to compare.
-	if w.Rows {
+	// With RETURNING or CALL, the response has no count for a replay to compare.
+	if w.Rows || w.Plan != nil && w.Plan.RepeatableCall {
 		st.Affected = -1
 	}
 	if clock := p.Conn.Clock(); clock != 0 { // the gateway has pinned NOW(), so the time is exact
@@ -99,31 +102,58 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		st.UnixMicro = 0 // the settings contain the client's own timestamp
 	}
 	if w.Plan != nil {
-		p.markReplayUnsafe(b.replayUnsafeReason(p, &w))
+		p.markReplayUnsafe(b.replayUnsafeReason(p, &w, st.InsertID))
 	}
 	// The statement reads variables, which a replay's connection must get first.
 	if w.Plan != nil && w.Plan.Effects != nil && p.pushed != "" {
-		b.Tx.redoBytes += len(p.pushed)
 		p.appendRedo(redo.Statement{SQL: []byte(p.pushed)})
 	}
 	p.appendRedo(st)
 	if w.Plan != nil {
 		b.noteVolatile(p, &w)
 	}
+	b.limitRedoMemory(p)
+}
+
+// generatedID returns the first key that the server has generated for a write, or 0.
+//
+// The response also reports a key that the statement has given. A replay must not set insert_id to
+// that one. The value would stay unused until a trigger inserts into a table with AUTO_INCREMENT,
+// where it is probably a duplicate.
+func (b *Backend) generatedID(w *WriteRecord) uint64 {
+	pl := w.Plan
+	if pl == nil || w.OK.InsertID == 0 {
+		return w.OK.InsertID
+	}
+	if !pl.Inserts { // as in UPDATE ... SET n = LAST_INSERT_ID(n + 1)
+		return 0
+	}
+	if insert, ok := pl.Root.(*plan.Insert); ok && pl.Env.AutoColumn(insert.Table) != "" { // the gateway gave it
+		return 0
+	}
+	if pl.KeyedTable != nil && props.GivesKeys(pl.KeyedTable, w.SQL, b.Mode) {
+		return 0
+	}
+	return w.OK.InsertID
 }
 
 // replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe.
 // Nondeterministic functions are safe if no client sees their results before the commit.
-func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord) string {
+func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, generatedID uint64) string {
+	// A replay cannot stop where a failed procedure has, or guess the time that its results show.
+	hasFixedClock := p.Conn.Clock() != 0 || b.setsTimestamp()
+	repeatsCall := w.Plan.RepeatableCall && !w.Failed && hasFixedClock
 	switch {
-	case w.Plan.Class != plan.Write: // such as CALL, which can do anything
+	case w.Plan.Class != plan.Write && !repeatsCall:
 		return w.Plan.Class.String() + " statement"
-	case p.tempTables: // they end with the connection
+	case p.mayUseTemporary(w.Plan):
 		return "temporary tables"
 	case !b.seesUncommitted(w.Plan):
 		return ""
 	case w.Plan.OrderDependentKeys && w.OK.InsertID != 0:
 		return "auto-increment values that depend on a query's row order"
+	case w.Plan.Volatility.TakesInsertID && generatedID != 0:
+		return "a BEFORE trigger that generates auto-increment values"
 	}
 	return w.Plan.ReplayUnsafeReason
 }
@@ -133,27 +163,6 @@ func (p *ShardSession) markReplayUnsafe(reason string) {
 	if p.unsafeReason == "" {
 		p.unsafeReason = reason
 	}
-}
-
-// appendRedo records a statement for replay. For the first statement it also records the
-// connection's settings.
-func (p *ShardSession) appendRedo(st redo.Statement) {
-	// Later changes of the settings are statements in the log; see ApplySettings.
-	if len(p.redo) == 0 {
-		p.redoSettings = p.Conn.Settings()
-	}
-	p.redo = append(p.redo, st)
-}
-
-// redoDatabase returns the default database for the redo record of p, which is that of its first
-// write.
-func (p *ShardSession) redoDatabase() string {
-	for i := range p.redo {
-		if name := p.redo[i].Database; name != "" {
-			return name
-		}
-	}
-	return p.shard.Database.DBName
 }
 
 // adoptedShardSession creates a shard session for a connection on which an autocommit statement,
@@ -170,8 +179,11 @@ func (b *Backend) adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardS
 // be atomic and an error is returned.
 func coordinatorFirst(sessions []*ShardSession) error {
 	firstUnsafe := slices.IndexFunc(sessions, func(p *ShardSession) bool { return p.unsafeReason != "" })
-	// Any shard can be the coordinator.
+	// Any shard can be the coordinator. One whose audit rows were read then needs no images.
 	if firstUnsafe < 0 {
+		if i := slices.IndexFunc(sessions, func(p *ShardSession) bool { return p.showsAudits }); i > 0 {
+			sessions[0], sessions[i] = sessions[i], sessions[0]
+		}
 		return nil
 	}
 	for _, p := range sessions[firstUnsafe+1:] {

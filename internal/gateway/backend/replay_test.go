@@ -74,8 +74,8 @@ func TestDDLIsNotReplayed(t *testing.T) {
 			Plan: &plan.Plan{Class: plan.DDL, Properties: props.Properties{Uses: c.uses}},
 			SQL:  []byte("ALTER TABLE t DISABLE KEYS"),
 		})
-		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
-			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)
+		if p.wrote != c.wrote || p.unsafeReason != c.reason || p.redo.Size() > 0 != c.wrote {
+			t.Errorf("%s: wrote %v, %d bytes of redo, unsafe reason %q", c.name, p.wrote, p.redo.Size(), p.unsafeReason)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestUnchangedShardIsNoWriter(t *testing.T) {
 			Plan: &plan.Plan{Class: plan.Write, Properties: properties}, SQL: []byte("UPDATE t SET v = 1 LIMIT 1"),
 			OK: wire.OK{Info: c.info}, Empty: c.empty,
 		})
-		recorded := []bool{p.wrote, len(p.redo) > 0, p.unsafeReason != "", b.Tx.firstWriter == p, !p.rowLocks}
+		recorded := []bool{p.wrote, p.redo.Size() > 0, p.unsafeReason != "", b.Tx.firstWriter == p, !p.rowLocks}
 		if slices.Contains(recorded, !c.wrote) {
 			t.Errorf("%s: writer, redo, unsafe, first writer, without read locks: %v; want all %t",
 				c.name, recorded, c.wrote)

@@ -219,6 +219,9 @@ func (r *Statement) WithConn(
 	if err != nil {
 		return wire.OK{}, err
 	}
+	if err := b.AdmitReplay(b.WaitContext(), p, pl, false); err != nil {
+		return wire.OK{}, err
+	}
 	if err := b.BeginOn(b.ctx, p); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
@@ -334,15 +337,32 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 }
 
 func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, error) {
+	undo, err := r.setSavepoint(ctx, r.savepointName())
+	if err != nil {
+		return nil, err
+	}
+	r.depth++
+	return func(err error) error {
+		r.depth--
+		return undo(err)
+	}, nil
+}
+
+// setSavepoint sets a savepoint on all shards. The returned function rolls back to it if its
+// argument is an error, and returns the error for the client.
+func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) error, error) {
 	b := r.b
-	name := r.savepointName()
-	redoLen := map[*ShardSession]int{} // of the shards that have the savepoint
+	type replayState struct {
+		logSize      int64
+		unsafeReason string
+	}
+	saved := map[*ShardSession]replayState{} // of the shards that have the savepoint
 	// All shards get the statement before any response is read, so they share one round trip.
 	var requests []request
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
-			redoLen[p] = len(p.redo)
+			saved[p] = replayState{p.redo.Size(), p.unsafeReason}
 		}
 	}
 	var failure error
@@ -354,9 +374,7 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 	if failure != nil {
 		return nil, failure
 	}
-	r.depth++
 	return func(err error) error {
-		r.depth--
 		// An aborted transaction is rolled back as a whole.
 		if err == nil || b.abortErr != nil {
 			return err
@@ -366,7 +384,7 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 				continue
 			}
 			// A shard that has joined since has only the work of this statement.
-			n, hasSavepoint := redoLen[p]
+			state, hasSavepoint := saved[p]
 			// If it has changed nothing, it keeps the server's lock on the duplicate row.
 			if !hasSavepoint && !p.wrote && errno.Is(err, errno.DuplicateEntry) {
 				continue
@@ -382,10 +400,15 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 				return b.abortErr
 			}
 			// A replay need not repeat what was undone.
-			if hasSavepoint {
-				p.redo = p.redo[:n]
-			} else {
+			if !hasSavepoint {
 				p.clearTxn()
+				continue
+			}
+			p.redo.Truncate(state.logSize)
+			// A query may have shown volatile values before it failed, and a dropped log stays so.
+			wasQuery := r.plan != nil && r.plan.Class == plan.Read
+			if !wasQuery && !p.redo.dropped {
+				p.unsafeReason = state.unsafeReason
 			}
 		}
 		return err

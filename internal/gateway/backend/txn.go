@@ -31,7 +31,7 @@ type ShardSession struct {
 	unused       bool                // it has a consistent snapshot, but has run no statement
 	hasEffects   bool                // the transaction has run more than plain reads, or changed settings
 	pushed       string              // the SET statement of the last PushState
-	redo         []redo.Statement
+	redo         redoLog
 	redoSettings *pool.Settings // settings of the first redo statement
 	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is
 	// true if the connection has temporary tables, which do not exist during a replay.
@@ -39,6 +39,11 @@ type ShardSession struct {
 	tempTables   bool
 	// volatile has the tables with values that a replay would not repeat.
 	volatile map[string]volatileValues
+	// audits has the tables to which triggers have added rows, and rewritten those that may have
+	// changed in any other way. showsAudits is true once the client may have seen such new rows.
+	audits      map[string]*auditRows
+	rewritten   []string
+	showsAudits bool
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
@@ -68,10 +73,14 @@ func (p *ShardSession) clearTxn() {
 	p.hasEffects = false
 	p.checkedKeys = false
 	p.lockedParents = false
-	p.redo, p.redoSettings = nil, nil
+	p.redo.clear()
+	p.redoSettings = nil
 	p.finishedGather = false
 	p.unsafeReason = ""
 	p.volatile = nil
+	p.audits = nil
+	p.rewritten = nil
+	p.showsAudits = false
 	if !p.keepsTables() {
 		p.used = nil
 	}
@@ -92,7 +101,8 @@ type Txn struct {
 	locked        bool // the client sent LOCK TABLES
 	shardSessions []*ShardSession
 	savepoints    []string
-	redoBytes     int
+	redoErr       error // why the redo logs are incomplete, or nil
+	guarded       bool  // see GuardReplay
 	firstWriter   *ShardSession
 	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
 	view          txnView
@@ -530,6 +540,7 @@ func (b *Backend) Drop(p *ShardSession) {
 	if i := slices.Index(b.Tx.shardSessions, p); i >= 0 {
 		b.Tx.shardSessions = slices.Delete(b.Tx.shardSessions, i, i+1)
 		p.Conn.Discard()
+		p.redo.clear()
 	}
 }
 
@@ -547,7 +558,8 @@ func (b *Backend) finishTxn() {
 
 // forgetWrites records that no shard has uncommitted changes of the transaction.
 func (t *Txn) forgetWrites() {
-	t.redoBytes, t.firstWriter = 0, nil
+	t.redoErr = nil
+	t.firstWriter = nil
 	t.removedParents = false
 }
 
@@ -609,6 +621,7 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 			if err != nil {
 				b.stateLost = b.stateLost || p.reserved()
 				p.Conn.Discard()
+				p.redo.clear()
 				continue
 			}
 			p.clearTxn()

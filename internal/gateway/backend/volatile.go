@@ -42,8 +42,10 @@ func assignsVariables(pl *plan.Plan) bool { return pl.Effects != nil && len(pl.E
 // written to another shard, and whose values the client can see.
 func (b *Backend) mayBeReplayed(p *ShardSession, pl *plan.Plan) bool {
 	// The first writer can be the coordinator, which is never replayed.
+	// It loses that role to a shard that is unsafe for replay.
 	followsWriter := b.Tx.firstWriter != nil && b.Tx.firstWriter != p
-	return b.Tx.Mode == txn.Atomic && followsWriter && b.seesUncommitted(pl)
+	isParticipant := followsWriter || b.Tx.unsafeBesides(p.shard) != nil
+	return b.Tx.Mode == txn.Atomic && isParticipant && b.seesUncommitted(pl)
 }
 
 // noteVolatile handles the volatile values of a write that was just added to the redo log.
@@ -52,6 +54,7 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	if !b.seesUncommitted(pl) {
 		return
 	}
+	p.noteRewrites(v)
 	// Without a pinned clock, the redo log has only the gateway's estimate of NOW().
 	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
 		p.markVolatile(volatileValues{"the server's clock", v.Confined}, v.Written...)
@@ -66,9 +69,13 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	}
 	// Variables and RETURNING show the new values to the client at once.
 	if assignsVariables(pl) {
-		p.markRead(v.Written, true)
+		p.markRead(pl, v.Written, true)
 	} else if w.Rows {
-		p.markRead(pl.OwnTables(), pl.ReadsServerFilled)
+		p.markRead(pl, pl.OwnTables(), pl.ReadsServerFilled)
+	}
+	// The client has seen audit rows on the promise of images, which this write may have broken.
+	if p.showsAudits && !p.canSaveImages(pl) {
+		p.markReplayUnsafe("changing or copying generated values after reading an audit table")
 	}
 }
 
@@ -89,10 +96,9 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 		if update == "" {
 			return false
 		}
-		b.Tx.redoBytes += len(update)
 		// A replay may happen to store the same values, so the number of changed rows is not
 		// checked.
-		p.appendRedo(redo.Statement{SQL: []byte(update), Affected: -1})
+		p.appendRedo(redo.Statement{SQL: []byte(update), Affected: -1, Database: p.database})
 	}
 	return true
 }
@@ -109,14 +115,26 @@ func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {
 	}
 }
 
-// markRead records that the client may have seen the rows of the tables. serverFilled is true if
-// that includes the columns that the server fills itself.
-func (p *ShardSession) markRead(tables []string, serverFilled bool) {
+// unsafeRead describes the volatile values that the client sees by reading the tables, or returns
+// "". serverFilled is true if it reads the columns that the server fills itself.
+func (p *ShardSession) unsafeRead(tables []string, serverFilled bool) string {
 	for table, v := range p.volatile {
 		// Reading only the columns that the client itself has written reveals nothing volatile.
 		if (serverFilled || !v.confined) && containsFold(tables, table) {
-			p.markReplayUnsafe("reading " + table + ", which has values from " + v.cause)
+			return "reading " + table + ", which has values from " + v.cause
 		}
+	}
+	return ""
+}
+
+// markRead records that pl may have shown the client the rows of the tables; see unsafeRead.
+func (p *ShardSession) markRead(pl *plan.Plan, tables []string, serverFilled bool) {
+	switch reason := p.unsafeRead(tables, serverFilled); {
+	case reason == "":
+	case p.canSaveImages(pl):
+		p.showsAudits = true
+	default:
+		p.markReplayUnsafe(reason)
 	}
 }
 
@@ -124,27 +142,36 @@ func containsFold(list []string, name string) bool {
 	return slices.ContainsFunc(list, func(s string) bool { return strings.EqualFold(s, name) })
 }
 
-// noteReads handles a statement that is about to run on a shard with volatile values.
-func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
+// volatileReads returns the tables that a statement may read on p, or nil if p has no volatile
+// values. shows is true if their values can leave the shard's tables.
+func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string, shows bool) {
 	if len(p.volatile) == 0 || pl == nil || pl.Class == plan.Show {
-		return
+		return nil, false
 	}
 	// The checks of foreign keys show the client no values, and copy none that a server has filled.
 	own := pl.OwnTables()
-	tables, catalog := own, b.cfg.Targets.Current().Catalog
+	tables = own
+	catalog := b.cfg.Targets.Current().Catalog
 	readsView := slices.ContainsFunc(tables, func(name string) bool {
 		database, table, _ := strings.Cut(name, ".")
 		t := catalog.Table(database, table)
 		return t != nil && t.View != nil
 	})
-	// The plan does not list the tables behind views and functions, so any may be read.
-	if readsView || pl.Uses&props.CallsStored != 0 {
+	// The plan does not list the tables behind views and routines, so any may be read.
+	if readsView || pl.Uses&props.CallsStored != 0 || pl.Class == plan.Other {
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
 	// A write shows nothing to the client, but it can take values off this shard.
 	mayCopyToOtherShard := pl.Fast == nil && len(own) > 1
-	if pl.Class != plan.Write || mayCopyToOtherShard || pl.Uses&props.SetsUserVars != 0 {
-		p.markRead(tables, pl.ReadsServerFilled)
+	copiesToSession := pl.Uses&props.SetsUserVars != 0 || pl.WritesTemporary
+	return tables, pl.Class != plan.Write || mayCopyToOtherShard || copiesToSession
+}
+
+// noteReads handles a statement that is about to run on a shard with volatile values.
+func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
+	tables, shows := b.volatileReads(p, pl)
+	if shows {
+		p.markRead(pl, tables, pl.ReadsServerFilled)
 		return
 	}
 	// The write or its triggers may copy the values to other columns and tables.

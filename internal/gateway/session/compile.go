@@ -28,6 +28,8 @@ type text struct {
 type query struct {
 	*text
 	snap *discovery.Snapshot
+	// replayable is plan.Env.Replayable.
+	replayable bool
 
 	// The rewrite stage sets these three, so they are nil if a plan was reused.
 	original *text // before the substitution
@@ -128,7 +130,9 @@ func (s *Session) plan(q *query) error {
 
 // planWithVariables sets q.plan, and decides which user variables q has as literals.
 func (s *Session) planWithVariables(q *query) (err error) {
-	q.plan, err = s.buildPlan(q.text, s.env(q.snap))
+	env := s.env(q.snap)
+	env.Replayable = q.replayable
+	q.plan, err = s.buildPlan(q.text, env)
 	if err != nil || !q.uses.ReplacedVars {
 		return err
 	}
@@ -160,7 +164,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	if err := s.substitute(q); err != nil {
 		return err
 	}
-	q.plan, err = s.buildPlan(q.text, s.env(q.snap))
+	q.plan, err = s.buildPlan(q.text, env)
 	return err
 }
 

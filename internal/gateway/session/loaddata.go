@@ -95,6 +95,11 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 			table = nil // the entry may be that of a table which a temporary one hides
 		}
 	}
+	// The redo log cannot have the file, but it can have INSERT statements for its rows.
+	if serverCanLoad && s.shared.Schemas != nil && !s.back.Tx.HasCreatedTemporary() {
+		to, err := s.back.Find(snap, fast, sql, nil, nil)
+		serverCanLoad = err != nil || !s.back.Tx.IsUnsafeBesides(to.Shard)
+	}
 	if !serverCanLoad && !targetsOneShard {
 		return s.loadSharded(st, sql, name)
 	}

@@ -131,7 +131,7 @@ func (s *Session) execute(st *statement) (result, error) {
 	res.run = s.back.Statement(st.snap)
 	res.run.AllowReplicas(p)
 	var err error
-	res.ok, err = s.runClientPlan(res.run, &st.query, res.rows)
+	res.ok, err = s.runGuarded(res.run, st, res.rows)
 	// No retry is possible once the client has a part of the result.
 	if !res.rows.Started() && res.run.RetryOnPrimary(err) {
 		res.ok, err = s.runClientPlan(res.run, &st.query, res.rows)

@@ -51,6 +51,10 @@ type statement struct {
 
 	settings ownSettings
 
+	// See avoidReplayConflict.
+	wantsReplayable bool // the following attempts set query.replayable
+	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
+
 	// The state of forwarding.
 	shard      *discovery.Shard
 	choice     plan.Choice // of the shards that can replace shard
@@ -214,6 +218,12 @@ func (s *Session) runStages(st *statement) error {
 			return s.fail(err)
 		}
 	}
+	if err := s.avoidReplayConflict(st); err != nil {
+		return s.fail(err)
+	}
+	if st.guarded && st.prepared != nil {
+		return s.restartAsText(st)
+	}
 	// A forwarded response would bypass the filter of errors and warnings.
 	st.hidesRows = s.changesUnreadable(q.plan)
 	bypassed := s.bypassedIndexes(st)
@@ -262,7 +272,7 @@ func (s *Session) admit(st *statement) error {
 		}
 		c.Observe(&s.cutovers, s.back.Tx.OnServers())
 	}
-	st.query = query{text: &st.source, snap: s.back.Route.Snapshot()}
+	st.query = query{text: &st.source, snap: s.back.Route.Snapshot(), replayable: st.wantsReplayable}
 	s.back.Route.SetDatabases(nil, nil)
 	s.back.Route.AvoidsReplicas = false
 	st.local, st.explicitID = false, false
@@ -298,6 +308,8 @@ func (s *Session) admit(st *statement) error {
 func (s *Session) reusePlan(st *statement) bool {
 	var p *plan.Plan
 	switch {
+	case st.replayable: // such a plan is never kept
+		return false
 	case st.prepared != nil:
 		p = s.preparedPlan(st)
 	case st.fingerprinted:
@@ -509,6 +521,8 @@ func (st *statement) canForward() bool {
 	p := st.plan
 	switch {
 	case p.Fast == nil, p.Class == plan.Show: // the rows of SHOW may need filtering
+		return false
+	case st.guarded: // the response must wait until the write is accepted
 		return false
 	case st.prepared != nil: // comPrepare has kept the plan only if it can be forwarded
 		return true

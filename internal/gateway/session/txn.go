@@ -28,6 +28,9 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
+	if err := s.back.AdmitReplay(s.back.WaitContext(), ss, p, false); err != nil {
+		return s.fail(err)
+	}
 	s.back.NoteStatement(ss, p)
 	if err := s.back.PushState(ss.Conn, p); err != nil {
 		return s.handleTxnConnLost(ss, p, err)
@@ -66,7 +69,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 		}
 		s.back.RecordWrite(ss, backend.WriteRecord{
 			Plan: p, SQL: sql, Began: began, Rows: scan.HadResultSet, Empty: scan.Affected == 0 && scan.Rows == 0,
-			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected},
+			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected}, Failed: scan.IsErr,
 		})
 	}
 	s.back.AfterStatement(ss, p, scan.Status, scan.IsErr, scan.Errno)

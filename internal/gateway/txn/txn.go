@@ -57,7 +57,7 @@ type Participant struct {
 	Primary func(ctx context.Context) (*pool.Pool, error)
 
 	manifest *redo.Manifest // of the parts that have been sent
-	hold *hold // set while the connection waits for the decision
+	hold     *hold          // set while the connection waits for the decision
 }
 
 func (p *Participant) name() string { return p.Keyspace + "/" + p.Shard }

@@ -44,6 +44,9 @@ type Env struct {
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
 	Unindexed   bool   // do not route by global indexes, because some rows may lack their entries
+	// Replayable asks that the shards get a write as keys and constants, even if one could run it
+	// as it is. A replay then has the same effect; see docs/design/atomic-commit.md.
+	Replayable bool
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string

@@ -47,6 +47,12 @@ type Plan struct {
 	// Temporary is true for DDL that changes only temporary tables. Their names may be those of
 	// permanent tables, whose vschema entries, counters and global indexes it does not concern.
 	Temporary bool
+	// WritesTemporary is true if the only target of a write is a temporary table. The session sets
+	// it, on a plan of its own, and only if the answer matters.
+	WritesTemporary bool
+	// AvoidsTemporary is true if the statements that the shards get for a write cannot use any
+	// temporary table.
+	AvoidsTemporary bool
 	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
 	ReadsMetadata bool
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply

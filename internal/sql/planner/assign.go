@@ -130,7 +130,7 @@ func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
 			case x.Name == "LAST_INSERT_ID" && len(x.Args) > 0: // the write's response reports it
 				place.needsShard = true
 			case p.EffectOfCall(x) == logical.Pure:
-			case copied || !props.IsStored(x, p.b.env.Mode):
+			case copied || p.b.env.Replayable || !props.IsStored(x, p.b.env.Mode):
 				// As a constant, UUID() is the same in a replay and on every copy. A stored
 				// function otherwise stays on the shard, whose rows it may read.
 				place.needsSelect = true

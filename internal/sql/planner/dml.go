@@ -330,6 +330,8 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	case shards == nil || d.outdatesFacts():
 		// No shard has all the rows that its own changes depend on.
 		return d.modify(nil, "the statement combines rows of several shards")
+	case d.b.env.Replayable:
+		return d.modify(nil, "a transaction must be able to replay the statement")
 	case shards.singleShard():
 		return d.b.push(plan.Write, shards, d.qualify().rewrite(d.b.statementSpan())), nil
 	}

@@ -55,7 +55,10 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	onOneShard := target.Stored() && !isSharded(target) && !hasCopies(target)
 	onOneShard = onOneShard && !needsKeyWork(b.env, x, target.Table)
 	throughPlainView := target.IsView() && a.viewsNeedNoGateway()
-	if onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView {
+	shardSuffices := onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView
+	// Staging turns the rows into constants. It needs the definition, which a temporary table lacks.
+	mustStage := b.env.Replayable && target.Def != nil
+	if shardSuffices && !mustStage {
 		if shard := a.route(); shard.singleShard() {
 			return b.push(plan.Write, shard, a.qualify().rewrite(b.statementSpan())), nil
 		}
@@ -81,12 +84,13 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p := ins.pushDown(); p != nil && stagingShard == nil {
+	if p := ins.pushDown(); p != nil && stagingShard == nil && !mustStage {
 		return p, nil
 	}
 	if err := ins.planSource(); err != nil {
 		return nil, err
 	}
+	ins.op.Staged = ins.op.Staged || mustStage
 	// In VALUES (NEXTVAL(ids), 'a'), the row's own shard would use its copy of the sequence.
 	if stagingShard != nil {
 		ins.op.Staged = true

@@ -16,6 +16,13 @@ import (
 // Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors
 // carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+	if env.Replayable {
+		return buildReplayable(src, slots, stmt, env)
+	}
+	return build(src, slots, stmt, env)
+}
+
+func build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
 	b := newBuilder(src, slots, env)
 	stmt, edited, err := b.followRoutineRules(stmt)
 	if err != nil {
@@ -49,11 +56,13 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
+	p.AvoidsTemporary = b.avoidsTemporary(p)
 	if p.Shortcut != nil {
 		single := p.Shortcut.Plan
 		single.Tables = p.Tables
 		single.Offset = p.Offset
 		single.Properties = b.env.Props().Derive(b.describe(single, stmt))
+		single.AvoidsTemporary = b.avoidsTemporary(single)
 	}
 	// This follows the properties. The statements for a remote key fire no trigger and use no
 	// default, so their tables must not make a plan depend on the clock or on connection state.

@@ -33,26 +33,50 @@ func isSignedLiteral(e parse.Expr) bool {
 
 // Restore returns the UPDATE for a value that the query returned, or "" if it is malformed.
 func (c *Capture) Restore(row string) string {
-	fields := strings.Split(row, ",")
-	if len(fields) != len(c.key)+len(c.columns) {
+	terms := assignmentsOf(slices.Concat(c.key, c.columns), row)
+	if terms == nil {
 		return ""
-	}
-	terms := make([]string, len(fields))
-	for i, column := range slices.Concat(c.key, c.columns) {
-		literal := fields[i]
-		if literal != "NULL" {
-			// The value becomes part of a statement, so accept nothing but what HEX() returns.
-			if strings.Trim(literal, "0123456789ABCDEF") != "" {
-				return ""
-			}
-			literal = fmt.Sprintf(encodingOf(column).write, "x'"+literal+"'")
-		}
-		terms[i] = value.Ident(column.Name) + " = " + literal
 	}
 	// The query returns the key first.
 	where := strings.Join(terms[:len(c.key)], " AND ")
 	set := strings.Join(terms[len(c.key):], ", ")
 	return "UPDATE " + value.Ident(c.table.Name) + " SET " + set + " WHERE " + where
+}
+
+// hexFields returns an expression that turns columns into one binary string of hexadecimal fields,
+// which no session setting converts.
+func hexFields(columns []*catalog.Column) string {
+	fields := make([]string, len(columns))
+	for i, column := range columns {
+		// CONCAT_WS would skip a NULL. HEX() also returns NULL for a value that is too long for it,
+		// which must not pass for a stored NULL.
+		name := value.Ident(column.Name)
+		text := fmt.Sprintf(encodingOf(column).read, name)
+		fields[i] = "IFNULL(HEX(" + text + "), IF(" + name + " IS NULL, 'NULL', '?'))"
+	}
+	return "CAST(CONCAT_WS(',', " + strings.Join(fields, ", ") + ") AS BINARY)"
+}
+
+// assignmentsOf returns "column = value" for each field in a result of hexFields, or nil if the
+// result is malformed.
+func assignmentsOf(columns []*catalog.Column, row string) []string {
+	fields := strings.Split(row, ",")
+	if len(fields) != len(columns) {
+		return nil
+	}
+	terms := make([]string, len(fields))
+	for i, column := range columns {
+		literal := fields[i]
+		if literal != "NULL" {
+			// The value becomes part of a statement, so accept nothing but what HEX() returns.
+			if strings.Trim(literal, "0123456789ABCDEF") != "" {
+				return nil
+			}
+			literal = fmt.Sprintf(encodingOf(column).write, "x'"+literal+"'")
+		}
+		terms[i] = value.Ident(column.Name) + " = " + literal
+	}
+	return terms
 }
 
 // encoding has formats that turn a column into a string, and its bytes into a value, without loss.
@@ -118,7 +142,7 @@ func (c *Capture) Query(sql []byte, mode parse.Mode, insertID uint64) (query str
 	if err != nil || !ok || !strings.EqualFold(x.Table.Name.Name, c.table.Name) {
 		return "", 0
 	}
-	names, tuples := c.valuesOf(x)
+	names, tuples := valuesOf(c.table, x)
 	keepsExisting := x.Ignore || len(x.OnDuplicate) > 0
 	listsRows := x.Query == nil && len(x.Bulk) == 0
 	if keepsExisting || !listsRows || len(tuples) > maxCapturedRows {
@@ -145,21 +169,14 @@ func (c *Capture) Query(sql []byte, mode parse.Mode, insertID uint64) (query str
 		conditions[i] = strings.Join(terms, " AND ")
 	}
 
-	// Each row becomes one binary string of hexadecimal fields, which no session setting converts.
-	// CONCAT_WS would skip a NULL.
-	var fields []string
-	for _, column := range slices.Concat(c.key, c.columns) {
-		text := fmt.Sprintf(encodingOf(column).read, value.Ident(column.Name))
-		fields = append(fields, "IFNULL(HEX("+text+"), 'NULL')")
-	}
 	// The extra row shows the caller that a loosely compared literal matched other rows too.
-	query = fmt.Sprintf("SELECT CAST(CONCAT_WS(',', %s) AS BINARY) FROM %s WHERE %s LIMIT %d",
-		strings.Join(fields, ", "), value.Ident(c.table.Name), strings.Join(conditions, " OR "), len(tuples)+1)
+	query = fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d", hexFields(slices.Concat(c.key, c.columns)),
+		value.Ident(c.table.Name), strings.Join(conditions, " OR "), len(tuples)+1)
 	return query, len(tuples)
 }
 
-// valuesOf returns the columns and rows of an INSERT.
-func (c *Capture) valuesOf(x *parse.InsertStmt) (names []string, tuples [][]parse.Expr) {
+// valuesOf returns the columns and rows of an INSERT into t.
+func valuesOf(t *catalog.Table, x *parse.InsertStmt) (names []string, tuples [][]parse.Expr) {
 	if len(x.Set) > 0 {
 		var row []parse.Expr
 		for _, a := range x.Set {
@@ -172,7 +189,7 @@ func (c *Capture) valuesOf(x *parse.InsertStmt) (names []string, tuples [][]pars
 		names = append(names, column.Name)
 	}
 	if len(x.Columns) == 0 { // the values are for the visible columns, in order
-		for _, column := range c.table.Columns {
+		for _, column := range t.Columns {
 			if !column.Invisible {
 				names = append(names, column.Name)
 			}

@@ -43,10 +43,19 @@ type Properties struct {
 	HasNondeterministicValues bool
 	// OrderDependentKeys is true if server-generated keys depend on the row order of a query.
 	OrderDependentKeys bool
+	// Inserts is true for INSERT and REPLACE. KeyedTable is their table if a shard may get values
+	// for its AUTO_INCREMENT column; see GivesKeys.
+	Inserts    bool
+	KeyedTable *catalog.Table
+	// RepeatableCall is true for a CALL that has the same effects whenever it runs on the same rows
+	// at the same time, provided that it succeeds.
+	RepeatableCall bool
+	// CallsWriter is true for a query that calls a stored function which may change rows.
+	CallsWriter bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
 	Volatility Volatility
 	// ReadsServerFilled is true if the statement may read a column with an expression as its
-	// default, an ON UPDATE clause or a generated value.
+	// default, an ON UPDATE clause, a generated value, or one that a trigger assigns.
 	ReadsServerFilled bool
 }
 
@@ -122,9 +131,13 @@ func (e Env) Derive(s Statement) Properties {
 		p.UnchangedIf = e.unchangedIf(s, uses)
 		p.ReplayUnsafeReason = e.replayedUnsafeReason(s)
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(s.Tree)) > 0
-		p.OrderDependentKeys = hasOrderDependentKeys(s)
+		p.OrderDependentKeys = e.hasOrderDependentKeys(s)
+		_, p.Inserts = s.Tree.(*parse.InsertStmt)
+		p.KeyedTable = e.keyedTable(s)
 		p.Volatility = e.volatility(s, p.ReadsServerFilled)
 	}
+	p.CallsWriter = s.Class == Read && uses&CallsStored != 0 && e.callsWriter(s)
+	p.RepeatableCall = e.isRepeatableCall(s, effects)
 	return p
 }
 

@@ -2,6 +2,7 @@ package props
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -88,13 +89,66 @@ func (e Env) repeatable(call *parse.FuncCall) bool {
 
 // hasOrderDependentKeys reports whether a shard numbers the rows of an INSERT ... SELECT in the
 // order in which its query returns them. Staged rows arrive as a list of constants instead.
-func hasOrderDependentKeys(s Statement) bool {
+func (e Env) hasOrderDependentKeys(s Statement) bool {
 	insert, ok := s.Tree.(*parse.InsertStmt)
-	return ok && insert.Query != nil && s.Form != StagedRows
+	if !ok || insert.Query == nil || s.Form == StagedRows {
+		return false
+	}
+	t := e.insertedTable(s, insert)
+	return t == nil || t.View != nil || t.AutoIncrement() != nil
+}
+
+// insertedTable returns the definition of the table of an INSERT, or nil if it is unknown.
+func (e Env) insertedTable(s Statement, x *parse.InsertStmt) *catalog.Table {
+	return e.Catalog.Table(cmp.Or(x.Table.Schema.Name, e.Database, s.Database), x.Table.Name.Name)
+}
+
+// keyedTable returns Properties.KeyedTable.
+func (e Env) keyedTable(s Statement) *catalog.Table {
+	insert, ok := s.Tree.(*parse.InsertStmt)
+	if !ok {
+		return nil
+	}
+	t := e.insertedTable(s, insert)
+	column := t.AutoIncrement()
+	// Only on the way to several shards can the gateway add the column.
+	if column == nil || s.SingleShard && !givesColumn(insert, column.Name) {
+		return nil
+	}
+	return t
+}
+
+// GivesKeys reports whether an INSERT into t has a value for the AUTO_INCREMENT column in each row,
+// so that the server generates none. The insert ID of the response does not show that.
+func GivesKeys(t *catalog.Table, sql []byte, mode parse.Mode) bool {
+	stmt, _ := parse.Parse(sql, mode)
+	insert, ok := stmt.(*parse.InsertStmt)
+	if !ok {
+		return false
+	}
+	// The first batch of a very long statement stands for all.
+	if len(insert.Bulk) > 0 {
+		insert.Rows, _ = parse.Rows(sql, insert.Bulk[0], mode)
+	}
+	names, tuples := valuesOf(t, insert)
+	at := indexFold(names, t.AutoIncrement().Name)
+	asksForKey := func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Default, *parse.Variable, parse.Query: // the last two may be NULL
+			return true
+		case *parse.Literal:
+			isZero := strings.Trim(string(x.Range().Text(sql)), `0.'"`) == ""
+			return isZero || x.Kind == parse.LitNull
+		}
+		return false
+	}
+	return at >= 0 && len(tuples) > 0 && !slices.ContainsFunc(tuples, func(row []parse.Expr) bool {
+		return at >= len(row) || contains(row[at], asksForKey)
+	})
 }
 
 // NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be
-// replaced by a precomputed value. Such a call has constant arguments and is evaluated exactly
+// replaced by a precomputed value. Such a call has constant arguments and is evaluated at most
 // once.
 func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 	insert, ok := stmt.(*parse.InsertStmt)
@@ -122,6 +176,12 @@ func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 	}
 	for _, a := range insert.Set {
 		parse.Walk(a.Value, visit)
+	}
+	// With one row, ON DUPLICATE KEY UPDATE runs at most once.
+	if len(insert.Rows) == 1 && len(insert.Bulk) == 0 || len(insert.Set) > 0 {
+		for _, a := range insert.OnDuplicate {
+			parse.Walk(a.Value, visit)
+		}
 	}
 	return calls
 }

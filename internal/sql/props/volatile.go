@@ -20,6 +20,11 @@ type Volatility struct {
 	Causes map[string]string
 	// Capture is set if the values in the table of an INSERT can be read and restored.
 	Capture *Capture
+	// Audits lists those of Written whose new rows can be saved as images.
+	Audits []*AuditTable
+	// TakesInsertID is true if a BEFORE trigger of an INSERT generates keys in another table. In a
+	// replay, it would get the insert_id that is meant for the statement's own row.
+	TakesInsertID bool
 	// Confined is true if such values, and the current time, can reach only the columns that the
 	// server fills itself; see isServerFilled.
 	Confined bool
@@ -78,13 +83,13 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	v := Volatility{Returned: len(returningOf(s.Tree)) > 0}
 	w := writeOf(s.Tree)
 	insert, _ := s.Tree.(*parse.InsertStmt)
-	hasTriggers := false
+	writesOtherTables := false
+	var notAudits []string
 	for _, name := range s.Tables {
 		db, t := e.table(name)
 		if t == nil {
 			continue
 		}
-		hasTriggers = hasTriggers || len(t.Triggers) > 0
 		// An INSERT only reads its other tables. Any table of an UPDATE or DELETE may be a target.
 		if insert != nil && !strings.EqualFold(t.Name, insert.Table.Name.Name) {
 			continue
@@ -95,7 +100,14 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 		columns := f.addWrite(w)
 		for _, written := range slices.Sorted(maps.Keys(f.written)) {
 			v.Written = append(v.Written, database+"."+written)
+			if audit := f.auditTable(database, written); audit != nil {
+				v.Audits = append(v.Audits, audit)
+			} else {
+				notAudits = append(notAudits, database+"."+written)
+			}
 		}
+		writesOtherTables = writesOtherTables || len(f.written) > 1
+		v.TakesInsertID = v.TakesInsertID || insert != nil && f.generatesKeysFirst
 		for affected, cause := range f.causes {
 			if v.Causes == nil {
 				v.Causes = map[string]string{}
@@ -107,8 +119,10 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 			v.Capture = newCapture(database, t, columns)
 		}
 	}
+	// The statement, or the triggers of another of its tables, may do more than add rows.
+	v.Audits = slices.DeleteFunc(v.Audits, func(a *AuditTable) bool { return slices.Contains(notAudits, a.Name) })
 	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
-	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !hasTriggers
+	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !writesOtherTables
 	return v
 }
 
@@ -149,6 +163,11 @@ func (e Env) readsServerFilled(s Statement, uses Uses) bool {
 				filled = append(filled, c.Name)
 			}
 		}
+		for _, trigger := range t.Triggers {
+			if trigger.Timing == "BEFORE" {
+				filled = append(filled, assignedColumns(tokensOf(trigger.Body, trigger.SQLMode, e.Mode))...)
+			}
+		}
 	}
 	if len(filled) == 0 {
 		return false
@@ -176,10 +195,50 @@ type volatilityFinder struct {
 	seen     visited
 	causes   map[string]string // by table
 	written  map[string]bool
+	// inserted has the targets of the plain INSERT statements in stored code, and whether all of
+	// those omit the AUTO_INCREMENT column. usedOtherwise has the tables that it names elsewhere.
+	inserted, usedOtherwise map[string]bool
+	// readsOwnID is true if the code may store a key that it has generated in a second place.
+	readsOwnID bool
+	// generatesKeysFirst is true if a BEFORE trigger generates AUTO_INCREMENT values.
+	generatesKeysFirst bool
 }
 
 func newVolatilityFinder(db *catalog.Database, mode parse.Mode) *volatilityFinder {
-	return &volatilityFinder{database: db, mode: mode, causes: map[string]string{}, written: map[string]bool{}}
+	return &volatilityFinder{
+		database: db, mode: mode, causes: map[string]string{}, written: map[string]bool{},
+		inserted: map[string]bool{}, usedOtherwise: map[string]bool{},
+	}
+}
+
+// auditTable returns a table that the write has reached as an audit table, or nil if it is none.
+func (f *volatilityFinder) auditTable(database, name string) *AuditTable {
+	numbered, isInserted := f.inserted[name]
+	if !isInserted || f.usedOtherwise[name] || f.readsOwnID {
+		return nil
+	}
+	audit := newAuditTable(f.database, database, f.database.Table(name))
+	if audit != nil {
+		audit.Numbered = numbered
+	}
+	return audit
+}
+
+// noteTable records how stored code uses the table that token i names, if any. verb is that of the
+// write whose target may come next, or "".
+func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
+	t := f.database.Table(code[i].Name)
+	if t == nil {
+		return
+	}
+	following := code[i+1:]
+	rest := following.Until(";")
+	if verb != "INSERT" || rest.Has("DUPLICATE") {
+		f.usedOtherwise[t.Name] = true
+		return
+	}
+	numbered, isInserted := f.inserted[t.Name]
+	f.inserted[t.Name] = (numbered || !isInserted) && omitsKey(t, rest)
 }
 
 // addWrite records the causes of a write and returns the columns of its table that they affect.
@@ -192,6 +251,7 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 	if t.View != nil {
 		// Any table that the view names may get the row, with defaults for the hidden columns.
 		for _, x := range tokensOf(t.View.Definition, "", f.mode) {
+			f.usedOtherwise[x.Name] = true
 			f.addWrite(tableWrite{x.Name, w.events, allColumns})
 		}
 		return nil
@@ -223,6 +283,12 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 			if assigned := assignedColumns(body); cause != "" && timing == "BEFORE" && len(assigned) > 0 {
 				rowCause = cause
 				columns = append(columns, assigned...)
+			}
+			generatesKeys := func(w tableWrite) bool {
+				return w.events[0] == "INSERT" && f.database.Table(w.table).AutoIncrement() != nil
+			}
+			if timing == "BEFORE" && slices.ContainsFunc(summary.writes, generatesKeys) {
+				f.generatesKeysFirst = true
 			}
 			f.addNested(summary.writes, cause)
 		}
@@ -262,6 +328,7 @@ func (f *volatilityFinder) summarize(code parse.Cursor) (summary codeSummary) {
 
 func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[*catalog.Routine]bool) {
 	var events []string // of the write whose table comes next
+	verb := ""          // of that write
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		var routine *catalog.Routine
@@ -277,6 +344,11 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 		readsOwnID := x.Word == "LAST_INSERT_ID" && len(out.writes) > 0
 		// INSERT() is a string function; ON DUPLICATE KEY UPDATE and FOR UPDATE start no statement.
 		isClause := next == "(" || previous == "KEY" || previous == "FOR"
+		if events == nil {
+			verb = ""
+		}
+		f.noteTable(code, i, verb)
+		f.readsOwnID = f.readsOwnID || readsOwnID
 		switch {
 		case callsVolatile || readsOwnID:
 			out.source = cmp.Or(out.source, x.Word+"()")
@@ -288,6 +360,7 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 			called[routine] = true
 			f.scan(tokensOf(routine.Body, routine.SQLMode, f.mode), out, called)
 		case events == nil && isWrite(x) && !isClause:
+			verb = x.Word
 			events = []string{x.Word}
 			if x.Word == "INSERT" || x.Word == "REPLACE" {
 				events = allEvents() // it may replace or update a row

@@ -1,0 +1,110 @@
+package backend
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/spill"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+)
+
+// redoLog has the statements that a replay of one shard's transaction would run.
+type redoLog struct {
+	spill.Buffer // see redo.AppendStatement
+	// database is that of the first write.
+	database string
+	// dropped is true once the statements are no longer kept.
+	dropped bool
+	// hasImages is true if it has row images, and reserve is then redo.Manifest.Reserve.
+	hasImages bool
+	reserve   []redo.Statement
+}
+
+// clear deletes the log with its file.
+func (l *redoLog) clear() {
+	l.Reset()
+	*l = redoLog{}
+}
+
+func (l *redoLog) drop() {
+	l.clear()
+	l.dropped = true
+}
+
+// appendRedo records a statement for replay. For the first statement it also records the
+// connection's settings.
+func (p *ShardSession) appendRedo(st redo.Statement) {
+	if p.redo.dropped {
+		return
+	}
+	// Later changes of the settings are statements in the log; see ApplySettings.
+	if p.redo.Size() == 0 {
+		p.redoSettings = p.Conn.Settings()
+	}
+	if p.redo.database == "" {
+		p.redo.database = st.Database
+	}
+	p.redo.Tail = redo.AppendStatement(p.redo.Tail, &st)
+}
+
+// tooLargeToSave is the reason why a shard whose log was dropped is unsafe for replay.
+const tooLargeToSave = "more statements than a gateway keeps for a single shard"
+
+// limitRedoMemory keeps the transaction's logs within Config.MaxRedoBytes of memory. p has just
+// added to its log.
+func (b *Backend) limitRedoMemory(p *ShardSession) {
+	t := &b.Tx
+	inMemory := 0
+	for _, other := range t.shardSessions {
+		inMemory += len(other.redo.Tail)
+	}
+	if inMemory <= b.cfg.MaxRedoBytes {
+		return
+	}
+	// A large load into one shard should not also fill the gateway's disk. If another shard joins
+	// after all, this one becomes the coordinator, which needs no log.
+	hasOtherWriter := slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool {
+		return other != p && other.wrote
+	})
+	if !hasOtherWriter {
+		p.redo.drop()
+		p.markReplayUnsafe(tooLargeToSave)
+		return
+	}
+	err := b.cfg.ClusterVersion.Require(upgrade.RedoParts)
+	for _, other := range t.shardSessions {
+		if err == nil {
+			err = other.redo.Spill()
+		}
+	}
+	if err != nil {
+		t.redoErr = errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
+		for _, other := range t.shardSessions {
+			other.redo.drop()
+		}
+	}
+}
+
+// setRedo gives a participant the statements of p.
+func (b *Backend) setRedo(to *txn.Participant, p *ShardSession) (err error) {
+	if p.redoSettings != nil {
+		to.Settings = p.redoSettings.SQL
+	}
+	log := &p.redo
+	to.Database = log.database
+	if to.Database == "" {
+		to.Database = p.shard.Database.DBName
+	}
+	// A single row is cheaper, but the statement that saves it must fit in max_allowed_packet.
+	prefersParts := log.Size() > redo.PartBytes && b.cfg.ClusterVersion.Active(upgrade.RedoParts)
+	if prefersParts || log.Spilled() || log.hasImages {
+		to.Stream = log.Reader()
+		to.Reserve = log.reserve
+		return nil
+	}
+	to.Redo, err = redo.ReadStatements(bytes.NewReader(log.Tail))
+	return err
+}

@@ -1,0 +1,88 @@
+package session
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// avoidReplayConflict keeps a write from making a second shard of the transaction unsafe for
+// replay; see backend/conflict.go. It returns errRestart if the write needs another plan.
+func (s *Session) avoidReplayConflict(st *statement) error {
+	st.guarded = false
+	if !s.back.Tx.MayConflict(st.plan) {
+		return nil
+	}
+	sh := s.onlyShardOf(st)
+	if !st.wantsReplayable && s.back.Tx.PrefersReplayable(sh, st.plan) {
+		st.wantsReplayable = true
+		return errRestart
+	}
+	if st.wantsReplayable && s.back.Tx.HasCreatedTemporary() {
+		isTemporary, err := s.writesTemporary(&st.query)
+		if err != nil {
+			return err
+		}
+		if isTemporary {
+			own := *st.plan // other sessions may have a permanent table of that name
+			own.WritesTemporary = true
+			st.plan = &own
+		}
+	}
+	st.guarded = s.back.NeedsGuard(sh, st.plan)
+	return nil
+}
+
+// onlyShardOf returns the one shard that runs st, or nil if there may be several.
+func (s *Session) onlyShardOf(st *statement) *discovery.Shard {
+	if st.plan.Fast == nil {
+		return nil
+	}
+	// Running the statement meets the same errors, and reports them.
+	var params []vindex.Value
+	if st.prepared != nil {
+		var err error
+		if params, err = st.prepared.Values(&s.buf.execute); err != nil {
+			return nil
+		}
+	}
+	to, err := s.back.Find(st.snap, st.plan.Fast, st.sql, st.slots, params)
+	if err != nil {
+		return nil
+	}
+	return to.Shard
+}
+
+// writesTemporary asks the server whether the only target of a write is a temporary table. A table
+// that the catalog lacks could also be a new permanent one.
+func (s *Session) writesTemporary(q *query) (bool, error) {
+	var database, table string
+	if insert, ok := q.tree.(*parse.InsertStmt); ok {
+		database = cmp.Or(insert.Table.Schema.Name, s.back.Route.Scope.Database)
+		table = insert.Table.Name.Name
+	} else if len(q.plan.Tables) == 1 {
+		database, table, _ = strings.Cut(q.plan.Tables[0], ".")
+	} else {
+		return false, nil
+	}
+	definition, err := s.showTemporary(database, table)
+	return definition != nil, err
+}
+
+// runGuarded is runClientPlan, under backend.Statement.GuardReplay if st needs that.
+func (s *Session) runGuarded(r *backend.Statement, st *statement, out *rowWriter) (wire.OK, error) {
+	if !st.guarded {
+		return s.runClientPlan(r, &st.query, out)
+	}
+	leave, err := r.GuardReplay(s.ctx)
+	if err != nil {
+		return wire.OK{}, err
+	}
+	ok, err := s.runClientPlan(r, &st.query, out)
+	return ok, leave(err)
+}
