@@ -363,6 +363,9 @@ func (b *fixture) largeModify(t *testing.T) {
 		{"UPDATE customer SET id = id + 10000 WHERE id >= 5000", "affected 1000 "},
 		{"DELETE FROM customer ORDER BY id DESC LIMIT 5000", "affected 5000 "},
 		{"UPDATE rate SET v = RAND()", "error 1104"},
+		// The keys of a sharded table go to a file instead.
+		{"INSERT INTO customer (id) SELECT id FROM rate WHERE id >= 1000", "affected 22500 "},
+		{"DELETE FROM customer WHERE id >= 1000 ORDER BY id DESC LIMIT 22500", "affected 22500 "},
 		{"DELETE FROM rate WHERE id >= 1000", "affected 22500 "},
 	} {
 		began := time.Now()

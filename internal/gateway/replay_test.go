@@ -60,17 +60,16 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		statements [][]any
-		wantErr    string
 	}{
-		{"plain", [][]any{{plain, one}, {plain, other}}, ""},
-		{"one participant unsafe for replay", [][]any{{plain, one}, {limited, other}}, ""},
-		{"two participants unsafe for replay", [][]any{{limited, one}, {random, other}}, "PLR1215"},
+		{"plain", [][]any{{plain, one}, {plain, other}}},
+		{"one participant unsafe for replay", [][]any{{plain, one}, {limited, other}}},
+		{"two participants unsafe for replay", [][]any{{limited, one}, {random, other}}},
 		{"pre-evaluated random values", [][]any{
 			{insertRand, one}, {insertRand, other}, {insertRand2, one, one}, {insertRand2, other, other},
-		}, ""},
+		}},
 		{"temporary tables", [][]any{
 			{"CREATE TEMPORARY TABLE main.tmp (a int)"}, {"INSERT INTO main.tmp VALUES (1)"}, {limited, one},
-		}, "PLR1215"},
+		}},
 	} {
 		for _, prepared := range []bool{false, true} {
 			d := b.open(t, "shop", map[bool]string{false: "interpolateParams=true", true: ""}[prepared])
@@ -85,16 +84,18 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 				run(t, tx, st[0].(string), st[1:]...)
 			}
 			seen := rows(t, tx, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2")
-			err = tx.Commit()
-			if c.wantErr == "" && err != nil ||
-				c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
-				t.Errorf("%s, prepared %v: %v, want %q", c.name, prepared, err, c.wantErr)
+			seenNames := ""
+			for _, id := range ids {
+				seenNames += strings.TrimSpace(rows(t, tx, "SELECT name FROM customer WHERE id = ?", id))
+			}
+			if err := tx.Commit(); err != nil {
+				t.Errorf("%s, prepared %v: %v", c.name, prepared, err)
 			}
 			if got := rows(t, d, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2"); got != seen {
 				t.Errorf("%s, prepared %v: %q after the commit, %q before", c.name, prepared, got, seen)
 			}
-			if got := name(one) + name(other); c.wantErr != "" && got != "beforebefore" {
-				t.Errorf("%s, prepared %v: %q after a commit that was refused", c.name, prepared, got)
+			if got := name(one) + name(other); got != seenNames {
+				t.Errorf("%s, prepared %v: %q after the commit, %q before", c.name, prepared, got, seenNames)
 			}
 		}
 	}

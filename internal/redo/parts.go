@@ -17,14 +17,14 @@ import (
 // is locked, signed and deleted by the protocol, so parts without a record mean nothing.
 
 const (
-	// PartBytes is the size of each part but the last. As a hexadecimal literal, it stays well below
-	// the default max_allowed_packet of either flavor.
+	// PartBytes is the size of each part but the last. As a hexadecimal literal, it stays well
+	// below the default max_allowed_packet of either flavor.
 	PartBytes = 1 << 20
 	// PartLifetime is how long a part may wait for its record while its transaction is connected.
 	PartLifetime = time.Hour
 
-	// manifestVersion is the first byte of a record that has a Manifest. Release 0.3 cannot read it,
-	// so it needs the feature upgrade.RedoParts.
+	// manifestVersion is the first byte of a record that has a Manifest. Release 0.3 cannot read
+	// it, so it needs the feature upgrade.RedoParts.
 	manifestVersion = 4
 )
 
@@ -186,5 +186,6 @@ func DeletePart(txnID string, seq int) string {
 // txn_id, conn_id, the lowest and the highest seq, and the age of the oldest part in seconds.
 func SelectPartOwners(limit int) string {
 	return fmt.Sprintf("SELECT txn_id, MAX(conn_id), MIN(seq), MAX(seq), "+
-		"TIMESTAMPDIFF(SECOND, MIN(created_at), NOW(6)) FROM "+redoTable+" WHERE seq > 0 GROUP BY txn_id LIMIT %d", limit)
+		"TIMESTAMPDIFF(SECOND, MIN(created_at), NOW(6)) FROM "+
+		redoTable+" WHERE seq > 0 GROUP BY txn_id LIMIT %d", limit)
 }

@@ -110,8 +110,8 @@ func (p *partReader) Read(to []byte) (int, error) {
 		}
 		data, err := p.fetch(p.fetched + 1)
 		if err != nil {
-			// The cause is kept as text. The error of a lost connection can wrap io.EOF, which would
-			// pass for the end of the statements.
+			// The cause is kept as text. The error of a lost connection can wrap io.EOF, which
+			// would pass for the end of the statements.
 			return 0, fmt.Errorf("read part %d of the redo record: %s", p.fetched+1, err.Error())
 		}
 		// No byte of a part is used before this check, because only the manifest is signed.

@@ -50,6 +50,14 @@ func (b *Backend) trackAudits(ctx context.Context, p *ShardSession, pl *plan.Pla
 		if !mayRead || db == nil {
 			continue
 		}
+		// With dirty reads, the new rows of other transactions would pass for its own.
+		level := b.chosenLevel()
+		if schema := b.cfg.Targets.Current().Catalog.Database(database); level == "" && schema != nil {
+			level = schema.Isolation
+		}
+		if level == levelUncommitted {
+			continue
+		}
 		// The plan also writes its lookup rows, which can be in another keyspace.
 		sh := db.Shard(p.shard.Name)
 		if sh == nil || !sh.Is(p.shard) {

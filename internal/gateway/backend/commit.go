@@ -171,7 +171,8 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	}
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
-		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term, Conn: p.Conn}
+		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
+			Conn: p.Conn}
 		// The coordinator is never replayed.
 		if i > 0 {
 			var err error

@@ -95,11 +95,17 @@ func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
 	endangered := 0
 	for _, p := range b.Tx.shardSessions {
 		isTarget := sh == nil || p.shard.Is(sh)
-		if isTarget && p.unsafeReason == "" && (p.showsAudits || b.unsafeReasonOf(p, pl) != "") {
+		if !isTarget || p.unsafeReason != "" {
+			continue
+		}
+		if p.showsAudits || b.unsafeReasonOf(p, pl) != "" {
 			endangered++
 		}
 	}
-	return endangered > 1 || hasRival && (endangered > 0 || pl.Volatility.TakesInsertID)
+	if hasRival {
+		return endangered > 0 || pl.Volatility.TakesInsertID
+	}
+	return endangered > 1
 }
 
 // GuardReplay sets a savepoint for a write. The returned function must be called with the write's
@@ -126,8 +132,8 @@ func (r *Statement) GuardReplay(ctx context.Context) (func(error) error, error) 
 }
 
 // AdmitReplay must precede each query of pl in the transaction on p. It fails if the statement
-// would make a second shard unsafe for replay, which leaves the transaction as it is. pl may be nil.
-// several is true if the statement may write to other shards too.
+// would make a second shard unsafe for replay, which leaves the transaction as it is. pl may be
+// nil. several is true if the statement may write to other shards too.
 func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Plan, several bool) error {
 	if pl == nil {
 		return nil

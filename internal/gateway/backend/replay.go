@@ -128,10 +128,13 @@ func (b *Backend) generatedID(w *WriteRecord) uint64 {
 	if !pl.Inserts { // as in UPDATE ... SET n = LAST_INSERT_ID(n + 1)
 		return 0
 	}
-	if insert, ok := pl.Root.(*plan.Insert); ok && pl.Env.AutoColumn(insert.Table) != "" { // the gateway gave it
-		return 0
+	if pl.KeyedTable == nil {
+		return w.OK.InsertID
 	}
-	if pl.KeyedTable != nil && props.GivesKeys(pl.KeyedTable, w.SQL, b.Mode) {
+	// The gateway fills its own column in every row, so the statement need not be parsed.
+	insert, ok := pl.Root.(*plan.Insert)
+	filledByGateway := ok && strings.EqualFold(pl.Env.AutoColumn(insert.Table), pl.KeyedTable.AutoIncrement().Name)
+	if filledByGateway || props.GivesKeys(pl.KeyedTable, w.SQL, b.Mode) {
 		return 0
 	}
 	return w.OK.InsertID

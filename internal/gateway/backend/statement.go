@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync/atomic"
 	"time"
 
@@ -355,6 +356,8 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	type replayState struct {
 		logSize      int64
 		unsafeReason string
+		volatile     map[string]volatileValues
+		rewritten    []string
 	}
 	saved := map[*ShardSession]replayState{} // of the shards that have the savepoint
 	// All shards get the statement before any response is read, so they share one round trip.
@@ -362,7 +365,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
-			saved[p] = replayState{p.redo.Size(), p.unsafeReason}
+			saved[p] = replayState{p.redo.Size(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 		}
 	}
 	var failure error
@@ -410,6 +413,8 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 			if !wasQuery && !p.redo.dropped {
 				p.unsafeReason = state.unsafeReason
 			}
+			p.volatile = state.volatile
+			p.rewritten = state.rewritten
 		}
 		return err
 	}, nil

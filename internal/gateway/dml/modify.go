@@ -21,6 +21,10 @@ type modification struct {
 	op       *plan.Modify
 	selected resultSet // the result of op.Select
 	returned resultSet // the rows of RETURNING, which are sent after the commit
+	// selectedRows and selectedBytes are the share of selected in run.memory. overflow replaces it
+	// if that is exhausted.
+	selectedRows, selectedBytes int
+	overflow                    overflow
 	totals
 	home exec.ShardRef // a shard that the statement uses, for questions about the session
 }
@@ -55,6 +59,7 @@ var errTooManyRows = errors.New("too many rows to change by key")
 // modify runs an UPDATE or DELETE that the shards cannot run independently.
 func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok wire.OK, err error) {
 	m := &modification{run: r, op: op}
+	defer m.overflow.Reset()
 	r.targets = op.Targets
 	// A statement such as SET a = RAND() is a Modify only because a client's transaction must be
 	// able to replay it. Outside one, the shards can run it as it is.
@@ -166,6 +171,9 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		m.session.Note(errno.ViewWithoutKey, "View being updated does not have complete key of underlying table in it")
 	}
 
+	if m.overflow.rows > 0 {
+		return m.writeOverflow(ctx)
+	}
 	// All rows are identified before any changes, because two targets can be the same table.
 	var writers []*rowWriter
 	for _, target := range m.op.Targets {
@@ -240,15 +248,12 @@ func (m *modification) selectRows(ctx context.Context) error {
 	}
 	m.selected.cols = slices.Clone(result.Columns())
 	for result.Next() {
-		row, err := m.memory.CopyRow(result.Values())
-		if err == nil {
-			err = m.memory.Add(0, batchOverhead*len(m.op.Targets))
-		}
-		tooManyCopies := m.canWriteCopiesDirectly() && len(m.selected.rows) == maxCopiedRows
-		if err != nil || tooManyCopies {
+		if m.canWriteCopiesDirectly() && len(m.selected.rows) == maxCopiedRows {
 			return exec.CloseWithError(result, errTooManyRows)
 		}
-		m.selected.rows = append(m.selected.rows, row)
+		if err := m.keepSelected(result.Values()); err != nil {
+			return exec.CloseWithError(result, err)
+		}
 	}
 	if err := exec.CloseWithError(result, result.Err()); err != nil {
 		return err

@@ -246,12 +246,13 @@ func TestLoadInTransaction(t *testing.T) {
 	if errno := runStatements(t, c, "BEGIN", nondeterministic); errno != 0 {
 		t.Fatalf("error %d", errno)
 	}
-	if _, err := c.Load(t.Context(), load, strings.NewReader("1\n")); err != nil {
-		t.Fatal(err)
+	// This gateway has no catalog, with which it would turn the file into INSERT statements.
+	_, err := c.Load(t.Context(), load, strings.NewReader("1\n"))
+	if !strings.Contains(fmt.Sprint(err), "LOAD DATA") {
+		t.Errorf("a second write that is unsafe for replay: %v", err)
 	}
-	_, _, err := c.QueryAll(t.Context(), "COMMIT")
-	if err == nil || !strings.Contains(fmt.Sprint(err), "LOAD DATA") {
-		t.Errorf("COMMIT of two writes that are unsafe for replay: %v", err)
+	if errno := runStatements(t, c, "COMMIT"); errno != 0 {
+		t.Errorf("COMMIT after the refusal: error %d", errno)
 	}
 }
 

@@ -41,7 +41,8 @@ func saveParts(ctx context.Context, id string, participants []Participant) error
 			if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) { // the last part is shorter
 				return prepareError(p, err)
 			}
-			// The part counts before it is sent, so that it is deleted even if the response is lost.
+			// The part counts before it is sent, so that it is deleted even if the response is
+			// lost.
 			p.manifest.Sums = append(p.manifest.Sums, sha256.Sum256(data[:n]))
 			if err := execBriefly(ctx, p, redo.InsertPart(&header, len(p.manifest.Sums), data[:n])); err != nil {
 				return prepareError(p, err)

@@ -56,7 +56,8 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	onOneShard = onOneShard && !needsKeyWork(b.env, x, target.Table)
 	throughPlainView := target.IsView() && a.viewsNeedNoGateway()
 	shardSuffices := onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView
-	// Staging turns the rows into constants. It needs the definition, which a temporary table lacks.
+	// Staging turns the rows into constants. It needs the definition, which a temporary table
+	// lacks.
 	mustStage := b.env.Replayable && target.Def != nil
 	if shardSuffices && !mustStage {
 		if shard := a.route(); shard.singleShard() {

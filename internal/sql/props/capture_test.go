@@ -11,8 +11,9 @@ import (
 func TestCapture(t *testing.T) {
 	table := catalogtest.Table("t (id int primary key auto_increment, a int, secret varbinary(16) default uuid())")
 	c := newCapture("k", table, []string{"secret"})
-	const head = "SELECT CAST(CONCAT_WS(',', IFNULL(HEX(CAST(`id` AS CHAR CHARACTER SET utf8mb4)), 'NULL'), " +
-		"IFNULL(HEX(CAST(`secret` AS BINARY)), 'NULL')) AS BINARY) FROM `t` WHERE "
+	const head = "SELECT CAST(CONCAT_WS(',', IFNULL(HEX(CAST(`id` AS CHAR CHARACTER SET utf8mb4)), " +
+		"IF(`id` IS NULL, 'NULL', '?')), IFNULL(HEX(CAST(`secret` AS BINARY)), " +
+		"IF(`secret` IS NULL, 'NULL', '?'))) AS BINARY) FROM `t` WHERE "
 	for _, tt := range []struct {
 		sql      string
 		insertID uint64

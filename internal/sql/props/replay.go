@@ -178,7 +178,8 @@ func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 		parse.Walk(a.Value, visit)
 	}
 	// With one row, ON DUPLICATE KEY UPDATE runs at most once.
-	if len(insert.Rows) == 1 && len(insert.Bulk) == 0 || len(insert.Set) > 0 {
+	listsOneRow := len(insert.Rows) == 1 && len(insert.Bulk) == 0
+	if listsOneRow || len(insert.Set) > 0 {
 		for _, a := range insert.OnDuplicate {
 			parse.Walk(a.Value, visit)
 		}

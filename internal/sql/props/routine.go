@@ -32,7 +32,8 @@ func (e Env) onlyReads(call *parse.FuncCall, statement parse.Cursor) bool {
 		writes := isWrite(x) && code.At(i+1).Word != "("
 		// The analysis follows neither other routines nor views.
 		t := db.Table(x.Name)
-		callsCode := x.Word == "CALL" || db.Function(x.Name) != nil || t != nil && t.View != nil
+		isView := t != nil && t.View != nil
+		callsCode := x.Word == "CALL" || db.Function(x.Name) != nil || isView
 		if writes || callsCode || e.namesOtherDatabase(db, code, i) {
 			return false
 		}

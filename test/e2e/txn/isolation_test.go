@@ -246,13 +246,13 @@ func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 	const ignore, stamp = "INSERT IGNORE INTO stamped (id) VALUES (1), (4)", "UPDATE stamped SET n = 1 WHERE id = 1"
 	const unsafe = "UPDATE counter SET n = n + 1 + RAND() WHERE id = 4"
 	for _, x := range []struct {
-		commits    bool
+		accepted   bool // the last statement
 		statements []string
 	}{
 		{true, []string{ignore, "SELECT id, n FROM stamped", "SELECT COUNT(*) FROM stamped"}},
 		{true, []string{stamp, "SELECT n FROM stamped WHERE id = 1", unsafe}},
-		{false, []string{stamp, "SELECT * FROM stamped WHERE id = 1", unsafe}},
-		{false, []string{"UPDATE stamped SET s = NOW(6) WHERE id = 1", "SELECT s FROM stamped WHERE id = 1", unsafe}},
+		{true, []string{stamp, "SELECT * FROM stamped WHERE id = 1", unsafe}},
+		{true, []string{"UPDATE stamped SET s = NOW(6) WHERE id = 1", "SELECT s FROM stamped WHERE id = 1", unsafe}},
 		{false, []string{ignore, "SELECT id FROM stamped ORDER BY U"}},
 		{false, []string{ignore, "UPDATE stamped SET s = u", "SELECT s FROM stamped"}},
 	} {
@@ -262,11 +262,13 @@ func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 			s.exec(ignore)
 		}
 		s.exec("BEGIN")
-		s.exec(x.statements...)
-		err := <-s.start("COMMIT")
-		if x.commits != (err == nil) || err != nil && !strings.Contains(err.Error(), "PLR1215") {
-			t.Errorf("%q: COMMIT returned %v", x.statements, err)
+		last := len(x.statements) - 1
+		s.exec(x.statements[:last]...)
+		err := <-s.start(x.statements[last])
+		if x.accepted != (err == nil) || err != nil && !strings.Contains(err.Error(), "PLR1215") {
+			t.Errorf("%q: the last statement returned %v", x.statements, err)
 		}
+		s.exec("COMMIT")
 	}
 }
 
@@ -297,17 +299,14 @@ func testAutocommitLockingRead(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// testVolatileReads checks that a transaction is refused only if it has read values on two shards
-// that no replay can repeat.
+// testVolatileReads checks that a transaction can read the rows that its triggers have added on
+// two shards.
 func testVolatileReads(t *testing.T, c *cluster.Cluster) {
 	s := open(t, c.DB(bank.Keyspace))
 	s.exec("BEGIN", "INSERT INTO audited VALUES (1, 0), (4, 0)", "SELECT * FROM audited",
 		"SELECT * FROM audit WHERE id = 4", "COMMIT")
-	s.exec("BEGIN", "INSERT INTO audited VALUES (2, 0), (6, 0)", "SELECT * FROM audit")
-	if err := <-s.start("COMMIT"); err == nil || !strings.Contains(err.Error(), "UUID() in trigger note") {
-		t.Errorf("COMMIT: %v, want PLR1215", err)
-	}
-	if got := s.column("SELECT id FROM audit ORDER BY id"); got != "1 4" {
+	s.exec("BEGIN", "INSERT INTO audited VALUES (2, 0), (6, 0)", "SELECT * FROM audit", "COMMIT")
+	if got := s.column("SELECT id FROM audit ORDER BY id"); got != "1 2 4 6" {
 		t.Errorf("the audit has the rows %s", got)
 	}
 }

@@ -1,0 +1,32 @@
+package dml
+
+import (
+	"bytes"
+	"reflect"
+	"testing"
+)
+
+func TestOverflowKeepsRows(t *testing.T) {
+	var o overflow
+	defer o.Reset()
+	var want, got [][][]byte
+	for i := range 2*overflowRows + 1 {
+		row := [][]byte{nil, {}, bytes.Repeat([]byte{byte(i)}, i%200)}
+		want = append(want, row)
+		if err := o.add(row); err != nil {
+			t.Fatal(err)
+		}
+	}
+	chunks := 0
+	err := o.forEachChunk(3, func(rows [][][]byte) error {
+		got = append(got, rows...)
+		chunks++
+		return nil
+	})
+	if err != nil || !o.Spilled() || chunks < 3 {
+		t.Errorf("spilled %t, %d chunks: %v", o.Spilled(), chunks, err)
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Error("the rows have changed")
+	}
+}
