@@ -34,7 +34,8 @@ func TestReplayMatchesOriginal(t *testing.T) {
 			"INSERT INTO item VALUES (3, 0, '') ON DUPLICATE KEY UPDATE n = RAND() * 1e9",
 			"INSERT INTO reply SELECT id, 100 + k, UUID() FROM reply WHERE id = 1",
 		},
-			"SELECT CONCAT_WS('/', id, n, s) v FROM item UNION ALL SELECT CONCAT_WS('/', id, k, s) FROM reply ORDER BY v"},
+			"SELECT CONCAT_WS('/', id, n, s) v FROM item UNION ALL " +
+				"SELECT CONCAT_WS('/', id, k, s) FROM reply ORDER BY v"},
 		{"procedure", []string{"CALL bump(1)", "CALL bump(2)"}, items},
 		{"generated keys", []string{
 			"INSERT INTO note (s) VALUES (UUID()), (UUID())", "INSERT INTO note (s) SELECT s FROM note",
