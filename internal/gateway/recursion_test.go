@@ -30,6 +30,7 @@ func TestRecursionSearchAndSizes(t *testing.T) {
 		t.Run("recursive work", b.recursiveWork)
 		t.Run("full-text", b.fullTextOrder)
 		t.Run("sizes", b.tableSizes)
+		t.Run("read-only session", b.functionInReadOnlySession)
 	})
 }
 
@@ -164,7 +165,19 @@ func (b *fixture) tableSizes(t *testing.T) {
 	if got := strings.Split(rows(t, db, "SHOW TABLE STATUS LIKE 'raw'"), "\t"); got[rowsColumn] != "6" {
 		t.Errorf("the status of raw is %q, want 6 rows", got)
 	}
+	if got := rows(t, db, "SHOW TABLE STATUS WHERE Engine = 'MyISAM' AND `Rows` = 6"); !strings.HasPrefix(got,
+		"raw\t") {
+		t.Errorf("the tables with 6 rows are %q, want raw", got)
+	}
 	if got := strings.Split(rows(t, db, "SHOW TABLE STATUS WHERE Name = 'sbtest1'"), "\t"); got[counterColumn] != "71" {
 		t.Errorf("the status of sbtest1 is %q, want the next value 71", got)
 	}
+}
+
+func (b *fixture) functionInReadOnlySession(t *testing.T) {
+	w := b.twin(t)
+	w.exec("CREATE FUNCTION doubled(n bigint) RETURNS bigint DETERMINISTIC NO SQL RETURN n * 2",
+		"SET SESSION TRANSACTION READ ONLY", "BEGIN")
+	w.same("SELECT doubled(a.k + b.k) AS n FROM item a JOIN item b ON b.k = a.parent WHERE a.k = 299")
+	w.exec("COMMIT")
 }

@@ -152,7 +152,12 @@ func (r *Statement) sessionShard(shards []*discovery.Shard, choice plan.Choice) 
 	}
 	// A read-only transaction could not create the tables.
 	account := r.b.account.Load()
-	mayNotWrite := r.b.Tx.begin.readOnly || account != nil && account.Grants.ReadOnly()
+	readOnlyUser := account != nil && account.Grants.ReadOnly()
+	// JDBC's setReadOnly sends SET SESSION TRANSACTION READ ONLY, which one transaction can
+	// override.
+	asksToWrite := r.b.Tx.begin.readWrite || r.b.Tx.next.access == readWrite
+	readOnlySession := r.b.Settings != nil && r.b.Settings.ReadOnly && !asksToWrite
+	mayNotWrite := r.b.Tx.begin.readOnly || readOnlyUser || readOnlySession
 	callsFunction := r.plan != nil && r.plan.Uses&props.CallsStored != 0
 	if callsFunction && r.b.Tx.Active() && !mayNotWrite {
 		if choice == plan.NoChoice {

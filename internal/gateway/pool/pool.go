@@ -54,6 +54,7 @@ type Settings struct {
 	// These describe the effect of SQL.
 	SetsTimestamp bool   // NOW() is fixed by the timestamp variable
 	Isolation     string // such as "READ-COMMITTED"; empty for the server's default
+	ReadOnly      bool   // transactions are read-only by default
 	NonUTF8Client bool   // the client's character set is not UTF-8
 	ClientCharset string // empty for utf8mb4
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.

@@ -122,7 +122,7 @@ func (s *Session) plan(q *query) error {
 	if err := s.planWithVariables(q); err != nil {
 		return err
 	}
-	if q.plan.Sizes != nil && q.plan.Class != plan.Show {
+	if q.plan.Sizes != nil && !q.plan.Sizes.InRows {
 		return s.planWithSizes(q)
 	}
 	return nil

@@ -111,7 +111,7 @@ func (s *Session) execute(st *statement) (result, error) {
 		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {
 			return res, err
 		}
-		if p.Sizes != nil {
+		if p.Sizes != nil && p.Sizes.InRows {
 			sizes, err := s.readSizes(st.snap, p.Sizes)
 			if err != nil {
 				return res, err

@@ -160,6 +160,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		SQL: sql, Key: sql,
 		SetsTimestamp: v.Value("timestamp") != "",
 		Isolation:     v.isolation(),
+		ReadOnly:      v.isReadOnly(),
 		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 		ClientCharset: v.clientCharset(),
 

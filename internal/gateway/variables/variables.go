@@ -96,12 +96,12 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 
 // SkipsForeignKeyChecks reports whether the session has turned foreign_key_checks off.
 func (v *Variables) SkipsForeignKeyChecks() bool {
-	return v.isSetTo("foreign_key_checks", "0", "OFF", "FALSE")
+	return v.system.isSetTo("foreign_key_checks", "0", "OFF", "FALSE")
 }
 
 // AllowsNonStandardKeys reports whether the session has turned restrict_fk_on_non_standard_key off.
 func (v *Variables) AllowsNonStandardKeys() bool {
-	return v.isSetTo("restrict_fk_on_non_standard_key", "0", "OFF", "FALSE")
+	return v.system.isSetTo("restrict_fk_on_non_standard_key", "0", "OFF", "FALSE")
 }
 
 // Typed returns expressions with the exact types of the user variables whose literals lack them, by
@@ -115,14 +115,16 @@ func (v *Variables) SetsServerCharset() bool {
 }
 
 // IsReadOnly reports whether the session has made all its transactions read-only.
-func (v *Variables) IsReadOnly() bool {
+func (v *Variables) IsReadOnly() bool { return v.system.isReadOnly() }
+
+func (v *SystemVars) isReadOnly() bool {
 	on := []string{"1", "ON", "TRUE"}
 	return v.isSetTo("transaction_read_only", on...) || v.isSetTo("tx_read_only", on...)
 }
 
 // isSetTo reports whether the session has given a system variable one of some upper-case values.
-func (v *Variables) isSetTo(name string, values ...string) bool {
-	text := v.system.Value(name)
+func (v *SystemVars) isSetTo(name string, values ...string) bool {
+	text := v.Value(name)
 	// A string can have an introducer and a collation.
 	if _, quoted, isString := strings.Cut(strings.ReplaceAll(text, `"`, "'"), "'"); isString {
 		text, _, _ = strings.Cut(quoted, "'")

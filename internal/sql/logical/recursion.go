@@ -300,7 +300,7 @@ func (d *Decomposition) isExact(u *semantics.Unit, o *semantics.Output) bool {
 	// An anchor often casts its literal, to make the column wide enough for the later levels.
 	if cast, ok := semantics.Unparen(o.Expr).(*parse.FuncCall); ok && cast.Name == "CAST" && len(cast.Args) == 1 {
 		target := parse.Lexemes(u.Src[cast.Args[0].Range().End:cast.End], parse.Mode{})
-		return target.Has("SIGNED") || target.Has("UNSIGNED")
+		return target.Has("SIGNED", "UNSIGNED", "DECIMAL")
 	}
 	d.ctx.Guard(semantics.Expr{Unit: u, Node: o.Expr}) // 5 and 5e0 have the same fingerprint
 	return u.TypeOf(o.Expr).Class == semantics.Exact

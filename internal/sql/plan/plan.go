@@ -58,8 +58,7 @@ type Plan struct {
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply
 	// to all its work. The session must adopt them, and plan the statement again.
 	NeedsSettings bool
-	// Sizes is set if the statement reads the statistics of sharded tables. The session puts them
-	// in the rows of SHOW TABLE STATUS. It plans any other statement again, with Env.Sizes.
+	// Sizes is set if the statement reads the statistics of sharded tables.
 	Sizes *SizeRequest
 
 	props.Properties

@@ -6,6 +6,9 @@ type SizeRequest struct {
 	Databases []string
 	Pattern   string // for LIKE, in ASCII; empty selects all tables
 	Counters  bool   // TableSize.AutoIncrement is needed
+	// InRows is true if the session puts the sizes in the rows of SHOW TABLE STATUS. Otherwise it
+	// plans the statement again, with Env.Sizes.
+	InRows bool
 }
 
 // TableSize has the statistics of a sharded table over all its shards. Lengths are in bytes.

@@ -68,11 +68,7 @@ func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 	}
 	b.readsMetadata = showsObjects(x)
 	if showKind(x) == "TABLE STATUS" {
-		b.private = true // another pattern has the same fingerprint, and may match a sharded table
-		b.sizes = b.sizeRequest([]string{cmp.Or(x.DB.Name, b.env.Database)}, x.Like)
-		if b.sizes != nil {
-			b.sizes.Counters = true
-		}
+		return b.showTableStatus(x)
 	}
 	return b.showDefinition(cmp.Or(x.DB.Name, x.Table.Schema.Name), x.Table, showsTable(x))
 }

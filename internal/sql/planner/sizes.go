@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -112,6 +113,63 @@ func (b *builder) sizeRequest(databases []string, pattern string) *plan.SizeRequ
 		return nil
 	}
 	return request
+}
+
+// statusNames has the names in SHOW TABLE STATUS for tablesColumns, starting with TABLE_NAME. That
+// statement lacks TABLE_TYPE.
+var statusNames = []string{
+	"Name", "", "Engine", "Version", "Row_format", "Rows", "Avg_row_length", "Data_length", "Max_data_length",
+	"Index_length", "Data_free", "Auto_increment", "Create_time", "Update_time", "Check_time", "Collation",
+	"Checksum", "Create_options", "Comment",
+}
+
+// showTableStatus plans SHOW TABLE STATUS.
+func (b *builder) showTableStatus(x *parse.ShowStmt) (*plan.Plan, error) {
+	p, err := b.showDefinition(x.DB.Name, parse.TableName{}, false)
+	if err != nil {
+		return nil, err
+	}
+	b.private = true // another pattern has the same fingerprint, and may match a sharded table
+	database := cmp.Or(x.DB.Name, b.env.Database)
+	b.sizes = b.sizeRequest([]string{database}, x.Like)
+	if b.sizes == nil {
+		return p, nil
+	}
+	b.sizes.Counters = true
+
+	tested := map[string]bool{}
+	if x.Where != nil {
+		parse.Walk(x.Where, func(n parse.Node) bool {
+			if ref, ok := n.(*parse.ColumnRef); ok {
+				tested[strings.ToLower(ref.Name.Name)] = true
+			}
+			return true
+		})
+	}
+	var items []string
+	testsSize := false
+	for i, column := range tablesColumns[len(tablesColumns)-len(statusNames):] {
+		if name := statusNames[i]; name != "" {
+			items = append(items, value.Ident(column)+" AS "+value.Ident(name))
+			testsSize = testsSize || tested[strings.ToLower(name)] && slices.Contains(sizeColumns, column)
+		}
+	}
+	if !testsSize {
+		b.sizes.InRows = true
+		return p, nil
+	}
+
+	// The server would test the sizes of its own shard, so an equivalent query runs instead.
+	if b.env.Mode.MariaDB {
+		items = append(items, "`MAX_INDEX_LENGTH` AS `Max_index_length`", "`TEMPORARY` AS `Temporary`")
+	}
+	b.sizeColumns = sizeColumns
+	totals := "SELECT " + b.columnsWithSizes() + " FROM information_schema.TABLES WHERE TABLE_SCHEMA = " +
+		plan.NameList([]string{database})
+	status := "SELECT " + strings.Join(items, ", ") + " FROM (" + totals + ") AS totals"
+	condition := (&editor{b: b}).compile(x.Where.Range())
+	p.Fast.Rewrite = plan.Wrap("SELECT * FROM ("+status+") AS `TABLES` WHERE (", condition, ") ORDER BY `Name`")
+	return p, nil
 }
 
 // columnsWithSizes returns the select list for information_schema.TABLES that has Env.Sizes in
