@@ -180,8 +180,10 @@ func (p *insertPair) findsRows(t *testing.T, table, column string) {
 //	@find TABLE COLUMN       see findsRows
 //	@gateway ERRNO SQL       run only through the gateway; 0 is success
 //	@file "TEXT"             set the file for LOAD DATA
-func (p *insertPair) script(t *testing.T) {
-	text, err := os.ReadFile("testdata/insert.sql")
+func (p *insertPair) script(t *testing.T) { p.runScript(t, "testdata/insert.sql") }
+
+func (p *insertPair) runScript(t *testing.T, path string) {
+	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -338,7 +338,13 @@ func (b *fixture) loginRules(t *testing.T) {
 	mustExec(t, root, "ALTER USER secure REQUIRE SSL")
 	expect(t, plain, "@ping", "error 1045")
 	try(peer, "secure", nil, "1045")
-	try(peer, "secure", anonymous, "")
+	encrypted := try(peer, "secure", anonymous, "")
+	for c, want := range map[*client.Conn]string{encrypted: "TLSv1.3", root: ""} {
+		_, rows, err := c.QueryAll(t.Context(), "SHOW STATUS LIKE 'Ssl_version'")
+		if err != nil || len(rows) != 1 || rows[0][1].String() != want {
+			t.Errorf("Ssl_version is %v (%v), want %q", rows, err, want)
+		}
+	}
 	if err := peer.dial(t, "").ChangeUser(t.Context(), "secure", "pw-secure", ""); err == nil {
 		t.Error("COM_CHANGE_USER bypassed REQUIRE SSL")
 	}

@@ -296,28 +296,34 @@ func (ins *inserter) countRestart() (earlier int) {
 // update runs the assignments of an upsert as an UPDATE of the existing row. The UPDATE moves the
 // row, maintains its lookup rows and checks its keys.
 func (ins *inserter) update(ctx context.Context, row *insertRow, existing conflict) error {
-	// A single server fires BEFORE INSERT triggers before it finds the duplicate. No INSERT runs
-	// here, so their effects would be lost.
-	if ins.triggerUses("SET", "SIGNAL", "INSERT", "REPLACE", "UPDATE", "DELETE", "CALL") {
-		return ins.triggerError()
-	}
-	if !ins.op.Returning.Empty() {
-		return errcode.New(errcode.Unsupported, "RETURNING in an upsert that changes a key or reads other shards",
-			"select the row afterwards")
+	if err := ins.checkTriggersTriable(row, existing); err != nil {
+		return err
 	}
 	// VALUES(c) can name any column, but only the keys of an unstaged row are known.
+	columns := ins.columns
 	if !row.staged {
-		columns := ins.columns
+		unstaged := ins.columns
 		staged, err := ins.stageValues(ctx, []*insertRow{row})
-		ins.columns = columns // the rest of the batch is still unstaged
+		columns = ins.columns
+		ins.columns = unstaged // for the rest of the batch
 		if err != nil {
 			return err
 		}
 		if row.generated != 0 { // the staging table generates no values
 			at := ins.def.ColumnIndex(ins.auto.column)
 			staged[0].values[at] = row.values[at]
+			staged[0].texts[indexOfName(columns, ins.auto.column)] = row.values[at]
 		}
 		row = staged[0]
+	}
+	row, err := ins.tryInsert(ctx, columns, row, existing.shard)
+	if err != nil {
+		return err
+	}
+	if row == nil { // IGNORE has skipped it
+		ins.records++
+		ins.rejected++
+		return ins.describeReturning(ctx)
 	}
 
 	clauses, err := ins.updateClauses(row, existing)
@@ -368,16 +374,29 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 	mayHaveSkipped := ins.op.Ignore && !changed
 	repeatable := !ins.changesState && ins.transactional()
 	if mayHaveSkipped && repeatable && ins.session.MariaDB() {
-		return ins.warnIfViolated(ctx, append([]byte("UPDATE "), clauses...))
+		skipped, err := ins.warnIfViolated(ctx, append([]byte("UPDATE "), clauses...))
+		if err != nil {
+			return err
+		}
+		if skipped { // RETURNING has a row that stays as it was, but not one that IGNORE skips
+			return ins.describeReturning(ctx)
+		}
 	}
-	return nil
+	if ins.op.Returning.Empty() {
+		return nil
+	}
+	if mayHaveSkipped && !repeatable {
+		return errcode.New(errcode.Unsupported, "RETURNING in this upsert with IGNORE", "select the row afterwards")
+	}
+	return ins.returnUpdated(ctx, existing, updated)
 }
 
 // warnIfViolated finds out whether an UPDATE IGNORE skipped its row because of a unique or foreign
 // key, which MariaDB reports for an upsert but not for an UPDATE. sql is that UPDATE without
-// IGNORE. It is tried and undone, and such an error becomes a warning.
-func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) error {
-	err := ins.attempt(ctx, func() error {
+// IGNORE. It is tried and undone, and such an error becomes a warning. skipped is also true for a
+// CHECK constraint, about which the UPDATE has warned.
+func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) (skipped bool, err error) {
+	err = ins.attempt(ctx, func() error {
 		_, _, err := ins.runNested(ctx, sql)
 		return cmp.Or(err, errUndo)
 	})
@@ -388,9 +407,9 @@ func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) error {
 	}
 	// The run with IGNORE has already dealt with any other fault of the row.
 	if isRowError(err) || errors.Is(err, errUndo) {
-		return nil
+		return violatesKey || errno.Is(err, errno.MariaDBCheckViolated), nil
 	}
-	return err
+	return false, err
 }
 
 // updateClauses returns what follows the verb in the UPDATE that stands for an upsert.
@@ -403,7 +422,13 @@ func (ins *inserter) updateClauses(row *insertRow, existing conflict) (sql []byt
 			continue
 		}
 		// VALUES(c) and new.c mean nothing in an UPDATE, so they become the new row's value.
-		sql, err = exact.AppendOperand(append(sql, ' '), row.values[at], &ins.def.Columns[at].Type)
+		typ := &ins.def.Columns[at].Type
+		appendValue := exact.AppendOperand
+		// In flags | VALUES(flags), a SET stands for its bits. Its literal is that number.
+		if part.AsNumber && (typ.Kind == value.KindEnum || typ.Kind == value.KindSet) {
+			appendValue = exact.AppendLiteral
+		}
+		sql, err = appendValue(append(sql, ' '), row.values[at], typ)
 		if err != nil {
 			return nil, err
 		}

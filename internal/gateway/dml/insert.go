@@ -46,6 +46,9 @@ type insertRow struct {
 	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
 	generated  uint64       // 0 if the client's value is used
 	unchecked  bool         // its parents must be checked after it has been written
+	// ambiguous is true if a staged TIMESTAMP would change on its way through the session's time
+	// zone, because it is in the hour that repeats when daylight saving time ends.
+	ambiguous bool
 }
 
 const (

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -227,7 +228,11 @@ func appendNames(dst []byte, names []string) []byte {
 
 // insertSQL returns the client's statement for the given rows of table, which may be a copy.
 func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
-	sql := ins.render(nil, ins.op.Head)
+	var sql []byte
+	if ins.storesInUTC(rows) {
+		sql = []byte("SET STATEMENT time_zone = '+00:00' FOR ")
+	}
+	sql = ins.render(sql, ins.op.Head)
 	sql = value.AppendIdent(sql, table.Name)
 	sql = ins.render(sql, ins.op.Partition)
 	sql = appendNames(sql, ins.columns)
@@ -255,6 +260,17 @@ func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
 	}
 	sql = append(sql, ' ')
 	return ins.render(sql, ins.op.Returning)
+}
+
+// storesInUTC reports whether MariaDB must and can insert the rows in UTC, which repeats no hour.
+func (ins *inserter) storesInUTC(rows []*insertRow) bool {
+	if !ins.session.MariaDB() || !slices.ContainsFunc(rows, func(row *insertRow) bool { return row.ambiguous }) {
+		return false
+	}
+	// Staged values are constants, but these expressions expect the session's time zone.
+	hasClauses := ins.op.Upsert != nil || !ins.op.Returning.Empty()
+	hasGenerated := slices.ContainsFunc(ins.def.Columns, func(c catalog.Column) bool { return c.Generated != "" })
+	return !hasClauses && !hasGenerated && len(ins.def.Triggers) == 0
 }
 
 // appendRowAlias appends the "AS new (a, b)" of an upsert, if it has one.

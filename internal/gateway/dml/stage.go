@@ -148,14 +148,18 @@ func (ins *inserter) describeReturning(ctx context.Context) error {
 	if ins.op.Returning.Empty() {
 		return nil
 	}
-	// The plan's text starts with the keyword.
-	items := ins.render(nil, ins.op.Returning)[len("RETURNING"):]
-	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(ins.table.Name))
+	sql := fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", ins.returningItems(), value.Ident(ins.table.Name))
 	result, err := ins.session.Query(ctx, ins.anyShard(), exec.Query{SQL: sql})
 	if err != nil {
 		return err
 	}
 	return ins.receive(&shardInsert{}, result)
+}
+
+// returningItems returns the RETURNING clause as a select list.
+func (ins *inserter) returningItems() []byte {
+	// The plan's text starts with the keyword.
+	return ins.render(nil, ins.op.Returning)[len("RETURNING"):]
 }
 
 // stagesConstraints reports whether the staging table can enforce NOT NULL.
@@ -349,7 +353,7 @@ func (s *staging) query(ctx context.Context, sql string, f func([]wire.Column, [
 // readPage returns up to limit rows that follow the previous page.
 func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, more bool, err error) {
 	ins := s.ins
-	// decode expects all columns, then the vindex inputs, then the sources.
+	// decode expects all columns, the vindex inputs, the sources, and then the test for ambiguity.
 	var items []string
 	for at := range ins.def.Columns {
 		items = append(items, exact.Select(ins.quotedColumn(at), &ins.def.Columns[at].Type))
@@ -360,6 +364,7 @@ func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, m
 	if len(s.sources) > 0 {
 		items = append(items, gather.SelectList(s.sources))
 	}
+	items = append(items, ins.ambiguityTest())
 	// As a binary string, the row number is not converted to character_set_results.
 	sql := fmt.Sprintf("SELECT %s, CAST(%s AS BINARY) FROM %s WHERE %[2]s > %[4]s ORDER BY %[2]s LIMIT %[5]d",
 		strings.Join(items, ", "), stagingNumber, stagingTable, s.lastRead, limit)
@@ -379,6 +384,18 @@ func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, m
 	})
 	more = len(page) == limit || size >= stagingBytes
 	return page, more, cmp.Or(err, decodeErr)
+}
+
+// ambiguityTest returns the select item that is "1" for a row that is insertRow.ambiguous.
+func (ins *inserter) ambiguityTest() string {
+	test := "0"
+	for at := range ins.def.Columns {
+		if column := &ins.def.Columns[at]; column.Base == "timestamp" && column.Generated == "" {
+			test += fmt.Sprintf(" OR UNIX_TIMESTAMP(%[1]s) <> UNIX_TIMESTAMP(CAST(%[1]s AS DATETIME(6)))",
+				ins.quotedColumn(at))
+		}
+	}
+	return "CAST((" + test + ") AS BINARY)"
 }
 
 // decode fills row from a result row of readPage.
@@ -403,6 +420,9 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 			return errcode.Wrap(errcode.GatherValue, err)
 		}
 	}
+	row.ambiguous = string(values[next+len(s.sources)]) == "1"
+	// MariaDB has no literal with an offset; see storesInUTC.
+	needsOffset := row.ambiguous && !ins.session.MariaDB()
 	for i, name := range ins.columns {
 		at := ins.def.ColumnIndex(name)
 		if at < 0 {
@@ -411,7 +431,11 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 		column := &ins.def.Columns[at]
 		switch {
 		case column.Generated == "":
-			row.texts[i], err = compactLiteral(values[at], &column.Type)
+			if needsOffset && column.Base == "timestamp" {
+				row.texts[i], err = exact.AppendWithOffset(nil, values[at])
+			} else {
+				row.texts[i], err = compactLiteral(values[at], &column.Type)
+			}
 			if err != nil {
 				return errcode.Wrap(errcode.GatherValue, err)
 			}

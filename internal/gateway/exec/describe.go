@@ -2,10 +2,8 @@ package exec
 
 import (
 	"context"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -23,21 +21,21 @@ func Describe(ctx context.Context, op *plan.Gather, in Input, s Session) ([]wire
 }
 
 // DefineColumns returns the column definitions that CREATE TABLE ... SELECT derives from a Gather
-// with LIMIT 0, separated by commas.
-func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (string, error) {
+// with LIMIT 0.
+func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([]plan.ColumnDefinition, error) {
 	g, err := NewExecutor(nil, in, s).buildTables(ctx, op, (*Gathering).createEmpty)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	columns, err := g.finisher.Workspace().Describe(ctx, g.Fill(op.Final))
-	definitions := make([]string, len(columns))
+	definitions := make([]plan.ColumnDefinition, len(columns))
 	for i, column := range columns {
 		// NULL is spelled out, because a TIMESTAMP can be NOT NULL by default.
 		nullability := " NOT NULL"
 		if column.Nullable {
 			nullability = " NULL"
 		}
-		definitions[i] = value.Ident(column.Name) + " " + column.Definition() + nullability
+		definitions[i] = plan.ColumnDefinition{Name: column.Name, SQL: column.Definition() + nullability}
 		// A server gives a copied column the default of its original, which Describe does not
 		// report.
 		origin := g.originOf(i, len(columns))
@@ -45,12 +43,12 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (s
 		switch {
 		case original == nil:
 		case original.AutoIncrement: // the copy generates no values
-			definitions[i] += " DEFAULT 0"
+			definitions[i].SQL += " DEFAULT 0"
 		case original.Default != "":
-			definitions[i] += " DEFAULT " + original.DefaultSQL()
+			definitions[i].SQL += " DEFAULT " + original.DefaultSQL()
 		}
 	}
-	return strings.Join(definitions, ", "), g.Close(err)
+	return definitions, g.Close(err)
 }
 
 // createEmpty creates table i without reading its rows.

@@ -259,6 +259,8 @@ func (e *Executor) openOperator(ctx context.Context, op plan.Op) (Stream, error)
 		return e.openSort(ctx, op)
 	case *plan.Limit:
 		return e.openLimit(ctx, op)
+	case *plan.Checksum:
+		return e.openChecksum(ctx, op)
 	case *plan.Strip:
 		input, err := e.Open(ctx, op.Input)
 		if err != nil {

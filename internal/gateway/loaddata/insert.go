@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 // Limits for one batch.
@@ -30,6 +31,8 @@ type Target struct {
 	Charset   string // MySQL name of the file's character set
 	Replace   bool   // replace duplicates; by default LOAD DATA LOCAL ignores them
 	Skip      uint64 // leading lines to ignore
+	// Strict makes a row with too few or too many fields an error instead of a warning.
+	Strict bool
 }
 
 // Assignment is an assignment of the SET clause. Its expression is Text, with the value of one of
@@ -103,6 +106,9 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 		if extra := fields[min(len(t.Columns), len(fields)):]; len(extra) > 1 ||
 			len(extra) == 1 && len(extra[0].Data) > 0 {
 			b.warn(errno.TooManyFields, "was truncated; it contained more data than there were input columns")
+		}
+		if t.Strict && len(b.warnings) > 0 {
+			return nil, wire.Errorf(b.warnings[0].Code, "%s", b.warnings[0].Text)
 		}
 		if b.Rows >= batchRows || len(b.SQL) >= batchBytes {
 			if err := insert(b); err != nil {

@@ -179,7 +179,7 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 	// the columns of a table that the user may not use.
 	needs := planner.NeedsOf(t.tree, env)
 	if err := cmp.Or(s.checkNeeds(needs), checkNotDropped(s.shared.Targets.Current(), needs)); err != nil {
-		return nil, err
+		return nil, s.asMissingTable(err, t.tree, needs)
 	}
 	p, err := s.planWithCatalog(t, needs, env)
 	if err != nil && s.back.Tx.HasCreatedTemporary() {
@@ -193,7 +193,7 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 		}
 	}
 	if err = cmp.Or(s.awaitMarks(env, needs, p), err); err != nil {
-		return nil, err
+		return nil, s.asMissingTable(err, t.tree, needs)
 	}
 	// Planning may have loaded a newer catalog, in which a name denotes a view or another column.
 	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {

@@ -16,7 +16,6 @@ import (
 
 // createSelect runs a CREATE TABLE ... SELECT in steps.
 func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
-	create := op.Create
 	// The shards create an empty table, so they cannot derive its columns from the query.
 	if op.Columns != nil {
 		columns, err := exec.DefineColumns(s.ctx, op.Columns, exec.Input{Src: q.sql, Slots: q.slots},
@@ -24,7 +23,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
 		}
-		create = create[:op.ColumnsAt] + columns + create[op.ColumnsAt:]
+		op = op.Complete(columns)
 	}
 	var ok wire.OK
 	var filled *backend.Statement
@@ -34,7 +33,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		return err
 	}
 	s.stmt.journal.fill = fill
-	_, created, err := s.runStep([]byte(create))
+	_, created, err := s.runStep([]byte(op.Create))
 	s.stmt.journal.fill = nil
 	if err != nil {
 		return s.fail(s.back.HandleError(err))

@@ -403,6 +403,35 @@ func checkNotDropped(snap *discovery.Snapshot, needs []plan.Need) error {
 	return nil
 }
 
+// unknownDatabase returns the error for using a table of a database that does not exist.
+func unknownDatabase(database, table string, mariaDB bool) error {
+	if mariaDB { // it reports the table, whereas MySQL reports the database
+		return errcode.New(errcode.MissingTable, database, table)
+	}
+	return errcode.New(errcode.NoSuchDatabase, database)
+}
+
+// asMissingTable replaces a planning error about an unknown database with the result of
+// unknownDatabase, if the statement expects an existing table there.
+func (s *Session) asMissingTable(err error, stmt parse.Statement, needs []plan.Need) error {
+	if !s.shared.MariaDB || !errcode.Has(err, errcode.NoSuchDatabase) {
+		return err
+	}
+	x := ddl.Of(stmt)
+	for _, n := range needs {
+		namesTable := n.Database != "" && n.Table != ""
+		if !namesTable || liveDatabase(s.shared.Targets.Current(), n.Database) != nil {
+			continue
+		}
+		// CREATE reports the database of its new table.
+		if x != nil && x.Verb == "CREATE" && n.AnyOf&(grant.Create|grant.CreateView) != 0 {
+			return err
+		}
+		return unknownDatabase(n.Database, n.Table, true)
+	}
+	return err
+}
+
 // visibleIn returns the value of plan.Env.Visible, which also hides the dropped first databases.
 func (s *Session) visibleIn(snap *discovery.Snapshot) func(database string) bool {
 	for _, ks := range snap.Keyspaces {

@@ -59,7 +59,7 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	name := cmp.Or(st.Table.Schema.Name, s.back.Route.Scope.Database)
 	db := snap.Databases[name]
 	if db == nil {
-		return s.fail(errcode.New(errcode.NoSuchDatabase, name))
+		return s.fail(unknownDatabase(name, st.Table.Name.Name, s.shared.MariaDB))
 	}
 	database := snap.VSchema.Database(name)
 	targetsOneShard := s.back.Route.Scope.Shard != ""
@@ -148,6 +148,8 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, database strin
 	if err != nil {
 		return s.fail(err)
 	}
+	// LOCAL implies IGNORE only without REPLACE.
+	into.Strict = into.Replace && !s.vars.Conversion().Lenient
 	const localInfileRequest = 0xfb
 	if err := s.resp.Packet(append([]byte{localInfileRequest}, st.File...)); err != nil {
 		return err

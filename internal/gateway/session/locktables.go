@@ -34,7 +34,7 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 		}
 	}
 	tokens, wait := cutLockWait(parse.Lexemes(sql[:st.End], s.back.Mode), sql)
-	locks, err := tableLocksOf(snap, s.back.Route.Scope.Database, st, sql, tokens)
+	locks, err := s.tableLocksOf(snap, st, sql, tokens)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -108,18 +108,18 @@ type tableLock struct {
 	shards   []*discovery.Shard
 }
 
-// tableLocksOf returns the items of a statement in a session with the given database.
-func tableLocksOf(
-	snap *discovery.Snapshot, database string, st *parse.LockTablesStmt, sql []byte, tokens parse.Cursor,
+// tableLocksOf returns the items of a statement.
+func (s *Session) tableLocksOf(
+	snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte, tokens parse.Cursor,
 ) (locks []tableLock, _ error) {
 	for _, t := range st.Tables {
-		name := cmp.Or(t.Schema.Name, database)
+		name := cmp.Or(t.Schema.Name, s.back.Route.Scope.Database)
 		db := snap.Databases[name]
 		switch {
 		case name == "" || route.SystemSchema(name):
 			return nil, errcode.New(errcode.NoDatabase)
 		case db == nil:
-			return nil, errcode.New(errcode.NoSuchDatabase, name)
+			return nil, unknownDatabase(name, t.Name.Name, s.shared.MariaDB)
 		}
 		// The words are taken one by one, because an item can begin or end inside a versioned
 		// comment, as in mysqldump's READ /*!32311 LOCAL */.

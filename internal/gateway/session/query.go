@@ -107,6 +107,9 @@ func (s *Session) execute(st *statement) (result, error) {
 	var omissions []backend.Warning
 	if p.Class == plan.Show && s.parse(st.text) == nil {
 		res.rows.tableColumn, res.rows.listsTables = tableNameColumn(st.tree)
+		if show, ok := props.Body(st.tree).(*parse.ShowStmt); ok && showKind(show) == "STATUS" {
+			res.rows.login = s.user.login
+		}
 		var err error
 		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {
 			return res, err

@@ -126,6 +126,8 @@ type rowWriter struct {
 	definition definitionEdit
 	// sizes is nil except for SHOW TABLE STATUS, which also sets listsTables.
 	sizes map[string]plan.TableSize
+	// login is nil except for SHOW STATUS.
+	login *wire.Login
 }
 
 // Started reports whether any part of the result has been written.
@@ -171,6 +173,9 @@ func (r *rowWriter) Row(values [][]byte) error {
 	if r.sizes != nil {
 		values = statusWithSizes(values, r.sizes)
 	}
+	if r.login != nil {
+		values = statusOfClient(values, r.login)
+	}
 	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {
 		var err error
@@ -187,7 +192,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 func (r *rowWriter) RawRow(row []byte) error {
 	// Most rows are passed on as they are. These need their values.
 	isEdited := r.names.report || r.listsTables || r.definition != nil
-	if r.binary || isEdited {
+	if r.binary || isEdited || r.login != nil {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err

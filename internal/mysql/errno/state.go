@@ -5,7 +5,7 @@ package errno
 // for all others.
 func State(number uint16) string {
 	switch number {
-	case DataTruncated:
+	case DataTruncated, TooFewFields, TooManyFields:
 		return "01000"
 	case TooManyConnections, AuthModeUnsupported:
 		return "08004"

@@ -58,6 +58,8 @@ type Login struct {
 	TLS            bool
 	ClientCert     bool   // the client presented a certificate that ServerConfig.TLS trusts
 	Plugin         string // the plugin that authenticated the client
+	// TLSVersion and TLSCipher are such as "TLSv1.3" and "TLS_AES_128_GCM_SHA256", or empty.
+	TLSVersion, TLSCipher string
 
 	nonce []byte // from the greeting; reused by clients without plugin support
 	unix  bool   // the client came over a Unix socket
@@ -185,7 +187,10 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 		Attrs: h.Attrs, MaxPacket: h.MaxPacket, TLS: isTLS, nonce: nonce, unix: unix,
 	}
 	if t, ok := c.NetConn().(*tls.Conn); ok {
-		login.ClientCert = len(t.ConnectionState().VerifiedChains) > 0
+		state := t.ConnectionState()
+		login.ClientCert = len(state.VerifiedChains) > 0
+		login.TLSVersion = strings.Replace(tls.VersionName(state.Version), "TLS ", "TLSv", 1)
+		login.TLSCipher = tls.CipherSuiteName(state.CipherSuite)
 	}
 	x := authExchange{c: c, cfg: cfg, login: login, nonce: nonce, response: h.Auth, offered: h.Plugin}
 	if h.Plugin == "" {
@@ -205,7 +210,7 @@ func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (
 	login := &Login{
 		User: h.User, Database: h.Database, Caps: prev.Caps, Charset: h.Charset,
 		Attrs: h.Attrs, MaxPacket: prev.MaxPacket, TLS: prev.TLS, nonce: prev.nonce, unix: prev.unix,
-		ClientCert: prev.ClientCert,
+		ClientCert: prev.ClientCert, TLSVersion: prev.TLSVersion, TLSCipher: prev.TLSCipher,
 	}
 	x := authExchange{c: c, cfg: cfg, login: login, nonce: prev.nonce, response: h.Auth, offered: h.Plugin}
 	if prev.Caps.Has(ClientPluginAuth) {

@@ -107,6 +107,23 @@ func AppendLiteral(dst, v []byte, t *catalog.Type) ([]byte, error) {
 	return AppendStored(dst, v, t)
 }
 
+// AppendWithOffset appends a TIMESTAMP from Select as a string with a time zone offset. Assigned to
+// a TIMESTAMP column, it is unambiguous in any time zone. Only MySQL accepts it.
+func AppendWithOffset(dst, v []byte) ([]byte, error) {
+	if v == nil {
+		return append(dst, "NULL"...), nil
+	}
+	v, err := Scalar(v)
+	if err != nil {
+		return nil, err
+	}
+	dst, err = appendUTC(dst, v)
+	if err != nil || isZero(v) { // the zero timestamp is no point in time, and has no offset
+		return dst, err
+	}
+	return append(bytes.TrimSuffix(dst, []byte("'")), "+00:00'"...), nil
+}
+
 // Comparable reports whether the literal for v is certain to equal the stored value. Depending on
 // sql_mode, a server rejects a comparison with a zero or invalid date.
 func Comparable(v []byte, t *catalog.Type) bool {

@@ -111,4 +111,6 @@ type UpsertPart struct {
 	Text     *Text
 	Inserted int // Text reads the column of the new row at this position in the catalog; or -1
 	Source   int // Text reads this one of the Upsert.Sources; or -1
+	// AsNumber is true if the context of Text is numeric, so that an ENUM or SET is not its label.
+	AsNumber bool
 }

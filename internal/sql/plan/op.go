@@ -1,6 +1,10 @@
 package plan
 
 import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -183,6 +187,17 @@ type Broadcast struct {
 // Inputs implements Op.
 func (*Broadcast) Inputs() []Op { return nil }
 
+// Checksum combines the results of CHECKSUM TABLE from all shards into that of a single server.
+type Checksum struct {
+	Input  *Route
+	Copied []bool // for each table of the statement, whether every shard has all its rows
+}
+
+// Inputs implements Op.
+func (c *Checksum) Inputs() []Op { return []Op{c.Input} }
+
+func (*Checksum) line() string { return "Add the checksums" }
+
 // Lines returns a constant result set with one text column.
 type Lines struct {
 	Name string
@@ -207,12 +222,47 @@ func (*NextValue) Inputs() []Op { return nil }
 type CreateSelect struct {
 	Create, Insert, Drop string
 	// Columns is set if the table's servers lack a table of the query. It is the query without
-	// rows. The definitions of its columns belong at the offset ColumnsAt of Create.
-	Columns   *Gather
-	ColumnsAt int
+	// rows. See Complete.
+	Columns *Gather
+	// Defined has the columns that the statement itself defines, if Columns is set.
+	Defined []ColumnDefinition
+	// ColumnsAt and NamesAt are the offsets of the missing column lists in Create and Insert.
+	ColumnsAt, NamesAt int
 	// Copy is set if the other statements are for a scratch table. It creates the client's table
 	// from that one, and Drop follows in any case.
 	Copy string
+}
+
+// ColumnDefinition is a column of CREATE TABLE. SQL is what follows its name.
+type ColumnDefinition struct{ Name, SQL string }
+
+// Complete returns a copy of c whose Create and Insert have their columns. selected has the
+// definitions that a server derives from the query.
+func (c *CreateSelect) Complete(selected []ColumnDefinition) *CreateSelect {
+	indexOf := func(list []ColumnDefinition, name string) int {
+		return slices.IndexFunc(list, func(d ColumnDefinition) bool { return strings.EqualFold(d.Name, name) })
+	}
+	// A server puts the columns that the query lacks first. The others have the query's order and
+	// spelling, even if the statement defines them.
+	var definitions, names []string
+	for _, column := range c.Defined {
+		if indexOf(selected, column.Name) < 0 {
+			definitions = append(definitions, value.Ident(column.Name)+" "+column.SQL)
+		}
+	}
+	for _, column := range selected {
+		if at := indexOf(c.Defined, column.Name); at >= 0 {
+			column.SQL = c.Defined[at].SQL
+		}
+		definitions = append(definitions, value.Ident(column.Name)+" "+column.SQL)
+		names = append(names, value.Ident(column.Name))
+	}
+	complete := *c
+	complete.Create = c.Create[:c.ColumnsAt] + strings.Join(definitions, ", ") + c.Create[c.ColumnsAt:]
+	if len(c.Defined) > 0 { // otherwise the table has the columns of the query
+		complete.Insert = c.Insert[:c.NamesAt] + strings.Join(names, ", ") + c.Insert[c.NamesAt:]
+	}
+	return &complete
 }
 
 // Inputs implements Op.

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -58,7 +57,7 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	// In CREATE TEMPORARY TABLE t SELECT * FROM t, the empty table would hide the one to read. And
 	// the INSERT cannot list the columns of a star that covers a temporary table.
 	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name]
-	lacksNames := target.definesColumns && a.Root.Open
+	lacksNames := len(target.defined) > 0 && a.Root.Open
 	if x.Temporary && (hidesInput || lacksNames) {
 		target = scratchTable(database)
 		op.Copy = string(b.src[:query.Start]) + " SELECT * FROM " + target.name
@@ -69,7 +68,8 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	}
 	// Defined columns come first in the table, and are matched with those of the query by name.
 	var columns []string
-	if target.definesColumns {
+	definesColumns := len(target.defined) > 0
+	if definesColumns && !lacksTable { // otherwise plan.CreateSelect.Complete lists them
 		for _, o := range a.Root.Outputs {
 			columns = append(columns, value.Ident(o.Name))
 		}
@@ -88,11 +88,8 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	}
 	// The shards lack a table of the query. Another server derives the definitions of the columns,
 	// and the session inserts them after the opening parenthesis.
-	if target.definesColumns {
-		return nil, errcode.New(errcode.Unsupported,
-			"CREATE TABLE ... SELECT from another keyspace or a temporary table with column definitions",
-			"create the table, then INSERT ... SELECT")
-	}
+	op.Defined = target.defined
+	op.NamesAt = len(target.verb + " INTO " + target.name + " (")
 	op.Create = target.head + "(" + target.afterColumns
 	op.ColumnsAt = len(target.head) + len("(")
 	op.Columns, err = b.gatherLocked(emptyQuery, database.Name)
@@ -101,12 +98,12 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 
 // newTable has the parts of the statement that creates the table of a plan.CreateSelect.
 type newTable struct {
-	name           string // as SQL
-	head           string // up to and including the name
-	beforeQuery    string
-	afterColumns   string // from the end of a list of columns up to the query, without AS
-	verb           string // that inserts the rows
-	definesColumns bool
+	name         string // as SQL
+	head         string // up to and including the name
+	beforeQuery  string
+	afterColumns string // from the end of a list of all columns up to the query, without AS
+	verb         string // that inserts the rows
+	defined      []plan.ColumnDefinition
 }
 
 func newTableOf(src []byte, x *parse.DDLStmt) newTable {
@@ -114,14 +111,22 @@ func newTableOf(src []byte, x *parse.DDLStmt) newTable {
 	verbs := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}
 	t := newTable{
 		name: string(x.Tables[0].Text(src)), head: string(src[:nameEnd]),
-		beforeQuery:    string(src[:x.Query.Range().Start]),
-		afterColumns:   ") " + string(src[nameEnd:x.Table.QueryIntro.Start]),
-		verb:           verbs[x.Table.Duplicates],
-		definesColumns: len(parse.ElementsOf[*parse.ColumnDef](x.Table.Elements)) > 0,
+		beforeQuery:  string(src[:x.Query.Range().Start]),
+		afterColumns: ") " + string(src[nameEnd:x.Table.QueryIntro.Start]),
+		verb:         verbs[x.Table.Duplicates],
 	}
-	if len(x.Table.Elements) > 0 { // the statement's keys follow the columns
-		t.afterColumns = ", " + string(src[x.Table.ElementsSpan.Start+len("("):x.Table.QueryIntro.Start])
+	if len(x.Table.Elements) == 0 {
+		return t
 	}
+	keys := "" // they follow the columns
+	for _, element := range x.Table.Elements {
+		if c, ok := element.(*parse.ColumnDef); ok {
+			t.defined = append(t.defined, plan.ColumnDefinition{Name: c.Name.Name, SQL: string(src[c.Name.End:c.End])})
+		} else {
+			keys += ", " + string(element.Range().Text(src))
+		}
+	}
+	t.afterColumns = keys + ")" + string(src[x.Table.ElementsSpan.End:x.Table.QueryIntro.Start])
 	return t
 }
 

@@ -65,8 +65,15 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	text := b.ddlEdits(x, database).compile(b.statementSpan())
 	switch x.Verb {
 	case "CHECKSUM":
-		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE",
-			"each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
+		op := &plan.Checksum{
+			Input: &plan.Route{Database: database.Name, Dest: plan.Dest{Kind: plan.DestAll}, Text: text, Lock: true},
+		}
+		// The copies of an unsharded table are empty, and add nothing.
+		for _, name := range x.Tables {
+			t := database.Table(semantics.DeclaredName(b.env.Catalog, database, name.Name.Name))
+			op.Copied = append(op.Copied, t != nil && t.Reference)
+		}
+		return &plan.Plan{Class: plan.DDL, Root: op, NoCache: true, Reason: "each shard has a part of the sum"}, nil
 	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR":
 		// Each shard returns Table, Op, Msg_type and Msg_text. The client sees each message once.
 		var keys []plan.Key

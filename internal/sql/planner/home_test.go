@@ -90,7 +90,7 @@ func TestUnshardedTablesStayAtHome(t *testing.T) {
 		call report((select max(id) from post))
 		show create table fee => any shard
 		analyze table post, fee => all shards
-		checksum table post, fee => PLR1001
+		checksum table post, fee => all shards
 		alter table post add a int => every shard
 		begin not atomic select * from fees; end => PLR1001
 		begin not atomic delete from member; end => PLR1001`)

@@ -30,8 +30,9 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	// A reference reads either the new row or, in INSERT ... SELECT, a table of the query.
 	references := map[parse.Span]plan.UpsertPart{}
 	for _, set := range x.OnDuplicate {
+		numbers := ins.numericOperands(set)
 		parse.Walk(set.Value, func(n parse.Node) bool {
-			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1}
+			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n]}
 			if ref, ok := n.(*parse.ColumnRef); ok && part.Inserted < 0 && err == nil {
 				part.Source, err = ins.sourceColumn(ref)
 			}
@@ -67,6 +68,32 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	upsert.Sources = len(ins.extra)
 	ins.classifyAssignments(upsert)
 	return nil
+}
+
+// numericOperands returns the expressions of an assignment that an operator, or the assigned
+// column, takes as numbers.
+func (ins *insertPlanner) numericOperands(set parse.Assignment) map[parse.Node]bool {
+	numbers := map[parse.Node]bool{}
+	if c := ins.def.Column(ins.tableColumn(set.Column.Name.Name)); c != nil && storesNumbers(&c.Type) {
+		numbers[semantics.Unparen(set.Value)] = true
+	}
+	parse.Walk(set.Value, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Unary:
+			numbers[semantics.Unparen(x.Expr)] = x.Op == "-" || x.Op == "~"
+		case *parse.Binary:
+			switch x.Op {
+			case "+", "-", "*", "/", "%", "DIV", "MOD", "|", "&", "^", "<<", ">>":
+				numbers[semantics.Unparen(x.Left)] = true
+				numbers[semantics.Unparen(x.Right)] = true
+			case "=", "<=>", "<>", "!=", "<", "<=", ">", ">=":
+				numbers[semantics.Unparen(x.Left)] = ins.TypeOf(x.Right).Numeric()
+				numbers[semantics.Unparen(x.Right)] = ins.TypeOf(x.Left).Numeric()
+			}
+		}
+		return true
+	})
+	return numbers
 }
 
 // valuesArgument returns the column of VALUES(column), or nil for any other node.

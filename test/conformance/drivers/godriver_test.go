@@ -201,12 +201,20 @@ func wantErrno(t *testing.T, err error, errno uint16) {
 
 func goErrors(t *testing.T, db *sql.DB) {
 	execWrite(t, db, "INSERT INTO item (id, name) VALUES (?, 'x')", 1)
+	var version string
+	if err := db.QueryRow("SELECT VERSION()").Scan(&version); err != nil {
+		t.Fatal(err)
+	}
+	unknownDatabase := uint16(1049)
+	if strings.Contains(version, "MariaDB") {
+		unknownDatabase = 1146
+	}
 	for query, errno := range map[string]uint16{
 		"INSERT INTO item (id, name) VALUES (?, 'y')": 1062,
 		"SELEC ?":                                                      1064,
 		"SELECT * FROM nowhere WHERE id = ?":                           1146,
 		"SELECT nothing FROM item WHERE id = ?":                        1054,
-		"SELECT * FROM no_such_db.t WHERE id = ?":                      1049,
+		"SELECT * FROM no_such_db.t WHERE id = ?":                      unknownDatabase,
 		"INSERT INTO item (id, name, n) VALUES (?, 'y', 'not an int')": 1366,
 	} {
 		_, err := db.Exec(query, 1)

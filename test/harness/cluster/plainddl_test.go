@@ -58,5 +58,5 @@ func checkPlainDDL(t *testing.T, c *cluster.Cluster) {
 	run("CREATE DATABASE tenant", "CREATE TABLE tenant.t (id INT PRIMARY KEY)", "INSERT INTO tenant.t VALUES (7)")
 	wantIDs("tenant", "t", "7")
 	run("DROP DATABASE tenant")
-	wantError("SELECT * FROM tenant.t", errno.NoSuchDatabase)
+	wantError("SHOW TABLES FROM tenant", errno.NoSuchDatabase)
 }

@@ -1,0 +1,68 @@
+# See insertPair.script. The keys 1, 2, 3 and 5 are on one shard, and 4, 6, 7 and 8 on the other.
+
+# An upsert that becomes an UPDATE tests CHECK on the new row, and reads a SET or ENUM as a number.
+@table t (k INT PRIMARY KEY, u VARCHAR(9) UNIQUE, n INT, flags SET('x', 'y'), e ENUM('a', 'b'), CONSTRAINT positive CHECK (n > 0))
+INSERT INTO t VALUES (1, 'a', 1, 'x', 'a'), (4, 'b', 1, 'x', 'a')
+INSERT INTO t (k, u, n) VALUES (1, 'c', -1) ON DUPLICATE KEY UPDATE u = VALUES(u)
+INSERT IGNORE INTO t (k, u, n) VALUES (1, 'c', -1) ON DUPLICATE KEY UPDATE u = VALUES(u)
+INSERT IGNORE INTO t (k, u, n) VALUES (1, 'c', -1), (4, 'd', 2) ON DUPLICATE KEY UPDATE u = VALUES(u)
+INSERT INTO t VALUES (1, 'e', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = VALUES(u), flags = flags | VALUES(flags), n = VALUES(e)
+INSERT INTO t VALUES (1, 'f', 1, 'y', 'b') ON DUPLICATE KEY UPDATE u = CONCAT(VALUES(e), VALUES(e) = 2, VALUES(e) = 'b')
+
+# RETURNING has the updated row, also if it has moved or has not changed.
+@mariadb INSERT INTO t (k, u, n) VALUES (1, 'g', 5), (2, 'h', 5), (4, 'i', 5) ON DUPLICATE KEY UPDATE u = VALUES(u) RETURNING k, u, n + 1
+@mariadb INSERT INTO t (k, u, n) VALUES (6, 'g', 5) ON DUPLICATE KEY UPDATE k = VALUES(k) RETURNING *
+@mariadb INSERT INTO t (k, u, n) VALUES (6, 'z', 5) ON DUPLICATE KEY UPDATE u = LOWER(u) RETURNING t.k
+@mariadb INSERT IGNORE INTO t (k, u, n) VALUES (6, 'h', 5), (3, 'j', 5) ON DUPLICATE KEY UPDATE u = VALUES(u) RETURNING k
+@mariadb INSERT INTO t (k, n) VALUES (4, 5) ON DUPLICATE KEY UPDATE n = (SELECT 7 FROM main.seq_1_to_1) RETURNING n
+@find t k
+
+# BEFORE INSERT triggers change the new row, or reject it. UPDATE triggers fire once.
+@table t (k INT PRIMARY KEY, u VARCHAR(9) UNIQUE, note VARCHAR(9), n INT NOT NULL DEFAULT 2, changes INT DEFAULT 0)
+CREATE TRIGGER shout BEFORE INSERT ON t FOR EACH ROW SET NEW.note = UPPER(NEW.note), NEW.n = EXP(NEW.n)
+CREATE TRIGGER counts BEFORE UPDATE ON t FOR EACH ROW SET NEW.changes = OLD.changes + 1
+INSERT INTO t (k, u, note) VALUES (1, 'a', 'one'), (4, 'b', 'two')
+INSERT INTO t (k, u, note) VALUES (1, 'c', 'three'), (2, 'd', 'four'), (4, 'e', NULL) ON DUPLICATE KEY UPDATE u = VALUES(u), note = VALUES(note), n = n + VALUES(n)
+@gateway 1690 INSERT INTO t (k, u, n) VALUES (1, 'f', 1000) ON DUPLICATE KEY UPDATE u = VALUES(u)
+SELECT * FROM t ORDER BY k
+
+# A staged TIMESTAMP keeps its instant in the hour that repeats.
+@table t (k INT PRIMARY KEY, ts TIMESTAMP(2) NULL DEFAULT CURRENT_TIMESTAMP(2), other TIMESTAMP NULL)
+SET time_zone = 'Test/Summer', timestamp = 1729992600.25
+INSERT INTO t (k) VALUES (0 + 1), (0 + 4)
+SET timestamp = 1729989000
+INSERT INTO t (k) VALUES (0 + 2)
+INSERT INTO t (k, ts) SELECT k + 10, ts FROM t
+SELECT k, UNIX_TIMESTAMP(ts) FROM t ORDER BY k
+SET time_zone = DEFAULT, timestamp = DEFAULT
+
+# With REPLACE, LOCAL does not imply IGNORE.
+@table t (k INT PRIMARY KEY, a VARCHAR(3), n INT)
+@file "1\ta\t1\n4\tb\n"
+LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t
+@file "1\ta\t1\n4\tb\t2\t3\n"
+LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t
+SET sql_mode = ''
+LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t
+SET sql_mode = DEFAULT
+
+# The checksums of the shards add up. A reference table counts once.
+INSERT INTO t VALUES (2, 'c', NULL), (3, NULL, 3), (6, 'd', 6), (7, 'e', 7)
+@table main.currency (id INT PRIMARY KEY)
+@table ref (id INT PRIMARY KEY)
+INSERT INTO ref VALUES (1), (2)
+CHECKSUM TABLE t, ref
+CHECKSUM TABLE t QUICK
+
+# CREATE TABLE ... SELECT from another keyspace, with definitions of its own.
+DROP TABLE IF EXISTS main.plain
+CREATE TABLE main.plain (A CHAR(9) NULL DEFAULT 'q', id INT AUTO_INCREMENT, PRIMARY KEY (id), w INT) SELECT k, a, n FROM t ORDER BY k
+SHOW COLUMNS FROM main.plain
+SELECT * FROM main.plain ORDER BY id
+
+# MariaDB reports the table, and MySQL the database.
+@mariadb @gateway 1146 SELECT * FROM nowhere.t
+@mariadb @gateway 1146 DESCRIBE nowhere.t
+@mariadb @gateway 1146 LOCK TABLES nowhere.t READ
+@mysql @gateway 1049 SELECT * FROM nowhere.t
+@gateway 1049 CREATE TABLE nowhere.t (a INT)
