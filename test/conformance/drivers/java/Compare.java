@@ -4,6 +4,7 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.*;
 import java.sql.*;
 import java.util.*;
+import org.mariadb.jdbc.MariaDbPoolDataSource;
 
 /** Prints what MariaDB Connector/J returns in each of its modes. See compare_test.go. */
 public class Compare {
@@ -32,7 +33,13 @@ public class Compare {
     public static void main(String[] args) throws Exception {
         String url = "jdbc:mariadb://" + System.getenv("PELORUS_HOST") + ":" + System.getenv("PELORUS_PORT") + "/app?";
         for (String[] mode : MODES) {
-            try (Connection db = DriverManager.getConnection(url + mode[1], "root", "")) {
+            String options = "user=root&" + mode[1];
+            // A gateway does not offer MariaDB's bulk execution, so the driver must fall back to one
+            // execution for each row. That is what the single server has to answer, too.
+            if (List.of(args).contains("single")) {
+                options = options.replace("useBulkStmts=true", "useBulkStmts=false");
+            }
+            try (Connection db = DriverManager.getConnection(url + options)) {
                 Compare c = new Compare(mode[0], db);
                 c.scenario();
                 c.batches();
@@ -40,6 +47,8 @@ public class Compare {
                 c.timeouts();
                 c.connectionState();
                 c.metadata();
+                c.procedure();
+                c.pool(url + options);
             }
         }
     }
@@ -184,6 +193,30 @@ public class Compare {
                 return e.getErrorCode() + Arrays.toString(e.getUpdateCounts()) + execute("SELECT id FROM sale ORDER BY id");
             }
         });
+        report("batch of upserts", () -> {
+            String upsert = "INSERT INTO product (id, code, price) VALUES (?, ?, ?) "
+                    + "ON DUPLICATE KEY UPDATE price = price + VALUES(price)";
+            try (PreparedStatement s = db.prepareStatement(upsert)) {
+                for (String id : List.of("1", "8", "4", "8")) {
+                    s.setObject(1, bound(id));
+                    s.setString(2, "code " + id);
+                    s.setObject(3, bound("1.25"));
+                    s.addBatch();
+                }
+                return Arrays.toString(s.executeBatch()) + execute("SELECT id, price FROM product ORDER BY id");
+            }
+        });
+        report("Java's own types", () -> {
+            try (PreparedStatement s = db.prepareStatement(
+                    "UPDATE product SET added = ?, serial = ?, price = ? WHERE id > ? AND code <> ?")) {
+                s.setObject(1, java.time.LocalDateTime.parse("2025-01-02T03:04:05.678901"));
+                s.setBoolean(2, true);
+                s.setFloat(3, 0.1f);
+                s.setShort(4, (short) 1);
+                s.setBytes(5, new byte[] {'a'});
+                return s.executeUpdate() + " " + execute("SELECT * FROM product ORDER BY id");
+            }
+        });
         report("batch of statements", () -> {
             try (Statement s = db.createStatement()) {
                 s.addBatch("UPDATE sale SET quantity = quantity + 1");
@@ -241,6 +274,22 @@ public class Compare {
                 return rows(s.executeQuery());
             }
         });
+        report("timeout of a write that waits for a lock", () -> {
+            try (Connection other = DriverManager.getConnection(db.getMetaData().getURL(), "root", "")) {
+                other.setAutoCommit(false);
+                other.createStatement().execute("SELECT id FROM product WHERE id = 4 FOR UPDATE");
+                execute("UPDATE product SET serial = 5 WHERE id = 1");
+                try (Statement s = db.createStatement()) {
+                    s.setQueryTimeout(1);
+                    return s.executeUpdate("UPDATE product SET serial = 6 WHERE id IN (1, 4)");
+                } catch (SQLException e) {
+                    // The shard that did not wait must have undone its part.
+                    return e.getErrorCode() + " " + execute("SELECT id, serial FROM product ORDER BY id");
+                } finally {
+                    other.rollback();
+                }
+            }
+        });
         report("valid after a timeout", () -> db.isValid(30));
     }
 
@@ -271,6 +320,36 @@ public class Compare {
         });
     }
 
+    void procedure() throws Exception {
+        report("procedure", () -> {
+            try (Statement s = db.createStatement()) {
+                s.execute("DROP PROCEDURE IF EXISTS twice");
+                s.execute("CREATE PROCEDURE twice(IN a INT, OUT b DECIMAL(10,2)) BEGIN SELECT a; SET b = 2 * a; END");
+            }
+            try (CallableStatement s = db.prepareCall("{call twice(?, ?)}")) {
+                s.setObject(1, bound("21"));
+                s.registerOutParameter(2, Types.DECIMAL);
+                return rows(s.executeQuery()) + " " + s.getBigDecimal(2);
+            }
+        });
+    }
+
+    /** Checks that a pooled connection forgets its last user's state. */
+    void pool(String url) throws Exception {
+        report("pool", () -> {
+            try (var pool = new MariaDbPoolDataSource(url + "&maxPoolSize=1&useResetConnection=true")) {
+                try (Connection first = pool.getConnection()) {
+                    first.setAutoCommit(false);
+                    new Compare(mode, first).execute("DELETE FROM sale WHERE id > ?", "0");
+                }
+                try (Connection second = pool.getConnection()) {
+                    return second.getAutoCommit() + " "
+                            + new Compare(mode, second).execute("SELECT COUNT(*) AS n FROM sale WHERE id > ?", "0");
+                }
+            }
+        });
+    }
+
     /** Makes the calls of Hibernate, Flyway and Liquibase. */
     void metadata() throws Exception {
         DatabaseMetaData m = db.getMetaData();
@@ -280,6 +359,8 @@ public class Compare {
         report("tables", () -> rows(m.getTables("app", null, "%", new String[] {"TABLE"}), "TABLE_CAT", "TABLE_NAME"));
         report("columns", () -> rows(m.getColumns("app", null, "%", "%")));
         report("routines", () -> rows(m.getProcedures("app", null, "%"), "PROCEDURE_NAME"));
+        report("cross reference", () -> rows(m.getCrossReference("app", null, "product", "app", null, "sale")));
+        report("row identifier", () -> rows(m.getBestRowIdentifier("app", null, "sale", 0, true), "COLUMN_NAME"));
         for (String table : List.of("product", "sale")) {
             report("primary key of " + table, () -> rows(m.getPrimaryKeys("app", null, table)));
             report("indexes of " + table, () -> rows(m.getIndexInfo("app", null, table, false, true),
