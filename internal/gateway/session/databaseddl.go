@@ -418,6 +418,9 @@ func (s *Session) asMissingTable(err error, stmt parse.Statement, needs []plan.N
 		return err
 	}
 	x := ddl.Of(stmt)
+	if x != nil && x.Verb == "DROP" { // under IF EXISTS, a missing table would not explain the error
+		return err
+	}
 	for _, n := range needs {
 		namesTable := n.Database != "" && n.Table != ""
 		if !namesTable || liveDatabase(s.shared.Targets.Current(), n.Database) != nil {

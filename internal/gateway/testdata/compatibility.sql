@@ -26,9 +26,9 @@ INSERT INTO t (k, u, note) VALUES (1, 'c', 'three'), (2, 'd', 'four'), (4, 'e', 
 @gateway 1690 INSERT INTO t (k, u, n) VALUES (1, 'f', 1000) ON DUPLICATE KEY UPDATE u = VALUES(u)
 SELECT * FROM t ORDER BY k
 
-# A staged TIMESTAMP keeps its instant in the hour that repeats.
+# A staged TIMESTAMP keeps its instant in the hour that repeats. The second one starts at 1729990800.
 @table t (k INT PRIMARY KEY, ts TIMESTAMP(2) NULL DEFAULT CURRENT_TIMESTAMP(2), other TIMESTAMP NULL)
-SET time_zone = 'Test/Summer', timestamp = 1729992600.25
+SET time_zone = 'Europe/Berlin', timestamp = 1729992600.25
 INSERT INTO t (k) VALUES (0 + 1), (0 + 4)
 SET timestamp = 1729989000
 INSERT INTO t (k) VALUES (0 + 2)
@@ -66,3 +66,4 @@ SELECT * FROM main.plain ORDER BY id
 @mariadb @gateway 1146 LOCK TABLES nowhere.t READ
 @mysql @gateway 1049 SELECT * FROM nowhere.t
 @gateway 1049 CREATE TABLE nowhere.t (a INT)
+@gateway 1049 DROP TABLE IF EXISTS nowhere.t
