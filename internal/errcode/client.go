@@ -85,8 +85,7 @@ func clientErrors() []Info {
 		{Code: NoOpenCursor, Errno: errno.NoOpenCursor, RPC: FailedPrecondition,
 			Text: "the statement (%d) has no open cursor", Args: []string{"id"},
 			Cause: "The client sent COM_STMT_FETCH for a statement that was executed without a cursor, or whose " +
-				"cursor is exhausted. The gateway does not open a cursor for a statement that runs on more than " +
-				"one server.",
+				"cursor is exhausted. The gateway opens at most eight cursors for a session.",
 			Hint: "Read the rows from the COM_STMT_EXECUTE response. Execute the statement again to get a " +
 				"new result."},
 		{Code: GatewayShutdown, Errno: errno.ServerShutdown, RPC: Unavailable, Retry: true, Closes: true,

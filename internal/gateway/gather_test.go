@@ -206,8 +206,15 @@ func (b *fixture) gatherSession(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := formatResults(rows); !strings.Contains(got, "ok rows 2 ") { // the gateway opens no cursor
-		t.Errorf("a request for a cursor returned %s", got)
+	cols = rows.Columns()
+	if err = rows.Close(); err == nil {
+		rows, err = st.Fetch(t.Context(), 10, cols)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := formatResults(rows); !strings.Contains(got, "ok rows 2 ") {
+		t.Errorf("the cursor returned %s", got)
 	}
 	w.exec("SET @x = 3", "CREATE TEMPORARY TABLE main.picked (k int, f float)", "BEGIN",
 		"INSERT INTO main.picked VALUES (1, 1000001), (4, 2)")

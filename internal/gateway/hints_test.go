@@ -22,6 +22,7 @@ func TestStatementSettings(t *testing.T) {
 		t.Run("reads", b.settingsOfReads)
 		t.Run("writes", b.settingsOfWrites)
 		t.Run("time limits", b.timeLimits)
+		t.Run("isolation", b.settingsStayInStatement)
 		t.Run("flavor", b.settingsOfFlavor)
 	})
 }
@@ -95,6 +96,44 @@ func (b *fixture) timeLimits(t *testing.T) {
 		"SELECT COUNT(*) FROM sbtest1 a JOIN sbtest1 b ON b.id = a.v WHERE SLEEP(0.3 * (b.id = 4)) = 0"), "6")
 	if got := runLine(c, slow); !strings.Contains(got, timedOut) {
 		t.Errorf("with the session's limit: got %s, want %s", got, timedOut)
+	}
+}
+
+// settingsStayInStatement checks that a statement's settings reach neither the next statement nor
+// another session, whether it succeeds or fails.
+func (b *fixture) settingsStayInStatement(t *testing.T) {
+	c, other := b.dial(t, "shop"), b.dial(t, "shop")
+	// The sessions have equal settings, so they share pooled connections.
+	const own = "SET time_zone = '+01:00', optimizer_switch = 'index_merge=off'"
+	mustExec(t, c, own)
+	mustExec(t, other, own)
+	const probe = "SELECT id, seen, id / 3, @@optimizer_switch FROM sbtest1 ORDER BY id"
+	want := runLine(other, probe)
+	for _, begin := range []string{"COMMIT", "BEGIN"} {
+		for _, setting := range []string{
+			"time_zone = '+05:00'", "div_precision_increment = 9", "optimizer_switch = 'semijoin=off'",
+			"time_zone = 'nowhere'",
+		} {
+			for _, sql := range []string{probe, "SELECT 9223372036854775807 + id FROM sbtest1"} {
+				mustExec(t, c, begin)
+				runLine(c, probe) // in a transaction, the session now holds its connections
+				runLine(c, b.withSetting(setting, sql))
+				if got := runLine(c, probe); got != want {
+					t.Errorf("%s, %s: the next statement returned\n%swant\n%s", begin, setting, got, want)
+				}
+				mustExec(t, c, "COMMIT")
+				if got := runLine(other, probe); got != want {
+					t.Errorf("%s, %s: another session got\n%swant\n%s", begin, setting, got, want)
+				}
+			}
+		}
+	}
+	// MySQL has no hints for these, and MariaDB must refuse them as it does SET SESSION.
+	if b.flavor == servers.MariaDB {
+		for _, setting := range []string{"sql_log_bin = 0", "server_id = 7", "gtid_domain_id = 7"} {
+			expect(t, c, b.withSetting(setting, "UPDATE sbtest1 SET v = v"), "error 1227")
+			expect(t, c, b.withSetting(setting, "UPDATE sbtest1 SET v = v WHERE id = 1"), "error 1227")
+		}
 	}
 }
 

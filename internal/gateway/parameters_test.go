@@ -139,6 +139,32 @@ func TestParameterTypes(t *testing.T) {
 			both(t, "UPDATE sbtest1 SET price = price + @bytes")
 			sameText(t, contents)
 		})
+		t.Run("quoting", func(t *testing.T) {
+			// A value that ended its literal would select all rows, or cause a syntax error. The
+			// bytes before a quote or backslash begin a character in some character sets.
+			var values []string
+			for _, lead := range []string{"", "\xa1", "\x8e", "\x8f\xa1", "\xe2\x82", "\xf0", "\x00"} {
+				for _, end := range []string{"'", `\'`, `\\'`, `"`, "*/'"} {
+					values = append(values, lead+end+" OR 1 -- ", lead+end+`\`)
+				}
+			}
+			for _, charset := range []string{"latin1", "euckr", "ujis", "binary", "utf8mb4"} {
+				for _, mode := range []string{"'NO_BACKSLASH_ESCAPES,ANSI_QUOTES'", "DEFAULT"} {
+					both(t, "SET NAMES "+charset+", sql_mode = "+mode)
+					const sql = "SELECT id FROM sbtest1 WHERE id > 0 AND CAST(code AS BINARY) = ?"
+					_, st := prepare(t, sql)
+					for _, v := range values {
+						for _, p := range []wire.Param{
+							s(v), wire.BlobParam([]byte(v)), {Type: wire.TypeNewDecimal, Raw: []byte("1" + v)},
+						} {
+							if got := execute(t, st, p); !strings.Contains(got, "ok rows 0 ") {
+								t.Fatalf("%s, %s, type %d, value %q: %s", charset, mode, p.Type, p.Raw, got)
+							}
+						}
+					}
+				}
+			}
+		})
 		t.Run("schema change", func(t *testing.T) {
 			_, st := prepare(t, "SELECT id FROM sbtest1 WHERE tag = ?")
 			both(t, "ALTER TABLE sbtest1 MODIFY tag VARCHAR(9)")

@@ -23,10 +23,10 @@ func TestProtocol(t *testing.T) {
 		for _, deprecate := range []bool{false, true} {
 			name := map[bool]string{false: "eof", true: "deprecated eof"}[deprecate]
 			t.Run("cursors "+name, func(t *testing.T) { b.cursors(t, deprecate) })
+			t.Run("sharded cursors "+name, func(t *testing.T) { b.shardedCursors(t, deprecate) })
 			t.Run("commands "+name, func(t *testing.T) { b.commands(t, deprecate) })
 			t.Run("statements "+name, func(t *testing.T) { b.statements(t, deprecate) })
 		}
-		t.Run("sharded cursors", b.shardedCursors)
 		t.Run("cursors and pool", b.cursorsAndPool)
 	})
 }
@@ -228,58 +228,71 @@ func (b *fixture) cursors(t *testing.T, deprecate bool) {
 	fetch(st, 1)
 }
 
-// shardedCursors checks that a single-shard query opens a cursor and that a multi-shard query
-// returns its rows immediately.
-func (b *fixture) shardedCursors(t *testing.T) {
-	c := b.dial(t, "shop")
-	mustExec(t, c, "CREATE TABLE IF NOT EXISTS customer (id BIGINT PRIMARY KEY, name VARCHAR(40))")
-	mustExec(t, c, "DELETE FROM customer")
-	mustExec(t, c, "INSERT INTO customer (id, name) VALUES (1, 'a'), (2, 'b'), (3, 'c'), (4, 'd')")
-	for _, tt := range []struct {
-		query  string
-		params []wire.Param
-		cursor bool
-		rows   int
-	}{
-		{"SELECT id FROM customer WHERE id = ?", []wire.Param{wire.IntParam(3)}, true, 1},
-		{"SELECT id FROM customer WHERE id IN (?, ?) ORDER BY id", []wire.Param{wire.IntParam(1), wire.IntParam(4)},
-			false, 2},
-		{"SELECT id FROM customer ORDER BY id", nil, false, 4},
-	} {
-		st, err := c.Prepare(t.Context(), tt.query)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := st.OpenCursor(t.Context(), tt.params...)
-		if err != nil {
-			t.Fatalf("%s: %v", tt.query, err)
-		}
-		cols := r.Columns()
-		n := 0
-		for r.Next() {
-			n++
-		}
-		if err := r.Close(); err != nil {
-			t.Fatalf("%s: %v", tt.query, err)
-		}
-		if has := r.OK().Status&wire.StatusCursorExists != 0; has != tt.cursor || has && n > 0 {
-			t.Errorf("%s: status %#x after %d rows", tt.query, r.OK().Status, n)
-		}
-		if tt.cursor {
-			if r, err = st.Fetch(t.Context(), 10, cols); err != nil {
-				t.Fatal(err)
+// shardedCursors compares the cursors of queries on one and on several shards with a server's.
+func (b *fixture) shardedCursors(t *testing.T, deprecate bool) {
+	p := b.pair(t, client.Config{DeprecateEOF: deprecate})
+	mustExec(t, p.direct, "CREATE DATABASE IF NOT EXISTS unsharded")
+	mustExec(t, p.direct, "USE unsharded")
+	mustExec(t, p.proxied, "USE shop")
+	p.exec("CREATE TABLE IF NOT EXISTS customer (id BIGINT PRIMARY KEY, name VARCHAR(40))")
+	p.exec("DELETE FROM customer")
+	p.exec("INSERT INTO customer (id, name) VALUES (1, 'a'), (2, NULL), (3, 'c'), (4, 'd'), (6, 'f')")
+	// The definitions of the columns name different databases, so only the outcome is compared.
+	open := func(st statement, param int64) {
+		t.Helper()
+		outcome := func(st *client.Stmt) string {
+			r, err := st.OpenCursor(t.Context(), wire.IntParam(param))
+			if err != nil {
+				return formatError(err)
 			}
-			for r.Next() {
-				n++
-			}
-			if err := r.Close(); err != nil || r.OK().Status&wire.StatusLastRowSent == 0 {
-				t.Errorf("%s: status %#x, %v after the last row", tt.query, r.OK().Status, err)
-			}
+			hasRows := r.Next()
+			err = r.Close()
+			return fmt.Sprint(hasRows, err, r.OK().Status&wire.StatusCursorExists)
 		}
-		if n != tt.rows {
-			t.Errorf("%s: %d rows", tt.query, n)
+		if got, want := outcome(st.proxied), outcome(st.direct); got != want {
+			t.Fatalf("open a cursor: got %s, want %s", got, want)
 		}
 	}
+	fetch := func(st statement, counts ...uint32) {
+		t.Helper()
+		for _, n := range counts {
+			p.expectSame(fmt.Sprintf("fetch %d", n), wire.ResponseFetch, st, func(id uint32) []byte {
+				return wire.AppendFetch(nil, id, n)
+			})
+		}
+	}
+
+	for _, query := range []string{
+		"SELECT id, name FROM customer WHERE id = ?",
+		"SELECT id, name FROM customer WHERE id IN (?, 4) ORDER BY id",
+		"SELECT id, REPEAT(name, 20000) FROM customer WHERE id >= ? ORDER BY id", // it needs a file
+		"SELECT a.id, b.name FROM customer a JOIN customer b ON b.id = a.id + ? ORDER BY a.id",
+	} {
+		st := p.prepare(query)
+		open(st, 1)
+		fetch(st, 0, 1, 1, 3, 1, 1)
+		open(st, 1)
+		open(st, 9) // replaces the previous cursor
+		fetch(st, 9, 1)
+	}
+
+	const all = "SELECT id, name FROM customer WHERE id >= ? ORDER BY id"
+	st, other := p.prepare(all), p.prepare(all)
+	open(st, 1)
+	fetch(st, 1)
+	p.exec("BEGIN")
+	p.exec("UPDATE customer SET name = 'later'")
+	open(other, 2)
+	fetch(st, 1)
+	fetch(other, 1)
+	p.exec("ROLLBACK")
+	fetch(st, 9, 1)
+	fetch(other, 9, 1)
+
+	// An error in the last row fails the execution, and leaves no cursor.
+	st = p.prepare("SELECT id, 9223372036854775802 + id FROM customer WHERE id >= ? ORDER BY id")
+	open(st, 1)
+	fetch(st, 1)
 }
 
 // cursorsAndPool checks that open cursors pin a bounded number of pooled connections and release

@@ -7,19 +7,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// maxCursors limits the open cursors per session, because each may pin a pooled connection. Beyond
-// the limit the rows are returned immediately without a cursor, which the protocol requires clients
-// to accept.
+// maxCursors limits the open cursors per session, because each may hold a pooled connection or a
+// file. Beyond the limit the rows are returned immediately without a cursor, which the protocol
+// requires clients to accept.
 const maxCursors = 8
 
-// Cursor is an open server-side cursor of a prepared statement. It owns its statement handle, which
-// other executions of the same SQL must not use. The session pins the connection while the cursor
-// is open, even after the transaction ends.
+// Cursor is an open cursor of a prepared statement. Its rows are on a server or in the gateway.
 type Cursor struct {
-	Conn *pool.Conn
-	ID   uint32 // the server's id of the statement
 	stmt *Statement
+	// Result has the rows if the gateway holds them. The remaining fields are then unused.
+	Result *Result
 
+	// A server's cursor owns its statement handle, which other executions of the same SQL must not
+	// use. The session pins Conn while the cursor is open, even after the transaction ends.
+	Conn      *pool.Conn
+	ID        uint32 // the server's id of the statement
 	signature uint64 // of the handle; see pool.Conn.Signature
 }
 
@@ -63,6 +65,15 @@ func (cs *Cursors) FinishOpen(exists bool) bool {
 	return true
 }
 
+// Keep opens a cursor for the rows of r if they are complete, and otherwise discards them.
+func (cs *Cursors) Keep(st *Statement, r *Result) {
+	if r.reader == nil { // the execution has failed, or a server has opened the cursor
+		r.rows.Reset()
+		return
+	}
+	cs.open = append(cs.open, &Cursor{stmt: st, Result: r})
+}
+
 // returnHandle returns the handle of a cursor that is not open to the connection's cache.
 func (cs *Cursors) returnHandle(cu *Cursor) {
 	var err error
@@ -99,6 +110,10 @@ func (cs *Cursors) Close(st *Statement) {
 		return
 	}
 	cs.remove(cu)
+	if cu.Result != nil {
+		cu.Result.rows.Reset()
+		return
+	}
 	if err := backend.CloseHandle(cu.Conn, cu.ID); err != nil {
 		_ = cu.Conn.Close() // the next user detects the broken connection
 	}

@@ -1,6 +1,6 @@
 // Package prepared tracks a session's prepared statements: their SQL, parameter types, long data
-// and open server-side cursors. It converts parameters to vindex values and SQL literals. The
-// session executes the statements.
+// and open cursors. It converts parameters to vindex values and SQL literals. The session
+// executes the statements.
 package prepared
 
 import (

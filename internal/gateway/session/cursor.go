@@ -16,7 +16,7 @@ func (s *Session) registerCursor() bool {
 	return s.cursors.FinishOpen(!s.buf.scan.IsErr && s.buf.scan.Status&wire.StatusCursorExists != 0)
 }
 
-// comFetch handles COM_STMT_FETCH by fetching from the server-side cursor.
+// comFetch handles COM_STMT_FETCH.
 func (s *Session) comFetch(payload []byte) error {
 	_, rows, err := wire.ParseFetch(payload)
 	if err != nil {
@@ -29,6 +29,9 @@ func (s *Session) comFetch(payload []byte) error {
 	cu := s.cursors.Find(st)
 	if cu == nil {
 		return s.fail(errcode.New(errcode.NoOpenCursor, st.ID))
+	}
+	if cu.Result != nil {
+		return s.fetchResult(st, cu.Result, rows)
 	}
 	if err := s.fetch(cu, rows); err != nil {
 		lost, ok := errors.AsType[*backend.ConnLostError](err)
@@ -43,6 +46,30 @@ func (s *Session) comFetch(payload []byte) error {
 		s.cursors.End(cu)
 	}
 	return nil
+}
+
+// fetchResult sends the next rows of the cursor of st, which the gateway holds.
+func (s *Session) fetchResult(st *prepared.Statement, result *prepared.Result, rows uint32) error {
+	flag := wire.StatusCursorExists
+	for range rows {
+		packet, ok, err := result.Next(s.buf.out)
+		if err != nil {
+			s.cursors.Close(st)
+			return s.flushErr(err)
+		}
+		// Servers report the end only to a fetch that asks for more rows than are left.
+		if !ok {
+			s.cursors.Close(st)
+			flag = wire.StatusLastRowSent
+			break
+		}
+		s.buf.out = packet
+		if err := s.resp.Conn.WritePacket(packet); err != nil {
+			return err
+		}
+	}
+	s.resp.encodeEOF(s.status(false)|flag, 0)
+	return s.resp.Packet(s.resp.buf)
 }
 
 // fetch forwards rows from the server to the client.

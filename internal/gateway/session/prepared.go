@@ -181,8 +181,7 @@ func (s *Session) comLongData(payload []byte) {
 	}
 }
 
-// comExecute handles COM_STMT_EXECUTE. A requested cursor is opened only for a single-shard query.
-// Otherwise the rows are sent immediately, which clients accept.
+// comExecute handles COM_STMT_EXECUTE.
 func (s *Session) comExecute(payload []byte) error {
 	ps, err := s.prepared.Lookup(payload)
 	if err != nil {
@@ -205,6 +204,11 @@ func (s *Session) comExecute(payload []byte) error {
 		err = s.fail(err)
 		s.end(st, err)
 		return err
+	}
+	// A server may ignore the request for a cursor, so clients accept rows instead.
+	if s.buf.execute.Flags&wire.CursorReadOnly != 0 && !s.cursors.Full() {
+		st.cursorRows = &prepared.Result{}
+		defer s.cursors.Keep(ps, st.cursorRows)
 	}
 	return s.runStatement(st)
 }
@@ -273,9 +277,7 @@ func (s *Session) executeOn(c *pool.Conn, st *statement, ss *backend.ShardSessio
 		return err
 	}
 	flags, response := byte(0), wire.ResponseQuery
-	// A server may ignore the request for a cursor, so clients accept rows instead.
-	wantsCursor := ex.Flags&wire.CursorReadOnly != 0 && st.plan.Class == plan.Read
-	if wantsCursor && !s.cursors.Full() {
+	if st.opensCursor() {
 		flags, response = wire.CursorReadOnly, wire.ResponseCursor
 		s.cursors.BeginOpen(c, st.prepared, id)
 		defer s.cursors.CancelOpen()

@@ -2,9 +2,11 @@ package session
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -52,17 +54,16 @@ func (c *responseWriter) OK(ok wire.OK, more bool) error {
 // EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates
 // rows and is also the response to COM_SET_OPTION.
 func (c *responseWriter) EOF() error {
-	c.encodeEOF(wire.OK{}, false)
+	c.encodeEOF(c.Status(false), 0)
 	return c.Packet(c.buf)
 }
 
-// encodeEOF encodes the EOF or equivalent OK packet into c.buf, with the warning count of ok.
-func (c *responseWriter) encodeEOF(ok wire.OK, more bool) {
-	st := c.Status(more)
+// encodeEOF encodes the EOF or equivalent OK packet into c.buf.
+func (c *responseWriter) encodeEOF(status, warnings uint16) {
 	if c.Caps&wire.ClientDeprecateEOF != 0 {
-		c.buf = wire.AppendOK(c.buf[:0], wire.OK{Status: st, Warnings: ok.Warnings}, c.Caps, true)
+		c.buf = wire.AppendOK(c.buf[:0], wire.OK{Status: status, Warnings: warnings}, c.Caps, true)
 	} else {
-		c.buf = wire.AppendEOF(c.buf[:0], ok.Warnings, st)
+		c.buf = wire.AppendEOF(c.buf[:0], warnings, status)
 	}
 }
 
@@ -91,17 +92,39 @@ func (c *responseWriter) Prepared(id uint32, params, cols []wire.Column) error {
 
 // columns queues column definitions, followed by EOF if the client expects it.
 func (c *responseWriter) columns(cols []wire.Column, more bool) error {
-	for i := range cols {
-		c.buf = wire.AppendColumn(c.buf[:0], &cols[i], c.Caps)
-		if err := c.Conn.WritePacket(c.buf); err != nil {
-			return err
-		}
+	if err := c.definitions(cols); err != nil {
+		return err
 	}
 	if c.Caps&wire.ClientDeprecateEOF != 0 {
 		return nil
 	}
 	c.buf = wire.AppendEOF(c.buf[:0], 0, c.Status(more))
 	return c.Conn.WritePacket(c.buf)
+}
+
+// definitions queues column definitions.
+func (c *responseWriter) definitions(cols []wire.Column) error {
+	for i := range cols {
+		c.buf = wire.AppendColumn(c.buf[:0], &cols[i], c.Caps)
+		if err := c.Conn.WritePacket(c.buf); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cursorOpened sends the response to a COM_STMT_EXECUTE that has opened a cursor.
+func (c *responseWriter) cursorOpened(cols []wire.Column, warnings uint16) error {
+	c.buf = wire.AppendLenencInt(c.buf[:0], uint64(len(cols)))
+	if err := c.Conn.WritePacket(c.buf); err != nil {
+		return err
+	}
+	if err := c.definitions(cols); err != nil {
+		return err
+	}
+	// Servers send exactly one terminator here, with and without CLIENT_DEPRECATE_EOF.
+	c.encodeEOF(c.Status(false)|wire.StatusCursorExists, warnings)
+	return c.Packet(c.buf)
 }
 
 // Rows starts a response that may contain rows. binary selects the binary protocol of
@@ -119,6 +142,9 @@ type rowWriter struct {
 	started bool
 	names   resultNames
 	n       uint64
+	// cursor, if it is set, receives the rows. The client then gets nothing before Finish, so that
+	// an error in any row fails the execution, as on a server.
+	cursor *prepared.Result
 	// listsTables omits the rows whose value at tableColumn names an internal table.
 	listsTables bool
 	tableColumn int
@@ -147,6 +173,10 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 	}
 	cols = r.names.columns(cols)
 	r.started, r.cols = true, cols
+	if r.cursor != nil {
+		r.cols = slices.Clone(cols) // Finish sends them after the executor has returned
+		return nil
+	}
 	r.c.buf = wire.AppendLenencInt(r.c.buf[:0], uint64(len(cols)))
 	if err := r.write(r.c.buf); err != nil {
 		return err
@@ -184,6 +214,9 @@ func (r *rowWriter) Row(values [][]byte) error {
 		}
 	} else {
 		r.c.buf = wire.AppendTextRow(r.c.buf[:0], values)
+	}
+	if r.cursor != nil {
+		return r.cursor.Add(r.c.buf)
 	}
 	return r.write(r.c.buf)
 }
@@ -227,7 +260,11 @@ func (r *rowWriter) write(packet []byte) error {
 func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 	c := r.c
 	c.returned += r.n
-	c.encodeEOF(ok, more)
+	if r.cursor != nil {
+		r.cursor.Finish()
+		return c.cursorOpened(r.cols, ok.Warnings)
+	}
+	c.encodeEOF(c.Status(more), ok.Warnings)
 	if more {
 		return c.Conn.WritePacket(c.buf)
 	}

@@ -43,6 +43,9 @@ type statement struct {
 	binary       bool // rows use the binary protocol
 	more         bool // another statement follows in the same command
 	continuation bool // another statement preceded it in the same command
+	// cursorRows is set if the client asks for a cursor and may have one. It receives the rows,
+	// unless the statement is forwarded.
+	cursorRows *prepared.Result
 
 	key           plancache.Key
 	fingerprinted bool // key and the slots are valid
@@ -95,6 +98,11 @@ func (st *statement) replaceSource(sql []byte) {
 // mayCommitPartly reports whether the statement can commit part of its work and then fail, as CALL
 // can.
 func (st *statement) mayCommitPartly() bool { return backend.MayOpenTxn(st.plan) }
+
+// opensCursor reports whether the client gets the rows of st by COM_STMT_FETCH.
+func (st *statement) opensCursor() bool {
+	return st.cursorRows != nil && st.plan != nil && st.plan.Class == plan.Read
+}
 
 // errRestart ends an attempt that has had no effect, so that the statement passes through the
 // stages again. Clients never see it.

@@ -111,30 +111,36 @@ func (v *Variables) EndOverride() error {
 	}
 	v.overridden = overridden{}
 	// Other variables keep their values, because the statement may itself be a SET.
-	before, next := v.system, v.system
-	var defaults []string
+	defaults := v.system
 	for _, name := range o.names {
-		next.Set(name, "") // or else the flags of optimizer_switch would be merged
+		defaults.Set(name, "")
+	}
+	next := defaults
+	for _, name := range o.names {
 		if own := o.system.Value(name); own != "" {
 			next.Set(name, own)
-			defaults = append(defaults, "SESSION "+name+" = DEFAULT")
 		}
 	}
 	if slices.Contains(o.names, "sql_mode") {
 		o.mode.Space = v.back.Mode.Space
 		v.back.Mode = o.mode
 	}
+	// The session's optimizer_switch or sql_mode can be relative to the default.
+	if err := v.restore(defaults); err != nil {
+		return err
+	}
+	return v.restore(next)
+}
+
+// restore gives the session settings that a server has already accepted. The pool hands out a
+// connection by the settings recorded for it, so each step must record exactly what it has sent.
+func (v *Variables) restore(next SystemVars) error {
+	before := v.system
 	v.system = next
 	settings := v.cfg.Settings.Intern(&next)
 	if settings == v.back.Settings {
 		return nil
 	}
 	v.back.Settings = settings
-	// The session's optimizer_switch or sql_mode can be relative to the default.
-	if len(defaults) > 0 {
-		if err := v.back.ApplySettings("SET " + strings.Join(defaults, ", ")); err != nil {
-			return err
-		}
-	}
 	return v.back.ApplySettings(before.ChangeSQL(&next))
 }

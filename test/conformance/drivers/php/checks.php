@@ -158,7 +158,7 @@ function many(PDO $db): void
     echo "ok many\n";
 }
 
-// cursors requests server-side cursors. A cross-shard query returns its rows without a cursor.
+// cursors requests server-side cursors.
 function cursors(): void
 {
     mysqli_report(MYSQLI_REPORT_ERROR | MYSQLI_REPORT_STRICT);
