@@ -19,7 +19,7 @@ const (
 	batchRows = 16
 	// With largePayload bytes in each statement, the statements of a shard add up to about 32 MiB.
 	largePayload = 4 << 20
-	selectBatch  = "SELECT id, version, token FROM batch ORDER BY id"
+	selectBatch  = "SELECT id, version, token, checksum FROM batch ORDER BY id"
 )
 
 // Batches commits transactions that cannot be replayed from their text, because every shard runs
@@ -75,8 +75,13 @@ func writeBatch(ctx context.Context, db *sql.DB, version int, payload string) (s
 	}
 	defer tx.Rollback() //nolint:errcheck // it fails after a commit
 	for id := range batchRows {
-		const update = "UPDATE batch SET version = ?, token = UUID(), checksum = CRC32(?) WHERE id = ? LIMIT 1"
-		if _, err := tx.ExecContext(ctx, update, version, payload, id); err != nil {
+		const unsafe = "UPDATE batch SET version = ?, token = UUID() WHERE id = ? LIMIT 1"
+		if _, err := tx.ExecContext(ctx, unsafe, version, id); err != nil {
+			return nil, err
+		}
+		// The payload has a statement of its own. A gateway may evaluate the one above in advance,
+		// and then saves only the results.
+		if _, err := tx.ExecContext(ctx, "UPDATE batch SET checksum = CRC32(?) WHERE id = ?", payload, id); err != nil {
 			return nil, err
 		}
 	}
