@@ -21,6 +21,8 @@ import (
 type session struct {
 	conn     *client.Conn
 	prepared map[string]*client.Stmt
+	// isReference is true for a connection to the reference server.
+	isReference bool
 }
 
 // answer is the response to a statement.
@@ -68,6 +70,11 @@ func (s *session) send(ctx context.Context, st script.Statement) (_ *client.Rows
 	for i, literal := range st.Params {
 		params[i] = parameter(literal)
 		key += fmt.Sprint(" ", params[i].Type)
+		// A value can change those types too, as '2.5' does for an integer. Through a gateway,
+		// every execution behaves like the first.
+		if s.isReference {
+			key += " " + literal
+		}
 	}
 	if s.prepared[key] == nil {
 		if s.prepared[key], err = s.conn.Prepare(ctx, st.SQL); err != nil {

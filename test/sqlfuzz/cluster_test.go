@@ -45,6 +45,8 @@ type fleet struct {
 	flavor  string
 	servers []server
 	creds   credentials.Credentials
+	// explains makes generate count the operators of the queries' plans.
+	explains bool
 }
 
 // take returns n servers with empty databases, and replaces those that have crashed.
@@ -230,7 +232,7 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) {
 func (c *cluster) connect(addr string) *session {
 	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
 	defer cancel()
-	s := &session{prepared: map[string]*client.Stmt{}}
+	s := &session{prepared: map[string]*client.Stmt{}, isReference: addr == c.reference.Addr}
 	var err error
 	_ = retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) { // err is the cause of a timeout
 		s.conn, err = client.Dial(ctx, client.Config{

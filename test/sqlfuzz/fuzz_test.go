@@ -84,7 +84,14 @@ func (f *fleet) randomApplication(t *testing.T) {
 		testenv.Require(t, testenv.Full)
 	}
 	const share, scripts = 3, 8
+	f.explains = true
+	defer func() { f.explains = false }()
 	total := f.generate(t, statementCount(12_000)/share, scripts, gen.NewApplication)
+	t.Log("operators in the plans of text queries:", total.operators)
+	// A short run may have no suitable schema.
+	if total.statements >= 2000 && len(total.operators) < len(rareOperators) {
+		t.Errorf("the queries did not reach all of %q", rareOperators)
+	}
 	if total.refusals.total() > total.statements/50 || total.errors.total() > total.statements/5 {
 		t.Error("too many statements were refused or failed")
 	}
@@ -109,6 +116,8 @@ func (f *fleet) generate(
 					total.differences++
 					s, d = c.shrink(s, d, *shrinkFlag)
 					c.report(f.flavor, d, s)
+				} else if f.explains {
+					c.countOperators(s.Statements)
 				}
 			}
 		})

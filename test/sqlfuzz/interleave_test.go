@@ -41,6 +41,7 @@ func (a *actor) inTransaction() bool { return a.txn.explicit || a.manualCommit }
 type transaction struct {
 	explicit    bool // BEGIN or START TRANSACTION has started it
 	consistent  bool // it has a consistent snapshot
+	used        bool // it has sent a query or a write
 	locks       bool // it may hold locks
 	anyLocks    bool // it may hold different locks on the two sides
 	wrote       bool
@@ -58,6 +59,8 @@ type operation struct {
 	want, got *call
 	// autocommit is true if the statement is a transaction of its own.
 	autocommit bool
+	// alone is true if the statement is all that its transaction has done.
+	alone bool
 	// locking is true if the statement takes locks on a single server.
 	locking bool
 	// waited is true if it has waited on both sides. keysChanged is true if an open transaction
@@ -257,6 +260,8 @@ func (r *interleaving) newOperation(a *actor, st script.Statement) *operation {
 		return op
 	}
 	op.autocommit = !a.inTransaction()
+	op.alone = !a.txn.used && !a.txn.consistent
+	a.txn.used = true
 	readsWithLocks := a.level == serializable && !op.autocommit
 	op.locking = !st.Query || lockingClause.MatchString(st.SQL) || readsWithLocks
 	// A waiter may still be locking rows on other shards, which would count as the claim's.
@@ -400,8 +405,8 @@ func (r *interleaving) rollBackAll() *difference {
 		switch {
 		case timedOut || op.got.outcome() == "disconnected":
 			return &difference{"end of a wait", fmt.Sprintf("%s: %v", op.SQL, op.got.err)}
-		case op.autocommit && op.got.hasCode(errcode.Deadlock):
-			return &difference{"victim", "a statement with autocommit was not repeated: " + op.SQL}
+		case op.alone && op.got.hasCode(errcode.Deadlock):
+			return &difference{"victim", "the only statement of a transaction was not repeated: " + op.SQL}
 		}
 	}
 	return nil

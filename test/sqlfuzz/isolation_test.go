@@ -257,13 +257,24 @@ func (r *interleaving) checkLocks(op *operation) *difference {
 	return nil
 }
 
-// canWriteDuring reports whether a query reads a snapshot of the present state, and a write by
-// another session cannot wait.
+var writtenRow = regexp.MustCompile(`^UPDATE (\w+) SET .* WHERE id = ([0-9]+)$`)
+
+// canWriteDuring reports whether a query reads a snapshot of the present state, and its write
+// cannot wait.
 func (r *interleaving) canWriteDuring(op *operation) bool {
 	a := op.actor
-	readsSnapshot := !op.locking && (a.level == readCommitted || a.level == repeatableRead)
-	rowsAreFree := !r.anyTransaction(func(t transaction) bool { return t.locks })
-	return readsSnapshot && rowsAreFree && !a.txn.overtaken
+	// Under REPEATABLE READ, no connection could show the transaction's own changes in the state
+	// after the write.
+	readsPresent := a.level == readCommitted || a.level == repeatableRead && !a.txn.overtaken && !a.txn.wrote
+	if op.locking || !readsPresent || r.waiter != nil {
+		return false
+	}
+	if !r.anyTransaction(func(t transaction) bool { return t.locks }) {
+		return true
+	}
+	m := writtenRow.FindStringSubmatch(op.Write)
+	isFree := func(s *session) bool { return slices.Contains(r.unlocked(s), m[1]+"/"+m[2]) }
+	return m != nil && isFree(r.want) && isFree(r.otherGateway(a))
 }
 
 // writeDuring commits a write while the relay holds one of a query's requests. The write changes
@@ -301,7 +312,11 @@ func (r *interleaving) writeDuring(op *operation) *verdict {
 	d := compareValues(op.want.answer, op.got.answer, op.Ordered)
 	hasOlderSnapshot := a.txn.consistent && a.level == repeatableRead
 	maySeeWrite := held && !hasOlderSnapshot
-	if d == nil || maySeeWrite && compareValues(r.want.run(ctx, op.Statement), op.got.answer, op.Ordered) == nil {
+	later := r.want
+	if a.level == readCommitted { // it also shows the transaction's own changes
+		later = a.want
+	}
+	if d == nil || maySeeWrite && compareValues(later.run(ctx, op.Statement), op.got.answer, op.Ordered) == nil {
 		return nil
 	}
 	return wrong(&difference{"snapshot of a statement", op.SQL + "\n" + d.detail})

@@ -28,7 +28,7 @@ func (c *cluster) otherPlans(st script.Statement) (answers []answer) {
 		"optimizer_switch = '" + switches + "' /*M! , join_cache_level = 0 */",
 	} {
 		execute(c.t, c.want.conn, "SET "+setting)
-		s := &session{c.want.conn, map[string]*client.Stmt{}}
+		s := &session{conn: c.want.conn, prepared: map[string]*client.Stmt{}, isReference: true}
 		answers = append(answers, s.run(c.t.Context(), st), s.run(c.t.Context(), scan))
 		execute(c.t, c.want.conn,
 			"SET big_tables = 0, sql_buffer_result = 0, optimizer_switch = DEFAULT /*M! , join_cache_level "+
@@ -94,4 +94,25 @@ func widened(c wire.Column) wire.Column {
 		c.Type = wire.TypeBlob
 	}
 	return c
+}
+
+// rareOperators are the words by which EXPLAIN shows the operators that only some queries reach.
+var rareOperators = []string{"Page of", "Seek the page", "level by level", "by key, in the order of"}
+
+// countOperators counts the rareOperators in the gateway's plans for the text queries of a script.
+func (c *cluster) countOperators(statements []string) {
+	for _, line := range statements {
+		st := script.Decode(line)
+		if !st.Query || st.Prepared {
+			continue
+		}
+		// An invalid query has no plan, and so no rows.
+		plan := c.got.run(c.t.Context(), script.Statement{SQL: "EXPLAIN FORMAT=PELORUS " + st.SQL})
+		text := strings.Join(plan.rows, "\n")
+		for _, operator := range rareOperators {
+			if strings.Contains(text, operator) {
+				c.stats.operators[operator]++
+			}
+		}
+	}
 }

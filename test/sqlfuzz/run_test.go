@@ -14,6 +14,7 @@ type stats struct {
 	statements, queries, nonEmpty, changes, prepared, differences int
 	otherTypes, otherRows                                         int // see cluster.dependsOnPlan
 	refusals, errors                                              counts
+	operators                                                     counts // see cluster.countOperators
 
 	// These count the events of concurrent scripts.
 	waits, interrupted int
@@ -22,7 +23,9 @@ type stats struct {
 	parted             counts // scripts that an allowed difference has ended, by its cause
 }
 
-func newStats() *stats { return &stats{refusals: counts{}, errors: counts{}, parted: counts{}} }
+func newStats() *stats {
+	return &stats{refusals: counts{}, errors: counts{}, operators: counts{}, parted: counts{}}
+}
 
 type counts map[string]int
 

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
@@ -29,6 +31,47 @@ func NewApplication(r *rand.Rand, mariaDB bool, shards int) *Generator {
 func (t *table) freeColumns() []*column {
 	return filter(t.writable(), func(c *column) bool { return !c.routes() && !t.isUnique(c) })
 }
+
+// fillLarge returns statements that add rows to the tables whose keys allow it. A gateway cuts a
+// page only from more rows than its first attempt takes, and seeks only past 100 rows.
+func (g *Generator) fillLarge() (statements []string) {
+	const firstID = 13 // the integer domain and the first generated values are below it
+	for _, t := range g.tables {
+		id := t.columns[0]
+		lacksID := func(key []*column) bool { return !slices.Contains(key, id) }
+		if !t.stored() || slices.ContainsFunc(t.unique, lacksID) {
+			continue
+		}
+		rows := make([]string, pick(g.shape, 30, 130, 130))
+		for i := range rows {
+			rows[i] = "(" + commas(t.writable(), func(c *column) string {
+				if c == id {
+					return strconv.Itoa(firstID + i)
+				}
+				return g.literal(c)
+			}) + ")"
+		}
+		statements = append(statements,
+			"INSERT INTO "+t.name+" ("+commas(t.writable(), columnName)+") VALUES "+reducibleList(rows))
+	}
+	return statements
+}
+
+// largeTemplates need the rows of fillLarge. $N is a number from 100.
+const largeTemplates = `SELECT a.* FROM $A ORDER BY $O LIMIT $n OFFSET $N
+SELECT a.id, $x FROM $A WHERE $P OR a.id > 20 ORDER BY $O LIMIT $N, $n
+SELECT a.*, $y FROM $A LEFT JOIN $B ON b.id = a.id ORDER BY $O, $R LIMIT $n OFFSET $N
+SELECT a.id, b.id FROM $A JOIN $B ON $L ORDER BY $O, $R LIMIT $n OFFSET $N
+SELECT a.* FROM $A WHERE a.id > 20 OR EXISTS (SELECT 1 FROM $B WHERE $L) ORDER BY $O LIMIT $n OFFSET $N
+SELECT DISTINCT a.id FROM $A LEFT JOIN $B ON $L ORDER BY a.id DESC LIMIT $n OFFSET $N
+SELECT a.id, COUNT(*) FROM $A LEFT JOIN $B ON $L GROUP BY a.id ORDER BY a.id LIMIT $n OFFSET $N
+SELECT a.id, $y FROM $A JOIN $B ON $L WHERE b.id = $N ORDER BY $O, $R LIMIT $n
+SELECT a.id, b.id FROM $A JOIN $B ON b.id = a.id WHERE b.id MOD 29 = $n ORDER BY $O, $R LIMIT ?{3}
+SELECT $x, $y FROM $A JOIN $B ON $L WHERE $Q ORDER BY 1 DESC, 2 LIMIT $n
+SELECT a.* FROM $A ORDER BY $O LIMIT $N FOR UPDATE
+SELECT a.* FROM $A WHERE $P ORDER BY $O LIMIT $n OFFSET $n FOR UPDATE
+WITH RECURSIVE r (id) AS (SELECT a.id FROM $A WHERE a.id = $N UNION SELECT b.id DIV 2 FROM r JOIN $B ON b.id = r.id) SELECT * FROM r
+WITH RECURSIVE r (id) AS (SELECT a.id FROM $A WHERE a.id = $N UNION SELECT b.id - 7 FROM r JOIN $B ON b.id = r.id) SELECT a.* FROM $A WHERE a.id IN (SELECT id FROM r)`
 
 // applicationTemplates have the placeholders of templates.
 const applicationTemplates = `SELECT a.id, $y FROM $A JOIN $B ON $L ORDER BY $O, $R LIMIT $n
@@ -62,11 +105,20 @@ func (g *Generator) applicationStatements(writes int) []string {
 	g.reading = false
 	var lines []string
 	switch n := g.shape.IntN(100); {
-	case n < 4:
-		lines = g.limitedWrites()
-	case n < 45:
+	case n < 5:
+		lines = g.unsafeWrites()
+	case n < 15:
+		lines = []string{g.maybe(40, script.Prepared) + g.orderedWrite()}
+	case n < 50 || g.large:
 		g.reading = true
-		lines = []string{g.maybe(60, script.Prepared) + g.hinted(g.fromTemplate(applicationTemplates))}
+		templates := applicationTemplates
+		if g.large {
+			g.budget = 0 // a subquery would join a third table
+			templates = g.oneOf(applicationTemplates, largeTemplates)
+		}
+		offset := script.Parameter(strconv.Itoa(100 + g.values.IntN(30)))
+		sql := strings.ReplaceAll(g.fromTemplate(templates), "$N", offset)
+		lines = []string{g.maybe(60, script.Prepared) + g.hinted(sql)}
 	default:
 		line := g.statement(writes)
 		if st := script.Decode(line); !st.Prepared && script.Inline(line) != line && g.chance(50) {
@@ -82,23 +134,49 @@ func (g *Generator) applicationStatements(writes int) []string {
 	return lines
 }
 
-// limitedWrites returns a transaction of writes that each name one shard and have a LIMIT without
-// an order. A gateway cannot know that such a write is repeatable. It is, because the limit exceeds
-// the number of rows.
-func (g *Generator) limitedWrites() []string {
+// unsafeWrites returns a transaction whose writes a gateway cannot replay from their text. Those
+// that name one shard have a LIMIT without an order, or call UUID() or RAND(). Their effect is
+// determined all the same, because the limit exceeds the number of rows and the condition is true.
+func (g *Generator) unsafeWrites() []string {
 	lines := []string{"BEGIN"}
-	for range g.between(2, 4) {
+	for i := range g.between(2, 5) {
+		prefix := g.maybe(40, script.Prepared)
+		// By now, one shard probably has to be the coordinator.
+		if i >= 2 && !g.large && g.chance(60) {
+			g.budget = 2
+			g.hidden = nil
+			lines = append(lines, prefix+g.write())
+			continue
+		}
 		t := pick(g.shape, g.tables[:3]...)
 		key := filter(t.columns, func(c *column) bool { return c.sharding })[0]
-		sql := "DELETE FROM " + t.name
-		if free := t.freeColumns(); len(free) > 0 && g.chance(75) {
-			c := pick(g.shape, free...)
-			sql = "UPDATE " + t.name + " SET " + c.name + " = " + g.assigned(t, c, nil)
-		}
 		where := " WHERE " + key.name + " = " + script.Parameter(g.stored(key.domain))
-		lines = append(lines, g.maybe(40, script.Prepared)+sql+where+" LIMIT ?{999}")
+		unsafe := g.oneOf(" LIMIT ?{999}", " LIMIT ?{999}", " AND LENGTH(UUID()) = 36", " AND RAND() < 2")
+		lines = append(lines, prefix+g.simpleWrite(t)+where+unsafe)
 	}
 	return append(lines, "COMMIT")
+}
+
+// simpleWrite returns the start of a DELETE, or of an UPDATE that cannot fail for its values.
+func (g *Generator) simpleWrite(t *table) string {
+	free := t.freeColumns()
+	if len(free) == 0 || g.chance(25) {
+		return "DELETE FROM " + t.name
+	}
+	c := pick(g.shape, free...)
+	return "UPDATE " + t.name + " SET " + c.name + " = " + g.assigned(t, c, nil)
+}
+
+// orderedWrite returns a write that locks the rows of several shards in an order.
+func (g *Generator) orderedWrite() string {
+	t := pick(g.shape, g.tables[:3]...)
+	s := scopeOf(t, t.name+".")
+	g.budget = 0
+	if g.chance(40) {
+		keys := some(g.values, g.between(2, 5), g.integer.values)
+		return g.simpleWrite(t) + " WHERE id IN (" + commas(keys, script.Parameter) + ")"
+	}
+	return g.simpleWrite(t) + g.where(70, s) + " ORDER BY " + g.order(s, s.identity) + " LIMIT " + g.count(6)
 }
 
 // hinted sometimes gives a query a setting that applies only to it.

@@ -46,6 +46,7 @@ SELECT * FROM $T WHERE id = $s $W
 SELECT * FROM $T WHERE id IN ($l) ORDER BY id $L
 SELECT * FROM t1 WHERE id IN ($l) ORDER BY id FOR UPDATE SKIP LOCKED
 SELECT a.id, r.id, r.n FROM t1 a JOIN t4 r ON r.id = a.k WHERE a.id = $s $L
+UPDATE t1 a JOIN t4 r ON r.id = a.k SET a.n = (a.n + r.n) MOD 10 WHERE a.id = $s
 SELECT * FROM $T WHERE id = $s
 SELECT * FROM t1 WHERE id IN ($l) ORDER BY id`
 
@@ -135,7 +136,7 @@ func Concurrent(r *rand.Rand, mariaDB bool, shards, n int) script.Script {
 		case inTransaction[session] && g.chance(22):
 			inTransaction[session] = false
 			add(session, g.oneOf("COMMIT", "COMMIT", "COMMIT", "ROLLBACK"))
-		case i < 3 || g.chance(4): // the write needs free rows, which the first steps are sure to find
+		case i < 3 || g.chance(7): // the write needs a free row, which the first steps are sure to find
 			write := fmt.Sprintf("UPDATE t1 SET n = %d WHERE id = %d", 10+i, g.between(1, stableKeys))
 			add(session, g.step(repeatedReads, true)+script.Meanwhile(g.between(1, 2*shards), write))
 		case g.chance(20):

@@ -37,6 +37,7 @@ type Generator struct {
 	application   bool          // see NewApplication
 
 	variants bool            // the data has strings that are equal but spelled differently
+	large    bool            // tables can have too many rows for the grammar's joins; see fillLarge
 	gaps     map[*table]bool // the next AUTO_INCREMENT value is unspecified
 
 	reading bool     // the current statement is a query
@@ -66,6 +67,10 @@ func (g *Generator) Script(n int) script.Script {
 				s.Statements = append(s.Statements, g.fill(t))
 			}
 		}
+	}
+	g.large = g.application && g.chance(50)
+	if g.large {
+		s.Statements = append(s.Statements, g.fillLarge()...)
 	}
 	writes, seed := pick(g.shape, 0, 15, 30, 60), g.values.Uint64()
 
