@@ -50,6 +50,11 @@ UPDATE t1 a JOIN t4 r ON r.id = a.k SET a.n = (a.n + r.n) MOD 10 WHERE a.id = $s
 SELECT * FROM $T WHERE id = $s
 SELECT * FROM t1 WHERE id IN ($l) ORDER BY id`
 
+	// orderedRanges lock the rows from one key onwards, in order. Their other locks are on gaps and
+	// on the first padding row, which no step of keyedSteps meets.
+	orderedRanges = `SELECT * FROM t1 WHERE id BETWEEN $s AND 50 ORDER BY id $L
+UPDATE t1 SET n = (n + $c) MOD 10 WHERE id BETWEEN $s AND 50 ORDER BY id`
+
 	// scanningReads take no locks, except under SERIALIZABLE.
 	scanningReads = `SELECT * FROM t1 WHERE n >= $n
 SELECT * FROM t1 WHERE id < 100
@@ -141,6 +146,8 @@ func Concurrent(r *rand.Rand, mariaDB bool, shards, n int) script.Script {
 			add(session, g.step(repeatedReads, true)+script.Meanwhile(g.between(1, 2*shards), write))
 		case g.chance(20):
 			add(session, g.step(scanningReads, true))
+		case onlyKeyed && g.chance(12):
+			add(session, g.step(orderedRanges, false))
 		case onlyKeyed || g.chance(45):
 			add(session, g.step(keyedSteps, false))
 		case inTransaction[session] && g.chance(10):
