@@ -180,6 +180,7 @@ function cursors(): void
                 $got = [];
                 while ($s->fetch()) {
                     $got[] = $id;
+                    $db->query('DO 1'); // without a cursor, the unread rows would make this fail
                 }
                 equal("cursor of $sql", $got, $want);
             }
