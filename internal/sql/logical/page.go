@@ -264,8 +264,11 @@ func (d *Decomposition) estimate(p *Page) {
 	s, r := p.Select, p.Route
 	needed := float64(max(p.Count+p.Offset, 1))
 	p.FirstRows = int64(needed)
-	// If pushLimit has limited the route, each of its rows yields a row of the result.
-	if r.Limit == 0 {
+	switch {
+	case r.Limit > 0: // pushLimit has shown that each of its rows yields a row of the result
+	case d.onlyLooksUp(p):
+		p.FirstRows += p.FirstRows / 10
+	default:
 		// A few authors fill a page with their posts, and all of those posts are fetched.
 		fanOut := 1.0
 		for _, other := range p.routes {
@@ -284,6 +287,24 @@ func (d *Decomposition) estimate(p *Page) {
 	keptByFilter := r.share / d.selectivity(r)
 	filteredIsSmaller := r.share*r.size() < needed/keptByFilter
 	p.WholeFirst = p.Competes && (filteredIsSmaller || !p.Indexed)
+}
+
+// onlyLooksUp reports whether each driving row probably yields one row of the result, as a post
+// does with its author. That is a guess, because the author may be missing.
+func (d *Decomposition) onlyLooksUp(p *Page) bool {
+	s := p.Select
+	combinesRows := s.Grouped() || s.Distinct()
+	if combinesRows || p.KeepsTies {
+		return false
+	}
+	return all(p.routes, func(r *Route) bool {
+		if r == p.Route {
+			return true
+		}
+		// A subquery or an outer join that pushLimit has not accepted is there to reject rows.
+		isInnerJoin := r.Select == s && !r.Optional()
+		return isInnerJoin && r.size() <= p.Route.size() && d.selectivity(r) == 1
+	})
 }
 
 // isInIndex reports whether c, which may be nil, is a part of an index. A later part gives the
