@@ -88,6 +88,50 @@ func (e *Executor) fetch(
 	return f.fetched, nil
 }
 
+// fetchInline is fetch for a few sources with one query each. It sends all queries, and then reads
+// the results in turn. For small results, waking a goroutine for each takes longer than that.
+func (e *Executor) fetchInline(
+	ctx context.Context, route *plan.Route, sources []source, add func(source int, row [][]byte) error,
+) (fetched, error) {
+	// KILL QUERY can arrive between two inputs, when there is no query to kill.
+	if err := e.session.Interrupted(); err != nil {
+		return fetched{}, err
+	}
+	began := time.Now()
+	ctx, abandon := abandonable(ctx, e.session)
+	defer abandon()
+	f := &fetcher{session: e.session, abandon: abandon}
+	receivers := make([]func() (Rows, error), len(sources))
+	for i, src := range sources {
+		receivers[i] = e.session.Send(ctx, src.shard, Query{SQL: src.queries[0]})
+	}
+	e.measure(route, measurement{queries: len(sources)})
+	// Each response must be received, even after a failure, or its connection would leak.
+	for i, receive := range receivers {
+		rows, err := receive()
+		if err != nil {
+			f.fail(err)
+			continue
+		}
+		f.read(rows, func(row [][]byte) error { return add(i, row) })
+	}
+	if f.failed() {
+		return fetched{}, *f.failure.Load()
+	}
+	e.measure(route, measurement{rows: f.rows, time: time.Since(began)})
+	return f.fetched, nil
+}
+
+// canFetchInline reports whether fetchInline can read the sources.
+func (e *Executor) canFetchInline(route *plan.Route, sources []source) bool {
+	hasBatches := slices.ContainsFunc(sources, func(src source) bool { return len(src.queries) != 1 })
+	// Locking queries visit one shard at a time.
+	if hasBatches || route.Lock {
+		return false
+	}
+	return len(sources) <= maxInline && e.session.CanSend()
+}
+
 // fail records err, unless it is nil, and stops the other sources.
 func (f *fetcher) fail(err error) {
 	if err == nil {
@@ -136,7 +180,11 @@ func (e *Executor) fetchAll(
 	var mu sync.Mutex // guards memory
 	// One list per source keeps the order independent of which shard answers first.
 	bySource := make([][][][]byte, len(sources))
-	summary, err := e.fetch(ctx, route, sources, func(i int, row [][]byte) error {
+	fetch := e.fetch
+	if e.canFetchInline(route, sources) {
+		fetch = e.fetchInline
+	}
+	summary, err := fetch(ctx, route, sources, func(i int, row [][]byte) error {
 		mu.Lock()
 		defer mu.Unlock()
 		row, err := memory.CopyRow(row)
