@@ -27,6 +27,9 @@ func TestStatementSnapshots(t *testing.T) {
 		t.Run("distinct groups", b.snapshotDistinctGroups)
 		t.Run("between inputs", b.snapshotBetweenInputs)
 		t.Run("transaction", b.snapshotKeepsTransaction)
+		t.Run("locks and writes", b.snapshotKeepsLocks)
+		t.Run("lost connection", b.snapshotLostConn)
+		t.Run("exhausted pool", b.snapshotExhaustedPool)
 		t.Run("busy writer", b.snapshotBusyWriter)
 		t.Run("small pools", b.snapshotSmallPools)
 		t.Run("table wait", b.snapshotTableWait)
@@ -126,6 +129,85 @@ func (b *fixture) snapshotKeepsTransaction(t *testing.T) {
 			expect(t, c, join, "11")
 			mustExec(t, c, "ROLLBACK")
 		})
+	}
+}
+
+// snapshotKeepsLocks checks that a join commits nothing on a shard where a READ COMMITTED
+// transaction has locked or changed a row, in whichever way.
+func (b *fixture) snapshotKeepsLocks(t *testing.T) {
+	const value = "SELECT n FROM orders WHERE customer_id = 2"
+	b.dialWith(t, []string{
+		"UPDATE orders SET n = 0",
+		"CREATE FUNCTION bump() RETURNS int DETERMINISTIC " +
+			"BEGIN UPDATE orders SET n = 5 WHERE customer_id = 2; RETURN 1; END",
+	})
+	direct := connect(t, b.servers[0].Addr, "shop")
+	for _, begin := range []string{"BEGIN", "SET autocommit = 0"} {
+		for _, work := range []string{
+			value + " FOR UPDATE", "@exec " + value + " FOR UPDATE", value + " LOCK IN SHARE MODE",
+			"SELECT (" + value + " FOR UPDATE)",
+			"SELECT o.n FROM sbtest1 a JOIN orders o ON o.customer_id = a.ref WHERE a.id = 4 FOR UPDATE",
+			"UPDATE orders SET n = n WHERE customer_id = 2", "UPDATE orders SET n = 5",
+			"@exec UPDATE orders SET n = 5 WHERE customer_id = 2", "SELECT bump() FROM sbtest1 WHERE id = 1",
+			"INSERT INTO orders VALUES (2, 5)", // fails, and keeps a shared lock
+		} {
+			t.Run(begin+"/"+work, func(t *testing.T) {
+				c := b.dialWith(t, []string{"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", begin})
+				// The first join ends and begins the transaction on both shards.
+				mustExec(t, c, "SELECT a.v, o.n"+snapshotJoin)
+				result := runLine(c, work)
+				mustExec(t, c, "SELECT a.v, o.n"+snapshotJoin)
+				mustExec(t, c, "SELECT SUM(a.v), SUM(o.n)"+snapshotJoin)
+				if _, err := direct.Exec(t.Context(), value+" FOR UPDATE NOWAIT"); err == nil {
+					t.Errorf("the row is not locked after the result %s", result)
+				}
+				mustExec(t, c, "ROLLBACK")
+				expect(t, direct, value, "0")
+			})
+		}
+	}
+}
+
+// snapshotLostConn kills a join's connection after its first input. The second input must not
+// continue in a newer snapshot.
+func (b *fixture) snapshotLostConn(t *testing.T) {
+	c := b.dialWith(t, []string{"UPDATE orders SET n = 0", "UPDATE sbtest1 SET v = 0 WHERE id = 1"})
+	rows := b.queryWhileOrdersLocked(t, c, "SELECT a.v, o.n"+snapshotJoin, func(locker *client.Conn) {
+		direct := connect(t, b.servers[0].Addr, "shop")
+		mustExec(t, direct, "UPDATE sbtest1 SET v = 1 WHERE id = 1")
+		mustExec(t, locker, "UPDATE orders SET n = 1")
+		_, ids, err := direct.QueryAll(t.Context(),
+			"SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for table%'")
+		if err != nil || len(ids) != 1 {
+			t.Fatalf("the waiting connections are %q, %v", ids, err)
+		}
+		mustExec(t, direct, "KILL "+ids[0][0].String())
+	})
+	if got := fmt.Sprintf("%s", rows); got != "[[1 1]]" {
+		t.Errorf("got %s, want both values from after the updates", got)
+	}
+}
+
+// snapshotExhaustedPool runs a join while transactions have all connections to its second server.
+func (b *fixture) snapshotExhaustedPool(t *testing.T) {
+	var holders []*client.Conn
+	for range 2 {
+		holders = append(holders, b.dialWith(t, []string{"BEGIN", "SELECT n FROM orders WHERE customer_id = 4"}))
+	}
+	second := b.gw.targets.Current().Databases["shop"].Shards[1].Primary.Pool
+	waits := second.Stats().Waits
+	c := b.dial(t, "shop")
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		expect(t, c, "SELECT o.customer_id FROM sbtest1 a JOIN orders o ON o.customer_id = a.ref WHERE a.id = 3", "4")
+	})
+	// The first wait is the brief one, after which the statement starts again.
+	for second.Stats().Waits < waits+2 && !t.Failed() {
+		<-time.After(10 * time.Millisecond)
+	}
+	for _, holder := range holders {
+		mustExec(t, holder, "COMMIT")
 	}
 }
 
