@@ -65,6 +65,14 @@ func (b lockFixture) lockedError() string {
 	return "error 3572"
 }
 
+// shareClause returns the clause for shared locks that accepts NOWAIT.
+func (b lockFixture) shareClause() string {
+	if b.flavor == servers.MariaDB {
+		return "LOCK IN SHARE MODE"
+	}
+	return "FOR SHARE"
+}
+
 // expectLocked checks which of the rows 1 to 8 of a table refuse a locking clause.
 func (b lockFixture) expectLocked(t *testing.T, table, clause, want string) {
 	t.Helper()
@@ -103,7 +111,7 @@ func (b lockFixture) referenceRow(t *testing.T) {
 	const join = "SELECT k.uses FROM job j JOIN coupon k ON k.id = j.n + 1 WHERE j.id = "
 	expectAll(t, x, "BEGIN", join+"4 FOR UPDATE => 1")
 	for _, sql := range []string{
-		join + "2 FOR UPDATE NOWAIT", join + "6 LOCK IN SHARE MODE NOWAIT",
+		join + "2 FOR UPDATE NOWAIT", join + "6 " + b.shareClause() + " NOWAIT",
 		"SELECT uses FROM coupon WHERE id = 1 FOR UPDATE NOWAIT",
 	} {
 		expect(t, y, sql, b.lockedError())
@@ -258,7 +266,7 @@ func (b lockFixture) workers(t *testing.T) {
 func (b lockFixture) sharedLocks(t *testing.T) {
 	x := b.session(t)
 	expectAll(t, x, "BEGIN", "UPDATE job j JOIN author a ON a.id = j.author_id SET j.n = a.active WHERE j.id = 1")
-	b.expectLocked(t, "author", "LOCK IN SHARE MODE", "")
+	b.expectLocked(t, "author", b.shareClause(), "")
 	b.expectLocked(t, "author", "FOR UPDATE", "8")
 	mustExec(t, x, "ROLLBACK")
 

@@ -64,6 +64,7 @@ type Config struct {
 	counters    autoinc.Counters
 	bindings    bindings
 	collations  sync.Map // see Statement.Collations
+	rivals      exec.Rivals
 	lockHolders sync.Map // client ID to server connection ID
 }
 
@@ -85,6 +86,7 @@ type Backend struct {
 	cfg          *Config
 	id           uint32
 	ctx          context.Context
+	commits      uint64       // how often the session has begun to commit writes
 	pinned       []*pool.Conn // one entry per call to Pin
 	commandBytes atomic.Int64 // bytes reserved until the command ends
 	wait         atomic.Pointer[waitState]

@@ -68,6 +68,9 @@ func (b *Backend) commit() error {
 			return err
 		}
 	}
+	if len(writers) > 0 {
+		b.commits++
+	}
 	if len(writers) > 1 && isAtomic {
 		return b.commitAtomic(writers)
 	}

@@ -19,6 +19,14 @@ func (r *Statement) HasWritten() bool {
 	return slices.ContainsFunc(r.b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote })
 }
 
+// mayHaveRowLocks reports whether the transaction's earlier statements may have locked rows.
+func (b *Backend) mayHaveRowLocks() bool {
+	return slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool {
+		// Under SERIALIZABLE, a plain read takes locks too.
+		return p.hasEffects || p.rowLocks || b.isSerializable()
+	})
+}
+
 // QueryLatest implements exec.Locker.
 func (r *Statement) QueryLatest(
 	ctx context.Context, ref exec.ShardRef, q exec.Query, uncommitted bool,
@@ -63,7 +71,8 @@ func (r *Statement) QueryLatest(
 			return b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
 		}
 		const restore = "SET lock_wait_timeout = @_pelorus_wait, @_pelorus_wait = NULL"
-		if c.ExecAll(b.ctx, "ROLLBACK AND NO CHAIN NO RELEASE", restore) != nil {
+		c.Prepend("ROLLBACK AND NO CHAIN NO RELEASE")
+		if _, failure := c.Exec(b.ctx, restore); failure != nil {
 			c.Discard()
 		} else {
 			c.Release()

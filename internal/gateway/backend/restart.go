@@ -3,6 +3,7 @@ package backend
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -26,13 +27,18 @@ const (
 // nothing. See docs/design/locking.md.
 func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
 	b := r.b
+	if (p.Locks || p.Writes()) && !b.mayHaveRowLocks() {
+		in.Rivals = &b.cfg.rivals
+	}
 	if !r.canRestart(p) {
 		return r.runOperators(ctx, p, in, sink)
 	}
 	defer b.waiter.SetRestartable(false)
 	next := b.Tx.next // the rollback of an autocommit statement consumes it
 	earlierEffects := len(b.effects.current)
-	for range maxRestarts {
+	commits := b.commits
+	for attempt := range maxRestarts {
+		in.TriesNoWait = attempt == 0
 		held := &heldSink{sink: sink, release: func() { b.waiter.SetRestartable(false) }}
 		b.waiter.SetRestartable(true)
 		ok, err := r.runOperators(ctx, p, in, held)
@@ -43,7 +49,10 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		if err == nil {
 			return ok, held.flush()
 		}
-		if held.flushed || !b.endedByDeadlock(err) {
+		wouldWait := errors.Is(err, exec.ErrWouldWait)
+		// Whatever has failed after a commit, the statement's writes must not be repeated.
+		hasEffects := held.flushed || b.commits != commits
+		if hasEffects || !wouldWait && !b.endedByDeadlock(err) {
 			return ok, err
 		}
 
@@ -64,7 +73,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		r.InsertID = 0
 		b.effects.repeatFrom(earlierEffects)
 		// Statements that visit many shards at once could meet in the same way again.
-		in.LockInOrder = true
+		in.LockInOrder = !wouldWait
 	}
 	// The last attempt takes its chances with the others, in the order of their ages.
 	b.waiter.SetRestartable(false)
@@ -86,7 +95,12 @@ func (r *Statement) canRestart(p *plan.Plan) bool {
 	if p.Effects.Changes() || p.SameServer || MayOpenTxn(p) {
 		return false
 	}
-	return p.Class == plan.Read || !slices.ContainsFunc(p.Tables, r.cannotRollBack)
+	if p.Class == plan.Read {
+		return !p.CallsWriter
+	}
+	// The second list also has the tables that triggers write to.
+	return !slices.ContainsFunc(p.Tables, r.cannotRollBack) &&
+		!slices.ContainsFunc(p.Volatility.Written, r.cannotRollBack)
 }
 
 // cannotRollBack reports whether an entry of plan.Plan.Tables keeps its changes after a rollback.

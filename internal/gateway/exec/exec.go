@@ -104,6 +104,10 @@ type Input struct {
 	Located *Located
 	// LockInOrder has the effect of Executor.LockInOrder.
 	LockInOrder bool
+	// TriesNoWait is true if the caller accepts ErrWouldWait.
+	TriesNoWait bool
+	// Rivals may be set if the transaction has no row locks yet.
+	Rivals *Rivals
 }
 
 // Executor is the state of one plan execution.
@@ -115,6 +119,7 @@ type Executor struct {
 	foundRows   uint64                   // the value for FOUND_ROWS(), if countsFound is set
 	countsFound bool                     // FOUND_ROWS() is not simply the number of rows sent
 	lockInOrder bool                     // see Parallelism
+	neverWaits  bool                     // the rows are locked already, or are not waited for
 	measured    map[plan.Op]*measurement // nil unless the plan is being profiled
 	rowLimit    int64                    // plan.Bindings.Limit for the routes that are opened now
 	located     []byte                   // likewise, plan.Bindings.Located

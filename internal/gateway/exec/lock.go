@@ -1,26 +1,25 @@
 package exec
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // This file runs plan.OrderedLock. See docs/design/locking.md.
 
 const (
-	// maxOrderedRows is the number of rows that a statement locks one at a time. Each costs a round
-	// trip, so a bulk statement locks its other rows shard by shard.
+	// maxOrderedRows is the number of rows, or of runs of a list, that a statement locks one at a
+	// time. Each costs a round trip, so a bulk statement locks its other rows shard by shard.
 	maxOrderedRows = 100
 	// minCandidates is the size of the first page. The rows that other workers hold are among the
 	// first, so a page of only LIMIT rows would rarely be enough.
@@ -32,64 +31,24 @@ const (
 // errUnclaimed means that the statement must run without the help of its candidates.
 var errUnclaimed = errors.New("the rows cannot be claimed by key")
 
-// keyRange has the smallest and the largest of a target's values in a list of integers.
-type keyRange struct {
-	known     bool
-	low, high int64
-}
-
-// sortByKeys sorts the targets of a route by their smallest keys, if those are integers. lists has
-// the indexes of each target's values. One server locks the rows of id IN (5, 4) in ascending
-// order, whichever shards have them here.
-func (e *Executor) sortByKeys(route *plan.Route, targets []Target, lists [][]int) {
-	keys := make([]int64, len(route.Dest.Values))
-	for i := range keys {
-		v, err := route.Dest.Values[i].Resolve(e.input.Src, e.input.Slots, e.input.Params)
-		isNumberOrText := v.Kind == vindex.Int || v.Kind == vindex.Uint || v.Kind == vindex.Text
-		if err != nil || !isNumberOrText {
-			return
-		}
-		// Many drivers send a number as a string.
-		if keys[i], err = strconv.ParseInt(string(v.Raw), 10, 64); err != nil {
-			return
-		}
-	}
-	for i, list := range lists {
-		span := keyRange{known: true, low: keys[list[0]], high: keys[list[0]]}
-		for _, at := range list {
-			span.low = min(span.low, keys[at])
-			span.high = max(span.high, keys[at])
-		}
-		targets[i].keys = span
-	}
-	slices.SortStableFunc(targets, func(a, b Target) int { return cmp.Compare(a.keys.low, b.keys.low) })
-}
+// ErrWouldWait means that a statement has tried to lock its rows in any order, and has found one of
+// them locked. The caller must roll back the transaction, to release the others, and run the
+// statement again without Input.TriesNoWait.
+var ErrWouldWait = errors.New("another transaction has locked one of the rows")
 
 // needsClaims reports whether the statement of op would lock other rows than one server, or lock
-// them in another order, if it simply ran on its shards.
-func (e *Executor) needsClaims(ctx context.Context, op *plan.OrderedLock) (bool, error) {
-	// No other connection could read the candidates, and no other session has row locks.
-	if e.session.TablesLocked() {
-		return false, nil
+// them in another order, if it simply ran on its shards. listed has the targets of op.Listed.
+func (e *Executor) needsClaims(op *plan.OrderedLock, listed []Target) bool {
+	if len(listed) == 1 {
+		return false
 	}
-	if op.Listed == nil {
-		return true, nil
-	}
-	targets, err := e.Targets(ctx, op.Listed, 0)
-	if err != nil || len(targets) == 1 {
-		return false, err
-	}
-	if op.Rows > 0 || !op.InListOrder || e.Parallelism(true, len(targets)) > 1 {
-		return true, nil
+	locksWholeList := op.Rows == 0 && op.InListOrder && listed[0].keys != nil
+	if !locksWholeList || e.Parallelism(true, len(listed)) > 1 {
+		return true
 	}
 	// The two accounts of a transfer are the common case. Visiting the shards in turn locks the
 	// rows in order, unless one shard has a key between those of another.
-	for i := 1; i < len(targets); i++ {
-		if !targets[i].keys.known || targets[i].keys.low < targets[i-1].keys.high {
-			return true, nil
-		}
-	}
-	return false, nil
+	return len(runsOf(listed)) > len(listed)
 }
 
 // claims is the state of one plan.OrderedLock.
@@ -102,17 +61,29 @@ type claims struct {
 }
 
 // claimRows locks the first rows of op. It returns nil if the statement must run unrestricted.
-func (e *Executor) claimRows(ctx context.Context, op *plan.OrderedLock) (*claims, error) {
-	if needed, err := e.needsClaims(ctx, op); !needed {
-		return nil, err
+func (e *Executor) claimRows(ctx context.Context, op *plan.OrderedLock) (_ *claims, err error) {
+	// No other connection could read the candidates, and no other session has row locks.
+	if e.session.TablesLocked() {
+		return nil, nil
+	}
+	var listed []Target
+	if op.Listed != nil {
+		if listed, err = e.Targets(ctx, op.Listed, 0); err != nil {
+			return nil, err
+		}
+	}
+	if !e.needsClaims(op, listed) {
+		return nil, nil
 	}
 	// The statement itself evaluates the conditions again, and gives their warnings.
 	defer e.session.MarkWarnings()()
 	c := &claims{executor: e, op: op, tried: map[string]bool{}}
-	var err error
-	if op.Rows > 0 {
+	switch {
+	case op.Rows > 0:
 		err = c.claimEnough(ctx)
-	} else {
+	case op.ListsKeys && listed[0].keys != nil:
+		err = c.claimListed(ctx, listed)
+	default:
 		err = c.claimFirst(ctx)
 	}
 	if errors.Is(err, errUnclaimed) {
@@ -121,15 +92,45 @@ func (e *Executor) claimRows(ctx context.Context, op *plan.OrderedLock) (*claims
 	return c, err
 }
 
+// triesNoWait reports whether several rows can be claimed at once although the statement waits. The
+// order of locks matters only if one of them has to be waited for.
+func (c *claims) triesNoWait() bool { return c.executor.input.TriesNoWait && c.op.TryClaim != nil }
+
+// claimListed locks the rows of a statement that lists their keys, and so needs no candidates.
+func (c *claims) claimListed(ctx context.Context, listed []Target) error {
+	if c.triesNoWait() {
+		err := c.lock(ctx, nil, true)
+		c.executor.neverWaits = err == nil
+		return err
+	}
+	runs := runsOf(listed)
+	// The last one needs no claim, because the statement locks it next.
+	for _, run := range runs[:min(len(runs)-1, maxOrderedRows)] {
+		var keys [][][]byte
+		for _, key := range run.keys {
+			keys = append(keys, [][]byte{strconv.AppendInt(nil, key.value, 10)})
+		}
+		if err := c.claim(ctx, keys, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // claimFirst locks the first rows of a statement that locks all.
 func (c *claims) claimFirst(ctx context.Context) error {
-	candidates, _, err := c.readCandidates(ctx, maxOrderedRows+1)
-	if err != nil {
+	candidates, more, err := c.readCandidates(ctx, maxOrderedRows+1)
+	if err != nil || len(candidates) < 2 {
+		return err
+	}
+	if c.triesNoWait() {
+		err := c.claim(ctx, candidates, true)
+		c.executor.neverWaits = err == nil && !more
 		return err
 	}
 	// The last one needs no claim, because the statement locks it next.
-	for i := range max(len(candidates)-1, 0) {
-		if err := c.claim(ctx, candidates[i:i+1]); err != nil {
+	for i := range len(candidates) - 1 {
+		if err := c.claim(ctx, candidates[i:i+1], false); err != nil {
 			return err
 		}
 	}
@@ -141,24 +142,32 @@ func (c *claims) missing() int { return int(c.op.Rows) - len(c.keys) }
 
 // claimEnough locks candidates until the LIMIT is reached or there are no more.
 func (c *claims) claimEnough(ctx context.Context) error {
+	worker, others := c.joinRivals()
+	defer worker.leave()
+	size := min(max(2*int(c.op.Rows)*(1+others), minCandidates), maxCandidates)
 	queries := 0
 	// Each page starts from the beginning, because the rows before it may have changed.
-	for size := max(2*int(c.op.Rows), minCandidates); size <= maxCandidates; size *= 4 {
+	for ; size <= maxCandidates; size *= 4 {
 		candidates, more, err := c.readCandidates(ctx, size)
 		if err != nil {
 			return err
 		}
 		for len(candidates) > 0 && c.missing() > 0 {
 			// More candidates than are missing could all turn out to be free.
-			batch := min(c.missing(), len(candidates))
+			count := c.missing()
+			tries := count > 1 && c.triesNoWait()
 			// While it waits for one row, the statement must not hold a later one.
-			if c.op.Wait == plan.Waits && queries < maxOrderedRows {
-				batch = 1
+			if c.op.Wait == plan.Waits && !tries && queries < maxOrderedRows {
+				count = 1
 			}
-			if err := c.claim(ctx, candidates[:batch]); err != nil {
+			var batch [][][]byte
+			batch, candidates = worker.take(candidates, count, c.keyOf)
+			if len(batch) == 0 {
+				break
+			}
+			if err := c.claim(ctx, batch, tries); err != nil {
 				return err
 			}
-			candidates = candidates[batch:]
 			queries++
 		}
 		if c.missing() <= 0 || !more {
@@ -166,6 +175,30 @@ func (c *claims) claimEnough(ctx context.Context) error {
 		}
 	}
 	return errUnclaimed
+}
+
+// joinRivals returns the statement's place among the workers of its queue, which may be nil, and
+// the number of the others.
+func (c *claims) joinRivals() (_ *rival, others int) {
+	e, op := c.executor, c.op
+	// A shared lock would not keep the row from this statement. A table that is read without locks
+	// could look different in a rival's snapshot.
+	competes := op.Wait == plan.SkipLocked && op.Exclusive && op.LocksAll
+	if !competes || e.input.Rivals == nil {
+		return nil, 0
+	}
+	return e.input.Rivals.join(queueName{database: e.env.Database, claim: string(e.fill(op.Claim, nil))})
+}
+
+// keyOf returns the Keys of a candidate as one string.
+func (c *claims) keyOf(candidate [][]byte) string {
+	var key []byte
+	for _, v := range candidate[:len(c.op.Keys)] {
+		key = strconv.AppendInt(key, int64(len(v)), 10)
+		key = append(key, ':')
+		key = append(key, v...)
+	}
+	return string(key)
 }
 
 // readCandidates returns those of the first size candidates that it has not returned before. more
@@ -178,21 +211,23 @@ func (c *claims) readCandidates(ctx context.Context, size int) (fresh [][][]byte
 	uncommitted := op.Wait == plan.SkipLocked && (op.LocksAll || e.session.HasWritten())
 	session := &latestSession{Session: e.session, uncommitted: uncommitted}
 	sql := fmt.Appendf(e.fill(op.Candidates, nil), " LIMIT %d", size)
-	page, err := e.readLockQuery(ctx, session, sql)
+	page, err := e.readLockQuery(ctx, session, sql, true)
 	if err != nil {
 		if reason := e.session.Interrupted(); reason != nil {
 			return nil, false, reason
 		}
 		// The query may be invalid by itself, as a correlated subquery is, or DDL may be waiting
 		// for the transaction. If the statement is invalid too, it reports its own error.
-		if errno.Of(err) != 0 || isOutOfMemory(err) {
+		isRefused := errno.Of(err) != 0 || isOutOfMemory(err)
+		// Unlike this query, the statement waits for a new primary, even inside a transaction.
+		if isRefused || errcode.Has(err, errcode.ServerUnreachable) {
 			err = errUnclaimed
 		}
 		return nil, false, err
 	}
 	for _, row := range page.rows {
 		// An outer join can repeat a key.
-		if key := fmt.Sprintf("%q", row[:len(op.Keys)]); !c.tried[key] {
+		if key := c.keyOf(row); !c.tried[key] {
 			c.tried[key] = true
 			fresh = append(fresh, row)
 		}
@@ -200,26 +235,40 @@ func (c *claims) readCandidates(ctx context.Context, size int) (fresh [][][]byte
 	return fresh, len(page.rows) == size, nil
 }
 
-// claim locks those of the candidates that still satisfy the conditions.
-func (c *claims) claim(ctx context.Context, candidates [][][]byte) error {
+// claim locks those of the candidates that still satisfy the conditions. If tries is set, it
+// returns ErrWouldWait instead of waiting.
+func (c *claims) claim(ctx context.Context, candidates [][][]byte, tries bool) error {
+	filter, err := appendKeyList(nil, c.op.Keys, candidates)
+	if err != nil {
+		return err
+	}
+	c.last = candidates[len(candidates)-1]
+	return c.lock(ctx, filter, tries)
+}
+
+// lock is claim for the rows that satisfy a filter, which may be nil.
+func (c *claims) lock(ctx context.Context, filter []byte, tries bool) error {
 	e := c.executor
 	// KILL QUERY can arrive between two queries, when there is none to kill.
 	if err := e.session.Interrupted(); err != nil {
 		return err
 	}
-	filter, err := appendKeyList(nil, c.op.Keys, candidates)
-	if err != nil {
-		return err
+	text := c.op.Claim
+	if tries {
+		text = c.op.TryClaim
 	}
-	claimed, err := e.readLockQuery(ctx, e.session, e.fill(c.op.Claim, filter))
-	if isOutOfMemory(err) {
+	waits := c.op.Wait == plan.Waits && !tries
+	claimed, err := e.readLockQuery(ctx, e.session, e.fill(text, filter), !waits)
+	switch {
+	case tries && errno.Is(err, errno.LockNoWait, errno.LockWaitTimeout): // MariaDB uses the second
+		return ErrWouldWait
+	// A claim reads a column that the statement may not need, and a DELETE may read none.
+	case isOutOfMemory(err), errno.Is(err, errno.ColumnAccessDenied, errno.TableAccessDenied):
 		return errUnclaimed
-	}
-	if err != nil {
+	case err != nil:
 		return err
 	}
 	c.keys = append(c.keys, claimed.rows...)
-	c.last = candidates[len(candidates)-1]
 	return nil
 }
 
@@ -258,7 +307,9 @@ func (c *claims) openFinal(ctx context.Context) (_ Stream, err error) {
 	dropWarnings := e.session.MarkWarnings()
 	// The session copies connection state, such as the variables of INTO, from a finisher.
 	gather := plan.AsGather(op.Input)
-	rows, err := e.openLockQuery(ctx, e.session, e.fill(op.Final, filter), gather != nil && gather.Session)
+	final := lockQuery{sql: e.fill(op.Final, filter), gather: gather != nil && gather.Session}
+	final.neverWaits = op.Wait == plan.SkipLocked
+	rows, err := e.openLockQuery(ctx, e.session, final)
 	if err != nil || op.Wait == plan.SkipLocked {
 		return rows, err
 	}
@@ -281,16 +332,24 @@ func (e *Executor) fill(text *plan.Text, filter []byte) []byte {
 	return text.Fill(nil, plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, Filter: filter})
 }
 
-// openLockQuery plans and starts a query of a plan.OrderedLock. See planner.BuildLockQuery.
-func (e *Executor) openLockQuery(ctx context.Context, s Session, sql []byte, gather bool) (Stream, error) {
+// lockQuery is one of the queries of a plan.OrderedLock.
+type lockQuery struct {
+	sql        []byte
+	gather     bool // see planner.BuildLockQuery
+	neverWaits bool // for a row lock, so that it can visit its shards at once
+}
+
+// openLockQuery plans and starts a query.
+func (e *Executor) openLockQuery(ctx context.Context, s Session, q lockQuery) (Stream, error) {
 	env := *e.env
 	for {
-		root, err := planner.BuildLockQuery(sql, env, gather)
+		root, err := planner.BuildLockQuery(q.sql, env, q.gather)
 		if err != nil {
 			return nil, errors.Join(errUnclaimed, err)
 		}
-		nested := NewExecutor(&env, Input{Src: sql}, s)
-		nested.lockInOrder = e.lockInOrder
+		nested := NewExecutor(&env, Input{Src: q.sql}, s)
+		nested.neverWaits = q.neverWaits
+		nested.lockInOrder = e.lockInOrder && !q.neverWaits
 		rows, err := nested.OpenConfirmed(ctx, root)
 		if err == nil {
 			return &nestedStream{Stream: rows, outer: e, nested: nested}, nil
@@ -304,8 +363,8 @@ func (e *Executor) openLockQuery(ctx context.Context, s Session, sql []byte, gat
 }
 
 // readLockQuery is openLockQuery, but returns all rows.
-func (e *Executor) readLockQuery(ctx context.Context, s Session, sql []byte) (*memoryStream, error) {
-	rows, err := e.openLockQuery(ctx, s, sql, false)
+func (e *Executor) readLockQuery(ctx context.Context, s Session, sql []byte, neverWaits bool) (*memoryStream, error) {
+	rows, err := e.openLockQuery(ctx, s, lockQuery{sql: sql, neverWaits: neverWaits})
 	if err != nil {
 		return nil, err
 	}

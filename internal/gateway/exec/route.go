@@ -23,7 +23,7 @@ type Target struct {
 	Shard    ShardRef
 	SQL      []byte
 	bindings plan.Bindings // from which SQL was rendered
-	keys     keyRange      // see sortByKeys
+	keys     []listedKey   // in ascending order, or nil; see sortByKeys
 }
 
 // Targets returns the shards of a route with the SQL for each, in key range order unless it

@@ -33,7 +33,8 @@ func (e *Executor) LockInOrder() { e.lockInOrder = true }
 func (e *Executor) Parallelism(lock bool, shards int) int {
 	// Statements that lock the shards in the same order wait for each other, instead of deadlocking
 	// where no server can detect it.
-	if lock && (e.lockInOrder || shards <= maxInTurn) {
+	takesTurns := e.lockInOrder || shards <= maxInTurn && !e.neverWaits
+	if lock && takesTurns {
 		return 1
 	}
 	return MaxParallel

@@ -71,10 +71,18 @@ func (e *Executor) Atomic(ctx context.Context, several bool, f func() error) err
 
 // writeInOrder is writeAll for the targets of a route, whose rows it first locks in order.
 func (e *Executor) writeInOrder(ctx context.Context, route *plan.Route, targets []Target, sink Sink) (wire.OK, error) {
-	if route.Ordered != nil && len(targets) > 1 {
-		if _, err := e.claimRows(ctx, route.Ordered); err != nil {
-			return wire.OK{}, err
-		}
+	op := route.Ordered
+	if op == nil || len(targets) == 1 {
+		return e.writeAll(ctx, targets, sink)
+	}
+	// A write for a part of the list takes one round trip, as a claim does, and replaces it.
+	canDivide := op.InListOrder && route.PerShardList && targets[0].keys != nil
+	if canDivide && !e.input.TriesNoWait {
+		e.LockInOrder()
+		return e.writeAll(ctx, divideIntoRuns(route, targets), sink)
+	}
+	if _, err := e.claimRows(ctx, op); err != nil {
+		return wire.OK{}, err
 	}
 	return e.writeAll(ctx, targets, sink)
 }

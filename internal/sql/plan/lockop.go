@@ -24,6 +24,8 @@ type OrderedLock struct {
 	// Claim locks the rows that satisfy the statement's conditions and Bindings.Filter, and returns
 	// their Keys.
 	Claim *Text
+	// TryClaim is Claim with NOWAIT. It is nil unless the client's clause simply waits.
+	TryClaim *Text
 	// Final is the statement with the further condition Bindings.Filter. That is an upper bound for
 	// Bounds if there are any, and otherwise a list of Keys. If Final is nil, Input runs.
 	Final *Text
@@ -38,11 +40,15 @@ type OrderedLock struct {
 	Wait  LockWait
 	// LocksAll is true if the locking clause covers every table that the conditions read.
 	LocksAll bool
+	// Exclusive is true if the whole clause is FOR UPDATE.
+	Exclusive bool
 
 	// Listed is the route of the whole statement, if a list of sharding keys selects its shards.
+	Listed *Route
 	// InListOrder is true if the rows are to be locked in ascending order of those keys.
-	Listed      *Route
 	InListOrder bool
+	// ListsKeys is true if, in addition, they are the values of the only column of Keys.
+	ListsKeys bool
 }
 
 // LockWait says what a statement does about a row that another transaction has locked.

@@ -89,6 +89,7 @@ func (a *analysis) orderReadLocks(shards *routing) *plan.OrderedLock {
 	op := l.op
 	op.Wait = waitOf(block.Locking)
 	op.LocksAll = all(a.Sources, func(s *semantics.Source) bool { return !s.Stored() || logical.Locked(s) })
+	op.Exclusive = all(block.Locking.Parts, func(p parse.LockPart) bool { return p.Strength == "FOR UPDATE" })
 
 	// Otherwise ORDER BY and LIMIT apply to other rows than those that are locked.
 	combinesRows := block.Grouped() || block.Distinct() || block.Having() != nil
@@ -128,7 +129,7 @@ func (a *analysis) orderReadLocks(shards *routing) *plan.OrderedLock {
 	if op.Rows > 0 {
 		l.planFinal(isOrdered)
 	}
-	l.planClaims(a.b.uncommented().compile(block.Locking.Span))
+	l.planClaims(a.b.uncommented().compile(block.Locking.Span), l.noWaitClause(block.Locking))
 	l.noteList(shards)
 	return op
 }
@@ -149,7 +150,7 @@ func (d *dmlPlanner) orderWriteLocks(shards *routing) *plan.OrderedLock {
 	if !l.chooseOrder() {
 		return nil
 	}
-	l.planClaims(plan.FixedText("FOR UPDATE"))
+	l.planClaims(plan.FixedText("FOR UPDATE"), "FOR UPDATE NOWAIT")
 	l.noteList(shards)
 	return l.op
 }
@@ -167,6 +168,25 @@ func (l *lockPlanner) noteList(shards *routing) {
 	listed := l.ColumnOf(shards.in.Expr)
 	isNumber := listed != nil && semantics.Classify(listed.Type).Class == semantics.Exact
 	l.op.InListOrder = isNumber && l.order[0].Column == listed && !l.order[0].Desc
+	l.op.ListsKeys = l.op.InListOrder && len(l.op.Keys) == 1 && l.op.Keys[0].Name == columnName(listed)
+}
+
+// noWaitClause returns a locking clause with NOWAIT, or "" if it has several parts or an option.
+func (l *lockPlanner) noWaitClause(clause *parse.LockClause) string {
+	part := clause.Parts[0]
+	if len(clause.Parts) > 1 || part.Wait != "" {
+		return ""
+	}
+	text := part.Strength
+	if !clause.Update && !l.b.env.Mode.MariaDB { // MySQL's LOCK IN SHARE MODE takes no options
+		text = "FOR SHARE"
+	}
+	separator := " OF "
+	for _, table := range part.Of {
+		text += separator + value.Ident(table.Name.Name)
+		separator = ", "
+	}
+	return text + " NOWAIT"
 }
 
 // lockingBlock returns the SELECT whose locks are to be ordered, or nil.
@@ -402,8 +422,9 @@ func (l *lockPlanner) byPrimaryKeys(ed *editor) *plan.Text {
 	return condition
 }
 
-// planClaims sets Candidates and Claim. clause is the locking clause.
-func (l *lockPlanner) planClaims(clause *plan.Text) {
+// planClaims sets Candidates, Claim and TryClaim. clause is the locking clause, and noWait is the
+// result of noWaitClause for it.
+func (l *lockPlanner) planClaims(clause *plan.Text, noWait string) {
 	op := l.op
 	unlocked := l.b.uncommented()
 	for _, q := range l.Queries {
@@ -428,8 +449,13 @@ func (l *lockPlanner) planClaims(clause *plan.Text) {
 	op.Candidates.AddClause(" ORDER BY ", ", ", order)
 
 	locked := l.b.uncommented()
-	op.Claim = l.selectColumns(locked, op.Keys, l.byPrimaryKeys(locked))
+	filter := l.byPrimaryKeys(locked)
+	op.Claim = l.selectColumns(locked, op.Keys, filter)
 	op.Claim.Add(plan.Wrap(" ", clause, ""))
+	if noWait != "" {
+		op.TryClaim = l.selectColumns(locked, op.Keys, filter)
+		op.TryClaim.AddFixed(" " + noWait)
+	}
 }
 
 // selectColumns returns a query for some columns of the block's rows. filter is a further
