@@ -14,6 +14,7 @@ import (
 const locksVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
  "job": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "done": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+ "task": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "author": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "coupon": {"type": "reference"}}}`
 
@@ -26,9 +27,11 @@ func TestRowLocks(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		ks := keyspaceLayout{name: "queue", vschema: locksVSchema, shards: []string{"-80", "80-"}}
 		l := layout{servers: 2, keyspaces: []keyspaceLayout{ks}}
-		b := lockFixture{newFixtureOn(t, flavor, l, func(*Config) {})}
+		b := lockFixture{newFixtureOn(t, flavor, l, func(c *Config) { c.PoolSize = lockPoolSize })}
 		c := b.dial(t, "queue")
 		expectAll(t, c, "CREATE TABLE job (id bigint PRIMARY KEY, author_id bigint, n int NOT NULL DEFAULT 0)",
+			"CREATE TABLE task (id bigint PRIMARY KEY, job_id bigint NOT NULL, priority int NOT NULL, "+
+				"queue varchar(20) NOT NULL, reserved_at int, available_at int, KEY (priority, job_id), KEY (queue))",
 			"CREATE TABLE done (id bigint PRIMARY KEY, n int)",
 			"CREATE TABLE author (id bigint PRIMARY KEY, email varchar(20) UNIQUE, active bool)",
 			"CREATE TABLE coupon (id bigint PRIMARY KEY, uses int)", "INSERT INTO coupon VALUES (1, 1), (2, 1)")
@@ -36,9 +39,11 @@ func TestRowLocks(t *testing.T) {
 			name string
 			run  func(*testing.T)
 		}{
-			{"reference row", b.referenceRow}, {"key order", b.keyOrder}, {"restart", b.restart},
+			{"reference row", b.referenceRow}, {"key order", b.keyOrder}, {"back off", b.backOff},
+			{"restart", b.restart},
 			{"skip locked", b.skipLocked}, {"latest rows", b.latestRows}, {"limit", b.waitingLimit},
 			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
+			{"list costs", b.listCosts}, {"crowded keys", b.crowdedKeys}, {"many workers", b.manyWorkers},
 		} {
 			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
 			for id := 1; id <= 8; id++ {
@@ -95,7 +100,8 @@ func (b lockFixture) startWaiting(t *testing.T, c *client.Conn, sql, want string
 	t.Helper()
 	first, second := b.direct(t, 0, ""), b.direct(t, 1, "")
 	waits := func() string {
-		const query = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'"
+		// Innodb_row_lock_waits could also count a failed NOWAIT.
+		const query = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'"
 		return rows(t, first, query) + rows(t, second, query)
 	}
 	before := waits()
@@ -143,6 +149,27 @@ func (b lockFixture) keyOrder(t *testing.T) {
 		expectAll(t, x, fmt.Sprint("UPDATE job SET n = n + 1 WHERE id = ", test.second), "COMMIT")
 		finish()
 		mustExec(t, y, "ROLLBACK")
+	}
+}
+
+// backOff has a statement that is alone in its transaction find one row of its list locked. It must
+// release the later rows before it waits, and still run once.
+func (b lockFixture) backOff(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	for _, begin := range []string{"DO 0", "BEGIN"} {
+		for _, test := range []struct{ sql, want, sum string }{
+			{"UPDATE job SET n = n + 10 WHERE id IN (1, 4, 5, 6)", "", "41"},
+			{"SELECT n FROM job WHERE id IN (1, 4, 5, 6) ORDER BY id FOR UPDATE", "0 1 0 0", "1"},
+			{"SELECT n FROM job WHERE id IN (1, 4, 5, 6) ORDER BY id LIMIT 3 FOR UPDATE", "0 1 0", "1"},
+		} {
+			expectAll(t, x, "UPDATE job SET n = 0", "BEGIN", "UPDATE job SET n = 1 WHERE id = 4")
+			mustExec(t, y, begin)
+			finish := b.startWaiting(t, y, test.sql, test.want)
+			b.expectLocked(t, "job", "FOR UPDATE", "1 4")
+			mustExec(t, x, "COMMIT")
+			finish()
+			expectAll(t, y, "COMMIT", "SELECT SUM(n) FROM job => "+test.sum)
+		}
 	}
 }
 
