@@ -163,10 +163,6 @@ func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 
 // commitAtomic commits atomically on several shards.
 func (b *Backend) commitAtomic(writers []*ShardSession) error {
-	if err := b.Tx.redoErr; err != nil {
-		b.Rollback()
-		return err
-	}
 	// This can refuse the transaction, so it precedes the first write of the protocol.
 	if err := coordinatorFirst(writers); err != nil {
 		b.Rollback()

@@ -53,7 +53,14 @@ func (t *Txn) MayConflict(pl *plan.Plan) bool {
 	if pl.Class != plan.Write || !t.checksReplay() {
 		return false
 	}
-	return isUnsafeWrite(pl) || showsVolatile(pl) || slices.ContainsFunc(t.shardSessions, (*ShardSession).mayCoordinate)
+	if isUnsafeWrite(pl) || showsVolatile(pl) {
+		return true
+	}
+	// These two can conflict between the shards of one statement.
+	if pl.Fast == nil && (pl.Volatility.NeedsStaging || pl.Volatility.TakesInsertID) {
+		return true
+	}
+	return slices.ContainsFunc(t.shardSessions, (*ShardSession).mayCoordinate)
 }
 
 // mayCoordinate reports whether p is unsafe for replay, or has what can make it so.
@@ -72,6 +79,13 @@ func (t *Txn) PrefersReplayable(sh *discovery.Shard, pl *plan.Plan) bool {
 	isUnsafe := isUnsafeWrite(pl)
 	if isUnsafe && sh == nil { // it could conflict with itself
 		return true
+	}
+	// The client could not read such defaults on two shards. A single row has only one shard.
+	if pl.Volatility.NeedsStaging {
+		if insert, ok := pl.Root.(*plan.Insert); sh == nil && (!ok || len(insert.Rows) != 1) {
+			return true
+		}
+		isUnsafe = true
 	}
 	hasRival := false
 	for _, p := range t.shardSessions {
@@ -105,7 +119,7 @@ func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
 	if hasRival {
 		return endangered > 0 || pl.Volatility.TakesInsertID
 	}
-	return endangered > 1
+	return endangered > 1 || sh == nil && pl.Volatility.TakesInsertID
 }
 
 // GuardReplay sets a savepoint for a write. The returned function must be called with the write's
@@ -132,8 +146,9 @@ func (r *Statement) GuardReplay(ctx context.Context) (func(error) error, error) 
 }
 
 // AdmitReplay must precede each query of pl in the transaction on p. It fails if the statement
-// would make a second shard unsafe for replay, which leaves the transaction as it is. pl may be
-// nil. several is true if the statement may write to other shards too.
+// would make a second shard unsafe for replay, or if the redo logs have no room for it. That leaves
+// the transaction as it is. pl may be nil. several is true if the statement may write to other
+// shards too.
 func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Plan, several bool) error {
 	if pl == nil {
 		return nil
@@ -142,7 +157,10 @@ func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Pla
 	b.txMu.Lock()
 	checks := b.Tx.checksReplay()
 	var err error
-	if checks {
+	if b.Tx.redoIsFull && pl.Writes() {
+		err = b.spillRedo()
+	}
+	if checks && err == nil {
 		err = b.claimCoordinator(p, pl)
 	}
 	hasAudits := checks && err == nil && len(pl.Volatility.Audits) > 0

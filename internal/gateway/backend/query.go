@@ -308,7 +308,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		empty := ok.Affected == 0 && !rows.HadRow() && ownTable
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted, Empty: empty,
-			Committed: b.Autocommits(p, nil),
+			Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
 		})
 	}
 	return nil

@@ -53,15 +53,19 @@ func (p *ShardSession) appendRedo(st redo.Statement) {
 // tooLargeToSave is the reason why a shard whose log was dropped is unsafe for replay.
 const tooLargeToSave = "more statements than a gateway keeps for a single shard"
 
+// redoMemory returns the bytes of all redo logs that are not in files.
+func (t *Txn) redoMemory() (size int) {
+	for _, p := range t.shardSessions {
+		size += len(p.redo.Tail)
+	}
+	return size
+}
+
 // limitRedoMemory keeps the transaction's logs within Config.MaxRedoBytes of memory. p has just
 // added to its log.
 func (b *Backend) limitRedoMemory(p *ShardSession) {
 	t := &b.Tx
-	inMemory := 0
-	for _, other := range t.shardSessions {
-		inMemory += len(other.redo.Tail)
-	}
-	if inMemory <= b.cfg.MaxRedoBytes {
+	if t.redoMemory() <= b.cfg.MaxRedoBytes {
 		return
 	}
 	// A large load into one shard should not also fill the gateway's disk. If another shard joins
@@ -74,18 +78,29 @@ func (b *Backend) limitRedoMemory(p *ShardSession) {
 		p.markReplayUnsafe(tooLargeToSave)
 		return
 	}
+	// The write has succeeded, so it stays in memory if need be. AdmitReplay refuses the next one.
+	_ = b.spillRedo()
+}
+
+// spillRedo moves the logs to files if they exceed Config.MaxRedoBytes of memory.
+func (b *Backend) spillRedo() error {
+	t := &b.Tx
+	inMemory := t.redoMemory()
+	t.redoIsFull = false
+	if inMemory <= b.cfg.MaxRedoBytes {
+		return nil
+	}
 	err := b.cfg.ClusterVersion.Require(upgrade.RedoParts)
-	for _, other := range t.shardSessions {
+	for _, p := range t.shardSessions {
 		if err == nil {
-			err = other.redo.Spill()
+			err = p.redo.Spill()
 		}
 	}
 	if err != nil {
-		t.redoErr = errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
-		for _, other := range t.shardSessions {
-			other.redo.drop()
-		}
+		t.redoIsFull = true
+		return errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
 	}
+	return nil
 }
 
 // setRedo gives a participant the statements of p.

@@ -39,6 +39,8 @@ type WriteRecord struct {
 	Committed bool
 	// Failed is true for a procedure that has returned an error, but keeps its earlier writes.
 	Failed bool
+	// Lookup is true for a statement on a lookup table, which Plan does not describe.
+	Lookup bool
 }
 
 // changedNothing reports whether the response proves that the write left every row as it was.
@@ -109,7 +111,8 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.appendRedo(redo.Statement{SQL: []byte(p.pushed)})
 	}
 	p.appendRedo(st)
-	if w.Plan != nil {
+	// The shard of an index entry does not have the row with the volatile values.
+	if w.Plan != nil && !w.Lookup {
 		b.noteVolatile(p, &w)
 	}
 	b.limitRedoMemory(p)

@@ -101,8 +101,8 @@ type Txn struct {
 	locked        bool // the client sent LOCK TABLES
 	shardSessions []*ShardSession
 	savepoints    []string
-	redoErr       error // why the redo logs are incomplete, or nil
-	guarded       bool  // see GuardReplay
+	redoIsFull    bool // the redo logs exceed their memory, and could not be moved to files
+	guarded       bool // see GuardReplay
 	firstWriter   *ShardSession
 	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
 	view          txnView
@@ -558,7 +558,7 @@ func (b *Backend) finishTxn() {
 
 // forgetWrites records that no shard has uncommitted changes of the transaction.
 func (t *Txn) forgetWrites() {
-	t.redoErr = nil
+	t.redoIsFull = false
 	t.firstWriter = nil
 	t.removedParents = false
 }

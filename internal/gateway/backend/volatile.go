@@ -1,11 +1,14 @@
 package backend
 
 import (
+	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -60,12 +63,13 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 		p.markVolatile(volatileValues{"the server's clock", v.Confined}, v.Written...)
 	}
 	for table, cause := range v.Causes {
-		// Capturing costs a query, so it is done only for a shard that may be replayed.
-		canCapture := v.Capture != nil && v.Capture.Table == table && b.mayBeReplayed(p, pl)
-		captured := canCapture && b.capture(p, v.Capture, w)
-		if !captured {
+		if v.Capture == nil || v.Capture.Table != table {
 			p.markVolatile(volatileValues{cause, v.Confined}, table)
 		}
+	}
+	// This comes last, because it can depend on the marks of the audit tables.
+	if c := v.Capture; c != nil && !b.capture(p, c, w) {
+		p.markVolatile(volatileValues{v.Causes[c.Table], v.Confined}, c.Table)
 	}
 	// Variables and RETURNING show the new values to the client at once.
 	if assignsVariables(pl) {
@@ -79,28 +83,69 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 	}
 }
 
-// capture adds statements to the redo log that restore the volatile columns of an INSERT's rows.
+// capture adds statements to the redo log that restore the volatile values in the rows of a write.
+// It reports whether it could.
 func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) bool {
-	// The rows are read back by their keys, which the statement must contain or have generated.
-	query, n := c.Query(w.SQL, b.Mode, w.OK.InsertID)
-	if query == "" {
+	// Capturing costs a query, so it is done only for a shard that may be replayed.
+	if p.unsafeReason != "" || !b.mayBeReplayed(p, w.Plan) {
 		return false
 	}
-	// One row more than expected shows that the query does not identify the inserted rows.
-	_, rows, err := QueryAll(b.ctx, p.Conn, query, n+1)
-	if err != nil || len(rows) != n {
+	if c.NeedsAudits && !p.canSaveImages(w.Plan) {
 		return false
 	}
-	for _, row := range rows {
-		update := c.Restore(string(row[0]))
-		if update == "" {
-			return false
-		}
+	query := c.Query(props.ExecutedWrite{
+		SQL: w.SQL, Mode: b.Mode, Database: p.database, InsertID: w.OK.InsertID, Affected: w.OK.Affected,
+	})
+	if query.SQL == "" {
+		return false
+	}
+	rows, err := b.readCaptured(p, query.SQL)
+	// The client may already have the response to its write. Closing the connection makes its next
+	// statement fail, which would otherwise run without the earlier ones.
+	if err != nil && b.endsTransaction(errno.Of(err)) {
+		_ = p.Conn.Kill() // it may be closed already
+	}
+	if err != nil || len(rows) < query.MinRows || len(rows) > query.MaxRows {
+		return false
+	}
+	statements, ok := c.Restore(rows)
+	if !ok {
+		return false
+	}
+	for _, sql := range statements {
 		// A replay may happen to store the same values, so the number of changed rows is not
 		// checked.
-		p.appendRedo(redo.Statement{SQL: []byte(update), Affected: -1, Database: p.database})
+		p.appendRedo(redo.Statement{SQL: []byte(sql), Affected: -1, Database: p.database})
 	}
+	p.showsAudits = p.showsAudits || c.NeedsAudits
 	return true
+}
+
+// maxCapturedBytes limits the result of a props.CaptureQuery. A statement that restores one of its
+// rows then fits in the default max_allowed_packet.
+const maxCapturedBytes = 8 << 20
+
+var errCaptureTooLarge = errors.New("the rows are too large to capture")
+
+// readCaptured returns the values of a query with one column.
+func (b *Backend) readCaptured(p *ShardSession, sql string) (values []string, _ error) {
+	rows, err := p.Conn.Query(b.ctx, sql)
+	if err != nil {
+		return nil, err
+	}
+	size := 0
+	for rows.Next() {
+		value := rows.Values()[0]
+		size += len(value)
+		if size <= maxCapturedBytes {
+			values = append(values, string(value))
+		}
+	}
+	err = cmp.Or(rows.Close(), rows.Err())
+	if err == nil && size > maxCapturedBytes {
+		err = errCaptureTooLarge
+	}
+	return values, err
 }
 
 func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {

@@ -42,7 +42,7 @@ type insertRow struct {
 	texts      [][]byte // SQL for each of inserter.columns
 	staged     bool
 	keyspaceID []byte
-	sources    [][]byte     // SQL for each of the plan's Upsert.Sources
+	sources    [][]byte     // SQL for each of the plan's Upsert.Sources and Upsert.Calls
 	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
 	generated  uint64       // 0 if the client's value is used
 	unchecked  bool         // its parents must be checked after it has been written
@@ -275,8 +275,8 @@ func (ins *inserter) tracksOutcomes(rows []*insertRow) bool {
 	switch {
 	case op.Searches:
 		return true
-	case op.Upsert != nil && op.Upsert.Sources > 0:
-		// The assignments contain values of the query's row, so they differ for each duplicate.
+	case op.Upsert != nil && op.Upsert.Sources+len(op.Upsert.Calls) > 0:
+		// The assignments contain values of the staged row, so they differ for each duplicate.
 		return true
 	case op.Resolves() && ins.refersToItself():
 		// A row that was not inserted may have been taken for the parent of a later one.

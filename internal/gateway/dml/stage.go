@@ -37,7 +37,7 @@ type staging struct {
 	ins      *inserter
 	gathered *exec.Gathering // the tables that the rows read, on the same connection
 	rows     []*insertRow    // nil for a query
-	sources  []gather.Column // see plan.Upsert.Sources
+	sources  []gather.Column // see plan.Upsert.Sources and Calls
 	lastRead string          // stagingNumber of the last row that readPage has returned
 }
 
@@ -245,6 +245,10 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		table.Columns = append(table.Columns, c)
 		columns = append(columns, c.Name)
 	}
+	evaluateCalls, err := s.addCalls(ctx, table)
+	if err != nil {
+		return err
+	}
 	if err := workspace.Create(ctx, table); err != nil {
 		return err
 	}
@@ -284,7 +288,39 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 	if ok.Affected > stagingRows {
 		workspace.Retire()
 	}
-	return err
+	if err != nil || evaluateCalls == "" {
+		return err
+	}
+	return s.query(ctx, evaluateCalls, nil)
+}
+
+// addCalls adds a column to table for each of the plan's Upsert.Calls. It returns the statement
+// that fills them, or "" if there are none.
+func (s *staging) addCalls(ctx context.Context, table *gather.Table) (string, error) {
+	upsert := s.ins.op.Upsert
+	if upsert == nil || len(upsert.Calls) == 0 {
+		return "", nil
+	}
+	var items, assignments []string
+	for i, text := range upsert.Calls {
+		name := "_pelorus_call" + strconv.Itoa(i)
+		call := string(s.ins.render(nil, text))
+		items = append(items, call+" AS "+name)
+		assignments = append(assignments, name+" = "+call)
+	}
+	query := "SELECT " + strings.Join(items, ", ") + " LIMIT 0"
+	columns, err := s.gathered.Finisher().Workspace().Describe(ctx, []byte(query))
+	if err != nil {
+		return "", err
+	}
+	for _, c := range columns {
+		c.Nullable = true // the rows are inserted without it
+		table.Columns = append(table.Columns, c)
+		s.sources = append(s.sources, c)
+	}
+	// The condition satisfies sql_safe_updates.
+	return "UPDATE " + stagingTable + " SET " + strings.Join(assignments, ", ") + " WHERE " + stagingNumber +
+		" > 0", nil
 }
 
 // source returns the VALUES clause or the query.

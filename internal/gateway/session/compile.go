@@ -65,11 +65,15 @@ func (s *Session) parseDerived(sql []byte) (*text, error) {
 // compile takes a statement that the gateway has produced through the stages from parse to
 // authorize. It gets no more privileges than the client's own statements.
 func (s *Session) compile(snap *discovery.Snapshot, sql []byte) (*query, error) {
-	t, err := s.parseDerived(sql)
-	if err != nil {
+	return s.compileAs(query{snap: snap}, sql)
+}
+
+// compileAs is compile for a query that has its snapshot and options, but no text yet.
+func (s *Session) compileAs(options query, sql []byte) (_ *query, err error) {
+	q := &options
+	if q.text, err = s.parseDerived(sql); err != nil {
 		return nil, err
 	}
-	q := &query{text: t, snap: snap}
 	if err := s.rewrite(q); err != nil {
 		return nil, err
 	}
@@ -79,7 +83,7 @@ func (s *Session) compile(snap *discovery.Snapshot, sql []byte) (*query, error) 
 	if err := s.authorize(q.plan); err != nil {
 		return nil, err
 	}
-	q.snap = s.withLoadedCatalog(snap)
+	q.snap = s.withLoadedCatalog(q.snap)
 	return q, nil
 }
 

@@ -128,6 +128,12 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 	if err != nil {
 		return wire.OK{}, nil, err
 	}
+	// As in LOAD DATA ... SET token = UUID(), whose rows can go to any shard.
+	if q.plan.ReplayUnsafeReason != "" && s.back.Tx.MayConflict(q.plan) {
+		if q, err = s.compileAs(query{snap: planned, replayable: true}, sql); err != nil {
+			return wire.OK{}, nil, err
+		}
+	}
 	// See runUncacheable for the reasons of these steps.
 	if rewrite.EndsTransaction(q.tree) {
 		if err := s.back.Commit(); err != nil {

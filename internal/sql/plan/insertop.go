@@ -95,6 +95,9 @@ type Upsert struct {
 	Parts         []UpsertPart // the assignments
 	// Sources is the number of columns that were added to the query for the assignments to read.
 	Sources int
+	// Calls has calls such as UUID() that staging evaluates for each row, so that a replay repeats
+	// their values. They count as further sources.
+	Calls []*Text
 	// Remote is true if the shard of the existing row cannot evaluate the assignments by itself.
 	Remote bool
 	// Changes is true if the assignments compute a vindex column, a unique key that spans shards,
@@ -110,7 +113,7 @@ type Upsert struct {
 type UpsertPart struct {
 	Text     *Text
 	Inserted int // Text reads the column of the new row at this position in the catalog; or -1
-	Source   int // Text reads this one of the Upsert.Sources; or -1
+	Source   int // Text reads this one of the Upsert.Sources and Upsert.Calls; or -1
 	// AsNumber is true if the context of Text is numeric, so that an ENUM or SET is not its label.
 	AsNumber bool
 }

@@ -24,6 +24,8 @@ type insertPlanner struct {
 	op     *plan.Insert
 	ed     *editor
 	extra  []*plan.Text // select items for Upsert.Sources
+	// mustStage is true if the shards must get constants; see plan.Env.Replayable.
+	mustStage bool
 }
 
 // insert plans INSERT and REPLACE.
@@ -65,7 +67,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 		}
 	}
 
-	ins := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), op: &plan.Insert{
+	ins := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), mustStage: mustStage, op: &plan.Insert{
 		Replace: x.Replace, Ignore: x.Ignore, Bulk: x.Bulk, Select: x.Query != nil,
 	}}
 	// Each step needs the ones before it. Whether a shard can run the statement as it is follows

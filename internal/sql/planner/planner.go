@@ -118,6 +118,7 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 	case *plan.Insert:
 		if op.Staged {
 			s.Form = props.StagedRows
+			s.StagesUpsert = op.Upsert != nil && len(op.Upsert.Calls) > 0
 		}
 	}
 	return s

@@ -25,6 +25,8 @@ func TestReplayable(t *testing.T) {
 		{"shop", "insert into event (id, label) values (1, random_bytes(1 + 1))", true},
 		{"shop", "insert into visit select customer_id, uuid() from orders where customer_id = 1", true},
 		{"shop", "insert into visit select customer_id, uuid() from orders", true},
+		{"shop", "insert into event (id) values (1), (2) on duplicate key update label = uuid()", true},
+		{"shop", "insert into event (id) select id from customer on duplicate key update label = uuid()", true},
 		{"main", "delete from log where a = 1 limit 1", true},
 		{"main", "insert into log (a) select a from token", true},
 		{"main", "update token set a = last_log(0)", true},

@@ -50,6 +50,13 @@ func (ins *insertPlanner) planUpsert() (err error) {
 		return err
 	}
 
+	if ins.mustStage {
+		for i, call := range props.UpsertCalls(x) {
+			references[call.Range()] = plan.UpsertPart{Inserted: -1, Source: len(ins.extra) + i}
+			upsert.Calls = append(upsert.Calls, ins.ed.compile(call.Range()))
+		}
+	}
+
 	// The parts alternate between plain text and references.
 	from := x.OnDuplicate[0].Start
 	addText := func(to int) {

@@ -108,6 +108,8 @@ type Statement struct {
 	Form       Form
 	ExactLimit bool              // the LIMIT of this UPDATE or DELETE always selects the same rows
 	KeptCalls  []*parse.FuncCall // ByKey: the calls of stored functions that the shards evaluate
+	// StagesUpsert is true if staging has also evaluated the UpsertCalls of an INSERT.
+	StagesUpsert bool
 }
 
 // Derive returns the properties of a statement.

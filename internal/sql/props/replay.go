@@ -21,7 +21,11 @@ func (e Env) replayedUnsafeReason(s Statement) string {
 		return ""
 	}
 	if insert, ok := s.Tree.(*parse.InsertStmt); ok && s.Form == StagedRows {
-		return e.ReplayUnsafeReason(&parse.InsertStmt{OnDuplicate: insert.OnDuplicate}, false)
+		var evaluated []*parse.FuncCall
+		if s.StagesUpsert {
+			evaluated = UpsertCalls(insert)
+		}
+		return e.unsafeConstruct(&parse.InsertStmt{OnDuplicate: insert.OnDuplicate}, false, evaluated)
 	}
 	return e.ReplayUnsafeReason(s.Tree, s.ExactLimit)
 }
@@ -29,13 +33,18 @@ func (e Env) replayedUnsafeReason(s Statement) string {
 // ReplayUnsafeReason names the first construct that could make a verbatim replay of a write on the
 // same rows produce a different result. It returns "" if there is none. For exactLimit, see
 // Statement. Triggers and column defaults are the subject of Volatility.
-func (e Env) ReplayUnsafeReason(stmt parse.Statement, exactLimit bool) (reason string) {
+func (e Env) ReplayUnsafeReason(stmt parse.Statement, exactLimit bool) string {
+	return e.unsafeConstruct(stmt, exactLimit, nil)
+}
+
+// unsafeConstruct is ReplayUnsafeReason for a write that has constants in place of some calls.
+func (e Env) unsafeConstruct(stmt parse.Statement, exactLimit bool, evaluated []*parse.FuncCall) (reason string) {
 	parse.Walk(stmt, func(n parse.Node) bool {
 		// Without a total order, a server may choose other rows for LIMIT the next time.
 		limited := false
 		switch x := n.(type) {
 		case *parse.FuncCall:
-			if isNondeterministic(x) {
+			if isNondeterministic(x) && !slices.Contains(evaluated, x) {
 				reason = cmp.Or(reason, callName(x))
 			} else if IsStored(x, e.Mode) && !e.repeatable(x) {
 				reason = cmp.Or(reason, "the stored function "+x.Name)
@@ -126,12 +135,6 @@ func GivesKeys(t *catalog.Table, sql []byte, mode parse.Mode) bool {
 	if !ok {
 		return false
 	}
-	// The first batch of a very long statement stands for all.
-	if len(insert.Bulk) > 0 {
-		insert.Rows, _ = parse.Rows(sql, insert.Bulk[0], mode)
-	}
-	names, tuples := valuesOf(t, insert)
-	at := indexFold(names, t.AutoIncrement().Name)
 	asksForKey := func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Default, *parse.Variable, parse.Query: // the last two may be NULL
@@ -142,9 +145,24 @@ func GivesKeys(t *catalog.Table, sql []byte, mode parse.Mode) bool {
 		}
 		return false
 	}
-	return at >= 0 && len(tuples) > 0 && !slices.ContainsFunc(tuples, func(row []parse.Expr) bool {
-		return at >= len(row) || contains(row[at], asksForKey)
-	})
+	givesAll := func() bool {
+		names, tuples := valuesOf(t, insert)
+		at := indexFold(names, t.AutoIncrement().Name)
+		return at >= 0 && len(tuples) > 0 && !slices.ContainsFunc(tuples, func(row []parse.Expr) bool {
+			return at >= len(row) || contains(row[at], asksForKey)
+		})
+	}
+	if len(insert.Bulk) == 0 {
+		return givesAll()
+	}
+	// A very long statement is parsed one batch at a time.
+	for _, batch := range insert.Bulk {
+		insert.Rows, _ = parse.Rows(sql, batch, mode) // after an error, there are none
+		if !givesAll() {
+			return false
+		}
+	}
+	return true
 }
 
 // NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be
@@ -155,7 +173,34 @@ func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 	if !ok {
 		return nil
 	}
-	visit := func(n parse.Node) bool {
+	for _, row := range insert.Rows {
+		for _, v := range row.Values {
+			calls = appendGenerators(calls, v)
+		}
+	}
+	for _, a := range insert.Set {
+		calls = appendGenerators(calls, a.Value)
+	}
+	// With one row, ON DUPLICATE KEY UPDATE runs at most once.
+	listsOneRow := len(insert.Rows) == 1 && len(insert.Bulk) == 0
+	if listsOneRow || len(insert.Set) > 0 {
+		calls = append(calls, UpsertCalls(insert)...)
+	}
+	return calls
+}
+
+// UpsertCalls returns the nondeterministic calls in ON DUPLICATE KEY UPDATE that can be replaced by
+// a precomputed value for each row.
+func UpsertCalls(insert *parse.InsertStmt) (calls []*parse.FuncCall) {
+	for _, a := range insert.OnDuplicate {
+		calls = appendGenerators(calls, a.Value)
+	}
+	return calls
+}
+
+// appendGenerators appends the calls in e that any server can evaluate in advance.
+func appendGenerators(calls []*parse.FuncCall, e parse.Expr) []*parse.FuncCall {
+	parse.Walk(e, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case parse.Query: // it may evaluate a call once for each of its rows
 			return false
@@ -168,22 +213,7 @@ func NondeterministicCalls(stmt parse.Statement) (calls []*parse.FuncCall) {
 			}
 		}
 		return true
-	}
-	for _, row := range insert.Rows {
-		for _, v := range row.Values {
-			parse.Walk(v, visit)
-		}
-	}
-	for _, a := range insert.Set {
-		parse.Walk(a.Value, visit)
-	}
-	// With one row, ON DUPLICATE KEY UPDATE runs at most once.
-	listsOneRow := len(insert.Rows) == 1 && len(insert.Bulk) == 0
-	if listsOneRow || len(insert.Set) > 0 {
-		for _, a := range insert.OnDuplicate {
-			parse.Walk(a.Value, visit)
-		}
-	}
+	})
 	return calls
 }
 

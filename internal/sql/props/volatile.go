@@ -18,8 +18,11 @@ type Volatility struct {
 	Written []string
 	// Causes maps the tables that may get such values to their source.
 	Causes map[string]string
-	// Capture is set if the values in the table of an INSERT can be read and restored.
+	// Capture is set if the values in the statement's own table can be read and restored.
 	Capture *Capture
+	// NeedsStaging is true if an INSERT stores such defaults, and Capture may not cover them. A
+	// staged insert sends them as constants.
+	NeedsStaging bool
 	// Audits lists those of Written whose new rows can be saved as images.
 	Audits []*AuditTable
 	// TakesInsertID is true if a BEFORE trigger of an INSERT generates keys in another table. In a
@@ -43,21 +46,33 @@ func allEvents() []string    { return []string{"INSERT", "UPDATE", "DELETE"} }
 func allColumns(string) bool { return true }
 func noColumns(string) bool  { return false }
 
-// writeOf describes a client's write, without its table.
-func writeOf(stmt parse.Statement) tableWrite {
-	namesDefault := contains(stmt, func(n parse.Node) bool {
+// namesDefault reports whether n contains DEFAULT or DEFAULT(column).
+func namesDefault(n parse.Node) bool {
+	return contains(n, func(n parse.Node) bool {
 		_, ok := n.(*parse.Default)
 		return ok
 	})
+}
+
+// writeOf describes a client's write, without its table.
+func writeOf(stmt parse.Statement, form Form) tableWrite {
+	// Staging has turned the defaults of the rows into constants.
+	insert, isInsert := stmt.(*parse.InsertStmt)
+	isStaged := isInsert && form == StagedRows
+	evaluatedOnShard := stmt
+	if isStaged {
+		evaluatedOnShard = &parse.InsertStmt{OnDuplicate: insert.OnDuplicate}
+	}
+	hasDefault := namesDefault(evaluatedOnShard)
 	switch x := stmt.(type) {
 	case *parse.UpdateStmt:
 		// An UPDATE stores a default only for SET a = DEFAULT.
-		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(string) bool { return namesDefault }}
+		return tableWrite{events: []string{"UPDATE"}, usesDefault: func(string) bool { return hasDefault }}
 	case *parse.DeleteStmt:
 		return tableWrite{events: []string{"DELETE"}, usesDefault: noColumns}
 	case *parse.InsertStmt:
 		w := tableWrite{events: []string{"INSERT"}}
-		w.usesDefault = func(column string) bool { return namesDefault || !givesColumn(x, column) }
+		w.usesDefault = func(column string) bool { return hasDefault || !isStaged && !givesColumn(x, column) }
 		if x.Replace || len(x.OnDuplicate) > 0 { // it may delete or update an existing row
 			w.events = allEvents()
 		}
@@ -81,8 +96,9 @@ func givesColumn(x *parse.InsertStmt, column string) bool {
 // volatility returns Properties.Volatility.
 func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	v := Volatility{Returned: len(returningOf(s.Tree)) > 0}
-	w := writeOf(s.Tree)
+	w := writeOf(s.Tree, s.Form)
 	insert, _ := s.Tree.(*parse.InsertStmt)
+	_, isUpdate := s.Tree.(*parse.UpdateStmt)
 	writesOtherTables := false
 	var notAudits []string
 	for _, name := range s.Tables {
@@ -114,9 +130,11 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 			}
 			v.Causes[database+"."+affected] = cause
 		}
-		// A trigger may have copied the values to another table, where they cannot be restored.
-		if insert != nil && len(columns) > 0 && len(f.written) == 1 {
-			v.Capture = newCapture(database, t, columns)
+		if (insert != nil || isUpdate) && len(columns) > 0 {
+			v.Capture = f.capture(database, t, columns, isUpdate)
+		}
+		if insert != nil && s.Form != StagedRows && f.hasVolatileDefault(t, w) {
+			v.NeedsStaging = v.Capture == nil || v.Capture.NeedsAudits || !isShortList(insert)
 		}
 	}
 	// The statement, or the triggers of another of its tables, may do more than add rows.
@@ -124,6 +142,14 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
 	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !writesOtherTables
 	return v
+}
+
+// isShortList reports whether an INSERT adds exactly the rows that it lists, and few enough for a
+// Capture.
+func isShortList(x *parse.InsertStmt) bool {
+	listsRows := x.Query == nil && len(x.Bulk) == 0
+	keepsExisting := x.Ignore || len(x.OnDuplicate) > 0
+	return listsRows && !keepsExisting && len(x.Rows) <= maxCapturedRows
 }
 
 // returningOf returns the RETURNING clause of a write.
@@ -211,6 +237,48 @@ func newVolatilityFinder(db *catalog.Database, mode parse.Mode) *volatilityFinde
 	}
 }
 
+// capture returns the Capture for the volatile columns that addWrite has found in t, or nil.
+func (f *volatilityFinder) capture(database string, t *catalog.Table, columns []string, updates bool) *Capture {
+	// A trigger may have copied the values to another table, which must then be restored too. That
+	// happens at every commit, so it must not need a comparison of the whole table.
+	for name := range f.written {
+		if name == t.Name {
+			continue
+		}
+		if audit := f.auditTable(database, name); audit == nil || !audit.Numbered {
+			return nil
+		}
+	}
+	c := newCapture(database, t, columns)
+	if c != nil {
+		c.updates = updates
+		c.NeedsAudits = len(f.written) > 1
+	}
+	return c
+}
+
+// defaultSource returns the source of volatile values in the default that w stores in c, or "".
+func (f *volatilityFinder) defaultSource(c *catalog.Column, w tableWrite) string {
+	if !c.DefaultIsExpr || !w.usesDefault(c.Name) {
+		return ""
+	}
+	return f.summarize(tokensOf(c.Default, "", f.mode)).source
+}
+
+func (f *volatilityFinder) hasVolatileDefault(t *catalog.Table, w tableWrite) bool {
+	return slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return f.defaultSource(&c, w) != "" })
+}
+
+// readsInserted reports whether the code so far may read a table to which it has added rows.
+func (f *volatilityFinder) readsInserted() bool {
+	for name := range f.inserted {
+		if f.usedOtherwise[name] {
+			return true
+		}
+	}
+	return false
+}
+
 // auditTable returns a table that the write has reached as an audit table, or nil if it is none.
 func (f *volatilityFinder) auditTable(database, name string) *AuditTable {
 	numbered, isInserted := f.inserted[name]
@@ -259,16 +327,14 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 	rowCause := "" // of volatile values in the written row itself
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if !c.DefaultIsExpr || !w.usesDefault(c.Name) {
-			continue
-		}
-		if source := f.summarize(tokensOf(c.Default, "", f.mode)).source; source != "" {
+		if source := f.defaultSource(c, w); source != "" {
 			rowCause = source + " in the default of " + t.Name + "." + c.Name
 			columns = append(columns, c.Name)
 		}
 	}
 	// Each trigger can pass on the values of the row, and those of the triggers before it.
 	cause := rowCause
+	canReachRow := cause != ""
 	for _, timing := range []string{"BEFORE", "AFTER"} {
 		for _, trigger := range t.Triggers {
 			if trigger.Timing != timing || !slices.Contains(w.events, trigger.Event) {
@@ -279,8 +345,12 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 			if summary.source != "" {
 				cause = summary.source + " in trigger " + trigger.Name
 			}
+			// A trigger often sets NEW.updated_at = NOW(), and also logs the change with USER() or
+			// UUID(). Those values stay in the log.
+			readsBack := cause != "" && f.readsInserted()
+			canReachRow = canReachRow || summary.keepsValues || readsBack
 			// Only a BEFORE trigger can change the row.
-			if assigned := assignedColumns(body); cause != "" && timing == "BEFORE" && len(assigned) > 0 {
+			if assigned := assignedColumns(body); canReachRow && timing == "BEFORE" && len(assigned) > 0 {
 				rowCause = cause
 				columns = append(columns, assigned...)
 			}
@@ -319,6 +389,8 @@ func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
 type codeSummary struct {
 	source string // the first source of volatile values, or ""
 	writes []tableWrite
+	// keepsValues is true if it may do more with such a value than to INSERT it.
+	keepsValues bool
 }
 
 func (f *volatilityFinder) summarize(code parse.Cursor) (summary codeSummary) {
@@ -329,6 +401,12 @@ func (f *volatilityFinder) summarize(code parse.Cursor) (summary codeSummary) {
 func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[*catalog.Routine]bool) {
 	var events []string // of the write whose table comes next
 	verb := ""          // of that write
+	// onlyInserts is true inside an INSERT that assigns no variable.
+	onlyInserts := false
+	addSource := func(source string) {
+		out.source = cmp.Or(out.source, source)
+		out.keepsValues = out.keepsValues || !onlyInserts
+	}
 	for i, x := range code {
 		previous, next := code.At(i-1).Word, code.At(i+1).Word
 		var routine *catalog.Routine
@@ -347,20 +425,26 @@ func (f *volatilityFinder) scan(code parse.Cursor, out *codeSummary, called map[
 		if events == nil {
 			verb = ""
 		}
+		// A routine can copy its arguments to a variable.
+		if x.Word == ";" || routine != nil {
+			onlyInserts = false
+		}
 		f.noteTable(code, i, verb)
 		f.readsOwnID = f.readsOwnID || readsOwnID
 		switch {
 		case callsVolatile || readsOwnID:
-			out.source = cmp.Or(out.source, x.Word+"()")
+			addSource(x.Word + "()")
 		case code[i:].Starts("VALUE", "FOR"):
-			out.source = cmp.Or(out.source, "a sequence")
+			addSource("a sequence")
 		case routine != nil && routine.Body == "":
-			out.source = cmp.Or(out.source, "the hidden routine "+routine.Name)
+			addSource("the hidden routine " + routine.Name)
 		case routine != nil && !called[routine]:
 			called[routine] = true
 			f.scan(tokensOf(routine.Body, routine.SQLMode, f.mode), out, called)
 		case events == nil && isWrite(x) && !isClause:
 			verb = x.Word
+			rest := code[i:]
+			onlyInserts = verb == "INSERT" && !rest.Until(";").Has(":=")
 			events = []string{x.Word}
 			if x.Word == "INSERT" || x.Word == "REPLACE" {
 				events = allEvents() // it may replace or update a row

@@ -26,6 +26,12 @@ func TestFindVolatility(t *testing.T) {
 		"AFTER INSERT UPDATE numbered SET n = n + 1":                      "[] []",
 		"AFTER INSERT INSERT INTO defaulted () VALUES ()":                 "[defaulted] []",
 		"AFTER INSERT UPDATE plain JOIN numbered SET plain.a = SYSDATE()": "[numbered plain] []",
+
+		"BEFORE INSERT BEGIN INSERT INTO plain VALUES (USER()); SET NEW.a = NOW(); END":              "[plain] []",
+		"BEFORE INSERT BEGIN INSERT INTO plain VALUES (1); SET NEW.a = USER(); END":                  "[plain t] [a]",
+		"BEFORE INSERT BEGIN INSERT INTO plain VALUES (@u := UUID()); SET NEW.a = @u; END":           "[plain t] [a]",
+		"BEFORE INSERT BEGIN INSERT INTO plain VALUES (UUID()); SET NEW.a = (TABLE plain); END":      "[plain t] [a]",
+		"BEFORE INSERT BEGIN INSERT INTO plain VALUES (1); SET NEW.a = INSERT(UUID(), 1, 1, 0); END": "[plain t] [a]",
 	} {
 		f := strings.SplitN(trigger, " ", 3)
 		db := catalog.Merge("k", &catalog.Shard{

@@ -1,10 +1,13 @@
 package txn
 
 import (
+	"io"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -13,38 +16,67 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
+// claim makes 80- the coordinator, so that the other statements run on a participant. The ids 1, 2
+// and 3 are on -80, as are the unsharded tables.
+const claim = "UPDATE item SET s = UUID() WHERE id = 4"
+
+// replayCase is a transaction that begins with claim.
+type replayCase struct {
+	name       string
+	statements []string
+	args       []any    // of each statement
+	queries    []string // that show what the statements have stored
+}
+
 // TestReplayMatchesOriginal commits transactions whose text alone does not determine their rows.
 // The participant's server crashes after the decision, and must end up with what the client saw.
 func TestReplayMatchesOriginal(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	// This makes 80- the coordinator, so that the other statements run on a participant. The ids
-	// 1, 2 and 3 are on -80, as are the unsharded tables.
-	const claim = "UPDATE item SET s = UUID() WHERE id = 4"
 	large := "UPDATE item SET s = CRC32(CONCAT(s, '" + strings.Repeat("x", 1<<20) + "')) WHERE id = 1"
+	const history = "SELECT CONCAT_WS('/', id, page, u, at) FROM history ORDER BY id"
 	const items = "SELECT CONCAT_WS('/', id, n, s) FROM item ORDER BY id"
-	cases := []struct {
-		name       string
-		statements []string
-		query      string
-	}{
-		{"by key", []string{
+	rowsOf := func(table string) string { return "SELECT CONCAT_WS('/', id, n, s) FROM " + table + " ORDER BY id" }
+	mysql.RegisterReaderHandler("ids", func() io.Reader { return strings.NewReader("1\n2\n4\n") })
+	cases := []replayCase{
+		{name: "by key", statements: []string{
 			"UPDATE item SET s = UUID() WHERE id = 1", "UPDATE reply SET s = RAND() WHERE id = 1 LIMIT 1",
 			"DELETE FROM reply WHERE id = 1 AND s = '' LIMIT 1", "UPDATE item SET s = token() WHERE id = 2",
 			"INSERT INTO item VALUES (3, 0, token())",
 			"INSERT INTO item VALUES (3, 0, '') ON DUPLICATE KEY UPDATE n = RAND() * 1e9",
 			"INSERT INTO reply SELECT id, 100 + k, UUID() FROM reply WHERE id = 1",
-		},
-			"SELECT CONCAT_WS('/', id, n, s) v FROM item UNION ALL " +
-				"SELECT CONCAT_WS('/', id, k, s) FROM reply ORDER BY v"},
-		{"procedure", []string{"CALL bump(1)", "CALL bump(2)"}, items},
-		{"generated keys", []string{
+			"INSERT INTO reply VALUES (1, 3, ''), (1, 4, ''), (2, 1, UUID()), (4, 1, ''), (4, 1, '') " +
+				"ON DUPLICATE KEY UPDATE s = UUID()",
+		}, queries: []string{items, "SELECT CONCAT_WS('/', id, k, s) FROM reply ORDER BY id, k"}},
+		{name: "procedure", statements: []string{"CALL bump(1)", "CALL bump(2)"}, queries: []string{items}},
+		{name: "generated keys", statements: []string{
 			"INSERT INTO note (s) VALUES (UUID()), (UUID())", "INSERT INTO note (s) SELECT s FROM note",
-		}, "SELECT CONCAT_WS('/', id, s) FROM note ORDER BY id"},
+		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM note ORDER BY id"}},
 		// The audit table already has a row with the id 1.
-		{"given key before a trigger", []string{"INSERT INTO page VALUES (1, 0)"}, "SELECT id FROM page ORDER BY id"},
-		{"audit rows", []string{"INSERT INTO page (n) VALUES (1), (2)", "INSERT INTO page (n) VALUES (3)"},
-			"SELECT CONCAT_WS('/', id, page, u, at) FROM history ORDER BY id"},
-		{"large", slices.Repeat([]string{large}, 30), items},
+		{name: "given key before a trigger", statements: []string{"INSERT INTO page VALUES (1, 0)"},
+			queries: []string{"SELECT id FROM page ORDER BY id"}},
+		{name: "audit rows",
+			statements: []string{"INSERT INTO page (n) VALUES (1), (2)", "INSERT INTO page (n) VALUES (3)"},
+			queries:    []string{history}},
+		{name: "triggers and defaults", statements: []string{
+			"UPDATE tagged SET n = 1 WHERE id = 1 AND n = 0", "UPDATE tagged SET n = n + 1 WHERE id IN (2, 4)",
+			"UPDATE stamped SET n = 1 WHERE id = 4", "UPDATE stamped SET n = 1 WHERE id = 1",
+			"UPDATE logged SET n = 1 WHERE id = 1", "UPDATE logged SET n = 2 WHERE id = 1",
+			"INSERT INTO stamped (id, n) VALUES (3, 0)",
+			"INSERT INTO keyed (id, n) VALUES (1, 0), (4, 0) ON DUPLICATE KEY UPDATE n = 1",
+		}, queries: []string{
+			rowsOf("tagged"), "SELECT id FROM label", rowsOf("stamped"), rowsOf("logged"), rowsOf("keyed"),
+			"SELECT CONCAT_WS('/', id, s) FROM journal ORDER BY id",
+		}},
+		// Plain literals would give other results: MySQL adds the string as an integer, and the
+		// second value is a DOUBLE.
+		{name: "typed parameters", statements: []string{
+			"UPDATE amount SET n = n + ?, s = ? / 3 WHERE id = ?",
+			"UPDATE amount SET n = n + ?, s = ? / 7 WHERE id > ?",
+		}, args: []any{"9007199254740993", 0.1, "1"}, queries: []string{rowsOf("amount")}},
+		{name: "load", statements: []string{
+			"LOAD DATA LOCAL INFILE 'Reader::ids' INTO TABLE reply (id) SET k = 500, s = UUID()",
+		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM reply WHERE k = 500 ORDER BY id"}},
+		{name: "large", statements: slices.Repeat([]string{large}, 101), queries: []string{items}},
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -52,6 +84,13 @@ func TestReplayMatchesOriginal(t *testing.T) {
 				Flavor: flavor, Gateways: 2, Failpoints: true, Tables: map[string]string{
 					"item":  "id int PRIMARY KEY, n int, s varchar(40)",
 					"reply": "id int, k int, s varchar(40), PRIMARY KEY (id, k)",
+
+					"amount":  "id int PRIMARY KEY, n bigint, s varchar(40)",
+					"tagged":  "id int PRIMARY KEY, n int, s varchar(40)",
+					"label":   "id int PRIMARY KEY",
+					"stamped": "id int PRIMARY KEY, n int, s varchar(40)",
+					"trail":   "id int, s varchar(200), KEY (id)",
+					"keyed":   "id int PRIMARY KEY, n int, s varchar(40) DEFAULT (UUID())",
 				},
 			})
 			open(t, c.DB(bank.Keyspace)).exec(
@@ -63,6 +102,21 @@ func TestReplayMatchesOriginal(t *testing.T) {
 				"CREATE TRIGGER remember AFTER INSERT ON page FOR EACH ROW "+
 					"INSERT INTO history (page, u, at) VALUES (NEW.id, UUID(), SYSDATE(6))",
 				"INSERT INTO page VALUES (50, 0)",
+				"INSERT INTO amount SELECT * FROM item",
+				"INSERT INTO tagged SELECT * FROM item",
+				"ALTER TABLE label ADD FOREIGN KEY (id) REFERENCES tagged (id) ON DELETE CASCADE",
+				"INSERT INTO label VALUES (1)",
+				"CREATE TRIGGER tag BEFORE UPDATE ON tagged FOR EACH ROW SET NEW.s = UUID()",
+				"INSERT INTO stamped SELECT * FROM item",
+				"CREATE TRIGGER created BEFORE INSERT ON stamped FOR EACH ROW SET NEW.s = NOW(6)",
+				"CREATE TRIGGER updated BEFORE UPDATE ON stamped FOR EACH ROW BEGIN "+
+					"INSERT INTO trail VALUES (NEW.id, CONCAT(USER(), UUID())); SET NEW.s = NOW(6); END",
+				"CREATE TRIGGER counted BEFORE UPDATE ON keyed FOR EACH ROW SET NEW.n = OLD.n + 1",
+				"CREATE TABLE logged (id int PRIMARY KEY, n int, s varchar(40))",
+				"INSERT INTO logged VALUES (1, 0, '')",
+				"CREATE TABLE journal (id int AUTO_INCREMENT PRIMARY KEY, s varchar(40))",
+				"CREATE TRIGGER log_change BEFORE UPDATE ON logged FOR EACH ROW BEGIN "+
+					"SET NEW.s = SYSDATE(6); INSERT INTO journal (s) VALUES (NEW.s); END",
 				"CREATE FUNCTION token() RETURNS char(36) NO SQL RETURN UUID()",
 				"CREATE PROCEDURE bump(x int) UPDATE item SET n = n + 1, s = NOW(6) WHERE id = x",
 				"CREATE PROCEDURE scramble(x int) UPDATE item SET s = UUID() WHERE id = x")
@@ -77,23 +131,31 @@ func TestReplayMatchesOriginal(t *testing.T) {
 				}
 			})
 			for _, x := range cases {
-				t.Run(x.name, func(t *testing.T) {
-					commitAcrossCrash(t, c.For(t), append([]string{claim}, x.statements...), x.query)
-				})
+				t.Run(x.name, func(t *testing.T) { commitAcrossCrash(t, c.For(t), x) })
 			}
 		})
 	}
 }
 
-// commitAcrossCrash runs the statements and the query in a transaction. It kills the server of -80
-// after the decision, and checks that another gateway then gives the same answer.
-func commitAcrossCrash(t *testing.T, c *cluster.Cluster, statements []string, query string) {
+// commitAcrossCrash runs the statements and the queries in a transaction. It kills the server of
+// -80 after the decision, and checks that another gateway then gives the same answers.
+func commitAcrossCrash(t *testing.T, c *cluster.Cluster, x replayCase) {
 	gateways := bank.Gateways(t, c)
 	a, b := open(t, gateways[0]), open(t, gateways[1])
-	before := b.column(query)
-	a.exec("BEGIN")
-	a.exec(statements...)
-	seen := a.column(query)
+	read := func(s session) (answers string) {
+		for _, query := range x.queries {
+			answers += s.column(query) + "\n"
+		}
+		return answers
+	}
+	before := read(b)
+	a.exec("BEGIN", claim)
+	for _, statement := range x.statements {
+		if err := <-a.start(statement, x.args...); err != nil {
+			t.Fatalf("%.200s: %v", statement, err)
+		}
+	}
+	seen := read(a)
 	stopped := c.Failpoint("stop-decided")
 	commit := a.start("COMMIT")
 	stopped()
@@ -102,7 +164,7 @@ func commitAcrossCrash(t *testing.T, c *cluster.Cluster, statements []string, qu
 	if err := <-commit; err != nil {
 		t.Fatal(err)
 	}
-	if stored := b.column(query); stored != seen || seen == before {
+	if stored := read(b); stored != seen || seen == before {
 		t.Errorf("the transaction changed\n%s\nto\n%s\nbut stored\n%s", before, seen, stored)
 	}
 }
