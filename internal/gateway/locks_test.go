@@ -125,6 +125,20 @@ func (b lockFixture) referenceRow(t *testing.T) {
 	finish := b.startWaiting(t, y, "UPDATE coupon SET uses = 1 WHERE id = 1", "")
 	mustExec(t, x, "COMMIT")
 	finish()
+
+	// The second shard takes these locks by itself, on its own copy.
+	const joinedWrite = "UPDATE job j JOIN coupon k ON k.id = 1 SET j.n = k.uses - 1 WHERE j.id = 6"
+	for _, lock := range []string{join + "2 FOR UPDATE", "SELECT uses FROM coupon WHERE id = 1 FOR UPDATE"} {
+		expectAll(t, x, "BEGIN", lock+" => 1")
+		finish = b.startWaiting(t, y, joinedWrite, "")
+		mustExec(t, x, "COMMIT")
+		finish()
+
+		expectAll(t, y, "BEGIN", joinedWrite)
+		finish = b.startWaiting(t, x, lock, "1")
+		mustExec(t, y, "COMMIT")
+		finish()
+	}
 }
 
 // keyOrder has one transaction lock two rows in key order, while another statement that wants both

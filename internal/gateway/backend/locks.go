@@ -19,6 +19,12 @@ func (r *Statement) HasWritten() bool {
 	return slices.ContainsFunc(r.b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote })
 }
 
+// IsUp implements exec.Locker.
+func (r *Statement) IsUp(ref exec.ShardRef) bool {
+	sh, err := r.shard(ref)
+	return err == nil && r.b.Route.Healthy(sh)
+}
+
 // mayHaveRowLocks reports whether the transaction's earlier statements may have locked rows.
 func (b *Backend) mayHaveRowLocks() bool {
 	return slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool {

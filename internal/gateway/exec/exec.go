@@ -122,6 +122,7 @@ type Executor struct {
 	neverWaits  bool                     // the rows are locked already, or are not waited for
 	measured    map[plan.Op]*measurement // nil unless the plan is being profiled
 	rowLimit    int64                    // plan.Bindings.Limit for the routes that are opened now
+	copyLocks   *copyLocks               // nil without plan.Plan.LocksCopies
 	located     []byte                   // likewise, plan.Bindings.Located
 
 	// confirms is true while the caller is going to call confirmSearches for unconfirmed.
@@ -149,7 +150,13 @@ func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wir
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	e := NewExecutor(&p.Env, in, s)
+	if p.LocksCopies {
+		e.copyLocks = &copyLocks{}
+	}
 	ok, err := e.execute(ctx, rootOf(p), sink)
+	if err == nil && p.LocksCopies {
+		err = e.lockCopies(ctx)
+	}
 	if err == nil && e.countsFound {
 		s.SetFoundRows(e.foundRows)
 	}

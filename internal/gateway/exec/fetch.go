@@ -62,6 +62,7 @@ func (e *Executor) fetch(
 	group.SetLimit(e.Parallelism(route.Lock, len(sources)))
 	for i, src := range sources {
 		e.measure(route, measurement{queries: len(src.queries)})
+		e.copyLocks.note(route, src.queries...)
 		group.Go(func() error {
 			// The queries of one shard run in turn, because a transaction has one connection to it.
 			for _, sql := range src.queries {

@@ -308,6 +308,7 @@ func (c *claims) openFinal(ctx context.Context) (_ Stream, err error) {
 	// The session copies connection state, such as the variables of INTO, from a finisher.
 	gather := plan.AsGather(op.Input)
 	final := lockQuery{sql: e.fill(op.Final, filter), gather: gather != nil && gather.Session}
+	final.copyLocks = e.copyLocks
 	final.neverWaits = op.Wait == plan.SkipLocked
 	rows, err := e.openLockQuery(ctx, e.session, final)
 	if err != nil || op.Wait == plan.SkipLocked {
@@ -337,6 +338,7 @@ type lockQuery struct {
 	sql        []byte
 	gather     bool // see planner.BuildLockQuery
 	neverWaits bool // for a row lock, so that it can visit its shards at once
+	copyLocks  *copyLocks
 }
 
 // openLockQuery plans and starts a query.
@@ -348,6 +350,7 @@ func (e *Executor) openLockQuery(ctx context.Context, s Session, q lockQuery) (S
 			return nil, errors.Join(errUnclaimed, err)
 		}
 		nested := NewExecutor(&env, Input{Src: q.sql}, s)
+		nested.copyLocks = q.copyLocks
 		nested.neverWaits = q.neverWaits
 		nested.lockInOrder = e.lockInOrder && !q.neverWaits
 		rows, err := nested.OpenConfirmed(ctx, root)

@@ -69,6 +69,7 @@ func (e *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys
 		return nil, err
 	}
 	e.measure(route, measurement{queries: len(targets)})
+	e.copyLocks.note(route, targets[0].SQL)
 	c := &concatStream{
 		executor: e, ctx: ctx, lock: route.Lock, targets: targets, queries: make([]pendingQuery, len(targets)),
 	}

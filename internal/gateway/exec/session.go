@@ -85,6 +85,8 @@ type Locker interface {
 	// settings. It sees the latest committed rows, or also the uncommitted ones. The caller must
 	// close the rows before it waits for anything else.
 	QueryLatest(ctx context.Context, sh ShardRef, q Query, uncommitted bool) (Rows, error)
+	// IsUp reports whether a shard has a healthy primary.
+	IsUp(sh ShardRef) bool
 	// HasWritten reports whether the transaction may have changed rows.
 	HasWritten() bool
 	// TablesLocked reports whether LOCK TABLES is in effect. Only the session's own connections can

@@ -25,6 +25,9 @@ func (p *Plan) Explain() string {
 	if p.Root != nil {
 		explainOp(&s, p.Root, 0)
 	}
+	if p.LocksCopies {
+		s.WriteString("then the same locks on the other copies of reference tables\n")
+	}
 	if len(p.Guards) > 0 {
 		// A statement with other values in these places is planned again.
 		texts := make([]string, 0, len(p.Guards))

@@ -53,6 +53,9 @@ type Plan struct {
 	// AvoidsTemporary is true if the statements that the shards get for a write cannot use any
 	// temporary table.
 	AvoidsTemporary bool
+	// LocksCopies is true if the locking queries on reference tables, which run on the first shard,
+	// must be repeated on the others.
+	LocksCopies bool
 	// ReadsMetadata is true if SHOW or information_schema describes a database's objects.
 	ReadsMetadata bool
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply

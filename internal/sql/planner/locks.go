@@ -65,6 +65,33 @@ func (b *builder) firstCopies(sources []*semantics.Source) (first []*semantics.S
 	return first
 }
 
+// locksCopies reports whether the client's query locks rows of a reference table exclusively, and
+// would lock the same rows on each copy.
+func (a *analysis) locksCopies() bool {
+	// SKIP LOCKED could find other rows free on another copy.
+	isExclusive := func(s *semantics.Source) bool {
+		return s.Kind == semantics.Reference && s.Block.Locking.Update && waitOf(s.Block.Locking) != plan.SkipLocked
+	}
+	if a.b.client != nil || !slices.ContainsFunc(a.FirstCopies, isExclusive) {
+		return false
+	}
+	changesState := a.hasInto() || a.CalcFound() || a.callsStored()
+	return a.Effect == logical.Pure && !changesState && !a.b.private
+}
+
+// lockOnAllCopies sets plan.Plan.LocksCopies. The shared locks that a server takes by itself, as for
+// a foreign key or under SERIALIZABLE, are on its own copy, and must conflict with FOR UPDATE too.
+func lockOnAllCopies(p *plan.Plan) {
+	if fast := p.Fast; fast != nil {
+		if fast.Kind != plan.AnyShard {
+			return
+		}
+		p.Root = &plan.Route{Database: fast.Database, Dest: destOf(fast), Text: fast.Rewrite, Lock: true}
+		p.Fast = nil
+	}
+	p.LocksCopies = true
+}
+
 // lockPlanner builds a plan.OrderedLock for one block of a statement.
 type lockPlanner struct {
 	*analysis

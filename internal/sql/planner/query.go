@@ -58,6 +58,7 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	hasImplicitLimit := isQuery && b.env.SelectLimit.Set && a.Root.Unparen().Limit == nil
 	forwarded := shards.singleShard() && b.client == nil
 
+	locksCopies := locks && a.locksCopies()
 	var p *plan.Plan
 	switch {
 	case hasImplicitLimit && !forwarded:
@@ -81,6 +82,9 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	p.Class = plan.Read
 	p.Locks = locks
 	p.Shortcut = shortcut
+	if locksCopies {
+		lockOnAllCopies(p)
+	}
 	return p, nil
 }
 

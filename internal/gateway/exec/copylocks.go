@@ -1,0 +1,66 @@
+package exec
+
+import (
+	"context"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// copyLocks collects the queries that have locked rows on the first copy of a reference table. See
+// plan.Plan.LocksCopies.
+type copyLocks struct {
+	mu      sync.Mutex
+	queries []copyLock
+}
+
+type copyLock struct {
+	database string
+	sql      []byte
+}
+
+// note adds the queries of a route if it locks only reference tables. c may be nil.
+func (c *copyLocks) note(route *plan.Route, queries ...[]byte) {
+	if c == nil || !route.Lock || route.Dest.Kind != plan.DestAny {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, sql := range queries {
+		c.queries = append(c.queries, copyLock{database: route.Database, sql: sql})
+	}
+}
+
+// lockCopies repeats the collected queries on the other shards. It must follow the rest of the
+// statement, which may be reading from the same connections.
+func (e *Executor) lockCopies(ctx context.Context) error {
+	if e.session.TablesLocked() { // no other session has row locks
+		return nil
+	}
+	for _, lock := range e.copyLocks.queries {
+		shards, err := e.session.Shards(lock.database)
+		if err != nil {
+			return err
+		}
+		// The first copy has put the exclusive lockers in one order, so the others need none.
+		var group errgroup.Group
+		group.SetLimit(MaxParallel)
+		for _, shard := range shards[1:] {
+			ref := ShardRef{lock.database, shard.Name}
+			// No transaction can commit with the locks of a shard that is down.
+			if !e.session.IsUp(ref) {
+				continue
+			}
+			group.Go(func() error {
+				query := Query{SQL: lock.sql, Lock: true, Internal: true}
+				return ForEachRow(ctx, e.session, ref, query, func([][]byte) error { return nil })
+			})
+		}
+		if err := group.Wait(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
