@@ -44,8 +44,8 @@ func (e *Executor) sortByKeys(route *plan.Route, targets []Target, lists [][]int
 }
 
 // runsOf divides the keys of the targets, in ascending order, into runs that are on one shard. For
-// id IN (1, 2, 4, 5) with only 4 on another shard, these are (1, 2), (4) and (5). Each run is a copy
-// of its shard's target with fewer keys.
+// id IN (1, 2, 4, 5) with only 4 on another shard, these are (1, 2), (4) and (5). Each run is a
+// copy of its shard's target with fewer keys.
 func runsOf(targets []Target) (runs []Target) {
 	var keys []listedKey
 	for i, target := range targets {

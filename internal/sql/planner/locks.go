@@ -79,14 +79,16 @@ func (a *analysis) locksCopies() bool {
 	return a.Effect == logical.Pure && !changesState && !a.b.private
 }
 
-// lockOnAllCopies sets plan.Plan.LocksCopies. The shared locks that a server takes by itself, as for
-// a foreign key or under SERIALIZABLE, are on its own copy, and must conflict with FOR UPDATE too.
-func lockOnAllCopies(p *plan.Plan) {
+// lockOnAllCopies sets plan.Plan.LocksCopies. The shared locks that a server takes by itself, as
+// for a foreign key or under SERIALIZABLE, are on its own copy, and must conflict with FOR UPDATE
+// too.
+func (b *builder) lockOnAllCopies(p *plan.Plan) {
 	if fast := p.Fast; fast != nil {
 		if fast.Kind != plan.AnyShard {
 			return
 		}
-		p.Root = &plan.Route{Database: fast.Database, Dest: destOf(fast), Text: fast.Rewrite, Lock: true}
+		text := cmp.Or(fast.Rewrite, (&editor{b: b}).compile(b.statementSpan()))
+		p.Root = &plan.Route{Database: fast.Database, Dest: destOf(fast), Text: text, Lock: true}
 		p.Fast = nil
 	}
 	p.LocksCopies = true

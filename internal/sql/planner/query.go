@@ -83,7 +83,7 @@ func (b *builder) read(stmt parse.Statement) (*plan.Plan, error) {
 	p.Locks = locks
 	p.Shortcut = shortcut
 	if locksCopies {
-		lockOnAllCopies(p)
+		b.lockOnAllCopies(p)
 	}
 	return p, nil
 }
