@@ -131,3 +131,27 @@ func TestTypedLiteral(t *testing.T) {
 		}
 	}
 }
+
+// If the logs cannot be moved to files, the transaction keeps them and refuses further writes.
+func TestFullRedoLogRefusesWrites(t *testing.T) {
+	b, _, _ := newTwoShardBackend(t, newFake(t))
+	b.Tx.explicit = true
+	write := &plan.Plan{Class: plan.Write}
+	for _, p := range b.Tx.shardSessions {
+		if err := b.AdmitReplay(t.Context(), p, write, false); err != nil {
+			t.Fatal(err)
+		}
+		b.RecordWrite(p, WriteRecord{Plan: write, SQL: make([]byte, b.cfg.MaxRedoBytes*2/3)})
+	}
+	// The cluster version is unknown, so no record may have parts.
+	last := b.Tx.shardSessions[1]
+	if err := b.AdmitReplay(t.Context(), last, write, false); !errcode.Has(err, errcode.RedoTooLarge) {
+		t.Errorf("a further write: %v, want PLR1211", err)
+	}
+	if err := b.AdmitReplay(t.Context(), last, &plan.Plan{Class: plan.Read}, false); err != nil {
+		t.Errorf("a read: %v", err)
+	}
+	if last.redo.Size() == 0 {
+		t.Error("the log was dropped, so the transaction cannot commit")
+	}
+}

@@ -36,6 +36,8 @@ func TestIsolation(t *testing.T) {
 					"audited": "id int PRIMARY KEY, n int", "audit": "id int, u char(36), PRIMARY KEY (id, u)",
 					"stamped": "id int PRIMARY KEY, n int, s varchar(40), u char(36) DEFAULT (UUID()), " +
 						"at timestamp(6) NULL ON UPDATE CURRENT_TIMESTAMP(6)",
+					"sealed": "id int PRIMARY KEY, n int, s varchar(40), u char(36), " +
+						"at timestamp(6) NULL ON UPDATE CURRENT_TIMESTAMP(6)",
 					"parent": "id int PRIMARY KEY, u char(36) DEFAULT (UUID())",
 					"child":  "id int PRIMARY KEY, u char(36)",
 				},
@@ -44,6 +46,9 @@ func TestIsolation(t *testing.T) {
 				"INSERT INTO counter VALUES (1, 0), (2, 0), (3, 0), (4, 0), (6, 0), (7, 0)",
 				"CREATE TRIGGER fill BEFORE INSERT ON token FOR EACH ROW "+
 					"SET NEW.r = RAND(), NEW.f = RAND(), NEW.b = UNHEX(SHA2(UUID(), 256))",
+				// With both triggers, no statement can restore u in a replay.
+				"CREATE TRIGGER seal BEFORE INSERT ON sealed FOR EACH ROW SET NEW.u = UUID()",
+				"CREATE TRIGGER watch AFTER UPDATE ON sealed FOR EACH ROW BEGIN END",
 				"CREATE TRIGGER note AFTER INSERT ON audited FOR EACH ROW INSERT INTO audit VALUES (NEW.id, UUID())",
 				"CREATE TRIGGER copy AFTER INSERT ON parent FOR EACH ROW INSERT INTO child VALUES (NEW.id, NEW.u)")
 			for _, sub := range []struct {
@@ -243,21 +248,21 @@ func testReturningReplay(t *testing.T, c *cluster.Cluster) {
 // their columns.
 func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 	s := open(t, c.DB(bank.Keyspace))
-	const ignore, stamp = "INSERT IGNORE INTO stamped (id) VALUES (1), (4)", "UPDATE stamped SET n = 1 WHERE id = 1"
+	const ignore, stamp = "INSERT IGNORE INTO sealed (id) VALUES (1), (4)", "UPDATE sealed SET n = 1 WHERE id = 1"
 	const unsafe = "UPDATE counter SET n = n + 1 + RAND() WHERE id = 4"
 	for _, x := range []struct {
 		accepted   bool // the last statement
 		statements []string
 	}{
-		{true, []string{ignore, "SELECT id, n FROM stamped", "SELECT COUNT(*) FROM stamped"}},
-		{true, []string{stamp, "SELECT n FROM stamped WHERE id = 1", unsafe}},
-		{true, []string{stamp, "SELECT * FROM stamped WHERE id = 1", unsafe}},
-		{true, []string{"UPDATE stamped SET s = NOW(6) WHERE id = 1", "SELECT s FROM stamped WHERE id = 1", unsafe}},
-		{false, []string{ignore, "SELECT id FROM stamped ORDER BY U"}},
-		{false, []string{ignore, "UPDATE stamped SET s = u", "SELECT s FROM stamped"}},
+		{true, []string{ignore, "SELECT id, n FROM sealed", "SELECT COUNT(*) FROM sealed"}},
+		{true, []string{stamp, "SELECT n FROM sealed WHERE id = 1", unsafe}},
+		{true, []string{stamp, "SELECT * FROM sealed WHERE id = 1", unsafe}},
+		{true, []string{"UPDATE sealed SET s = NOW(6) WHERE id = 1", "SELECT s FROM sealed WHERE id = 1", unsafe}},
+		{false, []string{ignore, "SELECT id FROM sealed ORDER BY U"}},
+		{false, []string{ignore, "UPDATE sealed SET s = u", "SELECT s FROM sealed"}},
 	} {
 		// A statement that changes no row is never replayed, so each case needs rows to change.
-		s.exec("DELETE FROM stamped WHERE id IN (1, 4)")
+		s.exec("DELETE FROM sealed WHERE id IN (1, 4)")
 		if x.statements[0] != ignore {
 			s.exec(ignore)
 		}

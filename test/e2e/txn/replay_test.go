@@ -1,6 +1,8 @@
 package txn
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -62,10 +64,12 @@ func TestReplayMatchesOriginal(t *testing.T) {
 			"UPDATE stamped SET n = 1 WHERE id = 4", "UPDATE stamped SET n = 1 WHERE id = 1",
 			"UPDATE logged SET n = 1 WHERE id = 1", "UPDATE logged SET n = 2 WHERE id = 1",
 			"INSERT INTO stamped (id, n) VALUES (3, 0)",
+			// Some of the index entries are on another shard than their rows.
+			"INSERT INTO member (id, n) VALUES (1, 1), (4, 2), (6, 3), (7, 4), (8, 5)",
 			"INSERT INTO keyed (id, n) VALUES (1, 0), (4, 0) ON DUPLICATE KEY UPDATE n = 1",
 		}, queries: []string{
 			rowsOf("tagged"), "SELECT id FROM label", rowsOf("stamped"), rowsOf("logged"), rowsOf("keyed"),
-			"SELECT CONCAT_WS('/', id, s) FROM journal ORDER BY id",
+			rowsOf("member"), "SELECT CONCAT_WS('/', id, s) FROM journal ORDER BY id",
 		}},
 		// Plain literals would give other results: MySQL adds the string as an integer, and the
 		// second value is a DOUBLE.
@@ -90,6 +94,7 @@ func TestReplayMatchesOriginal(t *testing.T) {
 					"label":   "id int PRIMARY KEY",
 					"stamped": "id int PRIMARY KEY, n int, s varchar(40)",
 					"trail":   "id int, s varchar(200), KEY (id)",
+					"member":  "id int PRIMARY KEY, n int UNIQUE, s varchar(40) DEFAULT (UUID())",
 					"keyed":   "id int PRIMARY KEY, n int, s varchar(40) DEFAULT (UUID())",
 				},
 			})
@@ -133,6 +138,18 @@ func TestReplayMatchesOriginal(t *testing.T) {
 			for _, x := range cases {
 				t.Run(x.name, func(t *testing.T) { commitAcrossCrash(t, c.For(t), x) })
 			}
+			// The gateway leaves the parts of a replayed record to the agent.
+			c.WaitFor("the deletion of all parts", func() error {
+				for _, p := range c.Processes() {
+					if p.Role != devcluster.RoleMysqld {
+						continue
+					}
+					if n, err := c.QueryServer(p, "SELECT COUNT(*) FROM _pelorus.redo"); n != "0" {
+						return errors.Join(fmt.Errorf("%s has %s rows", p.Name, n), err)
+					}
+				}
+				return nil
+			})
 		})
 	}
 }
