@@ -24,10 +24,28 @@ const (
 	GatewaysSilent      Code = 1467 // gateways
 	AccountStoreFailed  Code = 1468 // cause
 	AmbiguousConnection Code = 1469 // id
+	DefinerReplaced     Code = 1470 // definer, account
+	DefinerRefused      Code = 1471 // definer, reason
+	DescribesServerConn Code = 1472 // function
 )
 
 func accountErrors() []Info {
 	return []Info{
+		{Code: DefinerReplaced, Errno: errno.Unknown, RPC: NotFound,
+			Text:  "the definer %s is not a user here, so the object runs with the privileges of %s",
+			Args:  []string{"definer", "account"},
+			Cause: "A DEFINER clause, as in a dump, names an account of another server. This is a warning.",
+			Hint:  "To keep the definer, create that user with its grants, and then create the object again."},
+		{Code: DefinerRefused, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
+			Text:  "cannot make %s the definer: %s",
+			Args:  []string{"definer", "reason"},
+			Cause: "The gateway creates an object as its definer, which only an administrator may ask for.",
+			Hint:  "Remove the reason, or remove the DEFINER clause."},
+		{Code: DescribesServerConn, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text:  "%s() in stored code describes the gateway's connection to the server, not the client's",
+			Args:  []string{"function"},
+			Cause: "Clients share server connections, which log in to the user's server account. This is a warning.",
+			Hint:  "Run SET @client = USER() in the session, and read that variable in the stored code."},
 		{Code: TableDenied, Errno: errno.TableAccessDenied, RPC: PermissionDenied,
 			Text:  "%s command denied to user %s for table '%s'",
 			Args:  []string{"privilege", "account", "table"},

@@ -4,9 +4,9 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Inserts and unique keys across shards.
 const (
-	// Release 0.3 used 1650 for a wait that might have been a deadlock.
+	// Release 0.3 used 1650 for a wait that might have been a deadlock, and 1652 for a LOAD DATA
+	// that had committed a part of its file.
 	KeyWaitTimeout        Code = 1651 // key
-	PartialLoad           Code = 1652 // rows, reason
 	InsertUnknownColumn   Code = 1653 // column
 	InsertAmbiguousColumn Code = 1654 // column
 	InsertReadsTarget     Code = 1655 // table
@@ -21,11 +21,6 @@ func insertErrors() []Info {
 			Cause: "Another transaction writes the same unique value on another shard, and did not end within " +
 				"innodb_lock_wait_timeout.",
 			Hint: "Retry the statement."},
-		{Code: PartialLoad, Errno: errno.Unknown, RPC: Aborted,
-			Text:  "LOAD DATA failed after it had committed the rows up to number %d: %s",
-			Args:  []string{"rows", "reason"},
-			Cause: "A file that is too large for one cross-shard transaction is committed in parts.",
-			Hint:  "Correct the cause, and skip the committed rows with IGNORE n LINES."},
 		{Code: InsertUnknownColumn, Errno: errno.BadField, RPC: InvalidArgument,
 			Text: "Unknown column '%s' in 'field list'", Args: []string{"column"},
 			Cause: "The target of an INSERT lacks a column that the statement or the vschema names.",

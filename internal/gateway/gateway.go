@@ -403,6 +403,7 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 	}
 	if mariaDB {
 		caps &^= wire.ClientMySQL // a cleared bit identifies MariaDB
+		caps |= wire.MariaDBBulk | wire.MariaDBExtendedMetadata
 		sc.DefaultAuth = wire.PluginNative
 	} else {
 		caps |= wire.ClientQueryAttributes

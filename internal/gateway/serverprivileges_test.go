@@ -75,11 +75,11 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 		"CREATE TABLE w (id INT PRIMARY KEY, v INT)", "INSERT INTO w VALUES (1, 0)",
 		"CREATE FUNCTION writes() RETURNS INT DETERMINISTIC BEGIN UPDATE w SET v = 2; RETURN 1; END",
 		"/*!50001 CREATE ALGORITHM=UNDEFINED */ /*!50013 DEFINER=`root`@`localhost` SQL SECURITY DEFINER */ "+
-			"/*!50001 VIEW lends AS SELECT writes() AS x */",
-		"1227 CREATE DEFINER = other@localhost VIEW borrowed AS SELECT 1")
+			"/*!50001 VIEW lends AS SELECT writes() AS x */")
 	reader := b.confinedUser(t, "peeker", "shop:-80", "SELECT ON shop.*")
 	writer := b.confinedUser(t, "poker", "shop:-80", "ALL ON shop.*")
 	admin := b.confinedUser(t, "boss", "shop:-80", "ALL ON *.*")
+	expectAll(t, writer.server, "1227 CREATE DEFINER = other@localhost VIEW borrowed AS SELECT 1")
 	t.Run("tablespace query of mysqldump", func(t *testing.T) {
 		const files = "SELECT DISTINCT TABLESPACE_NAME, FILE_NAME, LOGFILE_GROUP_NAME, EXTENT_SIZE, INITIAL_SIZE, " +
 			"ENGINE FROM INFORMATION_SCHEMA.FILES WHERE FILE_TYPE = 'DATAFILE' AND TABLESPACE_NAME IN (SELECT " +

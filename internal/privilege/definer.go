@@ -8,8 +8,8 @@ import (
 
 // Definer is the account in the DEFINER clause of a CREATE or ALTER statement.
 type Definer struct {
-	User    string
-	account parse.Span
+	User, Host string
+	account    parse.Span
 }
 
 // FindDefiner returns the account that a statement names as definer. It returns false if there is
@@ -19,7 +19,7 @@ func FindDefiner(sql []byte, mode parse.Mode) (Definer, bool) {
 	if x == nil || x.Definer == nil || x.Definer.CurrentUser {
 		return Definer{}, false
 	}
-	return Definer{User: x.Definer.User, account: x.Definer.Account}, true
+	return Definer{User: x.Definer.User, Host: x.Definer.Host, account: x.Definer.Account}, true
 }
 
 // Replace returns a copy of the statement with another account, given as SQL.

@@ -108,6 +108,10 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	return nil
 }
 
+// StartTxnForSteps begins a transaction for an autocommit statement that consists of several.
+// Unlike StartTxn, it keeps the session's table locks. The caller must commit or roll back.
+func (b *Backend) StartTxnForSteps() { b.Tx.open(b.Tx.next, beginOptions{}) }
+
 // open records that the client has begun a transaction. No shard is part of it yet.
 func (t *Txn) open(next characteristics, options beginOptions) {
 	t.explicit = true

@@ -66,6 +66,8 @@ func CommandName(command byte) string {
 	switch command {
 	case wire.ComStmtExecute:
 		return "Execute"
+	case wire.ComStmtBulkExecute:
+		return "Bulk_execute"
 	case wire.ComStmtPrepare:
 		return "Prepare"
 	case wire.ComInitDB:

@@ -3,6 +3,7 @@ package dml
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,9 +11,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 const noForeignKeyChecks = "foreign_key_checks = OFF"
@@ -74,8 +77,13 @@ func (t *storedTable) checkMovable() error {
 	}
 	database := t.env.Catalog.Database(t.table.Database.Name)
 	for _, trigger := range t.def.Triggers {
+		// No session can turn a trigger off. Only its changes to the row can be undone.
 		if trigger.Event != "UPDATE" {
-			return t.cannotMove("that would fire " + trigger.Event + " trigger " + trigger.Name)
+			if !props.OnlyEditsRow(database, trigger, t.session.Mode()) {
+				return t.cannotMove("that would fire " + trigger.Event + " trigger " + trigger.Name +
+					", which uses more than its row")
+			}
+			continue
 		}
 		// An UPDATE trigger has fired on the old shard. A row that it wrote with the new key, such
 		// as an audit entry, would be misplaced there.
@@ -101,9 +109,15 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	if err != nil {
 		return err
 	}
-	insert, err := t.copySQL(row)
+	stored, err := t.copyOf(row)
 	if err != nil {
 		return t.cannotMove(err.Error())
+	}
+	mayBeEdited := slices.ContainsFunc(t.def.Triggers, isBeforeInsert)
+	if mayBeEdited {
+		if err := t.checkKeyIsFree(ctx, to, where); err != nil {
+			return err
+		}
 	}
 	// The row lives on, so ON DELETE actions must not run. Without a unique key, identical rows
 	// match too, and only one of them moves.
@@ -111,7 +125,7 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 		t.verbWith("DELETE", noForeignKeyChecks), t.sqlName(), where)
 	ok, err := t.writeOwn(ctx, row.shard, remove)
 	if err != nil {
-		return err
+		return t.explainSignal(err)
 	}
 	// The row would end up on both shards. A cascade gets no count, but has just read the row by
 	// this key.
@@ -119,12 +133,80 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 		return t.cannotMove("its key does not identify it")
 	}
 	row.shard = to
-	_, err = t.writeOwn(ctx, to, insert)
+	insert := fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", stored.settings...),
+		t.sqlName(), strings.Join(stored.names, ","), strings.Join(stored.values, ","))
+	if _, err := t.writeOwn(ctx, to, insert); err != nil {
+		return t.explainSignal(err)
+	}
+	if !mayBeEdited {
+		return nil
+	}
+	return t.undoEdits(ctx, row, stored, where)
+}
+
+// explainSignal replaces the error of a trigger that the client's statement would not have fired.
+func (t *storedTable) explainSignal(err error) error {
+	const userDefined = "45" // the class of SQLSTATE that SIGNAL conventionally uses
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok && strings.HasPrefix(my.State, userDefined) {
+		return t.cannotMove("one of its triggers rejects that")
+	}
 	return err
 }
 
-// copySQL returns an INSERT that stores a row unchanged.
-func (t *storedTable) copySQL(row *storedRow) ([]byte, error) {
+// checkKeyIsFree returns an error unless where, which has the key of a row that is about to arrive,
+// can find only that row. If a trigger changed the key, the INSERT would not notice a duplicate,
+// and undoEdits would overwrite it.
+func (t *storedTable) checkKeyIsFree(ctx context.Context, to exec.ShardRef, where []byte) error {
+	if !t.rowKeyUnique {
+		return t.cannotMove("the table has a BEFORE INSERT trigger, but no unique key")
+	}
+	others, err := t.lockRows(ctx, to, where, exec.NoLimit)
+	if err == nil && len(others) > 0 {
+		return t.cannotMove("another row has its new key")
+	}
+	return err
+}
+
+// undoEdits restores the values of a moved row that BEFORE INSERT triggers have changed.
+func (t *storedTable) undoEdits(ctx context.Context, row *storedRow, stored rowCopy, where []byte) error {
+	isIntact := func() (bool, error) {
+		found, err := t.lockRows(ctx, row.shard, where, exec.NoLimit)
+		if err == nil && len(found) != 1 {
+			err = t.cannotMove("a trigger would change its key")
+		}
+		return err == nil && slices.EqualFunc(found[0].values, row.values, sameValue), err
+	}
+	if intact, err := isIntact(); intact || err != nil {
+		return err
+	}
+
+	// The UPDATE triggers have fired for the client's statement, and now fire again.
+	database := t.env.Catalog.Database(t.table.Database.Name)
+	for _, trigger := range t.def.Triggers {
+		if !props.OnlyEditsRow(database, trigger, t.session.Mode()) {
+			return t.cannotMove("that would fire trigger " + trigger.Name + " twice")
+		}
+	}
+	// All columns are assigned, so that none gets the current time by ON UPDATE.
+	assignments := make([]string, len(stored.names))
+	for i, name := range stored.names {
+		assignments[i] = name + " = " + stored.values[i]
+	}
+	update := fmt.Appendf(nil, "%s %s SET %s WHERE %s", t.verbWith("UPDATE", stored.settings...),
+		t.sqlName(), strings.Join(assignments, ", "), where)
+	if _, err := t.writeOwn(ctx, row.shard, update); err != nil {
+		return t.explainSignal(err)
+	}
+	if intact, err := isIntact(); intact || err != nil {
+		return err
+	}
+	return t.cannotMove("its INSERT triggers change it, and its UPDATE triggers prevent undoing that")
+}
+
+// rowCopy is the SQL that stores a row unchanged: columns, their values, and settings for verbWith.
+type rowCopy struct{ names, values, settings []string }
+
+func (t *storedTable) copyOf(row *storedRow) (rowCopy, error) {
 	// The session's mode may reject a stored zero date, or generate a value in place of 0.
 	settings := []string{"sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'"}
 	// UTC has no repeated hour that would make a TIMESTAMP ambiguous. But a generated column may
@@ -141,13 +223,12 @@ func (t *storedTable) copySQL(row *storedRow) ([]byte, error) {
 		}
 		literal, err := exact.AppendLiteral(nil, row.values[at], &column.Type)
 		if err != nil {
-			return nil, err
+			return rowCopy{}, err
 		}
 		names = append(names, value.Ident(column.Name))
 		values = append(values, string(literal))
 	}
-	return fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", settings...),
-		t.sqlName(), strings.Join(names, ","), strings.Join(values, ",")), nil
+	return rowCopy{names: names, values: values, settings: settings}, nil
 }
 
 // forEachChildTable calls f for each foreign key through which rows on parent's shard refer to it,

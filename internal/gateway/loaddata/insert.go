@@ -74,29 +74,50 @@ func (b *Batch) warn(code uint16, text string) {
 	}
 }
 
-// Insert reads all rows and passes them to insert in batches. It returns the statement that gives
-// the user variables their last values, or nil. Errors of the reader and of insert are not wrapped.
-func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, err error) {
-	for range t.Skip {
-		if err := rows.SkipLine(); err != nil {
-			return nil, ignoreEOF(err)
+// Batches divides the rows of a file into INSERT statements.
+type Batches struct {
+	rows   *Reader
+	target Target
+	count  int    // of the rows so far
+	assign []byte // see Assignments
+	ended  bool
+}
+
+// NewBatches returns the batches that insert rows into t.
+func NewBatches(rows *Reader, t Target) *Batches { return &Batches{rows: rows, target: t} }
+
+// Assignments returns the statement that gives the user variables their values in the last row that
+// was read, or nil.
+func (s *Batches) Assignments() []byte { return s.assign }
+
+// Next returns the next batch. At the end of the file, it returns one without rows. Errors of the
+// reader are not wrapped.
+func (s *Batches) Next() (Batch, error) {
+	t := &s.target
+	for ; t.Skip > 0 && !s.ended; t.Skip-- {
+		err := s.rows.SkipLine()
+		s.ended = errors.Is(err, io.EOF)
+		if err != nil && !s.ended {
+			return Batch{}, err
 		}
 	}
-	b := Batch{SQL: []byte(t.head())}
-	for {
-		fields, err := rows.Next()
-		if errors.Is(err, io.EOF) && b.Rows > 0 {
-			return assign, insert(b)
+	b := Batch{SQL: []byte(t.head()), before: s.count}
+	for !s.ended && b.Rows < batchRows && len(b.SQL) < batchBytes {
+		fields, err := s.rows.Next()
+		if errors.Is(err, io.EOF) {
+			s.ended = true
+			break
 		}
 		if err != nil {
-			return assign, ignoreEOF(err)
+			return Batch{}, err
 		}
+		s.count++
 		b.Rows++
 		if b.Rows > 1 {
 			b.SQL = append(b.SQL, ',')
 		}
 		b.SQL = t.appendRow(b.SQL, fields)
-		assign = t.assignVariables(assign[:0], fields) // only the last row's values remain
+		s.assign = t.assignVariables(s.assign[:0], fields) // only the last row's values remain
 		for i := len(fields); i < len(t.Columns); i++ {
 			if t.Variables[i] == "" {
 				b.warn(errno.TooFewFields, "doesn't contain data for all columns")
@@ -108,22 +129,10 @@ func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, er
 			b.warn(errno.TooManyFields, "was truncated; it contained more data than there were input columns")
 		}
 		if t.Strict && len(b.warnings) > 0 {
-			return nil, wire.Errorf(b.warnings[0].Code, "%s", b.warnings[0].Text)
-		}
-		if b.Rows >= batchRows || len(b.SQL) >= batchBytes {
-			if err := insert(b); err != nil {
-				return nil, err
-			}
-			b = Batch{SQL: []byte(t.head()), before: b.before + b.Rows}
+			return Batch{}, wire.Errorf(b.warnings[0].Code, "%s", b.warnings[0].Text)
 		}
 	}
-}
-
-func ignoreEOF(err error) error {
-	if errors.Is(err, io.EOF) {
-		return nil
-	}
-	return err
+	return b, nil
 }
 
 // head returns the statement up to and including VALUES.

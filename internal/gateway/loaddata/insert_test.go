@@ -1,7 +1,6 @@
 package loaddata
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -23,27 +22,32 @@ func TestInsert(t *testing.T) {
 	}
 	var got []string
 	n := 0
-	keep := func(b Batch) error { got, n = append(got, string(b.SQL)), n+b.Rows; return nil }
-	_, err := Insert(reader("head\n1,x,2\n\\N,x,3\n4\n"), target, keep)
+	read := func(file string) error {
+		batches := NewBatches(reader(file), target)
+		for {
+			b, err := batches.Next()
+			if err != nil || b.Rows == 0 {
+				return err
+			}
+			got = append(got, string(b.SQL))
+			n += b.Rows
+		}
+	}
+	err := read("head\n1,x,2\n\\N,x,3\n4\n")
 	if want := []string{"INSERT IGNORE INTO `t` (`a`, `b`) VALUES ('1','2'),(NULL,'3'),('4','')"}; err != nil ||
 		n != 3 || !slices.Equal(got, want) {
 		t.Errorf("%d rows, %v, %q, want %q", n, err, got, want)
 	}
 	got, n = nil, 0
 	target.Skip, target.Replace = 0, true
-	_, err = Insert(reader(strings.Repeat("1,x,2\n", 2*batchRows+1)), target, keep)
+	err = read(strings.Repeat("1,x,2\n", 2*batchRows+1))
 	if err != nil || n != 2*batchRows+1 || len(got) != 3 || got[2] != "REPLACE INTO `t` (`a`, `b`) VALUES ('1','2')" {
 		t.Errorf("%d rows in %d statements: %v", n, len(got), err)
 	}
 	for _, file := range []string{"", "only the head"} {
 		got, target.Skip = nil, 5
-		if _, err := Insert(reader(file), target, keep); err != nil || len(got) > 0 {
+		if err := read(file); err != nil || len(got) > 0 {
 			t.Errorf("%q: %d rows, %v, %q", file, n, err, got)
 		}
-	}
-	target.Skip = 0
-	refused := errors.New("refused")
-	if _, err := Insert(reader("1,x,2\n"), target, func(Batch) error { return refused }); !errors.Is(err, refused) {
-		t.Errorf("insert error was not returned: %v", err)
 	}
 }

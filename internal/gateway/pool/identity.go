@@ -59,6 +59,7 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Databa
 	cfg.DeprecateEOF = class&DeprecateEOF != 0
 	cfg.SessionTrack = class&SessionTrack != 0
 	cfg.FoundRows = class&FoundRows != 0
+	cfg.ExtendedMetadata = class&ExtendedMetadata != 0
 	for _, cfg.Password = range passwords {
 		if c, err = p.login(ctx, cfg); !errno.IsLoginDenied(err) {
 			break

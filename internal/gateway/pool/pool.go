@@ -37,10 +37,10 @@ type Class uint8
 
 // Bits of a Class.
 const (
-	DeprecateEOF Class = 1 << iota // results end in an OK packet, without an EOF after the columns
-	SessionTrack                   // OK packets carry length-encoded info and state changes
-	FoundRows                      // UPDATE reports matched rather than changed rows
-	classes      = 1 << 3
+	DeprecateEOF     Class = 1 << iota // results end in an OK packet, without an EOF after the columns
+	SessionTrack                       // OK packets carry length-encoded info and state changes
+	FoundRows                          // UPDATE reports matched rather than changed rows
+	ExtendedMetadata                   // column definitions have MariaDB's extended metadata, if the server offers it
 )
 
 // Settings is the session state that a connection must have. The caller interns Settings, so equal

@@ -138,6 +138,15 @@ func (st *Statement) Parse(ex *wire.Execute, payload []byte, caps wire.Capabilit
 	return nil
 }
 
+// ParseBulk is like Parse for COM_STMT_BULK_EXECUTE.
+func (st *Statement) ParseBulk(payload []byte) (wire.Bulk, error) {
+	bulk, err := wire.ParseBulk(payload, st.Params, st.types)
+	if err == nil {
+		st.types = bulk.Types
+	}
+	return bulk, err
+}
+
 // Values returns the parameters as vindex values. The result refers to ex and is valid until the
 // next call to Values or DropLong.
 func (st *Statement) Values(ex *wire.Execute) ([]vindex.Value, error) {

@@ -245,6 +245,8 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 	s.back.Watch(c)
 	s.buf.scan.Reset(kind, c.Caps())
 	s.buf.header.reset(kind)
+	// The source of an import can be MySQL or an old MariaDB, whatever the gateway has announced.
+	s.buf.padder.Reset(kind, c.Caps(), s.resp.Caps)
 	sent := false // the client has a part of the response, so no error can be reported or retried
 	for {
 		// Reading the responses to pipelined statements may have buffered part of this one.
@@ -292,7 +294,7 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			return s.finishResponse(c, n, release)
 		}
 		sent = true
-		if err := s.resp.Conn.WriteRaw(s.buf.header.patch(chunk)); err != nil {
+		if err := s.resp.Conn.WriteRaw(s.buf.padder.Pad(s.buf.header.patch(chunk))); err != nil {
 			// The client cannot receive the rest of the result. Closing the connection makes the
 			// server stop sending it.
 			s.back.Unwatch(c)
@@ -406,7 +408,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	// Once the client has the response, it may use the new schema through any gateway.
 	s.publishDDL(!s.buf.scan.IsErr)
 	s.auditForwarded()
-	return s.resp.Conn.WriteRaw(s.buf.header.patch(response))
+	return s.resp.Conn.WriteRaw(s.buf.padder.Pad(s.buf.header.patch(response)))
 }
 
 // addWarning records statement.addedWarning, and counts it in the OK packet that ends response.

@@ -83,7 +83,7 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	st.MayNotRead = hidesRows || slices.ContainsFunc(q.plan.Needs, func(n plan.Need) bool {
 		return n.AnyOf&grant.References != 0 && !s.mayRead(n.Database, n.Table)
 	})
-	account := s.user.account
+	account := cmp.Or(s.stmt.definer, s.user.account)
 	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: &account.ID}
 	if settings := s.back.Settings; settings != nil {
 		st.Session.Settings = settings.SQL

@@ -5,24 +5,31 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/rowdata"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// rowLoader runs the INSERT statements of one LOAD DATA. Under autocommit it collects as many as
-// one cross-shard transaction can hold, so that it can repeat them after a cutover or reparent.
+// maxRepeatedLoad is the size in bytes of the INSERT statements that an autocommit LOAD DATA keeps,
+// so that it can start again after a cutover or reparent. The client sends its file only once.
+const maxRepeatedLoad = 6 << 20
+
+// rowLoader runs the INSERT statements of one LOAD DATA.
 type rowLoader struct {
-	s          *Session
-	autocommit bool
-	pending    []loaddata.Batch
-	size       int // of pending, in bytes
+	s       *Session
+	batches *loaddata.Batches
+
+	// kept has the first batches of the file, and size their bytes. isWhole is true if there are no
+	// others.
+	kept    []loaddata.Batch
+	size    int
+	isWhole bool
+	// hasStreamed is true once a batch has been read that is not in kept.
+	hasStreamed bool
+	isRetry     bool
+
 	loadTotals
 }
 
@@ -32,30 +39,30 @@ type loadTotals struct {
 	warnings                   []backend.Warning
 }
 
-const loadSavepoint = "pelorus_load"
-
-// loadRows inserts the rows of a file and returns the response.
+// loadRows inserts all rows of a file or none, and returns the response.
 func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK, error) {
-	l := &rowLoader{s: s, autocommit: s.back.Tx.Autocommit && !s.back.Tx.Open()}
+	l := &rowLoader{s: s, batches: loaddata.NewBatches(rows, into)}
 	defer func() { s.back.Memory.Release(l.size) }()
-	// Inside a transaction, a failed load must undo only its own batches.
-	if err := s.back.Savepoint(loadSavepoint); err != nil {
-		return wire.OK{}, err
+	var err error
+	// The client's transaction cannot be repeated, so there is no reason to keep any batch.
+	if s.autocommits() {
+		err = l.readAhead()
 	}
-	assign, err := loaddata.Insert(rows, into, l.add)
 	if err == nil {
-		err = l.commit()
+		err = s.runAtomically(steps{
+			run: l.insertAll, mayRepeat: func() bool { return !l.hasStreamed }, isSingle: l.isWhole && len(l.kept) == 1,
+		})
 	}
 	// The row would become a statement, so the client gets the error for one that is too large.
 	if errors.Is(err, loaddata.ErrRowTooLarge) {
 		err = errcode.New(errcode.PacketTooLarge, loaddata.MaxRow)
 	}
 	// The user variables of the column list keep the values of the last row.
-	if err == nil && assign != nil {
+	if assign := l.batches.Assignments(); err == nil && assign != nil {
 		_, _, err = s.runStep(assign)
 	}
 	if err != nil {
-		return wire.OK{}, l.undo(err)
+		return wire.OK{}, s.back.HandleError(err)
 	}
 	s.last.setWarnings(l.warnings...)
 	s.last.insertID = cmp.Or(l.firstID, s.last.insertID)
@@ -68,84 +75,53 @@ func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK
 	}, nil
 }
 
-// undo rolls back what it can after a failure, and returns the error for the client.
-func (l *rowLoader) undo(err error) error {
-	b := l.s.back
-	err = b.HandleError(err)
-	switch {
-	case l.autocommit && l.records > 0: // earlier transactions of the load have committed
-		return errcode.New(errcode.PartialLoad, l.records, rowdata.Message(err))
-	// Otherwise the client could commit a part of the file.
-	case !l.autocommit && b.Tx.Open() && b.RollbackTo(loadSavepoint) != nil:
-		b.Rollback()
-		return errcode.Wrap(errcode.TxnRolledBack, err, "cannot roll back only the failed LOAD DATA")
-	}
-	return err
-}
-
-func (l *rowLoader) add(batch loaddata.Batch) error {
-	// The client's transaction cannot be repeated, so there is no reason to keep the batch.
-	if !l.autocommit {
-		return l.insert(batch)
-	}
-	if l.size+len(batch.SQL) > l.s.shared.Backend.MaxRedoBytes/4 { // the shards' statements are longer
-		if err := l.commit(); err != nil {
+// readAhead fills kept.
+func (l *rowLoader) readAhead() error {
+	for l.size < maxRepeatedLoad {
+		batch, err := l.batches.Next()
+		if err != nil {
 			return err
 		}
+		if batch.Rows == 0 {
+			l.isWhole = true
+			return nil
+		}
+		if err := l.s.back.Memory.Reserve(len(batch.SQL)); err != nil {
+			return err
+		}
+		l.kept = append(l.kept, batch)
+		l.size += len(batch.SQL)
 	}
-	// The text is kept until the commit, for a retry.
-	if err := l.s.back.Memory.Reserve(len(batch.SQL)); err != nil {
-		return err
-	}
-	l.pending = append(l.pending, batch)
-	l.size += len(batch.SQL)
 	return nil
 }
 
-// commit inserts the pending batches in one transaction.
-func (l *rowLoader) commit() error {
-	b, before := l.s.back, l.loadTotals
-	retryable := !b.Tx.Active()
-	deadline := time.Now().Add(l.s.shared.Backend.WaitPrimary)
-	for len(l.pending) > 0 {
-		err := l.insertPending()
-		if err == nil {
-			break
-		}
-		l.loadTotals = before // the batches of this transaction were rolled back
-		if !retryable {
-			return err
-		}
-		// After a cutover the new shards already serve. After any other failure, wait for a
-		// primary.
-		moved := errors.Is(err, route.ErrMoved)
-		if !moved && !b.Route.BufferPlan(b.WaitContext(), deadline, err) {
-			return err
-		}
-		b.RollbackIfAborted()
-		b.MarkRetry()
+// insertAll inserts the batches in kept, and then the rest of the file.
+func (l *rowLoader) insertAll() error {
+	l.loadTotals = loadTotals{}
+	// A retry must reuse the generated values of each batch.
+	if l.isRetry {
+		l.s.back.MarkRetry()
 	}
-	b.Memory.Release(l.size)
-	l.pending, l.size = nil, 0
-	return nil
-}
-
-func (l *rowLoader) insertPending() error {
-	// One statement is atomic by itself.
-	if len(l.pending) == 1 {
-		return l.insert(l.pending[0])
-	}
-	b := l.s.back
-	err := b.StartTxn(&parse.TxnStmt{})
-	for i := 0; err == nil && i < len(l.pending); i++ {
-		// A retry repeats all batches, and must reuse the generated values of each.
+	l.isRetry = true
+	for i, batch := range l.kept {
 		if i > 0 {
-			b.KeepEffects()
+			l.s.back.KeepEffects()
 		}
-		err = l.insert(l.pending[i])
+		if err := l.insert(batch); err != nil {
+			return err
+		}
 	}
-	// The transaction ends either way, but the error of a batch is the one to report.
-	return cmp.Or(err, b.EndTxn(err == nil, false))
+	for !l.isWhole {
+		l.hasStreamed = true
+		batch, err := l.batches.Next()
+		if err != nil || batch.Rows == 0 {
+			return err
+		}
+		if err := l.insert(batch); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (l *rowLoader) insert(batch loaddata.Batch) error {

@@ -27,6 +27,8 @@ type responseWriter struct {
 	OnDisconnect func()
 
 	buf []byte
+	// bulk is nil except while the executions of COM_STMT_BULK_EXECUTE run.
+	bulk *bulkResponse
 
 	returned, affected uint64 // rows of the running statement
 }
@@ -43,6 +45,10 @@ func (c *responseWriter) Packet(payload []byte) error {
 func (c *responseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
 	c.affected += ok.Affected
+	if c.bulk != nil {
+		c.bulk.latest = ok
+		return nil
+	}
 	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
 	// The command's last response flushes, so that all of them can share a write.
 	if more {
@@ -177,6 +183,13 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 		r.cols = slices.Clone(cols) // Finish sends them after the executor has returned
 		return nil
 	}
+	// The rows of all executions form one result set.
+	if bulk := r.c.bulk; bulk != nil {
+		if bulk.hasColumns {
+			return nil
+		}
+		bulk.hasColumns = true
+	}
 	r.c.buf = wire.AppendLenencInt(r.c.buf[:0], uint64(len(cols)))
 	if err := r.write(r.c.buf); err != nil {
 		return err
@@ -263,6 +276,10 @@ func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 	if r.cursor != nil {
 		r.cursor.Finish()
 		return c.cursorOpened(r.cols, ok.Warnings)
+	}
+	if c.bulk != nil {
+		c.bulk.latest = ok
+		return nil
 	}
 	c.encodeEOF(c.Status(more), ok.Warnings)
 	if more {

@@ -185,6 +185,7 @@ type buffers struct {
 	head      [5]byte      // the packet header and command byte of a COM_QUERY
 	scan      wire.Scanner // of the forwarded response
 	header    headerPatcher
+	padder    wire.MetadataPadder
 }
 
 // publishIdentity updates the client's user, host and database in the registry.
@@ -273,6 +274,9 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	}
 	if s.resp.Caps&wire.ClientFoundRows != 0 {
 		s.back.Class |= pool.FoundRows
+	}
+	if s.resp.Caps&wire.MariaDBExtendedMetadata != 0 {
+		s.back.Class |= pool.ExtendedMetadata
 	}
 	s.conn.multiStatements = s.resp.Caps&wire.ClientMultiStatements != 0
 	s.conn.queryAttributes = s.resp.Caps&wire.ClientQueryAttributes != 0
@@ -460,7 +464,7 @@ func (s *Session) textOf(payload []byte) []byte {
 	switch payload[0] {
 	case wire.ComStmtPrepare:
 		return payload[1:]
-	case wire.ComStmtExecute:
+	case wire.ComStmtExecute, wire.ComStmtBulkExecute:
 		if st, err := s.prepared.Lookup(payload); err == nil {
 			return st.SQL
 		}
@@ -490,6 +494,8 @@ func (s *Session) command(payload []byte) error {
 	switch payload[0] {
 	case wire.ComStmtExecute:
 		return s.comExecute(payload)
+	case wire.ComStmtBulkExecute:
+		return s.comBulkExecute(payload)
 	case wire.ComStmtPrepare:
 		return s.comPrepare(payload)
 	case wire.ComStmtClose: // this and the next have no response
@@ -609,6 +615,11 @@ func (s *Session) sendErr(err error) error {
 	s.shared.Errors.Inc()
 	s.noteError(my.Errno, err)
 	s.endAudit(my)
+	if bulk := s.resp.bulk; bulk != nil {
+		bulk.failure = my
+		bulk.cause = err
+		return nil
+	}
 	return s.resp.Err(my)
 }
 

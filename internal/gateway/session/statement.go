@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // statement is the state of the running statement. A session reuses one value for all statements,
@@ -54,6 +55,11 @@ type statement struct {
 
 	settings ownSettings
 
+	// definer is the other user whom the DEFINER clause has named, or nil. See becomeDefiner.
+	definer        *users.Account
+	runsAsDefiner  bool
+	hasCheckedCode bool // see warnOfServerConnection
+
 	// See avoidReplayConflict.
 	wantsReplayable bool // the following attempts set query.replayable
 	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
@@ -70,7 +76,7 @@ type statement struct {
 	// The outcome.
 	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable
 	failed     bool              // the client has received an error
-	conditions []backend.Warning // the warnings of a local statement, until it responds
+	conditions []backend.Warning // the gateway's own warnings, until the statement responds
 	ddl        *bus.SchemaChange // see publishDDL
 	counters   []*vschema.Table  // to reset if the DDL succeeds
 	indexes    indexWork         // see beginIndexDDL
@@ -122,6 +128,7 @@ func (s *Session) runAttempts(st *statement) error {
 		err := s.runStages(st)
 		// DDL that ended without a response may still have changed some shards.
 		s.publishDDL(false)
+		s.leaveDefiner(st)
 		s.finishAudit(err)
 		if !startsAgain(err) {
 			return err
@@ -383,9 +390,14 @@ func (s *Session) parseSource(st *statement) error {
 		}
 		return nil
 	}
+	s.warnOfServerConnection(st)
+	resolved, err := s.resolveDefiner(st)
+	if err != nil {
+		return err
+	}
 	// The new text is another statement, so it starts from the beginning.
-	if sql := s.withOwnDefiner(st.tree, st.sql); sql != nil {
-		st.replaceSource(sql)
+	if resolved != nil {
+		st.replaceSource(resolved)
 		return errRestart
 	}
 	if sql := ddl.WithGlobalMarkers(st.sql, st.tree, s.back.Mode); sql != nil {
@@ -481,6 +493,9 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 			return true, s.fail(err)
 		}
 	}
+	if err := s.becomeDefiner(st); err != nil {
+		return true, s.fail(err)
+	}
 	// Its steps are statements of their own, each of which gets the checks below.
 	if op, ok := p.Root.(*plan.CreateSelect); ok {
 		s.beginPlan(p)
@@ -531,6 +546,8 @@ func (st *statement) canForward() bool {
 	case p.Fast == nil, p.Class == plan.Show: // the rows of SHOW may need filtering
 		return false
 	case st.guarded: // the response must wait until the write is accepted
+		return false
+	case len(st.conditions) > 0: // the response must count the gateway's warnings
 		return false
 	case st.prepared != nil: // comPrepare has kept the plan only if it can be forwarded
 		return true

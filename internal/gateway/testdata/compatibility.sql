@@ -67,3 +67,27 @@ SELECT * FROM main.plain ORDER BY id
 @mysql @gateway 1049 SELECT * FROM nowhere.t
 @gateway 1049 CREATE TABLE nowhere.t (a INT)
 @gateway 1049 DROP TABLE IF EXISTS nowhere.t
+
+# A row that moves keeps its values, although its INSERT and DELETE triggers fire.
+@table t (k INT PRIMARY KEY, token CHAR(36), slug VARCHAR(9), made DATETIME, changed TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), n INT)
+SET timestamp = 1700000000
+CREATE TRIGGER fills BEFORE INSERT ON t FOR EACH ROW SET NEW.token = IFNULL(NEW.token, UUID()), NEW.slug = LOWER(NEW.slug), NEW.made = NOW()
+CREATE TRIGGER protects BEFORE DELETE ON t FOR EACH ROW IF OLD.n = 9 THEN SIGNAL SQLSTATE '45000'; END IF
+INSERT INTO t (k, token, slug, n) VALUES (1, 'a', 'One', 1), (2, 'b', 'Two', 2), (3, 'c', 'Three', 9)
+UPDATE t SET k = 4 WHERE k = 1
+SET timestamp = 1700009999
+UPDATE t SET k = 6, slug = 'UP', token = NULL WHERE k = 2
+BEGIN
+UPDATE t SET k = k - 3, changed = changed WHERE k = 4
+ROLLBACK
+@gateway 1235 UPDATE t SET k = 7 WHERE k = 3
+@gateway 1235 UPDATE t SET k = 3 WHERE k = 4
+CREATE TRIGGER counts BEFORE UPDATE ON t FOR EACH ROW SET NEW.n = OLD.n + 1
+@gateway 1235 UPDATE t SET k = 1 WHERE k = 4
+DROP TRIGGER fills
+UPDATE t SET k = 1 WHERE k = 4
+@table s (k INT)
+CREATE TRIGGER audits AFTER INSERT ON t FOR EACH ROW INSERT INTO s VALUES (NEW.k)
+@gateway 1235 UPDATE t SET k = 4 WHERE k = 1
+SELECT * FROM t ORDER BY k
+SET timestamp = DEFAULT

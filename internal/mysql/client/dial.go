@@ -37,6 +37,9 @@ type Config struct {
 	IgnoreSpace     bool
 	Compress        bool // zlib; not worthwhile on a fast network
 
+	Bulk             bool // MariaDB only
+	ExtendedMetadata bool // MariaDB 10.5 and later
+
 	// TLS, if set, makes TLS mandatory.
 	TLS *tls.Config
 	// TLSPolicy applies if TLS is nil. It defaults to the policy of the context.
@@ -85,6 +88,8 @@ func (cfg *Config) requestedCaps() wire.Capability {
 		{cfg.QueryAttributes, wire.ClientQueryAttributes},
 		{cfg.IgnoreSpace, wire.ClientIgnoreSpace},
 		{cfg.Compress, wire.ClientCompress},
+		{cfg.Bulk, wire.MariaDBBulk},
+		{cfg.ExtendedMetadata, wire.MariaDBExtendedMetadata},
 		{cfg.Database != "", wire.ClientConnectWithDB},
 		{len(cfg.Attrs) > 0, wire.ClientConnectAttrs},
 		{cfg.TLS != nil, wire.ClientSSL},

@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,8 +18,7 @@ const connectorJ = "/usr/share/java/mariadb-java-client.jar"
 
 // comparedPrograms run testdata/scenario.txt and steps of their own in each mode of a driver. They
 // print a line for each step, with its mode, name and result separated by tabs. The result of a
-// failed step is "error", the error's number and its SQLSTATE. The argument "single" tells a
-// program that it runs against the single server.
+// failed step is "error", the error's number and its SQLSTATE.
 var comparedPrograms = []script{
 	{
 		name: "connector-j", program: "java", args: []string{"-cp", connectorJ, "java/Compare.java"},
@@ -47,7 +45,7 @@ func TestAgainstOneServer(t *testing.T) {
 		for _, s := range comparedPrograms {
 			t.Run(s.name, func(t *testing.T) {
 				s.requireInstalled(t)
-				want, _ := s.steps(t, single.Addr, single.Flavor, "single")
+				want, _ := s.steps(t, single.Addr, single.Flavor)
 				got, messages := s.steps(t, c.Gateway, single.Flavor)
 				compareSteps(t, got, want)
 				if t.Failed() {
@@ -82,9 +80,9 @@ func createComparedTables(t *testing.T, c *cluster.Cluster, single *servers.Serv
 type step struct{ mode, name, result string }
 
 // steps runs a compared program against addr. It also returns the messages of the failed steps.
-func (s script) steps(t *testing.T, addr, flavor string, args ...string) (steps []step, messages string) {
+func (s script) steps(t *testing.T, addr, flavor string) (steps []step, messages string) {
 	t.Helper()
-	out, messages, err := tryAt(t, addr, flavor, nil, tool(t, s.program), slices.Concat(s.args, args)...)
+	out, messages, err := tryAt(t, addr, flavor, nil, tool(t, s.program), s.args...)
 	if err != nil {
 		t.Fatalf("%s against %s: %v\n%s\n%s", s.name, addr, err, clip(messages), clip(out))
 	}

@@ -34,11 +34,6 @@ public class Compare {
         String url = "jdbc:mariadb://" + System.getenv("PELORUS_HOST") + ":" + System.getenv("PELORUS_PORT") + "/app?";
         for (String[] mode : MODES) {
             String options = "user=root&" + mode[1];
-            // A gateway does not offer MariaDB's bulk execution, so the driver must fall back to one
-            // execution for each row. That is what the single server has to answer, too.
-            if (List.of(args).contains("single")) {
-                options = options.replace("useBulkStmts=true", "useBulkStmts=false");
-            }
             try (Connection db = DriverManager.getConnection(url + options)) {
                 Compare c = new Compare(mode[0], db);
                 c.scenario();

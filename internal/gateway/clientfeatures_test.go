@@ -1,0 +1,221 @@
+package gateway
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+// TestClientFeatures covers what dumps, loaders and MariaDB's drivers send.
+func TestClientFeatures(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		p := newInsertPair(t, b)
+		t.Run("definers", p.definers)
+		t.Run("atomic load", p.atomicLoad)
+		if flavor == "mariadb" {
+			t.Run("bulk execution", p.bulkExecution)
+			t.Run("extended metadata", p.extendedMetadata)
+		}
+	})
+}
+
+func (p *insertPair) definers(t *testing.T) {
+	app := p.confinedUser(t, "app", "shop", "ALL ON shop.*", "ALL ON main.*").gateway
+	manager := p.confinedUser(t, "manager", "shop", "CREATE USER ON *.*", "ALL ON shop.*").gateway
+	p.confinedUser(t, "reader", "shop", "SELECT ON shop.*")
+	root := connect(t, p.addr, "shop")
+	expectAll(t, root, "CREATE TABLE x (k INT PRIMARY KEY, n INT)", "CREATE USER locked ACCOUNT LOCK",
+		"GRANT ALL ON shop.* TO locked")
+	account := func(user, keyspace string) string {
+		return privilege.AccountName(grant.Name{User: user, Host: "%"}, keyspace)
+	}
+	views := 0
+	// create creates a view, and checks its definer on the servers and the statement's warnings.
+	create := func(c *client.Conn, database, clause, wantUser string, wantWarnings uint16) {
+		t.Helper()
+		views++
+		ok, err := c.Exec(t.Context(), fmt.Sprintf("/*!50001 CREATE */ /*!50013 DEFINER=%s SQL SECURITY DEFINER */ "+
+			"/*!50001 VIEW %s.v%d AS SELECT 1 AS one */", clause, database, views))
+		if err != nil || ok.Warnings != wantWarnings {
+			t.Errorf("%s: %d warnings, %v", clause, ok.Warnings, err)
+		}
+		query := fmt.Sprintf("SELECT definer FROM information_schema.views WHERE table_schema = '%s' AND "+
+			"table_name = 'v%d'", database, views)
+		got := ""
+		for _, server := range p.servers {
+			got += runLine(connect(t, server.Addr, ""), query)
+		}
+		wantCopies := map[string]int{"shop": 2, "main": 1}[database]
+		if strings.Count(got, account(wantUser, database)) != wantCopies {
+			t.Errorf("%s: want user %s, got\n%s", clause, wantUser, got)
+		}
+	}
+	for _, database := range []string{"shop", "main"} {
+		create(root, database, "`app`@`localhost`", "app", 0)
+		create(root, database, "`"+account("app", "shop")+"`@`%`", "app", 0)
+		create(root, database, "`gone`@`localhost`", "root", 1)
+		create(root, database, "`pelorus_dba`@`%`", "root", 1)
+		create(root, database, "`root`@`localhost`", "root", 0)
+		create(app, database, "`"+account("root", database)+"`@`%`", "app", 1)
+	}
+	create(root, "shop", "locked", "locked", 0)
+	expectAll(t, app, "1227 CREATE DEFINER = root VIEW w AS SELECT 1", "1227 CREATE DEFINER = gone VIEW w AS SELECT 1")
+	expectAll(t, manager, "1227 CREATE DEFINER = root VIEW w AS SELECT 1")
+	expectAll(t, root, "1227 CREATE DEFINER = reader VIEW w AS SELECT 1",
+		"CREATE DEFINER = app TRIGGER marks BEFORE INSERT ON x FOR EACH ROW SET NEW.n = CURRENT_USER() LIKE '"+
+			account("app", "shop")+"@%'",
+		"INSERT INTO x VALUES (1, 0), (4, 0)", "SELECT SUM(n) FROM x => 2",
+		"CREATE DEFINER = app PROCEDURE main.p() SELECT 1", "CALL main.p()")
+
+	// The session has its own privileges again, even after a failure.
+	expectAll(t, root, "SET autocommit = 0",
+		"1050 CREATE DEFINER = app VIEW main.v7 AS SELECT 1")
+	create(root, "main", "CURRENT_USER", "root", 0)
+	create(root, "main", "app", "app", 0)
+	create(root, "main", "CURRENT_USER", "root", 0)
+	expectAll(t, root, "DO GET_LOCK('migration', 0)", "1227 CREATE DEFINER = app VIEW w AS SELECT 1",
+		"SELECT RELEASE_LOCK('migration') => 1")
+
+	mustExec(t, root, "CREATE TRIGGER signs BEFORE UPDATE ON x FOR EACH ROW SET NEW.n = LENGTH(USER())")
+	if got := runLine(root, "SHOW WARNINGS"); strings.Count(got, "PLR1472") != 1 {
+		t.Errorf("USER() in a trigger: %s", got)
+	}
+}
+
+func (p *insertPair) atomicLoad(t *testing.T) {
+	p.createTable(t, "t", "(k INT PRIMARY KEY, pad TEXT, n INT NOT NULL)")
+	// The file is longer than the part that the gateway can repeat.
+	const rows = 1000
+	var file strings.Builder
+	for k := range rows {
+		fmt.Fprintf(&file, "%d\t%s\t1\n", k, strings.Repeat("x", 8<<10))
+	}
+	const load = "LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t"
+	count := "SELECT COUNT(*) FROM t => "
+	p.file = file.String() + "1000\tx\tword\n"
+	expectAll(t, p.sharded, "1366 "+load, count+"0")
+	expectAll(t, p.sharded, "BEGIN", "INSERT INTO t VALUES (2000, '', 0)", "1366 "+load, "COMMIT", count+"1")
+
+	p.file = file.String()
+	expectAll(t, p.sharded, "LOCK TABLES t WRITE", load, "1100 SELECT * FROM x WHERE k = 1", "UNLOCK TABLES")
+	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows+1), "DELETE FROM t")
+	expectAll(t, p.sharded, load)
+	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows))
+}
+
+// executeBulk returns the response to COM_STMT_BULK_EXECUTE, without column definitions.
+func executeBulk(t *testing.T, c *client.Conn, sql string, values [][]int64) string {
+	st, err := c.Prepare(t.Context(), sql)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows := make([][]wire.Param, len(values))
+	for i := range values {
+		for _, v := range values[i] {
+			rows[i] = append(rows[i], wire.IntParam(v))
+		}
+	}
+	var out strings.Builder
+	for line := range strings.Lines(packets(t, c, wire.ResponseQuery, wire.AppendBulk(nil, st.ID, rows))) {
+		const definition, okLength = "03646566", 14 // in hexadecimal digits; the server adds a message
+		if !strings.HasPrefix(line, definition) {
+			fmt.Fprintf(&out, "%.*s\n", okLength, strings.TrimSpace(line))
+		}
+	}
+	return out.String()
+}
+
+func (p *insertPair) bulkExecution(t *testing.T) {
+	p.createTable(t, "t", "(k INT PRIMARY KEY, u INT UNIQUE)")
+	p.createTable(t, "main.plain", "(id INT AUTO_INCREMENT PRIMARY KEY, u INT UNIQUE)")
+	single, sharded := p.dialBulk(t, p.singleAddr), p.dialBulk(t, p.addr)
+	same := func(sql string, values ...[]int64) {
+		t.Helper()
+		answer := func(c *client.Conn) (out string) {
+			if values == nil {
+				out = runLine(c, sql)
+			} else {
+				out = executeBulk(t, c, sql, values)
+			}
+			return out + runLine(c, "SELECT k, u, LAST_INSERT_ID() AS id FROM t ORDER BY k") +
+				runLine(c, "SELECT * FROM main.plain ORDER BY id")
+		}
+		sameAnswer(t, fmt.Sprint(sql, values), answer(single), answer(sharded))
+	}
+	type row = []int64
+	const insert = "INSERT INTO t VALUES (?, ?)"
+	same(insert, row{1, 1}, row{4, 4}, row{2, 2})
+	same(insert, row{3, 3}, row{6, 6}, row{7, 1}, row{8, 8})
+	same(insert, row{4, 5})
+	same("BEGIN")
+	same(insert, row{3, 3}, row{6, 6})
+	same(insert, row{5, 5}, row{7, 7}, row{1, 9})
+	same("COMMIT")
+	same("INSERT IGNORE INTO t VALUES (?, ?)", row{1, 10}, row{7, 7}, row{4, 11})
+	same(insert+" ON DUPLICATE KEY UPDATE u = u + ?", row{1, 0, 20}, row{8, 8, 0}, row{4, 0, 20})
+	same(insert+" RETURNING k", row{10, 100}, row{11, 101})
+	same("UPDATE t SET u = ? WHERE k = ?", row{30, 1}, row{31, 4}, row{30, 6}, row{32, 7})
+	same("DELETE FROM t WHERE k = ?", row{1}, row{99}, row{4})
+	same("INSERT INTO t SELECT ?, ?", row{1, 1}, row{4, 4})
+	same("INSERT INTO main.plain (u) VALUES (?)", row{1}, row{2}, row{3})
+	same("INSERT INTO main.plain VALUES (?, ?)", row{20, 4}, row{10, 5})
+	same("INSERT INTO main.plain VALUES (?, ?)", row{30, 6}, row{31, 1})
+	same("SET autocommit = 0")
+	same(insert, row{1, 1}, row{4, 4})
+	same(insert, row{12, 12}, row{13, 4})
+	same("ROLLBACK")
+}
+
+func (p *insertPair) dialBulk(t *testing.T, addr string) *client.Conn {
+	c, err := client.Dial(t.Context(), client.Config{
+		Addr: addr, User: "root", Database: "shop", Bulk: true, ExtendedMetadata: true,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
+func (p *insertPair) extendedMetadata(t *testing.T) {
+	p.createTable(t, "s", "(k INT PRIMARY KEY, n INT, doc JSON, place POINT, address INET6, id UUID)")
+	p.same(t, `INSERT INTO s (k, n, doc) VALUES (1, 4, '{"a": 1}'), (4, 1, '[2]')`)
+	single, sharded := p.dialBulk(t, p.singleAddr), p.dialBulk(t, p.addr)
+	for _, query := range []string{
+		"SELECT * FROM s WHERE k = 1",
+		"SELECT *, JSON_OBJECT('k', k) FROM s",
+		"SELECT * FROM s ORDER BY n LIMIT 1 OFFSET 1",
+		"SELECT a.doc, b.doc, b.place, b.address, b.id, JSON_ARRAY(a.doc) FROM s a JOIN s b ON b.k = a.n",
+		"SELECT JSON_ARRAYAGG(k) FROM s",
+		"SELECT doc, COUNT(*) FROM s GROUP BY doc",
+		"DELETE FROM s WHERE n = 4 RETURNING doc",
+	} {
+		describe := func(c *client.Conn) (out string) {
+			st, err := c.Prepare(t.Context(), query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			columns, _, err := c.QueryAll(t.Context(), query)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for i, column := range append(columns, st.Columns...) {
+				out += fmt.Sprintf("%d %q\n", i, column.Extended)
+			}
+			return out
+		}
+		want := describe(single)
+		if !strings.Contains(want, "json") {
+			t.Errorf("%s: the server reports no JSON column:\n%s", query, want)
+		}
+		sameAnswer(t, query, want, describe(sharded))
+	}
+}
