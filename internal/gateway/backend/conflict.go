@@ -57,7 +57,7 @@ func (t *Txn) MayConflict(pl *plan.Plan) bool {
 		return true
 	}
 	// These two can conflict between the shards of one statement.
-	if pl.Fast == nil && (pl.Volatility.NeedsStaging || pl.Volatility.TakesInsertID) {
+	if pl.Fast == nil && (pl.Volatility.NeedsStaging || dependsOnResponses(pl)) {
 		return true
 	}
 	return slices.ContainsFunc(t.shardSessions, (*ShardSession).mayCoordinate)
@@ -66,6 +66,14 @@ func (t *Txn) MayConflict(pl *plan.Plan) bool {
 // mayCoordinate reports whether p is unsafe for replay, or has what can make it so.
 func (p *ShardSession) mayCoordinate() bool {
 	return p.unsafeReason != "" || len(p.volatile) > 0 || p.tempTables
+}
+
+// dependsOnResponses reports whether only the responses to a write show if it is unsafe for replay.
+func dependsOnResponses(pl *plan.Plan) bool {
+	// One query of the plan can promise images of audit rows, and the next can break that promise.
+	capture := pl.Volatility.Capture
+	promisesImages := pl.Fast == nil && capture != nil && capture.NeedsAudits
+	return promisesImages || pl.Volatility.TakesInsertID
 }
 
 // showsVolatile reports whether a write may show the client values that it has just generated.
@@ -117,9 +125,9 @@ func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
 		}
 	}
 	if hasRival {
-		return endangered > 0 || pl.Volatility.TakesInsertID
+		return endangered > 0 || dependsOnResponses(pl)
 	}
-	return endangered > 1 || sh == nil && pl.Volatility.TakesInsertID
+	return endangered > 1 || sh == nil && dependsOnResponses(pl)
 }
 
 // GuardReplay sets a savepoint for a write. The returned function must be called with the write's
