@@ -20,6 +20,8 @@ func TestClientFeatures(t *testing.T) {
 		p := newInsertPair(t, b)
 		t.Run("definers", p.definers)
 		t.Run("atomic load", p.atomicLoad)
+		t.Run("session status", p.sessionStatus)
+		t.Run("changed sql_mode", p.changedMode)
 		if flavor == "mariadb" {
 			t.Run("bulk execution", p.bulkExecution)
 			t.Run("extended metadata", p.extendedMetadata)
@@ -109,6 +111,39 @@ func (p *insertPair) atomicLoad(t *testing.T) {
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows+1), "DELETE FROM t")
 	expectAll(t, p.sharded, load)
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows))
+}
+
+func (p *insertPair) sessionStatus(t *testing.T) {
+	for _, compress := range []bool{false, true} {
+		answer := func(addr string) (out string) {
+			c, err := client.Dial(t.Context(), client.Config{
+				Addr: addr, User: "root", Database: "shop", Compress: compress,
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = c.Close() }()
+			const show = "SHOW STATUS WHERE Variable_name IN ('Questions', 'Compression', 'Com_stmt_prepare', " +
+				"'Com_stmt_execute', 'Com_stmt_close')"
+			for _, line := range []string{
+				"SELECT 1", "@ping", "@exec SELECT 2", "@init shop", "PREPARE s FROM 'SELECT 3'", "EXECUTE s",
+				"DEALLOCATE PREPARE s", "@reset",
+			} {
+				runLine(c, line)
+				out += line + "\n" + sortLines(runLine(c, show))
+			}
+			return out
+		}
+		sameAnswer(t, "SHOW STATUS", answer(p.singleAddr), answer(p.addr))
+	}
+}
+
+// changedMode checks that EXECUTE never gives a text another meaning than PREPARE did.
+func (p *insertPair) changedMode(t *testing.T) {
+	expectAll(t, connect(t, p.addr, "shop"),
+		`PREPARE pipes FROM 'SELECT 1 || 0'`, `PREPARE quotes FROM 'SELECT "a" FROM (SELECT 1 a) d'`,
+		"PREPARE plain FROM 'SELECT 7'", "SET sql_mode = 'ANSI'",
+		"1615 EXECUTE pipes", "1615 EXECUTE quotes", "EXECUTE plain => 7", "SET sql_mode = DEFAULT", "EXECUTE pipes => 1")
 }
 
 // executeBulk returns the response to COM_STMT_BULK_EXECUTE, without column definitions.

@@ -203,14 +203,10 @@ func isInteger(text []byte) bool {
 }
 
 // WithParams returns the SQL with the parameters inlined, using the session's current mode and
-// settings. It fails if the SQL is tokenized differently than under the mode in which it was
-// prepared.
+// settings. It fails if the SQL now has another meaning than when it was prepared.
 func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool.Settings) ([]byte, error) {
-	if mode != st.Mode {
-		if slots, ok := parse.Slots(st.SQL, mode); !ok || !slices.Equal(slots, st.Slots) {
-			return nil, wire.Errorf(errno.NeedReprepare,
-				"Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning")
-		}
+	if err := checkSameMeaning(st.SQL, st.Mode, mode); err != nil {
+		return nil, err
 	}
 	values := make([]param.Value, len(ex.Params))
 	for i := range ex.Params {
@@ -224,6 +220,22 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool
 		return st.Contexts.inline(st.aliased, st.aliasedSlots, values, session)
 	}
 	return st.Contexts.inline(st.SQL, st.Slots, values, session)
+}
+
+// checkSameMeaning returns an error if the current mode reads a prepared text differently. A server
+// keeps the parsed statement, whereas the gateway's shards get its text again.
+func checkSameMeaning(sql []byte, prepared, current parse.Mode) error {
+	if current == prepared {
+		return nil
+	}
+	tokens := parse.Lexemes(sql, prepared)
+	changesPipes := current.PipesAsConcat != prepared.PipesAsConcat && tokens.Has("||")
+	changesNot := current.HighNotPrecedence != prepared.HighNotPrecedence && tokens.Has("NOT")
+	if changesPipes || changesNot || !slices.Equal(tokens, parse.Lexemes(sql, current)) {
+		return wire.Errorf(errno.NeedReprepare,
+			"Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning")
+	}
+	return nil
 }
 
 // size returns the bytes that the statement's text and slots occupy.

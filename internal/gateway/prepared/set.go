@@ -164,6 +164,7 @@ type Named struct {
 	// Contexts is shared by the copies of the statement. The first EXECUTE fills it.
 	Contexts *Contexts
 
+	mode   parse.Mode // at prepare time
 	isCall bool
 }
 
@@ -174,7 +175,7 @@ func NewNamed(tree parse.Statement, sql []byte, scope *route.Scope, mode parse.M
 		sql = rewrite.NameParams(tree, sql, mode)
 	}
 	_, isCall := tree.(*parse.CallStmt)
-	return Named{SQL: string(sql), Scope: scope, Contexts: &Contexts{}, isCall: isCall}
+	return Named{SQL: string(sql), Scope: scope, Contexts: &Contexts{}, mode: mode, isCall: isCall}
 }
 
 // Named returns a named statement. It fails with errcode.UnknownStatement.
@@ -210,6 +211,9 @@ func CheckNotNested(stmt parse.Statement) error {
 // Bind replaces the placeholders with constants, as EXECUTE ... USING does. using contains the
 // expressions from which the literals came.
 func (st Named) Bind(mode parse.Mode, using []parse.Expr, literals [][]byte) ([]byte, error) {
+	if err := checkSameMeaning([]byte(st.SQL), st.mode, mode); err != nil {
+		return nil, err
+	}
 	if st.isCall { // a variable may be an OUT parameter, so it must stay a variable
 		for i, e := range using {
 			if v, ok := e.(*parse.Variable); ok && !v.System {

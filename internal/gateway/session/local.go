@@ -75,6 +75,7 @@ func (s *Session) runLocal(local *statement) error {
 	case *parse.ExecuteStmt:
 		return s.sqlExecute(snap, st, sql)
 	case *parse.DeallocateStmt:
+		s.counts.close++
 		return s.sendOutcome(s.prepared.DropNamed(st.Name.Name))
 	case *parse.VSchemaStmt:
 		return s.alterVSchema(sql)
@@ -142,7 +143,10 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 		// mysqldump sends these. One that promises a lock must not succeed without it.
 		harmless := []string{"TABLES", "TABLE", "STATUS", "LOCAL", "NO_WRITE_TO_BINLOG"}
 		if len(st.Words) > 1 && slices.Contains(harmless, st.Words[1]) && !locksTables(sql, s.back.Mode) {
-			return s.sendOK() // a no-op: the servers close their files themselves
+			if st.Words[len(st.Words)-1] == "STATUS" {
+				s.counts = commandCounts{}
+			}
+			return s.sendOK() // the servers close their files themselves
 		}
 		if locksTables(sql, s.back.Mode) {
 			return s.fail(errcode.New(errcode.PrivilegeNeeded,

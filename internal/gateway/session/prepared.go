@@ -346,6 +346,7 @@ func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sq
 		body = rewrite.Unquote(v, s.back.Mode)
 	}
 
+	s.counts.prepare++
 	// As in MySQL, even a PREPARE that fails from here on drops the old statement, if there is one.
 	_ = s.prepared.DropNamed(st.Name.Name)
 	t := &text{sql: []byte(body)}
@@ -412,6 +413,7 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 	if err != nil {
 		return s.fail(err)
 	}
+	s.counts.execute++
 	values := make([][]byte, len(execute.Using))
 	for i, e := range execute.Using {
 		literal, err := s.vars.Parameter(snap, e, sql)

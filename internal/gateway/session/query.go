@@ -42,6 +42,7 @@ func (s *Session) comQuery(payload, packet []byte) error {
 			packet = nil // a server must get one statement at a time
 		}
 
+		s.counts.add(wire.ComQuery)
 		st := s.begin()
 		st.source.sql, st.packet = first, packet
 		st.more, st.continuation = more, continuation
@@ -108,7 +109,7 @@ func (s *Session) execute(st *statement) (result, error) {
 	if p.Class == plan.Show && s.parse(st.text) == nil {
 		res.rows.tableColumn, res.rows.listsTables = tableNameColumn(st.tree)
 		if show, ok := props.Body(st.tree).(*parse.ShowStmt); ok && showKind(show) == "STATUS" {
-			res.rows.login = s.user.login
+			res.rows.status = s.statusOverrides(show.Scope == "GLOBAL")
 		}
 		var err error
 		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {

@@ -158,8 +158,8 @@ type rowWriter struct {
 	definition definitionEdit
 	// sizes is nil except for SHOW TABLE STATUS, which also sets listsTables.
 	sizes map[string]plan.TableSize
-	// login is nil except for SHOW STATUS.
-	login *wire.Login
+	// status is nil except for SHOW STATUS. It replaces the values of some variables.
+	status map[string]string
 }
 
 // Started reports whether any part of the result has been written.
@@ -216,8 +216,10 @@ func (r *rowWriter) Row(values [][]byte) error {
 	if r.sizes != nil {
 		values = statusWithSizes(values, r.sizes)
 	}
-	if r.login != nil {
-		values = statusOfClient(values, r.login)
+	if r.status != nil {
+		if own, ok := r.status[string(values[0])]; ok {
+			values = [][]byte{values[0], []byte(own)}
+		}
 	}
 	// Shards send text rows even for a prepared statement that runs as text.
 	if r.binary {
@@ -238,7 +240,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 func (r *rowWriter) RawRow(row []byte) error {
 	// Most rows are passed on as they are. These need their values.
 	isEdited := r.names.report || r.listsTables || r.definition != nil
-	if r.binary || isEdited || r.login != nil {
+	if r.binary || isEdited || r.status != nil {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err

@@ -146,6 +146,7 @@ type Session struct {
 	prepared  *prepared.Set
 	cursors   prepared.Cursors
 	last      diagnostics
+	counts    commandCounts
 	// lastDropped is the record of the last database that the session has dropped, or nil.
 	lastDropped *topov1.Database
 
@@ -309,6 +310,7 @@ func (s *Session) reset() {
 	}
 	s.vars.Reset(variables.HandshakeNames(s.user.login.Charset, s.shared.MariaDB), ignoreSpace)
 	s.last = diagnostics{rowCount: -1}
+	s.counts = commandCounts{}
 }
 
 func (s *Session) close() {
@@ -401,6 +403,7 @@ func (s *Session) loop() error {
 			err = s.comQuery(payload, packet)
 		} else {
 			s.client.Begin(clients.CommandName(payload[0]), s.textOf(payload))
+			s.counts.add(payload[0])
 			err = s.command(payload)
 		}
 		// Only statements and COM_STMT_PREPARE start again after a cutover. Other commands report

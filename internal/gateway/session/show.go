@@ -76,18 +76,6 @@ func (s *Session) showVariables(snap *discovery.Snapshot) error {
 	return out.Finish(wire.OK{}, s.stmt.more)
 }
 
-// statusOfClient makes a row of SHOW STATUS describe the client's connection instead of the server
-// connection. Administrators read Ssl_cipher to learn whether their application uses TLS.
-func statusOfClient(row [][]byte, login *wire.Login) [][]byte {
-	switch string(row[0]) {
-	case "Ssl_cipher":
-		return [][]byte{row[0], []byte(login.TLSCipher)}
-	case "Ssl_version":
-		return [][]byte{row[0], []byte(login.TLSVersion)}
-	}
-	return row
-}
-
 // sendWithConditions sends a result set whose warnings addConditions has collected.
 func (s *Session) sendWithConditions(t *textResult) error {
 	s.last.setWarnings(s.stmt.conditions...)
