@@ -153,7 +153,8 @@ func (s *Session) respondToBulk(out *bulkResponse) error {
 	if out.hasColumns {
 		return s.resp.Rows(true, false).Finish(out.total, false)
 	}
-	// An INSERT reports the first key that it has generated, or else the last one that it was given.
+	// An INSERT reports the first key that it has generated, or else the last one that it was
+	// given.
 	out.total.InsertID = cmp.Or(out.generatedID, out.total.InsertID)
 	s.last.rowCount = int64(out.total.Affected)
 	return s.resp.OK(out.total, false)

@@ -113,7 +113,8 @@ func (s *Session) leaveDefiner(st *statement) {
 	if !st.runsAsDefiner {
 		return
 	}
-	// With autocommit off, a failed statement keeps its connection, on which the next one would run.
+	// With autocommit off, a failed statement keeps its connection, on which the next one would
+	// run.
 	s.back.Rollback()
 	s.back.SetAccount(s.user.account)
 	st.runsAsDefiner = false

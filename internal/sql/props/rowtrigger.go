@@ -19,10 +19,11 @@ func OnlyEditsRow(db *catalog.Database, trigger catalog.Trigger, mode parse.Mode
 	code := tokensOf(trigger.Body, trigger.SQLMode, mode)
 	for i, x := range code {
 		isCall := code.At(i+1).Word == "("
-		// INSERT() and REPLACE() are string functions.
-		usesTables := isWrite(x) && !isCall || code[i:].Is("SELECT", "TABLE")
-		// A qualified function can be in any database.
-		callsCode := x.Word == "CALL" || isCall && (db.Function(x.Name) != nil || code.At(i-1).Word == ".")
+		isStringFunction := isCall && code[i:].Is("INSERT", "REPLACE")
+		usesTables := isWrite(x) && !isStringFunction || code[i:].Is("SELECT", "TABLE")
+		// A qualified function can be in any database, and MariaDB's Oracle mode needs no CALL.
+		callsFunction := isCall && (db.Function(x.Name) != nil || code.At(i-1).Word == ".")
+		callsCode := callsFunction || x.Word == "CALL" || db.Procedure(x.Name) != nil
 		usesServer := x.Word == "@@" || namesSequence(x.Name) || code[i:].Starts("VALUE", "FOR")
 		// A new UUID always differs from the stored value. Any other result may equal it by chance.
 		isUUID := slices.Contains([]string{"UUID", "UUID_SHORT", "UUID_V4", "UUID_V7", "SYS_GUID"}, x.Word)

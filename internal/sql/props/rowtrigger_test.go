@@ -16,6 +16,7 @@ func TestOnlyEditsRow(t *testing.T) {
 		"INSERT INTO other.audit VALUES (NEW.id)":                      false,
 		"SET NEW.price = (SELECT price FROM item WHERE id = NEW.item)": false,
 		"SET NEW.n = other.f(1)":                                       false,
+		"UPDATE (a JOIN b) SET a.n = 1":                                false,
 		"CALL p()":                                                     false,
 		"SET @n = @n + 1":                                              false,
 		"SET NEW.author = USER()":                                      false,

@@ -44,6 +44,7 @@ func runAll(t *testing.T, flavor string) {
 	t.Run("dump", func(t *testing.T) { clearTables(t, c); testDumpAndRestore(t, c) })
 	t.Run("sysbench", func(t *testing.T) { sysbench(t, c) })
 	t.Run("dump with placement", func(t *testing.T) { testDumpWithPlacement(t, c) })
+	t.Run("dump with definers", func(t *testing.T) { testDumpWithDefiners(t, c) })
 }
 
 // clearTables deletes the rows left by an earlier check.
