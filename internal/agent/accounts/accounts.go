@@ -32,8 +32,9 @@ const (
 	// auditInterval is how often unchanged accounts are compared with the server: the system
 	// accounts, and auditSize accounts of users.
 	auditInterval, auditSize = 5 * time.Second, 50
-	// auditPausePerObject times the objects on which an account has grants is the least time between
-	// its audits, if it has more than manyObjects. A system account has grants on every database.
+	// auditPausePerObject times the objects on which an account has grants is the least time
+	// between its audits, if it has more than manyObjects. A system account has grants on every
+	// database.
 	auditPausePerObject, manyObjects = 50 * time.Millisecond, 100
 	// maxStatements limits the grants and revocations of one write. An administrator on a new
 	// server needs one for each of thousands of databases.
@@ -132,7 +133,8 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 	m.desired = d
 	// A client waits for the grants on a new database, so they come first.
 	moreDatabases, databasesErr := m.syncDatabases(ctx)
-	// The first write of a CREATE DATABASE must not start an audit, for which its grants would wait.
+	// The first write of a CREATE DATABASE must not start an audit, for which its grants would
+	// wait.
 	if onlyDatabasesChanged && m.isClean {
 		if m.postponedAt.IsZero() {
 			m.postponedAt = time.Now()

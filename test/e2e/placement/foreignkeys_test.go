@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // diesDuringKeyWrites kills a gateway while both insert children and delete their parents. The
@@ -26,6 +27,7 @@ func (f *fixture) diesDuringKeyWrites() {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+	seeds := testenv.Rand(f.t)
 	for gateway := range 2 {
 		db := f.open(gateway, f.database)
 		// Any write may fail: its parent is gone, it deadlocks, or its gateway is down.
@@ -45,9 +47,10 @@ func (f *fixture) diesDuringKeyWrites() {
 			}
 		})
 		for range 2 {
+			random := rand.New(rand.NewPCG(seeds.Uint64(), 0))
 			wg.Go(func() {
 				for retry.Sleep(ctx, time.Millisecond) == nil {
-					parent := newest.Load() - rand.Int64N(parents+1)
+					parent := newest.Load() - random.Int64N(parents+1)
 					write(&inserted, fmt.Sprintf("INSERT INTO child VALUES (%d, %d)", children.Add(1), parent))
 				}
 			})
