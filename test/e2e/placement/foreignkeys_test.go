@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,7 +26,6 @@ func (f *fixture) diesDuringKeyWrites() {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	seeds := testenv.Rand(f.t)
 	for gateway := range 2 {
 		db := f.open(gateway, f.database)
 		// Any write may fail: its parent is gone, it deadlocks, or its gateway is down.
@@ -46,8 +44,8 @@ func (f *fixture) diesDuringKeyWrites() {
 				write(&deleted, fmt.Sprint("DELETE FROM parent WHERE id = ", id-parents))
 			}
 		})
-		for range 2 {
-			random := rand.New(rand.NewPCG(seeds.Uint64(), 0))
+		for writer := range 2 {
+			random := testenv.Rand(f.t, gateway, writer)
 			wg.Go(func() {
 				for retry.Sleep(ctx, time.Millisecond) == nil {
 					parent := newest.Load() - random.Int64N(parents+1)
