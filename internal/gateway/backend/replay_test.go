@@ -13,6 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator,
@@ -136,6 +138,7 @@ func TestTypedLiteral(t *testing.T) {
 func TestFullRedoLogRefusesWrites(t *testing.T) {
 	b, _, _ := newTwoShardBackend(t, newFake(t))
 	b.Tx.explicit = true
+	b.cfg.ClusterVersion = clusterversion.NewTracker(nil, upgrade.Own(), nil, b.cfg.Log)
 	write := &plan.Plan{Class: plan.Write}
 	for _, p := range b.Tx.shardSessions {
 		if err := b.AdmitReplay(t.Context(), p, write, false); err != nil {
