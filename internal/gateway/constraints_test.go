@@ -87,7 +87,7 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		BEGIN
 		UPDATE person SET total = 100 + dice() WHERE id = 2
 		UPDATE person SET total = 100 + dice() WHERE id = 4
-		COMMIT => stored function DICE`)
+		COMMIT`)
 	db, n := b.open(t, "shop", ""), 0
 	for _, q := range []string{"SELECT tickets(?) + 0 * ?", "SELECT tickets(?) FROM person WHERE id = ?"} {
 		if err := db.QueryRow(q, 4, 4).Scan(&n); err != nil || n != 2 {

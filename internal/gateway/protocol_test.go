@@ -246,8 +246,11 @@ func (b *fixture) shardedCursors(t *testing.T, deprecate bool) {
 				return formatError(err)
 			}
 			hasRows := r.Next()
-			err = r.Close()
-			return fmt.Sprint(hasRows, err, r.OK().Status&wire.StatusCursorExists)
+			// A server can send the definitions before the error, in the same response.
+			if err := r.Close(); err != nil {
+				return formatError(err)
+			}
+			return fmt.Sprint(hasRows, r.OK().Status&wire.StatusCursorExists)
 		}
 		if got, want := outcome(st.proxied), outcome(st.direct); got != want {
 			t.Fatalf("open a cursor: got %s, want %s", got, want)
@@ -432,8 +435,12 @@ func (b *fixture) commands(t *testing.T, deprecate bool) {
 		{"refresh", "\x07\x01", wire.ResponseOK, "error 1047 08S01\n"},
 		{"shutdown", "\x08", wire.ResponseOK, "error 1047 08S01\n"},
 		{"process list", "\x0a", wire.ResponseOK, "error 1047 08S01\n"},
-		{"bulk execute", "\xfa\x01\x00\x00\x00\x80\x00", wire.ResponseOK, "error 1047 08S01\n"},
 	}
+	bulk := command{"bulk execute", "\xfa\xe7\x03\x00\x00\x80\x00", wire.ResponseOK, ""}
+	if b.flavor == servers.MariaDB { // only it has the command, whose statement is unknown
+		bulk.wantGateway = "error 1243 HY000\n"
+	}
+	list = append(list, bulk)
 	for _, c := range "\x00\x05\x06\x0b\x0f\x10\x13\x14\x1d\x30\xfb\xfe\xff" {
 		list = append(list, command{fmt.Sprintf("command %#x", c), string([]byte{byte(c)}), wire.ResponseOK, ""})
 	}
