@@ -281,7 +281,8 @@ func (b *Backend) Abandon() { b.abandoned.Store(true) }
 
 // killOnServer kills the statement that runs on c. A KILL that reaches the server before the
 // statement has no effect, so it is resent while the session is still waiting. If the KILL cannot
-// be delivered, c is closed, because the server may never respond.
+// be delivered, c is closed, because the server may never respond. If hard is set, a statement that
+// outlasts the first attempts loses its connection.
 func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
 	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
 	// The end of the session is one of the reasons for a kill.
@@ -289,10 +290,13 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	defer cancel()
 	ticker := time.NewTicker(timeout / maxAttempts)
 	defer ticker.Stop()
-	for delivered := false; ; delivered = true {
-		err := c.Pool().Kill(ctx, c.ConnectionID(), hard)
+	// Killing the connection leaves the outcome of a write unknown, and disconnects the client. Most
+	// writes that are killed wait for a lock and not for an ACK, so killing the query ends them.
+	const queryAttempts = 2
+	for attempt := 0; ; attempt++ {
+		err := c.Pool().Kill(ctx, c.ConnectionID(), hard && attempt >= queryAttempts)
 		// The time ran out during a repetition. The server has had its KILL.
-		if err != nil && delivered && ctx.Err() != nil {
+		if err != nil && attempt > 0 && ctx.Err() != nil {
 			return
 		}
 		if err != nil {

@@ -212,9 +212,8 @@ type Conn struct {
 	// KillPending means that a KILL may still be in flight. The connection is closed on release, so
 	// that the KILL cannot hit another session's statement.
 	KillPending bool
-	// KillHard means that the running statement must be stopped by killing its connection. In
-	// MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync
-	// ACK.
+	// KillHard means that only killing its connection may stop the running statement. In MariaDB,
+	// KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync ACK.
 	KillHard atomic.Bool
 	// HasReadFence is set by the gateway once it has read on this connection what the primary
 	// requires of it. A fence that begins later finds the connection in the process list.

@@ -33,3 +33,11 @@ INSERT INTO t4 VALUES (1, 1), (2, 1)
 @2 BEGIN
 @2 SELECT a.id FROM t1 a STRAIGHT_JOIN t2 b ON b.id = a.id WHERE b.n ORDER BY a.id LIMIT 1 FOR UPDATE SKIP LOCKED
 @3 UPDATE t1 SET n = 9 WHERE id = 8
+@1 COMMIT
+@2 COMMIT
+
+# KILL QUERY, which ends the second waiter, does not disconnect the client of a write.
+@1 BEGIN
+@1 UPDATE t1 SET n = 5 WHERE id IN (1, 4)
+@2 UPDATE t1 SET n = 6 WHERE id = 1
+@3 UPDATE t1 SET n = 7 WHERE id = 4
