@@ -20,7 +20,7 @@ var proportionalQueries = []string{
 	"SELECT s.id, UPPER(b.email)" + salesWithBuyers + "WHERE b.active ORDER BY s.id DESC LIMIT 10",
 	// The ordered scan would be the worse plan.
 	"SELECT s.id" + salesWithBuyers + "WHERE b.email = 'buyer7@example.com' ORDER BY s.id DESC LIMIT 20",
-	"SELECT s.id" + salesWithBuyers + "WHERE b.email LIKE 'nobody%' ORDER BY s.id LIMIT 20",
+	"SELECT s.id" + salesWithBuyers + "WHERE b.email LIKE 'absent%' ORDER BY s.id LIMIT 20",
 	"SELECT s.id, b.email FROM sale s LEFT JOIN buyer b ON b.id = s.buyer_id AND b.active ORDER BY s.id LIMIT 20",
 	"SELECT s.id FROM sale s LEFT JOIN buyer b ON b.id = s.buyer_id AND b.active WHERE b.id IS NULL " +
 		"ORDER BY s.id LIMIT 20",

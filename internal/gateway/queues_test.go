@@ -36,7 +36,7 @@ func countOn(result tally.Result, text string) (n int) {
 	return n
 }
 
-// listCosts counts the queries on the table for a statement on 50 rows that nobody has locked.
+// listCosts counts the queries on the table for a statement on 50 rows that are not locked.
 func (b lockFixture) listCosts(t *testing.T) {
 	c := b.session(t)
 	for id := 9; id <= 50; id++ {
