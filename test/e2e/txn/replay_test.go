@@ -22,7 +22,7 @@ import (
 // and 3 are on -80, as are the unsharded tables.
 const claim = "UPDATE item SET s = UUID() WHERE id = 4"
 
-// replayCase is a transaction that begins with claim.
+// replayCase is a part of a transaction that begins with claim.
 type replayCase struct {
 	name       string
 	statements []string
@@ -39,7 +39,7 @@ func TestReplayMatchesOriginal(t *testing.T) {
 	const items = "SELECT CONCAT_WS('/', id, n, s) FROM item ORDER BY id"
 	rowsOf := func(table string) string { return "SELECT CONCAT_WS('/', id, n, s) FROM " + table + " ORDER BY id" }
 	mysql.RegisterReaderHandler("ids", func() io.Reader { return strings.NewReader("1\n2\n4\n") })
-	cases := []replayCase{
+	inOneRow := []replayCase{
 		{name: "by key", statements: []string{
 			"UPDATE item SET s = UUID() WHERE id = 1", "UPDATE reply SET s = RAND() WHERE id = 1 LIMIT 1",
 			"DELETE FROM reply WHERE id = 1 AND s = '' LIMIT 1", "UPDATE item SET s = token() WHERE id = 2",
@@ -49,13 +49,24 @@ func TestReplayMatchesOriginal(t *testing.T) {
 			"INSERT INTO reply VALUES (1, 3, ''), (1, 4, ''), (2, 1, UUID()), (4, 1, ''), (4, 1, '') " +
 				"ON DUPLICATE KEY UPDATE s = UUID()",
 		}, queries: []string{items, "SELECT CONCAT_WS('/', id, k, s) FROM reply ORDER BY id, k"}},
-		{name: "procedure", statements: []string{"CALL bump(1)", "CALL bump(2)"}, queries: []string{items}},
+		{name: "procedure", statements: []string{"CALL bump(2)", "CALL bump(2)"}, queries: []string{items}},
 		{name: "generated keys", statements: []string{
 			"INSERT INTO note (s) VALUES (UUID()), (UUID())", "INSERT INTO note (s) SELECT s FROM note",
 		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM note ORDER BY id"}},
 		// The audit table already has a row with the id 1.
 		{name: "given key before a trigger", statements: []string{"INSERT INTO page VALUES (1, 0)"},
 			queries: []string{"SELECT id FROM page ORDER BY id"}},
+		// Plain literals would give other results: MySQL adds the string as an integer, and the
+		// second value is a DOUBLE.
+		{name: "typed parameters", statements: []string{
+			"UPDATE amount SET n = n + ?, s = ? / 3 WHERE id = ?",
+			"UPDATE amount SET n = n + ?, s = ? / 7 WHERE id > ?",
+		}, args: []any{"9007199254740993", 0.1, "1"}, queries: []string{rowsOf("amount")}},
+		{name: "load", statements: []string{
+			"LOAD DATA LOCAL INFILE 'Reader::ids' INTO TABLE reply (id) SET k = 500, s = UUID()",
+		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM reply WHERE k = 500 ORDER BY id"}},
+	}
+	withImages := []replayCase{
 		{name: "audit rows",
 			statements: []string{"INSERT INTO page (n) VALUES (1), (2)", "INSERT INTO page (n) VALUES (3)"},
 			queries:    []string{history}},
@@ -70,16 +81,10 @@ func TestReplayMatchesOriginal(t *testing.T) {
 		}, queries: []string{
 			rowsOf("tagged"), "SELECT id FROM label", rowsOf("stamped"), rowsOf("logged"), rowsOf("keyed"),
 			rowsOf("member"), "SELECT CONCAT_WS('/', id, s) FROM journal ORDER BY id",
+			"SELECT CONCAT_WS('/', id, s) FROM trail ORDER BY id",
 		}},
-		// Plain literals would give other results: MySQL adds the string as an integer, and the
-		// second value is a DOUBLE.
-		{name: "typed parameters", statements: []string{
-			"UPDATE amount SET n = n + ?, s = ? / 3 WHERE id = ?",
-			"UPDATE amount SET n = n + ?, s = ? / 7 WHERE id > ?",
-		}, args: []any{"9007199254740993", 0.1, "1"}, queries: []string{rowsOf("amount")}},
-		{name: "load", statements: []string{
-			"LOAD DATA LOCAL INFILE 'Reader::ids' INTO TABLE reply (id) SET k = 500, s = UUID()",
-		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM reply WHERE k = 500 ORDER BY id"}},
+	}
+	inParts := []replayCase{
 		{name: "large", statements: slices.Repeat([]string{large}, 101), queries: []string{items}},
 	}
 	for _, flavor := range servers.Flavors() {
@@ -93,7 +98,7 @@ func TestReplayMatchesOriginal(t *testing.T) {
 					"tagged":  "id int PRIMARY KEY, n int, s varchar(40)",
 					"label":   "id int PRIMARY KEY",
 					"stamped": "id int PRIMARY KEY, n int, s varchar(40)",
-					"trail":   "id int, s varchar(200), KEY (id)",
+					"trail":   "id int, s varchar(200), PRIMARY KEY (id, s)",
 					"member":  "id int PRIMARY KEY, n int UNIQUE, s varchar(40) DEFAULT (UUID())",
 					"keyed":   "id int PRIMARY KEY, n int, s varchar(40) DEFAULT (UUID())",
 				},
@@ -135,9 +140,10 @@ func TestReplayMatchesOriginal(t *testing.T) {
 					t.Errorf("the notes are %s", got)
 				}
 			})
-			for _, x := range cases {
-				t.Run(x.name, func(t *testing.T) { commitAcrossCrash(t, c.For(t), x) })
-			}
+			// The cases share three crashes, because the agent waits longer before each restart.
+			t.Run("one row", func(t *testing.T) { commitAcrossCrash(t, c.For(t), inOneRow) })
+			t.Run("images", func(t *testing.T) { commitAcrossCrash(t, c.For(t), withImages) })
+			t.Run("parts", func(t *testing.T) { commitAcrossCrash(t, c.For(t), inParts) })
 			// The gateway leaves the parts of a replayed record to the agent.
 			c.WaitFor("the deletion of all parts", func() error {
 				for _, p := range c.Processes() {
@@ -156,20 +162,26 @@ func TestReplayMatchesOriginal(t *testing.T) {
 
 // commitAcrossCrash runs the statements and the queries in a transaction. It kills the server of
 // -80 after the decision, and checks that another gateway then gives the same answers.
-func commitAcrossCrash(t *testing.T, c *cluster.Cluster, x replayCase) {
+func commitAcrossCrash(t *testing.T, c *cluster.Cluster, cases []replayCase) {
 	gateways := bank.Gateways(t, c)
 	a, b := open(t, gateways[0]), open(t, gateways[1])
-	read := func(s session) (answers string) {
-		for _, query := range x.queries {
-			answers += s.column(query) + "\n"
+	// read returns the answers of each case.
+	read := func(s session) []string {
+		answers := make([]string, len(cases))
+		for i, x := range cases {
+			for _, query := range x.queries {
+				answers[i] += s.column(query) + "\n"
+			}
 		}
 		return answers
 	}
 	before := read(b)
 	a.exec("BEGIN", claim)
-	for _, statement := range x.statements {
-		if err := <-a.start(statement, x.args...); err != nil {
-			t.Fatalf("%.200s: %v", statement, err)
+	for _, x := range cases {
+		for _, statement := range x.statements {
+			if err := <-a.start(statement, x.args...); err != nil {
+				t.Errorf("%s: %.200s: %v", x.name, statement, err)
+			}
 		}
 	}
 	seen := read(a)
@@ -181,8 +193,11 @@ func commitAcrossCrash(t *testing.T, c *cluster.Cluster, x replayCase) {
 	if err := <-commit; err != nil {
 		t.Fatal(err)
 	}
-	if stored := read(b); stored != seen || seen == before {
-		t.Errorf("the transaction changed\n%s\nto\n%s\nbut stored\n%s", before, seen, stored)
+	for i, stored := range read(b) {
+		if stored != seen[i] || seen[i] == before[i] {
+			t.Errorf("%s: the transaction changed\n%s\nto\n%s\nbut stored\n%s",
+				cases[i].name, before[i], seen[i], stored)
+		}
 	}
 }
 
