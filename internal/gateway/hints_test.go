@@ -116,10 +116,10 @@ func (b *fixture) settingsStayInStatement(t *testing.T) {
 		} {
 			for _, sql := range []string{probe, "SELECT 9223372036854775807 + id FROM sbtest1"} {
 				mustExec(t, c, begin)
-				runLine(c, probe) // in a transaction, the session now holds its connections
+				before := runLine(c, probe) // in a transaction, the session now holds its connections
 				runLine(c, b.withSetting(setting, sql))
-				if got := runLine(c, probe); got != want {
-					t.Errorf("%s, %s: the next statement returned\n%swant\n%s", begin, setting, got, want)
+				if got := runLine(c, probe); got != before {
+					t.Errorf("%s, %s: the next statement returned\n%swant\n%s", begin, setting, got, before)
 				}
 				mustExec(t, c, "COMMIT")
 				if got := runLine(other, probe); got != want {

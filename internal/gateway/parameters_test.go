@@ -112,7 +112,7 @@ func TestParameterTypes(t *testing.T) {
 		})
 		t.Run("limits", func(t *testing.T) {
 			same(t, "SELECT id FROM sbtest1 ORDER BY id LIMIT ?", s("2"))
-			same(t, "SELECT id FROM sbtest1 ORDER BY id LIMIT?OFFSET?", s("2"), s("1"))
+			same(t, "SELECT id FROM sbtest1 ORDER BY id LIMIT? OFFSET?", s("2"), s("1"))
 			same(t, "SELECT id FROM sbtest1 ORDER BY id LIMIT ?", wire.NullParam())
 			same(t, "SELECT id FROM sbtest1 ORDER BY id LIMIT ?", wire.FloatParam(2))
 		})

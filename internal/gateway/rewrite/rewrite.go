@@ -130,10 +130,10 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 			edits.Replace(n.Range(), text)
 			changed = append(changed, n.Range())
 		}
-		// MySQL spells a column of this table as the query does, and one of a derived table as that
-		// table does.
+		// A server spells a column of this table as the query does, but can spell one of a derived
+		// table as that table does.
 		if t, isTable := n.(*parse.TableRef); isTable && ok {
-			if !w.mariaDB && strings.EqualFold(t.Table.Name.Name, "processlist") {
+			if strings.EqualFold(t.Table.Name.Name, "processlist") {
 				changed = append(changed, bareColumns(items)...)
 			}
 		}
