@@ -57,10 +57,17 @@ func (s *Session) comBulkExecute(payload []byte) error {
 
 	out := new(bulkResponse)
 	var fatal error
+	status := s.status(false)
 	run := func() error {
 		*out = bulkResponse{hasColumns: out.hasColumns}
 		s.resp.bulk = out
-		defer func() { s.resp.bulk = nil }()
+		// The columns of RETURNING end with status flags, which must not show the gateway's own
+		// transaction.
+		s.resp.Status = func(bool) uint16 { return status }
+		defer func() {
+			s.resp.bulk = nil
+			s.resp.Status = s.status
+		}()
 		if fatal = s.runExecutions(ps, &bulk, isAtomic); fatal != nil {
 			return errSessionEnds
 		}

@@ -71,7 +71,7 @@ SELECT * FROM main.plain ORDER BY id
 # A row that moves keeps its values, although its INSERT and DELETE triggers fire.
 @table t (k INT PRIMARY KEY, token CHAR(36), slug VARCHAR(9), made DATETIME, changed TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), n INT)
 SET timestamp = 1700000000
-CREATE TRIGGER fills BEFORE INSERT ON t FOR EACH ROW SET NEW.token = IFNULL(NEW.token, UUID()), NEW.slug = LOWER(NEW.slug), NEW.made = NOW()
+CREATE TRIGGER fills BEFORE INSERT ON t FOR EACH ROW SET NEW.token = IFNULL(NEW.token, CONCAT(UUID())), NEW.slug = LOWER(NEW.slug), NEW.made = NOW()
 CREATE TRIGGER protects BEFORE DELETE ON t FOR EACH ROW IF OLD.n = 9 THEN SIGNAL SQLSTATE '45000'; END IF
 INSERT INTO t (k, token, slug, n) VALUES (1, 'a', 'One', 1), (2, 'b', 'Two', 2), (3, 'c', 'Three', 9)
 UPDATE t SET k = 4 WHERE k = 1
