@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,8 @@ const locksVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, 
  "job": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "done": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "task": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+ "ticket": {"column_vindexes": [{"column": "author_id", "name": "hash"}]},
+ "trail": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "author": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "coupon": {"type": "reference"}}}`
 
@@ -43,6 +46,7 @@ func TestRowLocks(t *testing.T) {
 			{"restart", b.restart},
 			{"skip locked", b.skipLocked}, {"latest rows", b.latestRows}, {"limit", b.waitingLimit},
 			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
+			{"same answers", b.sameAnswers}, {"kept effects", b.keptEffects},
 			{"list costs", b.listCosts}, {"crowded keys", b.crowdedKeys}, {"many workers", b.manyWorkers},
 		} {
 			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
@@ -331,4 +335,85 @@ func (b lockFixture) duplicateIsLocked(t *testing.T) {
 		expectAll(t, x, "SELECT id FROM author WHERE email = 'a"+id+"' => "+id, "COMMIT")
 		finish()
 	}
+}
+
+// sameAnswers checks that a locking clause does not change an answer, whatever the types of the
+// keys and of the sort columns are.
+func (b lockFixture) sameAnswers(t *testing.T) {
+	c := b.session(t)
+	expectAll(t, c, "CREATE TABLE ticket (author_id bigint NOT NULL, name varchar(20) NOT NULL, due datetime(6), "+
+		"at timestamp NULL, price decimal(6,2), state enum('z','a'), PRIMARY KEY (name, author_id), KEY (due))")
+	for i := range 48 {
+		due := fmt.Sprintf("'2024-01-%02d 10:00:00.5'", i%7+1)
+		if i%5 == 0 {
+			due = "NULL"
+		}
+		name := []string{"é", "E''", "ß\\\\", "😀"}[i%4] + fmt.Sprint(i)
+		mustExec(t, c, fmt.Sprintf("INSERT INTO ticket VALUES (%d, '%s', %s, %[3]s, %d.25, %d)",
+			i%8+1, name, due, i%9-4, i%2+1))
+	}
+	const tickets = "SELECT * FROM ticket "
+	const join = "SELECT t.name, a.email FROM ticket t JOIN author a ON a.id = t.price + 0.75 "
+	queries := []string{
+		tickets + "ORDER BY name LIMIT 3", tickets + "ORDER BY due, name LIMIT 12",
+		tickets + "ORDER BY due DESC, name DESC LIMIT 5 OFFSET 36", tickets + "ORDER BY at DESC, name LIMIT 2",
+		tickets + "ORDER BY price, name LIMIT 40, 20", tickets + "ORDER BY state, name LIMIT 2",
+		tickets + "WHERE author_id IN (1, 4, 5, 6) ORDER BY author_id, name",
+		tickets + "WHERE due < NOW() AND price > @low ORDER BY LENGTH(name), name LIMIT 4",
+		"SELECT name AS due FROM ticket ORDER BY due LIMIT 2", "SELECT due, name FROM ticket ORDER BY 1, 2 LIMIT 2",
+		join + "ORDER BY t.name LIMIT 3", join + "WHERE a.active ORDER BY a.email DESC, t.name LIMIT 2",
+		"SELECT j.id, a.id FROM job j LEFT JOIN author a ON a.id = j.id + 6 ORDER BY j.id LIMIT 4",
+		"SELECT a.id, t.name FROM author a LEFT JOIN ticket t ON t.author_id = a.id ORDER BY a.id LIMIT 0",
+		"SELECT id FROM job j WHERE EXISTS (SELECT 1 FROM author WHERE id = j.id + 2) ORDER BY id DESC LIMIT 2",
+		"SELECT j.id, k.id FROM job j, coupon k ORDER BY j.id, k.id LIMIT 3",
+		"SELECT id FROM queue.job WHERE id IN ('5', '4', '1', '04', '99') ORDER BY id",
+	}
+	for _, settings := range []string{"NAMES utf8mb4", "NAMES latin1, time_zone = '+03:00', sql_select_limit = 7"} {
+		expectAll(t, c, "SET "+settings, "SET @low = -2")
+		for _, query := range queries {
+			want := answerOf(t, c, query)
+			for _, clause := range []string{" FOR UPDATE", " FOR UPDATE SKIP LOCKED", " LOCK IN SHARE MODE"} {
+				for _, earlier := range []string{"DO 0", "DELETE FROM done"} {
+					expectAll(t, c, "BEGIN", earlier)
+					if got := answerOf(t, c, query+clause); got != want {
+						t.Errorf("%s, after %s and %s:\n%s\nwant\n%s", query+clause, settings, earlier, got, want)
+					}
+					mustExec(t, c, "ROLLBACK")
+				}
+			}
+		}
+	}
+
+	// The driver prepares a statement that has parameters.
+	db := b.open(t, "queue", "interpolateParams=false")
+	const prepared = "SELECT id FROM job WHERE id IN (?, ?, ?, ?) AND n < ? ORDER BY id LIMIT ? FOR UPDATE"
+	for _, query := range []string{prepared, prepared + " SKIP LOCKED"} {
+		if got := strings.Fields(rows(t, db, query, "6", 5, "4", 1, "1", 3)); !slices.Equal(got,
+			[]string{"1", "4", "5"}) {
+			t.Errorf("%s returns %v, want 1, 4 and 5", query, got)
+		}
+	}
+}
+
+// answerOf returns the rows of a query as text.
+func answerOf(t *testing.T, c *client.Conn, query string) string {
+	t.Helper()
+	_, result, err := c.QueryAll(t.Context(), query)
+	if err != nil {
+		t.Errorf("%s: %v", query, err)
+	}
+	return fmt.Sprintf("%q", result)
+}
+
+// keptEffects checks that a statement does not start again if a rollback would not undo it. Row 5
+// is changed before the wait for row 4, and its trigger writes to a MyISAM table.
+func (b lockFixture) keptEffects(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	expectAll(t, x, "CREATE TABLE trail (id bigint, n int) ENGINE = MyISAM",
+		"CREATE TRIGGER note AFTER UPDATE ON job FOR EACH ROW INSERT INTO trail VALUES (NEW.id, NEW.n - OLD.n)")
+	expectAll(t, x, "BEGIN", "SELECT n FROM job WHERE id = 4 FOR UPDATE", "SELECT n FROM job WHERE id = 1 FOR UPDATE")
+	finish := b.startWaiting(t, y, "UPDATE job SET n = n + 10 WHERE id BETWEEN 4 AND 5", "error 1213")
+	expectAll(t, x, "SELECT n FROM job WHERE id = 5 FOR UPDATE", "COMMIT")
+	finish()
+	expectAll(t, x, "SELECT COUNT(*) FROM trail WHERE id = 5 => 1", "DROP TRIGGER note", "DROP TABLE trail")
 }

@@ -126,6 +126,12 @@ var queueLibraries = []queueLibrary{
 			"FOR UPDATE SKIP LOCKED",
 		"UPDATE `task` SET `reserved_at` = 1 WHERE `task`.`id` = ?",
 	},
+	{
+		"Django with a join", "READ COMMITTED",
+		"SELECT `task`.`id` FROM `task` INNER JOIN `author` ON (`task`.`job_id` = `author`.`id`) " +
+			"WHERE `task`.`reserved_at` IS NULL ORDER BY `task`.`id` ASC LIMIT 1 FOR UPDATE SKIP LOCKED",
+		"UPDATE `task` SET `reserved_at` = 1 WHERE `task`.`id` = ?",
+	},
 }
 
 // manyWorkers empties a queue with more workers than the gateway has connections to a server. Each
@@ -137,6 +143,11 @@ func (b lockFixture) manyWorkers(t *testing.T) {
 	for id := 1; id <= jobs; id++ {
 		values = append(values, fmt.Sprintf("(%d, %d, %d, 'default', NULL, %[2]d)", id, 1000+id, id%3))
 	}
+	var authors []string
+	for id := 1; id <= jobs; id++ {
+		authors = append(authors, fmt.Sprintf("(%d)", 1000+id))
+	}
+	mustExec(t, c, "INSERT INTO author (id) VALUES "+strings.Join(authors, ", "))
 	meter := tally.New(t, tally.Of(b.servers...)...)
 	for _, library := range queueLibraries {
 		t.Run(library.name, func(t *testing.T) {
