@@ -46,8 +46,9 @@ func TestRowLocks(t *testing.T) {
 			{"restart", b.restart},
 			{"skip locked", b.skipLocked}, {"latest rows", b.latestRows}, {"limit", b.waitingLimit},
 			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
-			{"same answers", b.sameAnswers}, {"kept effects", b.keptEffects},
+			{"same answers", b.sameAnswers},
 			{"list costs", b.listCosts}, {"crowded keys", b.crowdedKeys}, {"many workers", b.manyWorkers},
+			{"kept effects", b.keptEffects},
 		} {
 			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
 			for id := 1; id <= 8; id++ {
@@ -408,6 +409,9 @@ func answerOf(t *testing.T, c *client.Conn, query string) string {
 // keptEffects checks that a statement does not start again if a rollback would not undo it. Row 5
 // is changed before the wait for row 4, and its trigger writes to a MyISAM table.
 func (b lockFixture) keptEffects(t *testing.T) {
+	if b.flavor != servers.MariaDB {
+		t.Skip("with GTIDs, MySQL refuses a statement that changes both kinds of tables")
+	}
 	x, y := b.session(t), b.session(t)
 	expectAll(t, x, "CREATE TABLE trail (id bigint, n int) ENGINE = MyISAM",
 		"CREATE TRIGGER note AFTER UPDATE ON job FOR EACH ROW INSERT INTO trail VALUES (NEW.id, NEW.n - OLD.n)")
