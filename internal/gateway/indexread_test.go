@@ -88,11 +88,12 @@ func (b indexReadFixture) statements(t *testing.T) {
 		{1, "SELECT id FROM parcel WHERE id = NULL", ""},
 		{2, "SELECT id FROM parcel WHERE id IN (10, 40, 99) ORDER BY id DESC", "40 10"},
 		{2, "SELECT SUM(id) FROM parcel WHERE tag = 2", "70"},
-		// Two shards return candidates, one gets a claim, and two get the statement.
-		{5, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
+		// Each of two shards returns candidates, gets a claim that does not wait, and runs the
+		// query.
+		{6, "SELECT id FROM parcel WHERE tag = 2 ORDER BY id FOR UPDATE", "30 40"},
 		{1, "SELECT p.code FROM scan s JOIN parcel p ON p.id = s.parcel_id WHERE s.id = 1", "b"},
 		{2, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id", "10 40"},
-		{5, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
+		{6, "SELECT id FROM parcel WHERE id = 10 OR code = 'C' ORDER BY id FOR UPDATE", "10 40"},
 		{1, "SELECT COUNT(*) FROM parcel WHERE id = 99 OR code = 'x'", "0"},
 		{4, "SELECT COUNT(*) FROM parcel WHERE id = 10 OR code = 0", "3"},
 		{1, "SELECT id FROM parcel WHERE code = BINARY 'b'", "30"},
