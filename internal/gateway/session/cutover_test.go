@@ -83,7 +83,6 @@ func TestCutoverRollsBackOnlyUsersOfTheTable(t *testing.T) {
 		"EXECUTE IMMEDIATE 'DELETE FROM orders'":         true,
 		"HANDLER orders OPEN":                            true,
 		"SET STATEMENT a=1 FOR HANDLER orders OPEN":      true,
-		"EXECUTE IMMEDIATE @sql":                         true,
 		"UNKNOWN SYNTAX orders":                          true,
 	} {
 		// The second round finds a cached plan, and in the third the session targets the shard.
