@@ -354,7 +354,12 @@ public class Compare {
         report("tables", () -> rows(m.getTables("app", null, "%", new String[] {"TABLE"}), "TABLE_CAT", "TABLE_NAME"));
         report("columns", () -> rows(m.getColumns("app", null, "%", "%")));
         report("routines", () -> rows(m.getProcedures("app", null, "%"), "PROCEDURE_NAME"));
-        report("cross reference", () -> rows(m.getCrossReference("app", null, "product", "app", null, "sale")));
+        // The driver computes the rules with CASE. MySQL reports that as a BIGINT, or as an INT if
+        // its plan has a temporary table, so only the values are compared.
+        report("cross reference", () -> rows(m.getCrossReference("app", null, "product", "app", null, "sale"),
+                "PKTABLE_CAT", "PKTABLE_SCHEM", "PKTABLE_NAME", "PKCOLUMN_NAME", "FKTABLE_CAT", "FKTABLE_SCHEM",
+                "FKTABLE_NAME", "FKCOLUMN_NAME", "KEY_SEQ", "UPDATE_RULE", "DELETE_RULE", "FK_NAME", "PK_NAME",
+                "DEFERRABILITY"));
         report("row identifier", () -> rows(m.getBestRowIdentifier("app", null, "sale", 0, true), "COLUMN_NAME"));
         for (String table : List.of("product", "sale")) {
             report("primary key of " + table, () -> rows(m.getPrimaryKeys("app", null, table)));
