@@ -33,7 +33,12 @@ func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
 				members = append(members, member)
 			}
 		}
-		return fmt.Appendf(dst, "_utf8mb4 x'%x'", strings.Join(members, ",")), err
+		text := fmt.Sprintf("_utf8mb4 x'%x'", strings.Join(members, ","))
+		if t.Charset == "" || t.Collation == "" {
+			return append(dst, text...), err
+		}
+		// With its default collation, the text could not be compared with a literal in another one.
+		return fmt.Appendf(dst, "(CONVERT(%s USING %s) COLLATE `%s`)", text, t.Charset, t.Collation), err
 	}
 	return fmt.Appendf(dst, "(%s)", literal), err // so that a - -1 does not start a comment
 }
