@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
@@ -20,6 +22,7 @@ func TestClientFeatures(t *testing.T) {
 		p := newInsertPair(t, b)
 		t.Run("definers", p.definers)
 		t.Run("atomic load", p.atomicLoad)
+		t.Run("repeated steps", p.repeatedSteps)
 		t.Run("session status", p.sessionStatus)
 		t.Run("changed sql_mode", p.changedMode)
 		if flavor == "mariadb" {
@@ -111,6 +114,43 @@ func (p *insertPair) atomicLoad(t *testing.T) {
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows+1), "DELETE FROM t")
 	expectAll(t, p.sharded, load)
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows))
+}
+
+// repeatedSteps has a shard reject the last row of a statement as a fenced primary would. The
+// statement must start again, and store each row once.
+func (p *insertPair) repeatedSteps(t *testing.T) {
+	whileFenced := func(wantRows int, run func() string) {
+		t.Helper()
+		p.createTable(t, "t", "(k INT, u INT)")
+		mustExec(t, p.sharded, "CREATE TRIGGER fence BEFORE INSERT ON t FOR EACH ROW IF NEW.u = 1 THEN "+
+			"SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836; END IF")
+		first, second := connect(t, p.servers[0].Addr, ""), connect(t, p.servers[1].Addr, "")
+		signals := func() string {
+			const show = "SHOW GLOBAL STATUS LIKE 'Com_signal'"
+			return runLine(first, show) + runLine(second, show)
+		}
+		before, outcome := signals(), make(chan string, 1)
+		go func() { outcome <- run() }()
+		if err := retry.Poll(t.Context(), 10*time.Millisecond, func() (bool, error) {
+			return signals() != before || len(outcome) > 0, nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		mustExec(t, p.sharded, "DROP TRIGGER fence")
+		if got := <-outcome; strings.HasPrefix(got, "error") {
+			t.Errorf("the statement gave %s", got)
+		}
+		expectAll(t, p.sharded, fmt.Sprint("SELECT COUNT(*) FROM t => ", wantRows))
+	}
+	p.file = strings.Repeat("1\t0\n4\t0\n", 1500) + "4\t1\n" // two batches
+	loader := p.dialWithLocalFile(t, p.addr, "shop")
+	whileFenced(3001, func() string { return runLine(loader, "LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t") })
+	if p.flavor == "mariadb" {
+		c := p.dialBulk(t, p.addr)
+		whileFenced(3, func() string {
+			return executeBulk(t, c, "INSERT INTO t VALUES (?, ?)", [][]int64{{1, 0}, {4, 0}, {4, 1}})
+		})
+	}
 }
 
 func (p *insertPair) sessionStatus(t *testing.T) {
