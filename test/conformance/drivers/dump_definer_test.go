@@ -27,8 +27,8 @@ func testDumpWithDefiners(t *testing.T, c *cluster.Cluster) {
 		"CREATE USER author@localhost, gone@localhost", "GRANT ALL ON dumped.* TO author@localhost, gone@localhost",
 		"CREATE TABLE note (id INT PRIMARY KEY, n INT)", "INSERT INTO note VALUES (1, 1)",
 		"CREATE DEFINER = author@localhost TRIGGER doubles BEFORE INSERT ON note FOR EACH ROW SET NEW.n = 2 * NEW.n",
-		"CREATE DEFINER = author@localhost FUNCTION one() RETURNS INT DETERMINISTIC RETURN 1",
-		"CREATE DEFINER = author@localhost VIEW total AS SELECT SUM(n) + one() AS n FROM note",
+		"CREATE DEFINER = author@localhost FUNCTION bonus() RETURNS INT DETERMINISTIC RETURN 1",
+		"CREATE DEFINER = author@localhost VIEW total AS SELECT SUM(n) + bonus() AS n FROM note",
 		"CREATE DEFINER = author@localhost EVENT purges ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM note",
 		"CREATE DEFINER = gone@localhost PROCEDURE adds() INSERT INTO note VALUES (2, 2)")
 	exec(c.DB("app"), "CREATE USER author", "GRANT ALL ON `defined%`.* TO author")
