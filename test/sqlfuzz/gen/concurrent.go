@@ -21,8 +21,8 @@ const (
 	// one by its primary key. The next volatileKeys rows are inserted and deleted.
 	stableKeys, volatileKeys = 6, 3
 	// A server scans a table with very few rows even for a list of keys, and then locks them all.
-	// The padding rows prevent that. No statement changes or returns them.
-	firstPadding, paddingRows = 100, 90
+	// The padding rows prevent that, and allow a large offset. No statement changes them.
+	firstPadding, paddingRows = 100, 100
 )
 
 // In the templates of steps, each occurrence of a placeholder gets its own value:
@@ -45,6 +45,7 @@ INSERT INTO t1 VALUES ($s, $s, $n)
 SELECT * FROM $T WHERE id = $s $W
 SELECT * FROM $T WHERE id IN ($l) ORDER BY id $L
 SELECT * FROM t1 WHERE id IN ($l) ORDER BY id FOR UPDATE SKIP LOCKED
+SELECT * FROM t1 WHERE id IN ($l) $L
 SELECT a.id, r.id, r.n FROM t1 a JOIN t4 r ON r.id = a.k WHERE a.id = $s $L
 UPDATE t1 a JOIN t4 r ON r.id = a.k SET a.n = (a.n + r.n) MOD 10 WHERE a.id = $s
 SELECT * FROM $T WHERE id = $s
@@ -89,6 +90,10 @@ INSERT INTO t2 VALUES ($v, $s, $n, $v)
 INSERT INTO t2 VALUES ($v, $s, $n, NULL) ON DUPLICATE KEY UPDATE n = (n + 1) MOD 10
 INSERT INTO t3 SELECT $v, k, n FROM t1 WHERE id = $s
 REPLACE INTO t1 VALUES ($v, $s, $n)
+SELECT * FROM t2 WHERE n >= $n ORDER BY n, id LIMIT $c $W
+UPDATE t2 SET n = (n + $c) MOD 10 WHERE id IN ($l)
+UPDATE t2 SET n = (n + $c) MOD 10 WHERE k IN ($l) ORDER BY id LIMIT $c
+DELETE FROM t1 WHERE id IN ($v, $v)
 DELETE FROM $T WHERE id = $v
 DELETE FROM t2 WHERE id = $v
 DELETE FROM t1 WHERE id BETWEEN 7 AND 99 ORDER BY id LIMIT 1`
@@ -98,6 +103,8 @@ DELETE FROM t1 WHERE id BETWEEN 7 AND 99 ORDER BY id LIMIT 1`
 SELECT a.id, a.n, b.n FROM t1 a JOIN t1 b ON b.id = a.k
 SELECT a.id, a.n, b.n FROM t1 a JOIN t1 b ON b.id = a.k ORDER BY a.n DESC, a.id LIMIT $c
 SELECT id, n, (SELECT SUM(n) FROM t1 WHERE n >= 0) FROM t1 WHERE id < 100
+SELECT id, n FROM t1 ORDER BY n, id LIMIT 3 OFFSET 100
+SELECT a.id, a.n FROM t1 a WHERE EXISTS (SELECT 1 FROM t1 b WHERE b.id = a.k AND b.n > a.n) ORDER BY a.id DESC LIMIT $c
 SELECT SUM(n) FROM t1 WHERE n >= 0 UNION ALL SELECT SUM(n) + 1000 FROM t1 WHERE id < 100
 WITH RECURSIVE r AS (SELECT id, k, n FROM t1 WHERE id = $s UNION SELECT a.id, a.k, a.n FROM r JOIN t1 a ON a.id = r.k) SELECT id, n FROM r`
 )
