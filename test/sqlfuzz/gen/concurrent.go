@@ -130,11 +130,22 @@ func Concurrent(r *rand.Rand, mariaDB bool, shards, n int) script.Script {
 	// One unspecified lock makes the checker accept any wait until its transaction ends. Half of
 	// the scripts therefore have none, and all their waits are compared.
 	onlyKeyed := g.chance(50)
+	// Sessions rarely meet if each step is drawn from all there is. So a script uses only some of
+	// the templates and rows, and prefers one table and one isolation level.
+	steps := &focus{
+		Generator: g, table: g.oneOf("t1", "t1", "t3", "t4", "t4"),
+		keys: some(r, g.between(3, stableKeys), []int{1, 2, 3, 4, 5, 6}),
+	}
+	keyed := some(r, 5, strings.Split(keyedSteps, "\n"))
+	scanning := some(r, 7, strings.Split(scanningSteps, "\n"))
+	level := func() string {
+		return g.oneOf("READ UNCOMMITTED", "READ COMMITTED", "READ COMMITTED", "READ COMMITTED",
+			"REPEATABLE READ", "REPEATABLE READ", "REPEATABLE READ", "SERIALIZABLE")
+	}
+	usualLevel := level()
 	inTransaction := make([]bool, g.between(2, 4))
 	for session := range inTransaction {
-		add(session, "SET SESSION TRANSACTION ISOLATION LEVEL "+g.oneOf("READ UNCOMMITTED", "READ COMMITTED",
-			"READ COMMITTED", "READ COMMITTED", "REPEATABLE READ", "REPEATABLE READ", "REPEATABLE READ",
-			"SERIALIZABLE"))
+		add(session, "SET SESSION TRANSACTION ISOLATION LEVEL "+g.oneOf(usualLevel, level()))
 		if g.chance(10) {
 			add(session, "SET autocommit = 0")
 		}
@@ -142,27 +153,28 @@ func Concurrent(r *rand.Rand, mariaDB bool, shards, n int) script.Script {
 	for i := range n {
 		session := g.shape.IntN(len(inTransaction))
 		switch {
-		case !inTransaction[session] && g.chance(55):
+		case !inTransaction[session] && g.chance(60):
 			inTransaction[session] = true
 			add(session, g.oneOf("BEGIN", "BEGIN", "BEGIN", "START TRANSACTION WITH CONSISTENT SNAPSHOT"))
-		case inTransaction[session] && g.chance(22):
+		case inTransaction[session] && g.chance(18):
 			inTransaction[session] = false
 			add(session, g.oneOf("COMMIT", "COMMIT", "COMMIT", "ROLLBACK"))
-		case i < 3 || g.chance(7): // the write needs a free row, which the first steps are sure to find
+		case i < 2 || g.chance(7): // the write needs a free row, which the first steps are sure to find
 			write := fmt.Sprintf("UPDATE t1 SET n = %d WHERE id = %d", 10+i, g.between(1, stableKeys))
-			add(session, g.step(repeatedReads, true)+script.Meanwhile(g.between(1, 2*shards), write))
-		case g.chance(20):
-			add(session, g.step(scanningReads, true))
+			query := steps.step(strings.Split(repeatedReads, "\n"), true)
+			add(session, query+script.Meanwhile(g.between(1, 2*shards), write))
+		case g.chance(15):
+			add(session, steps.step(strings.Split(scanningReads, "\n"), true))
 		case onlyKeyed && g.chance(12):
-			add(session, g.step(orderedRanges, false))
-		case onlyKeyed || g.chance(45):
-			add(session, g.step(keyedSteps, false))
+			add(session, steps.step(strings.Split(orderedRanges, "\n"), false))
+		case onlyKeyed || g.chance(35):
+			add(session, steps.step(keyed, false))
 		case inTransaction[session] && g.chance(10):
 			// A server releases the locks after a savepoint only if no table was used before it.
 			// That is true more often for a shard than for the whole transaction.
 			add(session, g.oneOf("SAVEPOINT p", "ROLLBACK TO p "+script.AnyLocks))
 		default:
-			add(session, g.step(scanningSteps, true))
+			add(session, steps.step(scanning, true))
 		}
 	}
 	return s
@@ -187,9 +199,17 @@ func (g *Generator) fillConcurrent(name string) string {
 
 var placeholder = regexp.MustCompile(`\$[a-zA-Z]`)
 
+// focus has the table and the rows that the steps of one script prefer.
+type focus struct {
+	*Generator
+	table string
+	keys  []int // of rows that always exist
+}
+
 // step fills in one of the templates.
-func (g *Generator) step(templates string, anyLocks bool) string {
-	table := g.oneOf("t1", "t1", "t3", "t4")
+func (g *focus) step(templates []string, anyLocks bool) string {
+	table := g.oneOf(g.table, g.table, g.table, "t1")
+	stableKey := func() string { return script.Parameter(strconv.Itoa(pick(g.shape, g.keys...))) }
 	number := func(low, high int) string {
 		return script.Parameter(strconv.Itoa(g.between(low, high)))
 	}
@@ -197,12 +217,12 @@ func (g *Generator) step(templates string, anyLocks bool) string {
 	if g.mariaDB {
 		share = "LOCK IN SHARE MODE"
 	}
-	sql := placeholder.ReplaceAllStringFunc(g.oneOf(strings.Split(templates, "\n")...), func(name string) string {
+	sql := placeholder.ReplaceAllStringFunc(g.oneOf(templates...), func(name string) string {
 		switch name {
 		case "$T":
 			return table
 		case "$s":
-			return number(1, stableKeys)
+			return stableKey()
 		case "$v":
 			return number(stableKeys+1, stableKeys+volatileKeys)
 		case "$n":
@@ -212,7 +232,7 @@ func (g *Generator) step(templates string, anyLocks bool) string {
 		case "$l":
 			keys := make([]string, g.between(2, 3))
 			for i := range keys {
-				keys[i] = number(1, stableKeys)
+				keys[i] = stableKey()
 			}
 			return reducibleList(keys)
 		case "$L":
