@@ -28,6 +28,12 @@ func (b *Backend) Find(
 ) (Target, error) {
 	sh, err := b.Route.Find(snap, f, sql, slots, params)
 	if errors.Is(err, route.ErrAnyShard) {
+		// A SERIALIZABLE transaction locks what it reads. FOR UPDATE SKIP LOCKED notices such a lock
+		// only on the first copy of a reference table.
+		readsCopy := f.Kind == plan.AnyShard && f.Choice == plan.HealthyShard
+		if readsCopy && b.isSerializable() && b.Tx.clientControlled() {
+			return b.anyShard(snap, f.Database, plan.NoChoice)
+		}
 		return b.anyShard(snap, f.Database, f.Choice)
 	}
 	return Target{Shard: sh}, err
