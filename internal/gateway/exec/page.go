@@ -70,8 +70,10 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 		// Each attempt fetches the tables without a key filter again. Taking as many driving rows
 		// keeps those from dominating the cost.
 		drivingRows = max(op.Growth*drivingRows, unfiltered)
+		// The ordinary plan goes first, and may scan many rows for each that it returns. With a
+		// limit above that of the ordered attempt, it would cost most of a page that needs a few.
 		if competes {
-			wholeRows = max(2*wholeRows, 2*drivingRows)
+			wholeRows = max(2*wholeRows, drivingRows/2)
 		}
 	}
 	return e.Open(ctx, op.Whole)
