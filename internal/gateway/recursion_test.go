@@ -71,11 +71,12 @@ func (b *fixture) recursiveAnswers(t *testing.T) {
 	}
 	w.same(queries...)
 
-	// A transaction sees its own rows, and a named lock moves the work to its own connection.
+	// A transaction sees its own rows, and a stored function moves the work to its own connection.
+	w.exec("CREATE FUNCTION negated(n bigint) RETURNS bigint DETERMINISTIC NO SQL RETURN -n")
 	w.exec("BEGIN", "UPDATE item SET parent = 9 WHERE k = 74")
 	w.same(queries...)
-	w.same(ancestorsOf299 + "SELECT GET_LOCK('recursion', 0) * 0 + k AS k FROM up ORDER BY 1 LIMIT 1")
-	w.exec("ROLLBACK", "DO RELEASE_ALL_LOCKS()")
+	w.same(ancestorsOf299 + "SELECT negated(k) AS n FROM up ORDER BY 1")
+	w.exec("ROLLBACK")
 
 	// The server's depth limit ends a cycle: with an error on MySQL, and a warning on MariaDB.
 	endless := fmt.Sprintf(cycle, "UNION ALL")

@@ -138,8 +138,8 @@ func (b *fixture) snapshotKeepsLocks(t *testing.T) {
 	const value = "SELECT n FROM orders WHERE customer_id = 2"
 	b.dialWith(t, []string{
 		"UPDATE orders SET n = 0",
-		"CREATE FUNCTION bump() RETURNS int DETERMINISTIC " +
-			"BEGIN UPDATE orders SET n = 5 WHERE customer_id = 2; RETURN 1; END",
+		"CREATE FUNCTION bump(who int) RETURNS int DETERMINISTIC " +
+			"BEGIN UPDATE orders SET n = 5 WHERE customer_id = who; RETURN 1; END",
 	})
 	direct := connect(t, b.servers[0].Addr, "shop")
 	for _, begin := range []string{"BEGIN", "SET autocommit = 0"} {
@@ -148,7 +148,8 @@ func (b *fixture) snapshotKeepsLocks(t *testing.T) {
 			"SELECT (" + value + " FOR UPDATE)",
 			"SELECT o.n FROM sbtest1 a JOIN orders o ON o.customer_id = a.ref WHERE a.id = 4 FOR UPDATE",
 			"UPDATE orders SET n = n WHERE customer_id = 2", "UPDATE orders SET n = 5",
-			"@exec UPDATE orders SET n = 5 WHERE customer_id = 2", "SELECT bump() FROM sbtest1 WHERE id = 1",
+			"@exec UPDATE orders SET n = 5 WHERE customer_id = 2",
+			"SELECT bump(2) FROM sbtest1 WHERE id = 1",
 			"INSERT INTO orders VALUES (2, 5)", // fails, and keeps a shared lock
 		} {
 			t.Run(begin+"/"+work, func(t *testing.T) {
