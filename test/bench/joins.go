@@ -30,7 +30,7 @@ type joinReport struct {
 	Sharded       []float64 `json:"two_shards_ms"`
 	GeometricMean float64   `json:"geometric_mean_ratio"`
 	Selective     []float64 `json:"selective_join_ms"` // at a tenth of the size, then at full size
-	FirstPage     []float64 `json:"first_page_ms"`     // on one server, then on two shards
+	FirstPage     []float64 `json:"first_page_ms"`     // one server, the same in the best order, two shards
 	Refused       int64     `json:"oversized_refused"`
 	PeakMB        int       `json:"gateway_peak_mb"`
 }
@@ -167,10 +167,20 @@ func (r *joinReport) measureFirstPage(ctx context.Context, b *fixture, rows int,
 		}
 		conns = append(conns, c)
 	}
+	// A server may begin with the smaller table and sort the whole join, which would be easy to
+	// beat.
+	inOrder := strings.Replace(orders.FirstPage, " JOIN ", " STRAIGHT_JOIN ", 1)
+	var chosen, one, two timings
+	var want [][]client.Value
+	for range 3 {
+		var err error
+		if want, err = chosen.query(ctx, conns[0], orders.FirstPage); err != nil {
+			return fmt.Errorf("first page: %w", err)
+		}
+	}
 	// The targets take turns, so that a busy moment of the machine affects both.
-	var one, two timings
-	for range 500 {
-		want, err1 := one.query(ctx, conns[0], orders.FirstPage)
+	for range 2000 {
+		_, err1 := one.query(ctx, conns[0], inOrder)
 		got, err2 := two.query(ctx, conns[1], orders.FirstPage)
 		if err := errors.Join(err1, err2); err != nil {
 			return fmt.Errorf("first page: %w", err)
@@ -179,9 +189,11 @@ func (r *joinReport) measureFirstPage(ctx context.Context, b *fixture, rows int,
 			return errors.New("first page: the result differs from that of a single server")
 		}
 	}
-	r.FirstPage = []float64{one.median(), two.median()}
-	fmt.Fprintf(w, "first page of a join over %d rows: %.2f ms on one server, %.2f ms on two shards, ratio %.2f\n",
-		rows, one.median(), two.median(), two.median()/one.median())
+	r.FirstPage = []float64{chosen.median(), one.median(), two.median()}
+	fmt.Fprintf(w, "first page of a join over %d rows: %.2f ms on two shards\n", rows, two.median())
+	fmt.Fprintf(w, "  one server, its own plan:      %.2f ms, ratio %.3f\n", chosen.median(),
+		two.median()/chosen.median())
+	fmt.Fprintf(w, "  one server, join order forced: %.2f ms, ratio %.2f\n", one.median(), two.median()/one.median())
 	return nil
 }
 
