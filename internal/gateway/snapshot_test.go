@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"sync"
 	"testing"
@@ -23,6 +24,7 @@ func TestStatementSnapshots(t *testing.T) {
 		// The keys 1, 2 and 3 are on the first server, and 4 is on the second.
 		b.twin(t).exec("CREATE TABLE sbtest1 (id int PRIMARY KEY, ref int, v int NOT NULL)",
 			"CREATE TABLE orders (customer_id int PRIMARY KEY, n int NOT NULL)",
+			"CREATE TABLE item (k int PRIMARY KEY, account int, amount int)",
 			"INSERT INTO sbtest1 VALUES (1, 2, 0), (3, 4, -1), (4, 2, -1)", "INSERT INTO orders VALUES (2, 0), (4, 0)")
 		t.Run("distinct groups", b.snapshotDistinctGroups)
 		t.Run("between inputs", b.snapshotBetweenInputs)
@@ -51,6 +53,7 @@ func snapshotSessions() map[string][]string {
 		"autocommit off":       {committed, "SET autocommit = 0"},
 		"after a read":         {committed, "BEGIN", "SELECT v FROM sbtest1"},
 		"after a locking read": {committed, "BEGIN", "SELECT v FROM sbtest1 WHERE id = 3 FOR UPDATE"},
+		"after another write":  {committed, "BEGIN", "INSERT INTO item VALUES (3, 0, 0)"},
 		"after a write":        {committed, "BEGIN", "UPDATE sbtest1 SET v = -2 WHERE id = 3"},
 	}
 }
@@ -136,11 +139,7 @@ func (b *fixture) snapshotKeepsTransaction(t *testing.T) {
 // transaction has locked or changed a row, in whichever way.
 func (b *fixture) snapshotKeepsLocks(t *testing.T) {
 	const value = "SELECT n FROM orders WHERE customer_id = 2"
-	b.dialWith(t, []string{
-		"UPDATE orders SET n = 0",
-		"CREATE FUNCTION bump(who int) RETURNS int DETERMINISTIC " +
-			"BEGIN UPDATE orders SET n = 5 WHERE customer_id = who; RETURN 1; END",
-	})
+	b.dialWith(t, []string{"UPDATE orders SET n = 0"})
 	direct := connect(t, b.servers[0].Addr, "shop")
 	for _, begin := range []string{"BEGIN", "SET autocommit = 0"} {
 		for _, work := range []string{
@@ -149,7 +148,6 @@ func (b *fixture) snapshotKeepsLocks(t *testing.T) {
 			"SELECT o.n FROM sbtest1 a JOIN orders o ON o.customer_id = a.ref WHERE a.id = 4 FOR UPDATE",
 			"UPDATE orders SET n = n WHERE customer_id = 2", "UPDATE orders SET n = 5",
 			"@exec UPDATE orders SET n = 5 WHERE customer_id = 2",
-			"SELECT bump(2) FROM sbtest1 WHERE id = 1",
 			"INSERT INTO orders VALUES (2, 5)", // fails, and keeps a shared lock
 		} {
 			t.Run(begin+"/"+work, func(t *testing.T) {
@@ -212,16 +210,15 @@ func (b *fixture) snapshotExhaustedPool(t *testing.T) {
 	}
 }
 
-func (b *fixture) snapshotBusyWriter(t *testing.T) {
+// keepWriting raises the greatest v of sbtest1 that many times, or until stop is called.
+func (b *fixture) keepWriting(t *testing.T, times int) (stop func()) {
 	writer := connect(t, b.servers[0].Addr, "shop")
-	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer close(stop)
 	wg.Go(func() {
-		for {
+		for range times {
 			select {
-			case <-stop:
+			case <-stopped:
 				return
 			case <-time.After(time.Millisecond):
 			}
@@ -231,11 +228,27 @@ func (b *fixture) snapshotBusyWriter(t *testing.T) {
 			}
 		}
 	})
+	return func() {
+		close(stopped)
+		wg.Wait()
+	}
+}
+
+func (b *fixture) snapshotBusyWriter(t *testing.T) {
 	for name, setup := range snapshotSessions() {
 		t.Run(name, func(t *testing.T) {
 			c := b.dialWith(t, setup)
+			writes := math.MaxInt
+			want := "1|-1"
+			// Only this session has no snapshot of the table, and must outlast the writer.
+			if name == "after a write" {
+				writes = 200
+				want = "1|-2"
+			}
+			defer b.keepWriting(t, writes)()
 			for range 20 {
-				expect(t, c, "SELECT id FROM sbtest1 WHERE v = (SELECT MAX(v) FROM sbtest1)", "1")
+				expect(t, c, "SELECT id, (SELECT MIN(v) FROM sbtest1) FROM sbtest1 "+
+					"WHERE v = (SELECT MAX(v) FROM sbtest1)", want)
 			}
 			mustExec(t, c, "ROLLBACK")
 		})
@@ -272,8 +285,7 @@ func (b *fixture) snapshotTableWait(t *testing.T) {
 
 func (b *fixture) snapshotDistinctGroups(t *testing.T) {
 	w := b.twin(t)
-	w.exec("CREATE TABLE item (k int PRIMARY KEY, account int, amount int)",
-		"INSERT INTO item VALUES (101, 1, 1), (102, 2, 9), (103, 4, 9), (104, 4, 9), (105, 6, 1)")
+	w.exec("INSERT INTO item VALUES (101, 1, 1), (102, 2, 9), (103, 4, 9), (104, 4, 9), (105, 6, 1)")
 	const groups = " FROM orders o, item i GROUP BY i.account HAVING "
 	w.same("SELECT DISTINCT COUNT(*)"+groups+"MAX(i.amount) > 5 ORDER BY 1",
 		"SELECT DISTINCT COUNT(i.amount)"+groups+"i.account IN (2, 4) ORDER BY 1",

@@ -35,6 +35,7 @@ func DirtiesConn(p *plan.Plan) bool {
 func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	b.noteLockWaits(p, pl)
 	p.hasEffects = p.hasEffects || pl == nil || !pl.ReplicaSafe
+	p.written.noteStatement(pl)
 	if pl == nil {
 		return
 	}

@@ -122,6 +122,9 @@ func (x *shardQuery) send() (err error) {
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
 	x.view = r.viewFor(x.shard, q)
+	if r.readsDetached(x.view, x.shard) {
+		active = false
+	}
 	if !active && x.view != nil {
 		if sent, err := x.sendHeld(waitCtx); sent || err != nil {
 			return err

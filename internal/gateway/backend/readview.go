@@ -39,9 +39,11 @@ const (
 //   - Outside a transaction, the view holds a pooled connection with a transaction of its own.
 //   - If the session's connection has nothing to lose, the view borrows it for such a transaction.
 //   - Otherwise the queries take their own snapshots, and verifyReads checks that they agree.
+//     If they do not, the view may hold a pooled connection after all; see readsDetached.
 type readView struct {
 	chosenLevel string // see Backend.chosenLevel
 	depth       int    // of nested calls
+	detaches    bool   // see readsDetached
 
 	// wanted has the shards whose connections the attempts so far have needed, by shardName.
 	// ordered has those that the next attempt takes in advance.
@@ -92,8 +94,17 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 	began := time.Now()
 	for attempts := 1; ; attempts++ {
 		again, err := r.attemptView(ctx, v, read, discard)
+		// The session's own connection and locks may be what a detached attempt has waited for.
+		wasBlocked := v.poolBusy || errno.Is(err, errno.LockWaitTimeout)
+		if v.detaches && wasBlocked && r.b.abortErr == nil {
+			v.detaches = false
+			continue
+		}
 		if !again {
 			return err
+		}
+		if attempts == attemptsBeforeDetaching && len(v.records) > 0 {
+			v.detaches = true
 		}
 		if v.poolBusy {
 			// Statements that take their connections in one order cannot deadlock on the pools. The
@@ -309,6 +320,10 @@ func (x *shardQuery) beginHeld() {
 	v.mu.Unlock()
 	if !x.beganHeld {
 		return
+	}
+	if v.detaches {
+		held.Dirty = true
+		held.Prepend(limitTableWait)
 	}
 	// Under SERIALIZABLE the queries would take locks. This point is reached at that level only if
 	// they need none, as on a replica.

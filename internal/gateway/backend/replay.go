@@ -81,6 +81,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	}
 	// This matters in every mode: the commit treats writers and readers differently.
 	p.wrote = true
+	p.written.noteWrite(&w)
 	if b.Tx.firstWriter == nil {
 		b.Tx.firstWriter = p
 	}

@@ -44,6 +44,7 @@ type ShardSession struct {
 	audits      map[string]*auditRows
 	rewritten   []string
 	showsAudits bool
+	written     writtenTables
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
@@ -71,6 +72,7 @@ func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.unused = false, false, false
 	p.wrote, p.rowLocks = false, false
 	p.hasEffects = false
+	p.written = writtenTables{}
 	p.checkedKeys = false
 	p.lockedParents = false
 	p.redo.clear()
