@@ -100,6 +100,7 @@ func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d desiredSt
 
 // fenceNow fences the server within fenceTimeout, without taking the operation lock.
 func (a *Agent) fenceNow(ctx context.Context, rp *repl.Repl) error {
+	a.redo.InterruptReplay()
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 	return rp.FenceOnLeaseLoss(ctx, a.fenceDB)

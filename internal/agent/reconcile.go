@@ -24,6 +24,9 @@ const (
 	startStallLimit = 15 * time.Minute
 	// convergeTimeout bounds one attempt to give the server its role.
 	convergeTimeout = 30 * time.Second
+	// replayWait is how long one attempt waits for the replay of redo records. That can take hours,
+	// and other operations, such as a demotion, must be able to run in between.
+	replayWait = 2 * time.Second
 	// stopStallLimit is how long a shutdown may make no progress before the server is killed. A
 	// server that is flushing dirty pages is never killed. A primary gets the shorter
 	// primaryStopStallLimit because it is not replaced until it has exited.
@@ -471,7 +474,7 @@ func (a *Agent) markReplica(primary string) {
 // ensurePrimary makes the server the writable primary of its term. It completes or repeats the
 // promotion unless the server is already primary, as it is after an agent restart.
 func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState) error {
-	open, err := rp.IsPrimary(ctx, d.Term)
+	open, err := a.isOpen(ctx, rp, d)
 	if err != nil {
 		return err
 	}
@@ -496,7 +499,9 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	if !open {
-		a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
+		if !a.redo.Replaying() { // which has set a more precise reason
+			a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
+		}
 		if _, err := a.promote(ctx, rp, d); err != nil {
 			return err
 		}
@@ -530,6 +535,28 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 	return err
 }
 
+// isOpen reports whether the server has been opened to applications as the primary of d's term.
+// read_only alone does not tell, because admitDefiners turns it off before the replay.
+func (a *Agent) isOpen(ctx context.Context, rp *repl.Repl, d desiredState) (bool, error) {
+	if a.redo.Replaying() {
+		return false, nil
+	}
+	writable, err := rp.IsPrimary(ctx, d.Term)
+	if err != nil || !writable {
+		return false, err
+	}
+	if _, known := a.accountLock.Locked(); known || d.LockAppAccount {
+		return true, nil
+	}
+	// An earlier agent may have died during the replay. It has then left the accounts locked.
+	locked, err := a.accountLock.LockedOnServer(ctx, rp.Flavor())
+	if err != nil || !locked {
+		return err == nil, err
+	}
+	mustReplay, err := txresolver.MayRunStoredCode(ctx, a.db)
+	return err == nil && !mustReplay, err
+}
+
 // promote makes the server a primary but leaves it fenced.
 func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (position string, err error) {
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {
@@ -552,14 +579,22 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 	storedCode, err := txresolver.MayRunStoredCode(ctx, a.db)
 	if storedCode {
 		defer func() {
-			if err != nil { // the next attempt must not take the server for an open primary
+			// A replay that continues needs read_only off, and the accounts are still locked.
+			if err != nil && !a.redo.Replaying() {
 				err = errors.Join(err, a.fenceNow(context.WithoutCancel(ctx), rp))
 			}
 		}()
 		err = a.admitDefiners(ctx, rp, d)
 	}
 	if err == nil {
-		err = a.redo.BeforeOpen(ctx, a.db)
+		err = a.redo.BeforeOpen(ctx, a.db, replayWait)
+	}
+	if errors.Is(err, txresolver.ErrReplaying) {
+		// Orchestrators of every release wait for a primary that its own agent has fenced.
+		a.setFence(err.Error())
+		a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+		a.triggerReconcile()           // continue after the queued operations
+		return txresolver.ErrReplaying // without the counts, which would be logged in each pass
 	}
 	if err != nil {
 		return fmt.Errorf("recover cross-shard transactions before enabling writes: %w", err)

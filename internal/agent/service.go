@@ -315,7 +315,7 @@ func (a *Agent) ensurePromoted(
 		return nil, err
 	}
 	a.lease.Campaign(d.Term, false) // acquire the lease while the server is prepared
-	open, err := rp.IsPrimary(ctx, d.Term)
+	open, err := a.isOpen(ctx, rp, d)
 	if err != nil {
 		return nil, err
 	}

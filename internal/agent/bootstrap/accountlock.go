@@ -75,6 +75,20 @@ func (l *AccountLock) LockBriefly(ctx context.Context, fl *flavor.Flavor) error 
 	return err
 }
 
+// LockedOnServer reports whether the server has any of the accounts locked.
+func (l *AccountLock) LockedOnServer(ctx context.Context, fl *flavor.Flavor) (bool, error) {
+	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
+	if err != nil {
+		return false, fmt.Errorf("check whether the gateways' accounts are locked: %w", err)
+	}
+	for _, state := range r.Pairs() {
+		if state == "1" {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
 func (l *AccountLock) converge(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
 	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
 	if err == nil && r.Truncated {

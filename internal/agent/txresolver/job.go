@@ -30,12 +30,16 @@ type job struct {
 	// opening is true for a job started by BeforeOpen. It ignores read_only and takes the row
 	// locks before it queries the coordinator.
 	opening bool
+	// takeover is what the job reports its progress to. It may be nil.
+	takeover *takeover
 	// hasWaitSlot is true if the job has one of the maxWaiting slots. It is guarded by Resolver.mu.
 	hasWaitSlot bool
 	// ready is closed when the transaction's row locks are held or cannot be taken. done is closed
 	// when the job ends.
 	ready, done chan struct{}
 	readyOnce   sync.Once
+	// lockErr is the error of a job that ended before it had the row locks. Read it after ready.
+	lockErr error
 	// deferred is true if the replay must wait until the server is writable. The record has no
 	// valid signature, or the server refused a write as read-only.
 	deferred bool
@@ -53,10 +57,14 @@ func (j *job) markReady() { j.readyOnce.Do(func() { close(j.ready) }) }
 var errBusy = errors.New("the redo record is locked by another session")
 
 // startJob starts a job for a redo record. It returns nil if one is running, the retry is not due,
-// the phase does not match or no slot is free.
-func (r *Resolver) startJob(h header, opening bool) *job {
+// the phase does not match or no slot is free. owner is nil except for a job of BeforeOpen.
+func (r *Resolver) startJob(h header, owner *takeover) *job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	opening := owner != nil
+	if opening && owner != r.takeover { // it was interrupted
+		return nil
+	}
 	t := r.retries[h.txnID]
 	backingOff := t != nil && time.Now().Before(t.next)
 	if r.jobs[h.txnID] != nil || backingOff {
@@ -66,7 +74,8 @@ func (r *Resolver) startJob(h header, opening bool) *job {
 		return nil
 	}
 	j := &job{
-		r: r, header: h, login: r.cfg.App, opening: opening, ready: make(chan struct{}), done: make(chan struct{}),
+		r: r, header: h, login: r.cfg.App, opening: opening, takeover: owner,
+		ready: make(chan struct{}), done: make(chan struct{}),
 	}
 	if opening {
 		j.login = r.cfg.Admin
@@ -81,7 +90,10 @@ func (r *Resolver) startJob(h header, opening bool) *job {
 		defer cancel()
 		v, err := j.run(ctx)
 		r.finishJob(j, v, err, ctx.Err() != nil)
-		j.markReady()
+		j.readyOnce.Do(func() {
+			j.lockErr = err
+			close(j.ready)
+		})
 		close(j.done)
 	})
 	return j
@@ -362,6 +374,9 @@ func (j *job) replay(
 		difference, err := j.replayStatement(ctx, c, &st, st.Database != database)
 		if err != nil {
 			return "", err
+		}
+		if j.takeover != nil {
+			j.takeover.statements.Add(1)
 		}
 		database = st.Database
 		changed = cmp.Or(changed, difference)

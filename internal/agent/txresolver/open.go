@@ -45,74 +45,35 @@ func MayRunStoredCode(ctx context.Context, db *dba.DB) (bool, error) {
 // that stay open until their coordinators respond. Applications must be unable to write. It waits
 // for neither coordinators nor semi-sync ACKs.
 //
-// If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still
-// resolved later, but their rows are unprotected until then. Calling it again starts over.
-func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
-	for _, j := range r.cancelJobs(phaseOpening) {
-		select {
-		case <-j.done:
-		case <-ctx.Done():
-			return fmt.Errorf("cancel earlier cross-shard transaction recovery: %w", ctx.Err())
-		}
+// It returns ErrReplaying if the replays need longer than wait or than ctx allows. They continue,
+// and the next call waits for them again. After any other result, the next call starts over.
+//
+// If the replays make no progress for OpenTimeout, it logs an error and succeeds. Those
+// transactions are still resolved later, but their rows are unprotected until then.
+func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB, wait time.Duration) error {
+	t, err := r.resumeTakeover(ctx, db)
+	if err == nil && t == nil {
+		t, err = r.startTakeover(ctx, db)
 	}
-	rows, err := r.listAsAdmin(ctx, db)
-	if err != nil || len(rows) == 0 {
+	if err != nil || t == nil {
 		return err
 	}
-	if err := r.ReleaseLocks(ctx, db); err != nil {
-		return err
-	}
-	r.released.Store(false)
-	heads, err := parseHeaders(rows)
-	if err != nil {
-		return err
-	}
-	if err := disableSuperReadOnly(ctx, db); err != nil {
-		return err
-	}
-	// A failure here must not keep the shard without a primary. At worst, a replay later meets a
-	// duplicate key and waits for an operator.
-	reserving, cancel := context.WithTimeout(ctx, localTimeout)
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	if err := r.reserveKeys(reserving, db, heads, true); err != nil {
-		r.cfg.Log.Warn("cannot reserve the AUTO_INCREMENT values of unresolved transactions", "error", err)
+	select {
+	case <-t.done:
+	case <-ctx.Done():
+		return fmt.Errorf("%w (%s, %s replayed in %v)", ErrReplaying,
+			prose.Count(t.records, "cross-shard transaction"), prose.Count(t.statements.Load(), "statement"),
+			time.Since(t.began).Round(time.Second))
 	}
-	unlocked := r.takeLocks(ctx, heads)
-	if unlocked > 0 && ctx.Err() != nil {
-		return fmt.Errorf("take the row locks of %s: %w", prose.Count(unlocked, "cross-shard transaction"), ctx.Err())
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.takeover != t {
+		return errInterrupted
 	}
-	if unlocked > 0 || len(heads) == maxHeaders {
-		r.cfg.Log.Error("opened_without_locks", "transactions", unlocked,
-			"hint", "other sessions may change the rows of these transactions before they are replayed")
-	}
-	r.cfg.Log.Info("redo_taken_over", "transactions", len(heads), "unlocked", unlocked)
-	return nil
-}
-
-// takeLocks starts a job for each record and returns how many did not get their locks in time.
-func (r *Resolver) takeLocks(ctx context.Context, heads []header) int {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.OpenTimeout)
-	defer cancel()
-	unlocked := 0
-	jobs := make([]*job, 0, len(heads))
-	for _, h := range heads {
-		if j := r.startJob(h, true); j != nil {
-			jobs = append(jobs, j)
-		} else {
-			unlocked++
-		}
-	}
-	for _, j := range jobs {
-		select {
-		case <-j.ready:
-			if j.deferred {
-				unlocked++
-			}
-		case <-ctx.Done():
-			unlocked++
-		}
-	}
-	return unlocked
+	r.takeover = nil
+	return t.err
 }
 
 func (r *Resolver) listAsAdmin(ctx context.Context, db *dba.DB) ([][]string, error) {

@@ -46,7 +46,7 @@ type Timings struct {
 	KillAfter time.Duration
 	// RemoteTimeout bounds one exchange with another shard.
 	RemoteTimeout time.Duration
-	// OpenTimeout bounds how long BeforeOpen waits for locks.
+	// OpenTimeout is how long the replays of BeforeOpen may make no progress.
 	OpenTimeout time.Duration
 	// Collect is the interval between garbage collections of decisions. Commit decisions are
 	// eligible after KeepCommit, and abort decisions after KeepAbort.
@@ -121,6 +121,8 @@ type Resolver struct {
 	phase   phase
 	jobs    map[string]*job
 	retries map[string]*retryState
+	// takeover is nil unless BeforeOpen has started replays and has not reported their end.
+	takeover *takeover
 	// unreachable maps each coordinator shard that failed to respond to the time of the last
 	// attempt.
 	unreachable map[string]time.Time
@@ -170,6 +172,15 @@ func (r *Resolver) Start() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.phase = phaseOpen
+	r.dropTakeover()
+}
+
+// dropTakeover ends the wait for replays, but not their jobs. The caller must hold r.mu.
+func (r *Resolver) dropTakeover() {
+	if r.takeover != nil {
+		r.takeover.cancel()
+		r.takeover = nil
+	}
 }
 
 // Stop disables recovery at the end of a primary term. It waits up to commitTimeout for running
@@ -186,6 +197,7 @@ func (r *Resolver) cancelJobs(next phase) []*job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.phase = next
+	r.dropTakeover()
 	jobs := make([]*job, 0, len(r.jobs))
 	for _, j := range r.jobs {
 		j.cancel()
@@ -285,7 +297,7 @@ func (r *Resolver) poll(ctx context.Context) (int, error) {
 	r.pruneRetries(heads)
 	for _, h := range heads {
 		if h.mayBeAbandoned(alive[h.connID], r.cfg.Timings) {
-			r.startJob(h, false)
+			r.startJob(h, nil)
 		}
 	}
 	return len(heads), nil

@@ -293,7 +293,7 @@ func (n *node) restart() {
 		n.t.Logf("retrying start of %s: %v", n.name, err)
 	}
 	n.db.Reset()
-	if err := n.resolver.BeforeOpen(ctx, n.db); err != nil {
+	if err := n.resolver.BeforeOpen(ctx, n.db, waitTimeout); err != nil {
 		n.t.Errorf("recover transactions on %s: %v", n.name, err)
 	}
 	if err := n.db.Exec(ctx, n.fl.Unfence()...); err != nil {

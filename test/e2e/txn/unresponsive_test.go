@@ -102,7 +102,7 @@ func (fx *fixture) unresponsiveAtStartup() {
 	})))
 	ctx, cancel := context.WithTimeout(fx.t.Context(), waitTimeout)
 	defer cancel()
-	if err := participant.resolver.BeforeOpen(ctx, participant.db); err != nil {
+	if err := participant.resolver.BeforeOpen(ctx, participant.db, waitTimeout); err != nil {
 		fx.t.Fatal(err)
 	}
 	if s := participant.resolver.State(); s.Working != 1 || ctx.Err() != nil {

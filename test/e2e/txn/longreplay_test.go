@@ -1,0 +1,95 @@
+package txn
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+)
+
+// TestPromotionWaitsForLongReplay kills a participant's primary after the decision. The replay on
+// the promoted replica is one statement that outlasts the timeouts of the resolver, the reparent
+// and the agent's pass. A write to the row that it reaches last must not be lost.
+func TestPromotionWaitsForLongReplay(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const rows = 90 // each takes half a second
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		c := bank.StartCluster(t, bank.Options{
+			Flavor: flavor, Gateways: 2, Replicas: 2, Failpoints: true, Tables: map[string]string{
+				"item": "id int PRIMARY KEY, n int, s varchar(40)",
+				"slow": "id int, k int, n int, PRIMARY KEY (id, k)",
+			},
+		})
+		gateways := bank.Gateways(t, c)
+		a := open(t, gateways[0])
+		values := make([]string, rows)
+		for i := range values {
+			values[i] = fmt.Sprintf("(1, %d, 0)", i+1)
+		}
+		old := primaryOf(t, c, "-80")
+		oldID, err := c.QueryServer(serverOf(t, c, old), "SELECT @@server_id")
+		if err != nil {
+			t.Fatal(err)
+		}
+		a.exec("INSERT INTO item VALUES (4, 0, '')", "INSERT INTO slow VALUES "+strings.Join(values, ", "),
+			// Only the replay is slow, and not the original or the competing write.
+			"CREATE TRIGGER pause BEFORE UPDATE ON slow FOR EACH ROW BEGIN DECLARE slept int; "+
+				"IF NEW.n = 100 AND @@server_id <> "+oldID+" THEN SET slept = SLEEP(0.5); END IF; END",
+			"BEGIN", claim, "UPDATE slow SET n = 100 WHERE id = 1")
+		stopped := c.Failpoint("stop-decided")
+		commit := a.start("COMMIT")
+		stopped()
+		c.Kill("tablet-" + old)
+		c.Kill("mysqld-" + old)
+		signal(t, c.Running()["gateway-1"], syscall.SIGCONT)
+
+		c.WaitFor("a status that names the replay", func() error {
+			// The command fails while a shard is down.
+			out, err := c.Try("status")
+			if report := fmt.Sprint(out, err); !strings.Contains(report, "replay of redo records") {
+				return errors.New(report)
+			}
+			return nil
+		})
+		promoted := primaryOf(t, c, "-80")
+		last := fmt.Sprintf(" WHERE id = 1 AND k = %d", rows)
+		c.WaitFor("the competing write", func() error {
+			// The condition makes it safe to repeat the write after an error.
+			_, err := gateways[1].ExecContext(t.Context(), "UPDATE slow SET n = n + 1"+last+" AND n IN (0, 100)")
+			return err
+		})
+		t.Logf("COMMIT returned %v", <-commit) // the gateway may have stopped waiting for the replay
+		b := open(t, gateways[1])
+		c.WaitFor("the commit of the replay", func() error {
+			if n := b.column("SELECT COUNT(*) FROM slow WHERE n < 100"); n != "0" {
+				return fmt.Errorf("%s rows are missing", n)
+			}
+			return nil
+		})
+		if got := b.column("SELECT n FROM slow" + last); got != "101" {
+			t.Errorf("the last row has %s, want 101", got)
+		}
+		terms, err := c.QueryServer(serverOf(t, c, promoted), "SELECT COUNT(*) FROM _pelorus.term_marker")
+		if now := primaryOf(t, c, "-80"); now != promoted || terms != "2" {
+			t.Errorf("%s was promoted, but %s is primary after %s terms (%v)", promoted, now, terms, err)
+		}
+	})
+}
+
+// serverOf returns the server process of a tablet.
+func serverOf(t *testing.T, c *cluster.Cluster, alias string) devcluster.Process {
+	t.Helper()
+	for _, p := range c.Processes() {
+		if p.Name == "mysqld-"+alias {
+			return p
+		}
+	}
+	t.Fatalf("%s has no server", alias)
+	return devcluster.Process{}
+}
