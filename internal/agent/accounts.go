@@ -70,7 +70,11 @@ func (a *Agent) newAccountManager(lock func(context.Context) (func(), error)) *a
 			}
 			defer end()
 			locked, known := a.accountLock.Locked()
-			return f(locked && known)
+			if !known {
+				// A replay with stored code relies on locked accounts; see admitDefiners.
+				locked = a.redo.Replaying()
+			}
+			return f(locked)
 		},
 	})
 }

@@ -499,7 +499,12 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	if !open {
-		if !a.redo.Replaying() { // which has set a more precise reason
+		if a.redo.Replaying() {
+			// The orchestrator would otherwise try to remove the source throughout the replay.
+			if err := rp.ResetSource(ctx); err != nil {
+				a.log.Warn("failed to remove the replication source during the replay", "error", err)
+			}
+		} else {
 			a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
 		}
 		if _, err := a.promote(ctx, rp, d); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -421,7 +422,7 @@ func (s *service) UndoDemote(
 			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Reason, repl.ErrRefused)
 		}
 		err := a.ensurePrimary(ctx, rp, d)
-		if errors.Is(err, errLeadershipUnconfirmed) {
+		if errors.Is(err, errLeadershipUnconfirmed) || errors.Is(err, txresolver.ErrReplaying) {
 			a.log.Warn("the demotion was rolled back but the server is not writable yet; the agent will keep retrying",
 				"term", term, "error", err)
 			return nil
