@@ -589,10 +589,9 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 				err = errors.Join(err, a.fenceNow(context.WithoutCancel(ctx), rp))
 			}
 		}()
-		err = a.admitDefiners(ctx, rp, d)
 	}
 	if err == nil {
-		err = a.redo.BeforeOpen(ctx, a.db, replayWait)
+		err = a.replayRedo(ctx, rp, d, storedCode)
 	}
 	if errors.Is(err, txresolver.ErrReplaying) {
 		// Orchestrators of every release wait for a primary that its own agent has fenced.
@@ -621,6 +620,21 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 	}
 	a.log.Info("primary_opened", "term", d.Term, "semi_sync", d.SemiSync)
 	return nil
+}
+
+// replayRedo starts the replay of the redo records unless it is running, and waits briefly for it.
+func (a *Agent) replayRedo(ctx context.Context, rp *repl.Repl, d desiredState, storedCode bool) error {
+	// admitDefiners must not be repeated. It kills the sessions of the gateways' accounts, and a
+	// replay appears under such an account while it runs a trigger.
+	if a.redo.Replaying() {
+		return a.redo.AwaitReplay(ctx, a.db, replayWait)
+	}
+	if storedCode {
+		if err := a.admitDefiners(ctx, rp, d); err != nil {
+			return err
+		}
+	}
+	return a.redo.BeforeOpen(ctx, a.db, replayWait)
 }
 
 // confirmPrimary fails unless the server may become writable now.

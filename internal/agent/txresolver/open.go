@@ -46,18 +46,29 @@ func MayRunStoredCode(ctx context.Context, db *dba.DB) (bool, error) {
 // for neither coordinators nor semi-sync ACKs.
 //
 // It returns ErrReplaying if the replays need longer than wait or than ctx allows. They continue,
-// and the next call waits for them again. After any other result, the next call starts over.
+// and AwaitReplay waits for them again. Calling BeforeOpen again starts over.
 //
 // If the replays make no progress for OpenTimeout, it logs an error and succeeds. Those
 // transactions are still resolved later, but their rows are unprotected until then.
 func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB, wait time.Duration) error {
-	t, err := r.resumeTakeover(ctx, db)
-	if err == nil && t == nil {
-		t, err = r.startTakeover(ctx, db)
-	}
+	t, err := r.startTakeover(ctx, db)
 	if err != nil || t == nil {
 		return err
 	}
+	return r.awaitTakeover(ctx, t, wait)
+}
+
+// AwaitReplay continues the wait of BeforeOpen, with the same results. If it fails and Replaying is
+// false, the caller must start over with BeforeOpen.
+func (r *Resolver) AwaitReplay(ctx context.Context, db *dba.DB, wait time.Duration) error {
+	t, err := r.resumeTakeover(ctx, db)
+	if err != nil {
+		return err
+	}
+	return r.awaitTakeover(ctx, t, wait)
+}
+
+func (r *Resolver) awaitTakeover(ctx context.Context, t *takeover, wait time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	select {

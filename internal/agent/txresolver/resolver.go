@@ -121,7 +121,7 @@ type Resolver struct {
 	phase   phase
 	jobs    map[string]*job
 	retries map[string]*retryState
-	// takeover is nil unless BeforeOpen has started replays and has not reported their end.
+	// takeover is nil unless BeforeOpen has started replays whose end has not been reported.
 	takeover *takeover
 	// unreachable maps each coordinator shard that failed to respond to the time of the last
 	// attempt.

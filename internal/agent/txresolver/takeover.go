@@ -34,10 +34,10 @@ type takeover struct {
 	err  error
 }
 
-// Replaying reports whether the next call of BeforeOpen has earlier replays to wait for.
+// Replaying reports whether AwaitReplay has replays to wait for.
 func (r *Resolver) Replaying() bool { return r.currentTakeover() != nil }
 
-// InterruptReplay makes the next call of BeforeOpen start over. Call it before fencing the server,
+// InterruptReplay ends the replays that are being awaited. Call it before fencing the server,
 // which can fail the writes of stored code. It does not block.
 func (r *Resolver) InterruptReplay() {
 	if r.Replaying() {
@@ -51,11 +51,11 @@ func (r *Resolver) currentTakeover() *takeover {
 	return r.takeover
 }
 
-// resumeTakeover returns the takeover of an earlier call, or nil if none can be continued.
+// resumeTakeover returns the takeover of BeforeOpen, or errInterrupted if it cannot be continued.
 func (r *Resolver) resumeTakeover(ctx context.Context, db *dba.DB) (*takeover, error) {
 	t := r.currentTakeover()
 	if t == nil {
-		return nil, nil
+		return nil, errInterrupted
 	}
 	elapsed := time.Since(t.began)
 	res, err := db.Query(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'")
@@ -68,7 +68,8 @@ func (r *Resolver) resumeTakeover(ctx context.Context, db *dba.DB) (*takeover, e
 	}
 	// A restart has released the locks of the replays that had finished. The uptime is rounded.
 	if restarted := time.Duration(seconds+1)*time.Second < elapsed; restarted {
-		return nil, nil
+		r.InterruptReplay()
+		return nil, errInterrupted
 	}
 	return t, nil
 }

@@ -57,7 +57,6 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 			}
 			return nil
 		})
-		promoted := primaryOf(t, c, "-80")
 		last := fmt.Sprintf(" WHERE id = 1 AND k = %d", rows)
 		c.WaitFor("the competing write", func() error {
 			// The condition makes it safe to repeat the write after an error.
@@ -75,9 +74,10 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 		if got := b.column("SELECT n FROM slow" + last); got != "101" {
 			t.Errorf("the last row has %s, want 101", got)
 		}
+		promoted := primaryOf(t, c, "-80")
 		terms, err := c.QueryServer(serverOf(t, c, promoted), "SELECT COUNT(*) FROM _pelorus.term_marker")
-		if now := primaryOf(t, c, "-80"); now != promoted || terms != "2" {
-			t.Errorf("%s was promoted, but %s is primary after %s terms (%v)", promoted, now, terms, err)
+		if terms != "2" {
+			t.Errorf("the shard has had %s terms, want 2 (%v)", terms, err)
 		}
 	})
 }
