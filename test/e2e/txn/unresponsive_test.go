@@ -109,6 +109,10 @@ func (fx *fixture) unresponsiveAtStartup() {
 		fx.t.Errorf("%+v: the server stayed fenced until the coordinator had been queried", s)
 	}
 	participant.resolver.Stop()
+	// A replay in the hold step keeps the record locked after Stop.
+	if err := participant.resolver.ReleaseLocks(ctx, participant.db); err != nil {
+		fx.t.Fatal(err)
+	}
 	participant.exec("DELETE FROM _pelorus.redo")
 	participant.resolver.Start()
 }
