@@ -166,6 +166,9 @@ func (t *Tree) SkipsOffset(q *semantics.Query) bool { return t.Located != nil &&
 
 // OffsetSpan returns the part of a LIMIT clause that gives the offset, with its separator.
 func OffsetSpan(limit *parse.Limit) parse.Span {
+	if limit.Fetch.End > 0 { // OFFSET 100 ROWS FETCH NEXT 20 ROWS ONLY
+		return parse.Span{Start: limit.Start, End: limit.Fetch.Start}
+	}
 	count, offset := limit.Count.Range(), limit.Offset.Range()
 	if offset.Start < count.Start { // LIMIT 100, 20
 		return parse.Span{Start: offset.Start, End: count.Start}

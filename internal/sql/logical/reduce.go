@@ -231,7 +231,10 @@ func (t *Tree) Bounds(q *semantics.Query) (count, offset int64, ok bool) {
 	if q.Limit == nil || q.Limit.Raw {
 		return 0, 0, false
 	}
-	count, ok = t.number(q.Unit, q.Limit.Count)
+	count, ok = 1, true // FETCH FIRST ROW ONLY
+	if q.Limit.Count != nil {
+		count, ok = t.number(q.Unit, q.Limit.Count)
+	}
 	if ok && q.Limit.Offset != nil && !t.SkipsOffset(q) {
 		offset, ok = t.number(q.Unit, q.Limit.Offset)
 	}

@@ -121,10 +121,11 @@ type OrderItem struct {
 
 // Limit is LIMIT [offset,] count or LIMIT count OFFSET offset. Nil expressions are absent.
 type Limit struct {
-	Span   // including the keyword
-	Count  Expr
+	Span        // including the keyword
+	Count  Expr // nil in FETCH FIRST ROW ONLY, which means 1, and in some raw clauses
 	Offset Expr
-	Raw    bool // an extended form (ROWS EXAMINED, FETCH ... WITH TIES); do not rewrite
+	Fetch  Span // the FETCH part of OFFSET ... FETCH
+	Raw    bool // it means more than a count and an offset, as with ROWS EXAMINED; do not rewrite
 }
 
 // LockClause is a locking clause of a select.

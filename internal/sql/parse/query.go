@@ -374,17 +374,36 @@ func (p *parser) limit() *Limit {
 				p.expect("ROWS")
 			}
 		}
-		if p.accept("FETCH") {
-			p.skipUntil("ONLY", "WITH", "INTO", "FOR", "LOCK", "PROCEDURE", "UNION", "EXCEPT", "INTERSECT")
-			if !p.accept("ONLY") {
-				p.accept2("WITH", "TIES")
-			}
+		if p.is("FETCH") {
+			p.fetch(l)
 		}
 	default:
 		return nil
 	}
 	l.Span = p.from(start)
 	return l
+}
+
+// fetch parses FETCH {FIRST | NEXT} [count] {ROW | ROWS} {ONLY | WITH TIES} into l.
+func (p *parser) fetch(l *Limit) {
+	start := p.start()
+	p.expect("FETCH")
+	if !p.accept("FIRST") {
+		p.expect("NEXT")
+	}
+	if !p.oneOf("ROW", "ROWS") {
+		l.Count = p.expr(bpPredicate)
+	}
+	if !p.accept("ROW") {
+		p.expect("ROWS")
+	}
+	hasTies := p.accept2("WITH", "TIES")
+	if !hasTies {
+		p.expect("ONLY")
+	}
+	l.Fetch = p.from(start)
+	// MySQL lacks this syntax. Rewriting the clause as LIMIT would hide the server's error.
+	l.Raw = hasTies || !p.mode.MariaDB
 }
 
 // lock parses all locking clauses and merges them into one.
