@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"math"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -11,6 +12,9 @@ import (
 )
 
 const salesWithBuyers = " FROM sale s JOIN buyer b ON b.id = s.buyer_id "
+
+// activeSales needs several attempts under a LIMIT, because one buyer in ten is active.
+const activeSales = "SELECT s.id" + salesWithBuyers + "WHERE b.active "
 
 // proportionalQueries have one correct result, whose cost must not depend on the sizes of the
 // tables of orders.LoadSales.
@@ -37,6 +41,31 @@ var proportionalQueries = []string{
 	"SELECT x.id, o.email FROM (SELECT s.id, s.buyer_id" + salesWithBuyers + "WHERE b.active ORDER BY s.id " +
 		"LIMIT 10) x LEFT JOIN buyer o ON o.id = x.buyer_id ORDER BY x.id",
 	"SELECT DISTINCT x.n FROM (SELECT s.id AS n, b.email" + salesWithBuyers + ") x ORDER BY x.n LIMIT 20",
+	// Each limited block has its own driving route.
+	"(" + activeSales + "ORDER BY s.id LIMIT 5) UNION ALL (" + activeSales + "ORDER BY s.id DESC LIMIT 5) ORDER BY 1",
+	"(SELECT s.id" + salesWithBuyers + "ORDER BY s.id LIMIT 5) UNION (" + activeSales + "ORDER BY s.id LIMIT 9) " +
+		"ORDER BY 1",
+	activeSales + "UNION ALL SELECT s.id" + salesWithBuyers + "WHERE s.state = 'paid' ORDER BY 1 DESC LIMIT 4, 10",
+	"SELECT (" + activeSales + "ORDER BY s.id DESC LIMIT 1) AS latest",
+	"SELECT (" + activeSales + "AND s.id < 900 ORDER BY s.id DESC LIMIT 1) AS earlier, (" +
+		activeSales + "AND s.id > 900 ORDER BY s.id LIMIT 1) AS later",
+	"SELECT id, tag FROM sale WHERE id = (" + activeSales + "ORDER BY s.id DESC LIMIT 1)",
+	"SELECT id, tag FROM sale WHERE id IN (SELECT id FROM (" + activeSales + "ORDER BY s.id DESC LIMIT 5) x) " +
+		"ORDER BY id LIMIT 3",
+	"SELECT id FROM sale WHERE id > (" + activeSales + "ORDER BY s.id LIMIT 2, 1) ORDER BY id LIMIT 5",
+	"WITH x AS (" + activeSales + "ORDER BY s.id LIMIT 5) SELECT a.id, b.id FROM x a JOIN x b ON b.id > a.id " +
+		"ORDER BY 1, 2",
+	"WITH x AS (" + activeSales + ") (SELECT id FROM x ORDER BY id LIMIT 3) UNION ALL " +
+		"(SELECT id FROM x ORDER BY id DESC LIMIT 3) ORDER BY 1",
+}
+
+// fetchQueries are proportionalQueries in a syntax that only MariaDB has.
+var fetchQueries = []string{
+	activeSales + "ORDER BY s.id DESC FETCH FIRST 10 ROWS ONLY",
+	activeSales + "ORDER BY s.id OFFSET 5 ROWS FETCH NEXT ROW ONLY",
+	"SELECT (" + activeSales + "ORDER BY s.id DESC FETCH FIRST 1 ROW ONLY) AS latest",
+	"SELECT id, tag FROM sale ORDER BY id OFFSET 5 ROWS FETCH FIRST 10 ROWS ONLY",
+	"SELECT id, tag FROM sale ORDER BY id OFFSET 150 ROWS FETCH FIRST 10 ROWS ONLY",
 }
 
 // edgeQueries have one correct result, which depends on where a page is cut.
@@ -58,6 +87,11 @@ var edgeQueries = []string{
 	"SELECT DISTINCT b.*" + salesWithBuyers + "ORDER BY b.email LIMIT 150, 20",
 	"SELECT b.id, COUNT(*)" + salesWithBuyers + "GROUP BY b.id ORDER BY b.id DESC LIMIT 150, 20",
 	"SELECT * FROM line ORDER BY qty, pos, sale_id LIMIT 500, 20",
+	"(" + activeSales + "AND b.id + s.id = 0 ORDER BY s.id LIMIT 5) UNION ALL (" + activeSales +
+		"ORDER BY s.day DESC, b.email, s.id LIMIT 5) ORDER BY 1",
+	"SELECT (" + activeSales + "AND b.id + s.id = 0 ORDER BY s.id LIMIT 1) AS absent",
+	"SELECT s.day, b.id, s.id" + salesWithBuyers + "WHERE b.active UNION ALL SELECT day, 0, id FROM sale " +
+		"ORDER BY 1 DESC, 2 DESC, 3 LIMIT 20, 20",
 }
 
 // TestPages tests joins under LIMIT, and large offsets.
@@ -72,9 +106,14 @@ func TestPages(t *testing.T) {
 		w.exec("CREATE TABLE line (sale_id int, pos varchar(9), qty int, note text, PRIMARY KEY (sale_id, pos))",
 			"INSERT INTO line (sale_id, pos, qty, note) SELECT buyer_id, CONCAT('é', id), id % 7, tag FROM sale")
 
+		proportional := proportionalQueries
+		if flavor == "mariadb" {
+			proportional = slices.Concat(proportional, fetchQueries)
+		}
+
 		t.Run("results", func(t *testing.T) {
 			w := b.twin(t)
-			for _, queries := range [][]string{proportionalQueries, edgeQueries} {
+			for _, queries := range [][]string{proportional, edgeQueries} {
 				for _, sql := range queries {
 					w.same(sql, "@exec "+sql)
 				}
@@ -96,7 +135,7 @@ func TestPages(t *testing.T) {
 			for _, level := range []string{"REPEATABLE READ", "READ COMMITTED"} {
 				w.exec("SET SESSION TRANSACTION ISOLATION LEVEL "+level, "BEGIN", "DELETE FROM sale WHERE id > 2950",
 					"UPDATE buyer SET active = NOT active WHERE id < 50")
-				w.same(proportionalQueries...)
+				w.same(proportional...)
 				w.same(edgeQueries...)
 				w.exec("ROLLBACK")
 			}
@@ -116,13 +155,13 @@ func TestPages(t *testing.T) {
 		t.Run("tenfold", func(t *testing.T) {
 			w := b.twin(t)
 			var before []int
-			for _, sql := range proportionalQueries {
+			for _, sql := range proportional {
 				before = append(before, b.statusCost(t, w.sharded, "Handler_read%", sql))
 			}
 			for sql := range orders.LoadSales(30_000) {
 				w.exec(sql)
 			}
-			for i, sql := range proportionalQueries {
+			for i, sql := range proportional {
 				w.same(sql)
 				// The margin is for an attempt of the ordinary plan, whose limit the smaller buyer
 				// table did not reach. It is far below the size of sale.

@@ -12,7 +12,7 @@ import (
 
 const (
 	// maxDrivingRows is the number of rows from which an ordered scan is given up. It must exceed
-	// every plan.Page.FirstRows.
+	// every plan.PageBlock.FirstRows.
 	maxDrivingRows = 1 << 22
 	// minWholeRows is the first limit for a plan.Page.Whole that is expected to be small. Loading
 	// so many rows costs about as much as another attempt.
@@ -25,14 +25,17 @@ var errNextAttempt = errors.New("the page needs more rows")
 // openPage makes attempts with growing limits until one finds the result. An attempt uses nothing
 // of the earlier ones, so each has its own snapshots. See docs/design/paging.md.
 func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) {
-	drivingRows := op.FirstRows
+	drivingRows := make([]int64, len(op.Blocks))
+	for i := range op.Blocks {
+		drivingRows[i] = op.Blocks[i].FirstRows
+	}
 	var wholeRows int64
 	if op.WholeFirst {
-		wholeRows = max(minWholeRows, 2*drivingRows)
+		wholeRows = max(minWholeRows, 2*slices.Max(drivingRows))
 	}
 	competes := op.Competes
 	inGateway := op.Join != nil
-	for drivingRows <= maxDrivingRows {
+	for slices.Max(drivingRows) <= maxDrivingRows {
 		// KILL QUERY can arrive between two attempts, when there is no query to kill.
 		if err := e.session.Interrupted(); err != nil {
 			return nil, err
@@ -51,13 +54,14 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 
 		var rows Stream
 		var err error
-		var unfiltered int64
+		var missed shortfall
 		if inGateway {
-			rows, err = e.tryJoin(ctx, op, drivingRows)
+			rows, err = e.tryJoin(ctx, op, drivingRows[0])
+			missed.blocks = []int{0}
 			inGateway = !isOutOfMemory(err)
 		}
 		if !inGateway {
-			rows, unfiltered, err = e.tryOrdered(ctx, op, drivingRows)
+			rows, missed, err = e.tryOrdered(ctx, op, drivingRows)
 		}
 		// The other schedule may fit where this one does not. If not, it reports the limit.
 		if isOutOfMemory(err) || errcode.Has(err, errcode.GatherLimit) {
@@ -69,11 +73,13 @@ func (e *Executor) openPage(ctx context.Context, op *plan.Page) (Stream, error) 
 
 		// Each attempt fetches the tables without a key filter again. Taking as many driving rows
 		// keeps those from dominating the cost.
-		drivingRows = max(op.Growth*drivingRows, unfiltered)
+		for _, i := range missed.blocks {
+			drivingRows[i] = max(op.Blocks[i].Growth*drivingRows[i], missed.unfiltered)
+		}
 		// The ordinary plan goes first, and may scan many rows for each that it returns. With a
 		// limit above that of the ordered attempt, it would cost most of a page that needs a few.
 		if competes {
-			wholeRows = max(2*wholeRows, drivingRows/2)
+			wholeRows = max(2*wholeRows, slices.Max(drivingRows)/2)
 		}
 	}
 	return e.Open(ctx, op.Whole)
@@ -131,52 +137,75 @@ func (e *Executor) tryWhole(ctx context.Context, op *plan.Gather, limit int64) (
 	})
 }
 
-// tryOrdered runs op.Ordered if the first limit rows of the driving route fill the page. unfiltered
-// is the number of rows in the other tables that have no key filter.
-func (e *Executor) tryOrdered(ctx context.Context, op *plan.Page, limit int64) (_ Stream, unfiltered int64, _ error) {
-	exhausted := false
-	rows, err := e.tryGather(ctx, op.Ordered, func(g *Gathering, ctx context.Context, i int) (err error) {
-		if i == 0 {
-			unfiltered = 0
-			exhausted, err = g.loadDriving(ctx, op, limit)
+// shortfall describes an attempt that has ended with errNextAttempt.
+type shortfall struct {
+	blocks     []int // the positions of the blocks that have too few rows; at least one
+	unfiltered int64 // the rows of the tables that have neither a key filter nor a growing limit
+}
+
+// tryOrdered runs op.Ordered if, for each block i, the first limits[i] rows of its driving route
+// fill its LIMIT.
+func (e *Executor) tryOrdered(ctx context.Context, op *plan.Page, limits []int64) (Stream, shortfall, error) {
+	var missed shortfall
+	exhausted := false // the driving route of the current block
+	rows, err := e.tryGather(ctx, op.Ordered, func(g *Gathering, ctx context.Context, table int) (err error) {
+		if table == 0 { // InSnapshot may start over
+			missed = shortfall{}
+		}
+		at := slices.IndexFunc(op.Blocks, func(b plan.PageBlock) bool { return table < b.End })
+		if at < 0 {
+			return g.loadTable(ctx, table)
+		}
+		block := &op.Blocks[at]
+		if table == block.Driving {
+			exhausted, err = g.loadDriving(ctx, block, limits[at])
 		} else {
-			err = g.loadTable(ctx, i)
+			err = g.loadTable(ctx, table)
 		}
 		if err != nil {
 			return err
 		}
-		if i > 0 && len(op.Ordered.Tables[i].KeyFilters) == 0 {
-			unfiltered += g.tables[i].rows
+		if table != block.Driving && len(op.Ordered.Tables[table].KeyFilters) == 0 {
+			missed.unfiltered += g.tables[table].rows
 		}
-		if exhausted || i+1 != op.ProbeTables {
+		if table+1 < block.End {
 			return nil
 		}
-		var found int64
-		if err := g.finisher.Workspace().Scan(ctx, g.Fill(op.Probe), func([][]byte) { found++ }); err != nil {
-			return err
+
+		if !exhausted {
+			var found int64
+			if err := g.finisher.Workspace().Scan(ctx, g.Fill(block.Probe), func([][]byte) { found++ }); err != nil {
+				return err
+			}
+			if found < block.Count {
+				missed.blocks = append(missed.blocks, at)
+			}
 		}
-		if found < op.Count {
+		// A failed attempt goes on to the independent blocks, so that their limits grow together.
+		// The rows of an enclosing block mean nothing while a block inside it is incomplete.
+		nextIsIndependent := at+1 < len(op.Blocks) && !op.Blocks[at+1].Nests
+		if len(missed.blocks) > 0 && !nextIsIndependent {
 			return errNextAttempt
 		}
 		return nil
 	})
-	return rows, unfiltered, err
+	return rows, missed, err
 }
 
-// loadDriving is loadTable for the first table of op.Ordered. See scanFirst.
-func (g *Gathering) loadDriving(ctx context.Context, op *plan.Page, limit int64) (exhausted bool, _ error) {
+// loadDriving is loadTable for the driving route of a block. See scanFirst.
+func (g *Gathering) loadDriving(ctx context.Context, block *plan.PageBlock, limit int64) (exhausted bool, _ error) {
 	began := time.Now()
-	planned := op.Ordered.Tables[0]
+	planned := g.op.Tables[block.Driving]
 	shards, err := g.session.Shards(planned.Input.Database)
 	if err != nil {
 		return false, err
 	}
-	table, err := g.define(ctx, 0, AnyOf(planned.Input.Database, shards))
+	table, err := g.define(ctx, block.Driving, AnyOf(planned.Input.Database, shards))
 	if err != nil {
 		return false, err
 	}
 	loaded, err := g.storeRows(ctx, table, 1, func(add func(int, [][]byte) error) (summary fetched, err error) {
-		summary, exhausted, err = g.executor.scanFirst(ctx, op, planned.Input, limit, func(row [][]byte) error {
+		summary, exhausted, err = g.executor.scanFirst(ctx, block, planned.Input, limit, func(row [][]byte) error {
 			return add(0, row)
 		})
 		return summary, err
@@ -192,11 +221,13 @@ func (g *Gathering) loadDriving(ctx context.Context, op *plan.Page, limit int64)
 // tryJoin returns the page from op.Join if the first limit rows of the driving route fill it.
 func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Stream, error) {
 	began := time.Now()
+	block := &op.Blocks[0]
+	driving := op.Join.Left.(*plan.Route)
 	var page *memoryStream
 	read := func() error {
 		memory := e.joinMemory()
 		left := &memoryStream{}
-		summary, exhausted, err := e.scanFirst(ctx, op, op.Join.Left.(*plan.Route), limit, func(row [][]byte) error {
+		summary, exhausted, err := e.scanFirst(ctx, block, driving, limit, func(row [][]byte) error {
 			row, err := memory.CopyRow(row)
 			left.rows = append(left.rows, row)
 			return err
@@ -210,12 +241,12 @@ func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Str
 		if err != nil {
 			return err
 		}
-		limited := e.limit(joined, &plan.Limit{Count: op.Count, Offset: op.Offset})
+		limited := e.limit(joined, &plan.Limit{Count: block.Count, Offset: block.Offset})
 		page, err = buffer(limited, e.joinMemory(), func() {})
 		if err != nil {
 			return err
 		}
-		if !exhausted && int64(len(page.rows)) < op.Count {
+		if !exhausted && int64(len(page.rows)) < block.Count {
 			return errNextAttempt
 		}
 		return nil
@@ -229,10 +260,10 @@ func (e *Executor) tryJoin(ctx context.Context, op *plan.Page, limit int64) (Str
 // scanFirst passes at most the first limit rows of the driving route to add, which must not retain
 // them. exhausted is true if those were all.
 func (e *Executor) scanFirst(
-	ctx context.Context, op *plan.Page, route *plan.Route, limit int64, add func(row [][]byte) error,
+	ctx context.Context, block *plan.PageBlock, route *plan.Route, limit int64, add func(row [][]byte) error,
 ) (summary fetched, exhausted bool, err error) {
 	// One more row shows whether the route goes on, and whether the last rows tie with the rest.
-	rows, err := e.openLimited(ctx, route, op.Keys, limit+1)
+	rows, err := e.openLimited(ctx, route, block.Keys, limit+1)
 	if err != nil {
 		return fetched{}, false, err
 	}
@@ -241,7 +272,7 @@ func (e *Executor) scanFirst(
 		summary.ok = rows.OK()
 	}()
 	summary.cols = slices.Clone(rows.Columns())
-	keys, _, err := orderKeys(op.Keys, summary.cols)
+	keys, _, err := orderKeys(block.Keys, summary.cols)
 	if err != nil {
 		return summary, false, err
 	}
@@ -270,7 +301,7 @@ func (e *Executor) scanFirst(
 		if read == limit {
 			return summary, false, nil
 		}
-		if op.KeepsTies {
+		if block.KeepsTies {
 			row, err = memory.CopyRow(row)
 			tied = append(tied, row)
 		} else {

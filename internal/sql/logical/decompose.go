@@ -21,7 +21,7 @@ type Decomposition struct {
 	Dependencies bool
 	Recursions   []*Recursion // each precedes those that use it
 
-	Page *Page // set by SchedulePage
+	Pages []*Page // set by SchedulePages
 
 	pushed map[boundNode]bool        // conditions that the final query omits
 	inside map[*semantics.Block]bool // subqueries of those conditions
@@ -471,7 +471,7 @@ func (d *Decomposition) Equijoin() (pairs [][2]*semantics.Column) {
 	// The gateway evaluates no expressions and no later clauses.
 	combinesRows := s.Grouped() || s.Distinct() || s.Having() != nil
 	// A page of the first route has the order of the result, and the gateway can count its rows.
-	isPaged := d.Page != nil && d.Page.Select == s && !d.Page.KeepsTies
+	isPaged := len(d.Pages) == 1 && d.Pages[0].Select == s && !d.Pages[0].KeepsTies
 	sortsOrLimits := len(s.Order) > 0 || s.Limit != nil
 	finishesResult := sortsOrLimits && !isPaged || s.Select.Procedure.End > 0
 	selectsColumns := !s.Open && all(s.Outputs, func(o *semantics.Output) bool { return o.Column != nil })

@@ -389,6 +389,7 @@ type traits struct {
 	subquery   bool
 	aggregated bool // has an aggregate of an enclosing block
 	scoped     bool // depends on its place in the statement, as an alias or a window function does
+	readsCTE   bool // needs a WITH clause, which a route lacks
 }
 
 func (t *Tree) inspectCond(c *Cond) traits {
@@ -406,7 +407,7 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 	unit.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
 		if s := u.Tables[n]; s != nil {
 			out.tables = append(out.tables, s)
-			out.scoped = out.scoped || s.CTE != nil // a route has no WITH clause
+			out.readsCTE = out.readsCTE || s.CTE != nil
 		}
 		switch x := n.(type) {
 		case parse.Query:
@@ -441,7 +442,8 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 
 // over reports whether the expression can be evaluated in another query that reads the sources.
 func (x traits) over(sources []*semantics.Source) bool {
-	movable := x.effect == Pure && !x.scoped && !x.aggregated
+	needsItsPlace := x.scoped || x.aggregated || x.readsCTE
+	movable := x.effect == Pure && !needsItsPlace
 	return movable && all(x.columns, func(c *semantics.Column) bool { return slices.Contains(sources, c.Source) })
 }
 

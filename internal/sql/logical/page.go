@@ -1,8 +1,11 @@
 package logical
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -16,6 +19,12 @@ type Page struct {
 	// KeepsTies is true if the cut must not separate rows that are equal in Order.
 	KeepsTies     bool
 	Count, Offset int64
+	// SharesLimit is true if the LIMIT is that of a UNION ALL around the block. Count then includes
+	// its OFFSET, because the skipped rows may all come from this block.
+	SharesLimit bool
+	// Uses are the block's references to WITH queries that are defined outside it. Each follows
+	// those that it needs.
+	Uses []*semantics.Source
 
 	FirstRows int64 // the rows of the route to try first
 	Indexed   bool  // a shard can probably return its first rows without reading the others
@@ -26,15 +35,16 @@ type Page struct {
 	routes []*Route // those that the block reads
 }
 
-// Routes returns how many routes the block reads. They are the first in the order of SchedulePage.
-func (p *Page) Routes() int { return len(p.routes) }
+// Reads reports whether the block reads r, in its own join or in a nested query.
+func (p *Page) Reads(r *Route) bool { return slices.Contains(p.routes, r) }
 
 // maxPageEnd is the greatest sum of LIMIT and OFFSET that is taken for a page. A greater one mostly
 // stands for "all rows".
 const maxPageEnd = 1 << 21
 
-// FindPage returns the outermost block that qualifies as a Page, or nil.
-func (d *Decomposition) FindPage() *Page {
+// FindPages returns the blocks that qualify as a Page, each after those that are nested in it.
+// canMerge reports whether the gateway can merge the driving route of a candidate in its Order.
+func (d *Decomposition) FindPages(canMerge func(*Page) bool) []*Page {
 	// A ranking and SQL_CALC_FOUND_ROWS need all rows.
 	if len(d.Whole) > 0 || d.CalcFound() {
 		return nil
@@ -50,41 +60,104 @@ func (d *Decomposition) FindPage() *Page {
 	if slices.ContainsFunc(d.Sources, isSpecial) {
 		return nil
 	}
-	if page := d.pageOf(d.Root.Unparen(), slices.Clone(d.Routes)); page != nil {
-		return page
-	}
-	for _, s := range d.Sources {
-		if s.Query == nil || s.Query.Unparen().Limit == nil {
-			continue
-		}
-		// The executor runs the derived table alone, to count its rows.
-		q := s.Query.Unparen()
-		inner := d.inspect(q.Unit, q.Node)
-		if !inner.over(nil) {
-			continue
-		}
-		routes := slices.DeleteFunc(slices.Clone(d.Routes), func(r *Route) bool {
-			return !slices.Contains(inner.tables, r.Inputs[0])
-		})
-		if page := d.pageOf(q, routes); page != nil {
-			return page
+	var candidates []*Page
+	for _, b := range d.Blocks {
+		if p := d.pageOf(d.Selects[b]); p != nil && canMerge(p) {
+			candidates = append(candidates, p)
 		}
 	}
-	return nil
+	// A block has the routes of those that are nested in it, and its own driving route.
+	slices.SortStableFunc(candidates, func(a, b *Page) int { return cmp.Compare(len(a.routes), len(b.routes)) })
+
+	var pages []*Page
+	for _, p := range candidates {
+		// If pushLimit has limited the route, a Page adds only the join in the gateway, which must
+		// produce the statement's whole result.
+		mayJoinInGateway := len(pages) == 0 && p.Select.Query == d.Root.Unparen()
+		if p.Route.Limit > 0 && !mayJoinInGateway {
+			continue
+		}
+		if !d.isFilteredBy(p.Route, pages) {
+			pages = append(pages, p)
+		}
+	}
+	return pages
 }
 
-// pageOf returns the Page for q, which reads the given routes, or nil.
-func (d *Decomposition) pageOf(q *semantics.Query, routes []*Route) *Page {
-	s := d.Selects[q.Block]
-	if s == nil || s.Limit == nil || !s.limitsRows() {
+// isFilteredBy reports whether one of the pages can supply the keys of r. They are few, and looking
+// them up is better than scanning r in order until their rows appear.
+func (d *Decomposition) isFilteredBy(r *Route, pages []*Page) bool {
+	for _, p := range pages {
+		comesFromPage := func(f KeyFilter) bool { return f.From != nil && all(f.After, p.Reads) }
+		if slices.ContainsFunc(d.keyFilters(r), comesFromPage) {
+			return true
+		}
+	}
+	return false
+}
+
+// isolate returns the routes that s reads, and Page.Uses. ok is false unless s can run as a query
+// of its own, as the executor runs it to count its rows.
+func (d *Decomposition) isolate(s *Select) (routes []*Route, uses []*semantics.Source, ok bool) {
+	if s.Query == d.Root.Unparen() {
+		return slices.Clone(d.Routes), nil, true
+	}
+	inner := d.inspect(s.Unit, s.Node)
+	inner.readsCTE = false // the planner repeats the definitions
+	if !inner.over(nil) {
+		return nil, nil, false
+	}
+	routes = slices.DeleteFunc(slices.Clone(d.Routes), func(r *Route) bool {
+		return !slices.Contains(inner.tables, r.Inputs[0])
+	})
+
+	definedInside := map[*parse.CTE]bool{}
+	s.Walk(s.Node, func(u *semantics.Unit, n parse.Node) bool {
+		if q, isQuery := n.(parse.Query); isQuery && u.Queries[q].With != nil {
+			definitions := u.Queries[q].With.CTEs
+			for i := range definitions {
+				definedInside[&definitions[i]] = true
+			}
+		}
+		return true
+	})
+	// The walk has visited each use before the uses in its definition.
+	for _, use := range slices.Backward(inner.tables) {
+		if use.CTE == nil || definedInside[use.CTE] {
+			continue
+		}
+		// The definitions of several scopes become one clause, in which a name has one meaning.
+		clashes := func(other *semantics.Source) bool {
+			return other.CTE != use.CTE && strings.EqualFold(other.CTE.Name.Name, use.CTE.Name.Name)
+		}
+		if slices.ContainsFunc(uses, clashes) {
+			return nil, nil, false
+		}
+		uses = append(uses, use)
+	}
+	// A query cannot have two WITH clauses.
+	return routes, uses, len(uses) == 0 || s.With == nil
+}
+
+// pageOf returns the Page for s, or nil.
+func (d *Decomposition) pageOf(s *Select) *Page {
+	limited := cmp.Or(s.union, s.Query)
+	if limited.Limit == nil || !s.limitsRows() {
+		return nil
+	}
+	routes, uses, ok := d.isolate(s)
+	if !ok {
 		return nil
 	}
 	order := s.Order
+	if s.union != nil {
+		order = d.unionOrder(s)
+	}
 	// MariaDB sorts by GROUP BY. On MySQL any groups will do, and this order completes them first.
 	if len(order) == 0 {
 		order = s.Group
 	}
-	p := &Page{Select: s, routes: routes}
+	p := &Page{Select: s, SharesLimit: s.union != nil, Uses: uses, routes: routes}
 	for _, term := range order {
 		r, routeTerm := d.sortedBy(s, term)
 		isOtherRoute := r == nil || p.Route != nil && r != p.Route
@@ -108,10 +181,13 @@ func (d *Decomposition) pageOf(q *semantics.Query, routes []*Route) *Page {
 	if p.KeepsTies && !all(p.Order, func(term semantics.Term) bool { return SortsByWholeValue(s.Unit, term) }) {
 		return nil
 	}
-	var ok bool
-	p.Count, p.Offset, ok = d.Bounds(q)
+	p.Count, p.Offset, ok = d.Bounds(limited)
 	if !ok || p.Count+p.Offset > maxPageEnd {
 		return nil
+	}
+	if p.SharesLimit {
+		p.Count += p.Offset
+		p.Offset = 0
 	}
 	d.estimate(p)
 	return p
@@ -323,15 +399,17 @@ func isInIndex(c *semantics.Column) bool {
 	return false
 }
 
-// SchedulePage orders the routes again, beginning with the driving route, and replaces their key
-// filters.
-func (d *Decomposition) SchedulePage(p *Page) {
-	d.Page = p
+// SchedulePages orders the routes again and replaces their key filters. The routes of each page
+// come together, beginning with its driving route, except for those of an earlier page.
+func (d *Decomposition) SchedulePages(pages []*Page) {
+	d.Pages = pages
 	for _, r := range d.Routes {
 		r.KeyFilters = nil
 	}
-	p.Route.Order = p.Order
-	p.Route.Limit = p.FirstRows
+	for _, p := range pages {
+		p.Route.Order = p.Order
+		p.Route.Limit = p.FirstRows
+	}
 	d.schedule()
 }
 
@@ -340,12 +418,15 @@ func (d *Decomposition) urgent(pending []*Route) []*Route {
 	if located := d.RouteOf[d.Located]; slices.Contains(pending, located) {
 		return []*Route{located}
 	}
-	if d.Page == nil {
-		return nil
+	// The routes outside the pages are not fetched for an attempt that finds too few rows.
+	for _, p := range d.Pages {
+		if slices.Contains(pending, p.Route) {
+			return []*Route{p.Route}
+		}
+		own := slices.DeleteFunc(slices.Clone(pending), func(r *Route) bool { return !p.Reads(r) })
+		if len(own) > 0 {
+			return own
+		}
 	}
-	if slices.Contains(pending, d.Page.Route) {
-		return []*Route{d.Page.Route}
-	}
-	// The routes outside the block are not fetched for an attempt that finds too few rows.
-	return slices.DeleteFunc(slices.Clone(pending), func(r *Route) bool { return !slices.Contains(d.Page.routes, r) })
+	return nil
 }

@@ -5,31 +5,38 @@ import (
 	"strings"
 )
 
-// Page runs a query with a LIMIT on the first rows of one route, the driving route. If they yield
-// too few rows, it tries again with more. See docs/design/paging.md.
+// Page runs a query whose limited blocks each read only the first rows of one route, the driving
+// route. If those yield too few rows, it tries again with more. See docs/design/paging.md.
 type Page struct {
-	// Ordered has the driving route as its first table. Bindings.Limit limits that route.
+	// Ordered begins with the tables of Blocks. Bindings.Limit limits each driving route.
 	Ordered *Gather
-	// Join, unless it is nil, returns the rows of Ordered before LIMIT and OFFSET. Its Left is the
-	// driving route.
+	// Join, unless it is nil, returns the rows of Ordered before LIMIT and OFFSET. The statement is
+	// then the only block, and Left is its driving route.
 	Join *Join
-	// Whole returns the result from all rows of the driving route.
+	// Whole returns the result from all rows of the driving routes.
 	Whole *Gather
+
+	Blocks []PageBlock // in the order of their tables; at least one
+	// Competes is true if Whole may need fewer rows, so that its attempts alternate with the
+	// others. WholeFirst is true if it has the first turn.
+	Competes, WholeFirst bool
+}
+
+// PageBlock is a limited query block of a Page.
+type PageBlock struct {
+	// The block has the tables of Page.Ordered from Driving up to, but not including, End.
+	Driving, End int
+	Nests        bool // it also reads the tables of an earlier block
 
 	Keys      []Key // the order of the driving route, in hidden columns; may be empty
 	KeepsTies bool  // rows that are equal in Keys must be taken or left together
 
-	// Probe is the query block that has the LIMIT. It reads the first ProbeTables tables of
-	// Ordered. Count and Offset are the values of that clause.
+	// Probe is the block as a query of its own. Count and Offset are the values of its LIMIT.
 	Probe         *Text
-	ProbeTables   int
 	Count, Offset int64
 
 	FirstRows int64 // of the driving route, in the first attempt
 	Growth    int64 // the factor for each further attempt
-	// Competes is true if Whole may need fewer rows, so that its attempts alternate with the
-	// others. WholeFirst is true if it has the first turn.
-	Competes, WholeFirst bool
 }
 
 // Inputs implements Op.
@@ -48,14 +55,19 @@ func (p *Page) Inputs() []Op {
 }
 
 func (p *Page) line() string {
-	out := fmt.Sprintf("Page of %d from the first %d or more rows of %s",
-		p.Count, p.FirstRows, p.Ordered.Tables[0].Label)
-	if len(p.Keys) > 0 {
-		out += " by " + keyNames(p.Keys)
+	var blocks []string
+	for _, b := range p.Blocks {
+		text := fmt.Sprintf("of %d from the first %d or more rows of %s",
+			b.Count, b.FirstRows, p.Ordered.Tables[b.Driving].Label)
+		if len(b.Keys) > 0 {
+			text += " by " + keyNames(b.Keys)
+		}
+		if b.KeepsTies {
+			text += " with ties"
+		}
+		blocks = append(blocks, text)
 	}
-	if p.KeepsTies {
-		out += " with ties"
-	}
+	out := "Page " + strings.Join(blocks, ", and ")
 	if p.Competes {
 		out += "; the input that needs fewer rows answers"
 	}

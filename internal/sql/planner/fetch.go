@@ -86,7 +86,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		where = append(where, plan.LocatedText())
 	}
 	if g.drivesPage(r) {
-		items = slices.Concat(items, g.sortItems)
+		items = slices.Concat(items, g.sortItems[r])
 	}
 	if filtered {
 		// The keys are known only when the earlier routes have run.

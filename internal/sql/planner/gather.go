@@ -27,7 +27,7 @@ type gatherer struct {
 	computed  map[semantics.Expr]string    // replacements for the expressions that routes compute
 	joined    map[*semantics.Column]bool   // columns by which the final query may look up rows
 	metadata  metadataDatabases
-	sortItems []*plan.Text // the hidden columns of the route that drives a page
+	sortItems map[*logical.Route][]*plan.Text // the hidden columns of the routes that drive pages
 	err       error
 }
 

@@ -25,46 +25,91 @@ func (g *gatherer) page() *plan.Page {
 	if g.op.Session || props.TakesRowLocks(g.Root.Node) {
 		return nil
 	}
-	page := g.parts.FindPage()
-	if page == nil {
+	keys := map[*logical.Route][]plan.Key{}
+	sortItems := map[*logical.Route][]*plan.Text{}
+	pages := g.parts.FindPages(func(page *logical.Page) (ok bool) {
+		keys[page.Route], sortItems[page.Route], ok = g.pageKeys(page)
+		return ok
+	})
+	if len(pages) == 0 {
 		return nil
 	}
-	keys, hidden, ok := g.pageKeys(page)
-	if !ok {
-		return nil
-	}
-	alreadyLimited := page.Route.Limit > 0
-	g.parts.SchedulePage(page)
+	alreadyLimited := pages[0].Route.Limit > 0 // it is then the only page
+	g.parts.SchedulePages(pages)
 
 	// The tables have other numbers and key filters now, so everything is written again.
 	ordered := *g
 	ordered.op = new(*g.op)
 	ordered.op.Tables = nil
-	ordered.sortItems = hidden
+	ordered.sortItems = sortItems
 	ordered.names = map[*semantics.Column]string{}
 	ordered.computed = map[semantics.Expr]string{}
 	ordered.writeQueries()
 
-	op := &plan.Page{
-		Ordered: ordered.op, Join: ordered.join(), Whole: g.op, Keys: keys, KeepsTies: page.KeepsTies,
-		Probe: ordered.op.Final, ProbeTables: page.Routes(), Count: page.Count, Offset: page.Offset,
-		FirstRows: page.FirstRows, Growth: scanningGrowth, Competes: page.Competes, WholeFirst: page.WholeFirst,
+	op := &plan.Page{Ordered: ordered.op, Whole: g.op, WholeFirst: true}
+	if pages[0].Select.Query == g.Root.Unparen() {
+		op.Join = ordered.join()
 	}
 	// The Gather already fetches no more than the page. Only a join in the gateway is faster.
 	if alreadyLimited && op.Join == nil {
 		return nil
 	}
+	for _, page := range pages {
+		op.Blocks = append(op.Blocks, ordered.pageBlock(page, keys[page.Route]))
+		op.Competes = op.Competes || page.Competes
+		// The ordinary plan fetches the tables of all blocks, and succeeds only if all are small.
+		op.WholeFirst = op.WholeFirst && page.WholeFirst
+	}
+	return op
+}
+
+// pageBlock lowers a page, after the queries have been written for its schedule.
+func (g *gatherer) pageBlock(page *logical.Page, keys []plan.Key) plan.PageBlock {
+	routes := g.parts.Routes
+	block := plan.PageBlock{
+		Driving: slices.Index(routes, page.Route), Keys: keys, KeepsTies: page.KeepsTies, Probe: g.probe(page),
+		Count: page.Count, Offset: page.Offset, FirstRows: page.FirstRows, Growth: scanningGrowth,
+	}
+	block.Nests = slices.ContainsFunc(routes[:block.Driving], page.Reads)
+	block.End = block.Driving + 1
+	for block.End < len(routes) && page.Reads(routes[block.End]) {
+		block.End++
+	}
 	scansTable := func(t *plan.GatherTable) bool {
 		isIndexed := func(filter plan.KeyFilter) bool { return filter.Indexed }
 		return len(t.KeyFilters) > 0 && !slices.ContainsFunc(t.KeyFilters, isIndexed)
 	}
-	if page.Indexed && !slices.ContainsFunc(op.Ordered.Tables[:op.ProbeTables], scansTable) {
-		op.Growth = indexedGrowth
+	if page.Indexed && !slices.ContainsFunc(g.op.Tables[block.Driving:block.End], scansTable) {
+		block.Growth = indexedGrowth
 	}
-	if block := page.Select; block.Query != g.Root.Unparen() {
-		op.Probe = ordered.finalText(block.Unit, block.Node)
+	return block
+}
+
+// probe returns the text for plan.PageBlock.Probe.
+func (g *gatherer) probe(page *logical.Page) *plan.Text {
+	block := page.Select
+	if block.Query == g.Root.Unparen() {
+		return g.op.Final
 	}
-	return op
+	var names []string
+	var definitions []*plan.Text
+	for _, use := range page.Uses {
+		// The uses that open no temporary table share one definition.
+		if name := g.cteName(use); !slices.Contains(names, name) {
+			names = append(names, name)
+			definitions = append(definitions, g.finalDefinition(use, name))
+		}
+	}
+	query := new(plan.Text)
+	if len(definitions) > 0 {
+		query.AddClause("WITH ", ", ", definitions)
+		query.AddFixed(" ")
+	}
+	query.Add(g.finalText(block.Unit, block.Node))
+	if page.SharesLimit {
+		query.AddFixed(limitClause(uint64(page.Count)))
+	}
+	return query
 }
 
 // pageKeys returns the keys by which the gateway merges the driving route, and the select items
@@ -114,7 +159,7 @@ func sortsAsEncoded(c *semantics.Column) bool {
 
 // drivesPage reports whether the executor chooses the limit of r.
 func (g *gatherer) drivesPage(r *logical.Route) bool {
-	return g.parts.Page != nil && g.parts.Page.Route == r
+	return slices.ContainsFunc(g.parts.Pages, func(page *logical.Page) bool { return page.Route == r })
 }
 
 // combineOrSeek is combine, but skips the rows of a large OFFSET by their keys if it can.

@@ -217,6 +217,12 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 		for _, next := range op.Then {
 			printIf(out, true, "then on %s: %s", next.Database, next.Text)
 		}
+	case *plan.Page:
+		for _, block := range op.Blocks {
+			printIf(out, true, "counts: %s", block.Probe)
+			printIf(out, true, "after tables %d to %d", block.Driving+1, block.End)
+			printIf(out, block.Nests, "needs an earlier block")
+		}
 	case *plan.Gather:
 		printIf(out, op.Session, "needs the session's connection")
 		for _, table := range op.Tables {
