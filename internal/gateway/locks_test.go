@@ -48,7 +48,7 @@ func TestRowLocks(t *testing.T) {
 			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
 			{"same answers", b.sameAnswers},
 			{"list costs", b.listCosts}, {"crowded keys", b.crowdedKeys}, {"many workers", b.manyWorkers},
-			{"kept effects", b.keptEffects},
+			{"kept effects", b.keptEffects}, {"own rows", b.ownRows}, {"locked parent", b.lockedParent},
 		} {
 			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
 			for id := 1; id <= 8; id++ {
@@ -161,6 +161,12 @@ func (b lockFixture) keyOrder(t *testing.T) {
 		{4, 5, "SELECT id FROM job WHERE id BETWEEN 3 AND 6 ORDER BY id FOR UPDATE", "3 4 5 6"},
 		{6, 5, "SELECT id FROM job WHERE id IN (5, 6, 7) ORDER BY id DESC FOR UPDATE", "7 6 5"},
 		{4, 5, "DELETE FROM job WHERE id > 3 ORDER BY id LIMIT 2", ""},
+		{4, 5, "UPDATE job SET n = n + 1 WHERE id BETWEEN 4 AND 5", ""},
+		{4, 5, "DELETE FROM job WHERE id = 1 OR id >= 4", ""},
+		{4, 5, "SELECT COUNT(*) FROM job WHERE id > 2 AND id < 7 FOR UPDATE", "4"},
+		{4, 5, "INSERT INTO job (id) VALUES (4), (5) ON DUPLICATE KEY UPDATE n = n + 1", ""},
+		{4, 5, "REPLACE INTO job (id) VALUES (4), (5)", ""},
+		{6, 5, "INSERT IGNORE INTO job (id) VALUES (7), (6), (5), (3)", ""},
 	} {
 		expectAll(t, x, "BEGIN", fmt.Sprint("UPDATE job SET n = n + 1 WHERE id = ", test.first))
 		expectAll(t, y, "BEGIN", "INSERT INTO done VALUES (1, 0)")
@@ -236,6 +242,50 @@ func (b lockFixture) skipLocked(t *testing.T) {
 		b.expectLocked(t, "author", "FOR UPDATE", test.authors)
 		mustExec(t, x, "ROLLBACK")
 		mustExec(t, y, "ROLLBACK")
+	}
+
+	const next = "n AS (SELECT id FROM job ORDER BY id LIMIT %d FOR UPDATE SKIP LOCKED) "
+	for _, test := range []struct{ sql, second string }{
+		{"WITH " + next + "SELECT * FROM n ORDER BY id", "2 3 4"},
+		{"WITH " + next + ", m AS (SELECT id + 10 AS id FROM n) SELECT * FROM m ORDER BY id", "12 13 14"},
+		{"WITH a AS (SELECT id FROM author), job AS (SELECT id FROM job WHERE author_id IN (SELECT id FROM a) " +
+			"ORDER BY id LIMIT %d FOR UPDATE SKIP LOCKED) SELECT * FROM job ORDER BY id", "2 3 4"},
+		{"WITH a AS (SELECT id FROM author) SELECT id FROM job WHERE author_id IN (SELECT id FROM a) " +
+			"ORDER BY id LIMIT %d FOR UPDATE SKIP LOCKED", "2 3 4"},
+	} {
+		expectAll(t, x, "BEGIN", fmt.Sprintf(test.sql, 1))
+		mustExec(t, y, "BEGIN")
+		expect(t, y, fmt.Sprintf(test.sql, 3), test.second)
+		b.expectLocked(t, "job", "FOR UPDATE", "1 2 3 4")
+		mustExec(t, x, "ROLLBACK")
+		mustExec(t, y, "ROLLBACK")
+	}
+}
+
+// ownRows checks that a LIMIT which the transaction's own changes fill does not wait for the rows
+// that are first without them.
+func (b lockFixture) ownRows(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	var values []string
+	for id := 1; id <= 300; id++ { // a server would scan a small table, and lock every row
+		values = append(values, fmt.Sprintf("(%d, %[1]d, %d, 'default')", id, id%3))
+	}
+	expectAll(t, x, "DELETE FROM task",
+		"INSERT INTO task (id, job_id, priority, queue) VALUES "+strings.Join(values, ", "))
+	const first = " ORDER BY priority, job_id LIMIT 1"
+	for _, level := range []string{"REPEATABLE READ", "READ COMMITTED"} {
+		for change, want := range map[string]string{
+			"INSERT INTO task (id, job_id, priority, queue) VALUES (1000, 1000, -1, 'default')": "1000",
+			"UPDATE task SET priority = -1 WHERE id = 200":                                      "200",
+		} {
+			expectAll(t, x, "SET TRANSACTION ISOLATION LEVEL "+level, "BEGIN", change)
+			// Each is the first row of its shard.
+			expectAll(t, y, "BEGIN", "SELECT queue FROM task WHERE id = 3 FOR UPDATE",
+				"SELECT queue FROM task WHERE id = 6 FOR UPDATE")
+			expectAll(t, x, "SELECT id FROM task"+first+" FOR UPDATE => "+want, "UPDATE task SET reserved_at = 1"+first,
+				"SELECT id FROM task WHERE reserved_at = 1 => "+want, "ROLLBACK")
+			mustExec(t, y, "ROLLBACK")
+		}
 	}
 }
 

@@ -55,6 +55,7 @@ func (b lockFixture) listCosts(t *testing.T) {
 		{[]string{"BEGIN", "SELECT * FROM job" + list + " ORDER BY id FOR UPDATE", "ROLLBACK"}, 4},
 		{[]string{"BEGIN", "SELECT * FROM job ORDER BY id LOCK IN SHARE MODE", "ROLLBACK"}, 6},
 		{[]string{"BEGIN", "DELETE FROM job WHERE n > 0 ORDER BY id LIMIT 40", "ROLLBACK"}, 8},
+		{[]string{"UPDATE job SET n = n WHERE id BETWEEN 1 AND 50"}, 2},
 		// About every second key is on another shard than the one before it.
 		{[]string{"BEGIN", earlierWrite, "UPDATE job SET n = n + 1" + list, "COMMIT"}, 32},
 		{[]string{"BEGIN", "DELETE FROM done", "SELECT * FROM job" + list + " FOR UPDATE", "ROLLBACK"}, 32},
@@ -67,6 +68,30 @@ func (b lockFixture) listCosts(t *testing.T) {
 		}
 	}
 	expect(t, c, "SELECT SUM(n) FROM job", "102")
+}
+
+// lockedParent checks that SKIP LOCKED does not try a locked author again for each of their jobs.
+func (b lockFixture) lockedParent(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	var values []string
+	for id := 1; id <= 200; id++ {
+		values = append(values, fmt.Sprintf("(%d, 7, 0)", id))
+	}
+	expectAll(t, x, "DELETE FROM job", "INSERT INTO job VALUES (201, 1, 0), "+strings.Join(values, ", "))
+	meter := tally.New(t, tally.Of(b.servers...)...)
+	const join = "SELECT j.id FROM job j JOIN author a ON a.id = j.author_id WHERE "
+	expectAll(t, x, "BEGIN", join+"a.id = 7 ORDER BY j.id LIMIT 1 FOR UPDATE SKIP LOCKED => 1")
+	for rest, want := range map[string]string{
+		"a.id = 7 ORDER BY j.id LIMIT 1": "", "a.active ORDER BY j.id LIMIT 1": "201", "a.active LIMIT 5": "201",
+	} {
+		mustExec(t, y, "BEGIN")
+		result := meter.Count(t, func() { expect(t, y, join+rest+" FOR UPDATE SKIP LOCKED", want) })
+		if got := countOn(result, "SKIP LOCKED"); got > 24 {
+			t.Errorf("%s: %d locking queries, want at most 24", rest, got)
+		}
+		mustExec(t, y, "ROLLBACK")
+	}
+	mustExec(t, x, "ROLLBACK")
 }
 
 // crowdedKeys has clients change random lists of a few rows in all the ways that lock in key order.

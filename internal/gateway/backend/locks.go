@@ -19,6 +19,15 @@ func (r *Statement) HasWritten() bool {
 	return slices.ContainsFunc(r.b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote })
 }
 
+// HasWrittenInputs implements exec.Locker.
+func (r *Statement) HasWrittenInputs() bool {
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	return slices.ContainsFunc(r.b.Tx.shardSessions, func(p *ShardSession) bool {
+		return p.wrote && (r.plan == nil || p.written.mayAffect(r.plan.Tables, r.tableNamed))
+	})
+}
+
 // IsUp implements exec.Locker.
 func (r *Statement) IsUp(ref exec.ShardRef) bool {
 	sh, err := r.shard(ref)

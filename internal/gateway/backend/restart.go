@@ -31,6 +31,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		in.Rivals = &b.cfg.rivals
 	}
 	if !r.canRestart(p) {
+		in.FollowsOthers = b.Tx.OnServers()
 		return r.runOperators(ctx, p, in, sink)
 	}
 	defer b.waiter.SetRestartable(false)

@@ -32,6 +32,7 @@ type insertTotals struct {
 
 // shardInsert is the statement for one shard, and its response.
 type shardInsert struct {
+	shard    exec.ShardRef
 	rows     []*insertRow
 	ok       wire.OK
 	err      error
@@ -39,30 +40,45 @@ type shardInsert struct {
 	returned [][][]byte // rows of RETURNING
 }
 
+// divide returns the statements for rows, in the order in which they are to be sent.
+func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
+	byShard := map[exec.ShardRef][]*insertRow{}
+	var runs []*shardInsert // of consecutive rows on one shard
+	for i, row := range rows {
+		byShard[row.shard] = append(byShard[row.shard], row)
+		if i == 0 || row.shard != rows[i-1].shard {
+			runs = append(runs, &shardInsert{shard: row.shard})
+		}
+		run := runs[len(runs)-1]
+		run.rows = append(run.rows, row)
+	}
+	// One server locks the rows as they are listed, and applications sort an upsert to avoid
+	// deadlocks. A statement that can start again does not need that order.
+	needsOrder := ins.op.Resolves() && ins.input.FollowsOthers
+	if needsOrder && len(runs) == len(byShard) {
+		return runs
+	}
+	for _, shard := range exec.SortedShards(byShard) {
+		parts = append(parts, &shardInsert{shard: shard, rows: byShard[shard]})
+	}
+	return parts
+}
+
 // send writes rows to their shards and adds the responses to the totals. allNew is true if each row
 // was inserted without meeting another.
 func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, err error) {
-	byShard := map[exec.ShardRef]*shardInsert{}
-	for _, row := range rows {
-		if byShard[row.shard] == nil {
-			byShard[row.shard] = &shardInsert{}
-		}
-		byShard[row.shard].rows = append(byShard[row.shard].rows, row)
-	}
+	parts := ins.divide(rows)
 
 	// Statements that can wait for each other's rows visit the shards one at a time, so that they
 	// do not deadlock across shards. Plain inserts write all shards at once.
 	spansShards := slices.ContainsFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return key.Scope != plan.LocalKey })
 	var group errgroup.Group
-	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(byShard)))
+	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(parts)))
 	var mu sync.Mutex // guards the warnings and the memory account
-	var parts []*shardInsert
-	for _, shard := range exec.SortedShards(byShard) {
-		part := byShard[shard]
-		parts = append(parts, part)
+	for _, part := range parts {
 		group.Go(func() error {
 			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true}
-			result, err := ins.session.Query(ctx, shard, query)
+			result, err := ins.session.Query(ctx, part.shard, query)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil {
@@ -95,8 +111,8 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	if err != nil {
 		return false, err
 	}
-	lastRow := rows[len(rows)-1]
-	ins.noteInsertID(rows, byShard[lastRow.shard].ok)
+	hasLastRow := func(part *shardInsert) bool { return part.rows[len(part.rows)-1] == rows[len(rows)-1] }
+	ins.noteInsertID(rows, parts[slices.IndexFunc(parts, hasLastRow)].ok)
 	allNew = ins.addResponses(parts)
 	return allNew, ins.sendCopies(ctx, rows)
 }

@@ -106,6 +106,9 @@ type Input struct {
 	LockInOrder bool
 	// TriesNoWait is true if the caller accepts ErrWouldWait.
 	TriesNoWait bool
+	// FollowsOthers is true if the transaction is already open on a shard. The statement then
+	// cannot start again after a deadlock.
+	FollowsOthers bool
 	// Rivals may be set if the transaction has no row locks yet.
 	Rivals *Rivals
 }

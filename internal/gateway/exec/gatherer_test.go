@@ -161,6 +161,7 @@ func (f *serverSession) QueryLatest(ctx context.Context, sh exec.ShardRef, q exe
 }
 
 func (f *serverSession) IsUp(exec.ShardRef) bool             { return true }
+func (f *serverSession) HasWrittenInputs() bool              { return true }
 func (f *serverSession) HasWritten() bool                    { return true }
 func (f *serverSession) NoteDuplicate(exec.ShardRef, []byte) {}
 func (f *serverSession) ReadsWithoutLocks(string) bool       { return false }

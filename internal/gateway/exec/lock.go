@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -42,6 +41,10 @@ func (e *Executor) needsClaims(op *plan.OrderedLock, listed []Target) bool {
 	if len(listed) == 1 {
 		return false
 	}
+	// Ranges are common and their deadlocks are rare, so starting again is cheaper if possible.
+	if op.ScansRange && !e.input.FollowsOthers {
+		return false
+	}
 	locksWholeList := op.Rows == 0 && op.InListOrder && listed[0].keys != nil
 	if !locksWholeList || e.Parallelism(true, len(listed)) > 1 {
 		return true
@@ -53,11 +56,14 @@ func (e *Executor) needsClaims(op *plan.OrderedLock, listed []Target) bool {
 
 // claims is the state of one plan.OrderedLock.
 type claims struct {
-	executor *Executor
-	op       *plan.OrderedLock
-	tried    map[string]bool // the keys of the candidates so far
-	keys     [][][]byte      // of the rows that are locked and satisfy the conditions
-	last     [][]byte        // the last candidate that was tried
+	executor  *Executor
+	op        *plan.OrderedLock
+	tried     map[string]bool // the candidates so far
+	changed   map[string]bool // the keys of the rows that have uncommitted changes; see mergeViews
+	joined    map[joinedRow]joinedState
+	hasMissed bool       // a claim has found fewer rows than it had candidates
+	keys      [][][]byte // of the rows that are locked and satisfy the conditions
+	last      [][]byte   // the last candidate that was tried
 }
 
 // claimRows locks the first rows of op. It returns nil if the statement must run unrestricted.
@@ -77,7 +83,8 @@ func (e *Executor) claimRows(ctx context.Context, op *plan.OrderedLock) (_ *clai
 	}
 	// The statement itself evaluates the conditions again, and gives their warnings.
 	defer e.session.MarkWarnings()()
-	c := &claims{executor: e, op: op, tried: map[string]bool{}}
+	c := &claims{executor: e, op: op, tried: map[string]bool{}, changed: map[string]bool{}}
+	c.joined = map[joinedRow]joinedState{}
 	switch {
 	case op.Rows > 0:
 		err = c.claimEnough(ctx)
@@ -123,6 +130,11 @@ func (c *claims) claimFirst(ctx context.Context) error {
 	if err != nil || len(candidates) < 2 {
 		return err
 	}
+	// Bulk statements on overlapping ranges would deadlock if each began in key order at another
+	// row, and then went on shard by shard.
+	if c.op.ScansRange && more {
+		return nil
+	}
 	if c.triesNoWait() {
 		err := c.claim(ctx, candidates, true)
 		c.executor.neverWaits = err == nil && !more
@@ -165,9 +177,18 @@ func (c *claims) claimEnough(ctx context.Context) error {
 			if len(batch) == 0 {
 				break
 			}
+			if batch, err = c.skipLockedJoined(ctx, batch); err != nil {
+				return err
+			}
+			if len(batch) == 0 {
+				continue
+			}
+			earlier := len(c.keys)
 			if err := c.claim(ctx, batch, tries); err != nil {
 				return err
 			}
+			c.noteJoined(batch, c.keys[earlier:])
+			c.forgetMoved(batch, earlier)
 			queries++
 		}
 		if c.missing() <= 0 || !more {
@@ -188,51 +209,6 @@ func (c *claims) joinRivals() (_ *rival, others int) {
 		return nil, 0
 	}
 	return e.input.Rivals.join(queueName{database: e.env.Database, claim: string(e.fill(op.Claim, nil))})
-}
-
-// keyOf returns the Keys of a candidate as one string.
-func (c *claims) keyOf(candidate [][]byte) string {
-	var key []byte
-	for _, v := range candidate[:len(c.op.Keys)] {
-		key = strconv.AppendInt(key, int64(len(v)), 10)
-		key = append(key, ':')
-		key = append(key, v...)
-	}
-	return string(key)
-}
-
-// readCandidates returns those of the first size candidates that it has not returned before. more
-// is true if others may follow.
-func (c *claims) readCandidates(ctx context.Context, size int) (fresh [][][]byte, more bool, err error) {
-	e, op := c.executor, c.op
-	// SKIP LOCKED does not wait for another transaction's change, so it need not try a row that no
-	// longer matches. It has no other way to find the session's own rows. A statement that waits
-	// must try that row, because the change may be rolled back.
-	uncommitted := op.Wait == plan.SkipLocked && (op.LocksAll || e.session.HasWritten())
-	session := &latestSession{Session: e.session, uncommitted: uncommitted}
-	sql := fmt.Appendf(e.fill(op.Candidates, nil), " LIMIT %d", size)
-	page, err := e.readLockQuery(ctx, session, sql, true)
-	if err != nil {
-		if reason := e.session.Interrupted(); reason != nil {
-			return nil, false, reason
-		}
-		// The query may be invalid by itself, as a correlated subquery is, or DDL may be waiting
-		// for the transaction. If the statement is invalid too, it reports its own error.
-		isRefused := errno.Of(err) != 0 || isOutOfMemory(err)
-		// Unlike this query, the statement waits for a new primary, even inside a transaction.
-		if isRefused || errcode.Has(err, errcode.ServerUnreachable) {
-			err = errUnclaimed
-		}
-		return nil, false, err
-	}
-	for _, row := range page.rows {
-		// An outer join can repeat a key.
-		if key := c.keyOf(row); !c.tried[key] {
-			c.tried[key] = true
-			fresh = append(fresh, row)
-		}
-	}
-	return fresh, len(page.rows) == size, nil
 }
 
 // claim locks those of the candidates that still satisfy the conditions. If tries is set, it

@@ -89,6 +89,8 @@ type Locker interface {
 	IsUp(sh ShardRef) bool
 	// HasWritten reports whether the transaction may have changed rows.
 	HasWritten() bool
+	// HasWrittenInputs reports whether it may have changed one of the statement's tables.
+	HasWrittenInputs() bool
 	// TablesLocked reports whether LOCK TABLES is in effect. Only the session's own connections can
 	// then read its tables.
 	TablesLocked() bool

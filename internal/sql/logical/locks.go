@@ -60,6 +60,57 @@ func (t *Tree) ListedKey(s *semantics.Source) *semantics.Column {
 	return nil
 }
 
+// RangedKey returns the columns in whose order a server reads s if the conditions limit its primary
+// key to ranges, as in id BETWEEN 4 AND 9. Otherwise it returns nil.
+func (t *Tree) RangedKey(s *semantics.Source) (order []*semantics.Column) {
+	primary := s.Def.PrimaryKey()
+	if primary == nil {
+		return nil
+	}
+	conds := t.home[s].Conds
+	for _, part := range primary.Parts {
+		c := s.Column(part.Column)
+		// Constant does not know id = @last, which selects no shard.
+		equates := func(cond *Cond) bool {
+			x, ok := semantics.Unparen(cond.Node).(*parse.Binary)
+			return ok && x.Op == "=" && t.limits(cond.Unit, x, c)
+		}
+		_, fixed := t.Constant(c)
+		if c != nil && !fixed && !slices.ContainsFunc(conds, equates) {
+			order = append(order, c)
+		}
+	}
+	limitsFirst := func(cond *Cond) bool { return cond.Node != nil && t.limits(cond.Unit, cond.Node, order[0]) }
+	if len(order) == 0 || !slices.ContainsFunc(conds, limitsFirst) {
+		return nil
+	}
+	return order
+}
+
+// limits reports whether a condition restricts c to ranges between constants.
+func (t *Tree) limits(u *semantics.Unit, cond parse.Expr, c *semantics.Column) bool {
+	compares := func(column parse.Expr, values ...parse.Expr) bool {
+		isConstant := func(e parse.Expr) bool { return t.IsConstant(semantics.Expr{Unit: u, Node: e}) }
+		return u.ColumnOf(column) == c && all(values, isConstant)
+	}
+	switch x := semantics.Unparen(cond).(type) {
+	case *parse.Between:
+		return compares(x.Expr, x.Low, x.High)
+	case *parse.InExpr:
+		return !x.Not && x.Query == nil && compares(x.Expr, x.List...)
+	case *parse.Binary:
+		switch x.Op {
+		case "AND":
+			return t.limits(u, x.Left, c) || t.limits(u, x.Right, c)
+		case "OR":
+			return t.limits(u, x.Left, c) && t.limits(u, x.Right, c)
+		case "=", "<", "<=", ">", ">=":
+			return compares(x.Left, x.Right) || compares(x.Right, x.Left)
+		}
+	}
+	return false
+}
+
 // leadsLocks reports whether r has the first sort key of a locking block with LIMIT.
 func (r *Route) leadsLocks() bool {
 	s := r.Select

@@ -22,7 +22,7 @@ type OrderedLock struct {
 	// It takes no locks, and a LIMIT clause can be appended.
 	Candidates *Text
 	// Claim locks the rows that satisfy the statement's conditions and Bindings.Filter, and returns
-	// their Keys.
+	// their Keys and Bounds.
 	Claim *Text
 	// TryClaim is Claim with NOWAIT. It is nil unless the client's clause simply waits.
 	TryClaim *Text
@@ -32,6 +32,8 @@ type OrderedLock struct {
 
 	Keys   []LockColumn // identify a row of the join, and the shards of its tables
 	Bounds []LockColumn // the leading columns of ORDER BY
+	// Joined has the tables of a join whose locked rows the statement skips.
+	Joined []JoinedLock
 
 	Rows int64 // LIMIT plus OFFSET; 0 if all rows are locked
 	// Count is the LIMIT alone. Unless Wait is SkipLocked, a result of Final is valid only if it
@@ -42,6 +44,8 @@ type OrderedLock struct {
 	LocksAll bool
 	// Exclusive is true if the whole clause is FOR UPDATE.
 	Exclusive bool
+	// ScansRange is true if the order is only that in which a server reads a range of primary keys.
+	ScansRange bool
 
 	// Listed is the route of the whole statement, if a list of sharding keys selects its shards.
 	Listed *Route
@@ -49,6 +53,13 @@ type OrderedLock struct {
 	InListOrder bool
 	// ListsKeys is true if, in addition, they are the values of the only column of Keys.
 	ListsKeys bool
+}
+
+// JoinedLock locks rows of one table of an OrderedLock's join.
+type JoinedLock struct {
+	From, To int // the table's columns are OrderedLock.Keys[From:To]
+	// Claim returns a row for each one that satisfies Bindings.Filter and that it could lock.
+	Claim *Text
 }
 
 // LockWait says what a statement does about a row that another transaction has locked.

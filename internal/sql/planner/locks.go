@@ -97,11 +97,12 @@ func (b *builder) lockOnAllCopies(p *plan.Plan) {
 // lockPlanner builds a plan.OrderedLock for one block of a statement.
 type lockPlanner struct {
 	*analysis
-	block  *semantics.Block
-	from   []parse.TableExpr
-	tables []*semantics.Source // those of the block's inner join
-	order  []semantics.Term
-	op     *plan.OrderedLock
+	block   *semantics.Block
+	from    []parse.TableExpr
+	tables  []*semantics.Source // those of the block's inner join
+	keyEnds []int               // for each of tables, where its columns end in op.Keys
+	order   []semantics.Term
+	op      *plan.OrderedLock
 }
 
 // orderReadLocks returns the OrderedLock for a query on several shards, without its Input. It
@@ -159,6 +160,7 @@ func (a *analysis) orderReadLocks(shards *routing) *plan.OrderedLock {
 		l.planFinal(isOrdered)
 	}
 	l.planClaims(a.b.uncommented().compile(block.Locking.Span), l.noWaitClause(block.Locking))
+	l.planJoinedClaims()
 	l.noteList(shards)
 	return op
 }
@@ -225,7 +227,9 @@ func (a *analysis) lockingBlock() *semantics.Block {
 	// in UPDATE job JOIN (SELECT id FROM job LIMIT 10 FOR UPDATE SKIP LOCKED) AS next USING (id).
 	for _, b := range a.Blocks {
 		skips := b.Locking != nil && waitOf(b.Locking) == plan.SkipLocked
-		if skips && isOwnSelect(b) && b.Limit != nil {
+		// A WITH query has a unit of its own, but unlike a view it is in the statement's text.
+		isEditable := b.Select != nil && b.View == nil
+		if skips && isEditable && b.Limit != nil {
 			return b
 		}
 	}
@@ -261,11 +265,11 @@ func (a *analysis) newLockPlanner(block *semantics.Block, from []parse.TableExpr
 	}
 	// The conditions are evaluated three times, and must agree.
 	for _, table := range from {
-		if a.EffectOf(a.Unit, table) != logical.Pure {
+		if a.EffectOf(block.Unit, table) != logical.Pure {
 			return nil
 		}
 	}
-	if block.Where != nil && a.EffectOf(a.Unit, block.Where) != logical.Pure {
+	if block.Where != nil && a.EffectOf(block.Unit, block.Where) != logical.Pure {
 		return nil
 	}
 	l := &lockPlanner{analysis: a, block: block, from: from, op: &plan.OrderedLock{}}
@@ -282,14 +286,14 @@ func (a *analysis) canRunInParts() bool {
 	if a.b.root().private || a.Effect == logical.Serial || a.callsStored() {
 		return false
 	}
-	// A part has no WITH clause, and its plan does not know what information_schema may show. A
-	// table that the catalog lacks may be temporary.
+	// The plan of a part does not know what information_schema may show. A table that the catalog
+	// lacks may be temporary.
 	isKnown := func(s *semantics.Source) bool {
-		return s.CTE == nil && s.Kind != semantics.System && !s.Open
+		return a.partsCanName(s) && s.Kind != semantics.System && !s.Open
 	}
 	// The candidates are read without locks, and the text of a view cannot be edited.
 	locksInView := slices.ContainsFunc(a.Blocks, func(b *semantics.Block) bool {
-		return b.Unit != a.Unit && b.Lock != nil
+		return b.View != nil && b.Lock != nil
 	})
 	// A full-text search has an order of its own, and needs its own index.
 	searches := false
@@ -299,6 +303,43 @@ func (a *analysis) canRunInParts() bool {
 		return !searches
 	})
 	return all(a.Sources, isKnown) && !locksInView && !searches
+}
+
+// partsCanName reports whether the name of s means the same after the text of withClause.
+func (a *analysis) partsCanName(s *semantics.Source) bool {
+	if s.CTE == nil {
+		return true
+	}
+	with := a.Root.With
+	if with == nil || with.Recursive {
+		return false
+	}
+	for i := range with.CTEs {
+		if s.CTE == &with.CTEs[i] {
+			return true
+		}
+	}
+	return false
+}
+
+// withClause returns the statement's WITH clause, up to the last query that the block can refer to.
+// It is empty if there is none.
+func (l *lockPlanner) withClause(ed *editor) *plan.Text {
+	clause := new(plan.Text)
+	with := l.Root.With
+	if with == nil {
+		return clause
+	}
+	visible := parse.Span{Start: with.Start}
+	for _, cte := range with.CTEs {
+		if cte.End <= l.from[0].Range().Start {
+			visible.End = cte.End
+		}
+	}
+	if visible.End == 0 {
+		return clause
+	}
+	return plan.Wrap("", ed.compile(visible), " ")
 }
 
 // addKey adds the columns that identify a row of s, and reports whether it has such columns.
@@ -327,6 +368,7 @@ func (l *lockPlanner) addKey(s *semantics.Source) bool {
 	for _, c := range key {
 		l.op.Keys = append(l.op.Keys, lockColumn(c, false))
 	}
+	l.keyEnds = append(l.keyEnds, len(l.op.Keys))
 	return true
 }
 
@@ -361,7 +403,17 @@ func (l *lockPlanner) chooseOrder() bool {
 			return true
 		}
 	}
-	return l.op.Rows > 0
+	if l.op.Rows > 0 {
+		return true
+	}
+	// In a join, the order depends on which table a server reads first.
+	if len(l.tables) == 1 {
+		for _, c := range l.RangedKey(l.tables[0]) {
+			l.order = append(l.order, semantics.Term{Column: c, Output: -1})
+			l.op.ScansRange = true
+		}
+	}
+	return l.op.ScansRange
 }
 
 // dependsOnKeys reports whether all result rows with the same Keys have the same value of a term.
@@ -369,14 +421,14 @@ func (l *lockPlanner) dependsOnKeys(term semantics.Term) bool {
 	if term.Column != nil {
 		return slices.Contains(l.tables, term.Column.Source)
 	}
-	if term.Expr == nil || containsQuery(term.Expr) || l.EffectOf(l.Unit, term.Expr) != logical.Pure {
+	if term.Expr == nil || containsQuery(term.Expr) || l.EffectOf(l.block.Unit, term.Expr) != logical.Pure {
 		return false
 	}
 	depends := true
 	parse.Walk(term.Expr, func(n parse.Node) bool {
 		if x, ok := n.(*parse.ColumnRef); ok {
 			// The query for the candidates lacks the aliases of the select list.
-			ref := l.Refs[x]
+			ref := l.block.Refs[x]
 			isColumn := ref.Column != nil && ref.Output == nil
 			depends = depends && isColumn && slices.Contains(l.tables, ref.Column.Source)
 		}
@@ -401,6 +453,12 @@ func (l *lockPlanner) planFinal(isOrdered bool) {
 		}
 		if len(l.op.Bounds) == 0 {
 			return
+		}
+		// A scan of a covering index locks the row after the range before it compares it. Otherwise
+		// a server compares the index entry first. With a primary key, the claims have this
+		// condition too, and so have shown that the user may read its column.
+		if s := l.order[0].Column.Source; s.Def.PrimaryKey() != nil {
+			filter.AddFixed(l.readsWholeRow(s))
 		}
 	} else {
 		filter = l.byPrimaryKeys(ed)
@@ -438,17 +496,32 @@ func (l *lockPlanner) byPrimaryKeys(ed *editor) *plan.Text {
 			hints = parse.Span{Start: s.Ref.End, End: s.Ref.End}
 		}
 		ed.replace(hints, " FORCE INDEX (PRIMARY) ")
-		// In spite of the hint, a server scans the whole key of a small table if the query reads no
-		// other column. This condition is always true.
-		at := slices.IndexFunc(s.Columns, func(c *semantics.Column) bool {
-			isKey := slices.ContainsFunc(l.op.Keys, func(k plan.LockColumn) bool { return k.Name == columnName(c) })
-			return !isKey && c.Def.Generated == ""
-		})
-		if at >= 0 {
-			condition.AddFixed(strings.ReplaceAll(" AND (? IS NULL OR ? IS NOT NULL)", "?", columnName(s.Columns[at])))
-		}
+		condition.AddFixed(l.readsWholeRow(s))
 	}
 	return condition
+}
+
+// readsWholeRow returns a further condition on s that is always true, or "". In spite of FORCE
+// INDEX, a server scans the whole key of a small table if the query reads no other column.
+func (l *lockPlanner) readsWholeRow(s *semantics.Source) string {
+	isOther := func(c *semantics.Column) bool {
+		isKey := slices.ContainsFunc(l.op.Keys, func(k plan.LockColumn) bool { return k.Name == columnName(c) })
+		return !isKey && c.Def.Generated == ""
+	}
+	indexed := map[*semantics.Column]bool{}
+	for _, index := range s.Def.Indexes {
+		for _, part := range index.Parts {
+			indexed[s.Column(part.Column)] = true
+		}
+	}
+	at := slices.IndexFunc(s.Columns, func(c *semantics.Column) bool { return isOther(c) && !indexed[c] })
+	if at < 0 {
+		at = slices.IndexFunc(s.Columns, isOther)
+	}
+	if at < 0 {
+		return ""
+	}
+	return strings.ReplaceAll(" AND (? IS NULL OR ? IS NOT NULL)", "?", columnName(s.Columns[at]))
 }
 
 // planClaims sets Candidates, Claim and TryClaim. clause is the locking clause, and noWait is the
@@ -456,9 +529,17 @@ func (l *lockPlanner) byPrimaryKeys(ed *editor) *plan.Text {
 func (l *lockPlanner) planClaims(clause *plan.Text, noWait string) {
 	op := l.op
 	unlocked := l.b.uncommented()
-	for _, q := range l.Queries {
-		if q.Lock != nil {
-			unlocked.replace(q.Lock.Span, "")
+	// Each use of a WITH query has a unit of its own.
+	seen := map[*semantics.Unit]bool{}
+	for _, b := range l.Blocks {
+		if b.View != nil || seen[b.Unit] {
+			continue
+		}
+		seen[b.Unit] = true
+		for _, q := range b.Queries {
+			if q.Lock != nil {
+				unlocked.replace(q.Lock.Span, "")
+			}
 		}
 	}
 	var order []*plan.Text
@@ -474,16 +555,40 @@ func (l *lockPlanner) planClaims(clause *plan.Text, noWait string) {
 		}
 		order = append(order, key)
 	}
-	op.Candidates = l.selectColumns(unlocked, slices.Concat(op.Keys, op.Bounds), nil)
+	columns := slices.Concat(op.Keys, op.Bounds)
+	op.Candidates = l.selectColumns(unlocked, columns, nil)
 	op.Candidates.AddClause(" ORDER BY ", ", ", order)
 
 	locked := l.b.uncommented()
 	filter := l.byPrimaryKeys(locked)
-	op.Claim = l.selectColumns(locked, op.Keys, filter)
+	op.Claim = l.selectColumns(locked, columns, filter)
 	op.Claim.Add(plan.Wrap(" ", clause, ""))
 	if noWait != "" {
-		op.TryClaim = l.selectColumns(locked, op.Keys, filter)
+		op.TryClaim = l.selectColumns(locked, columns, filter)
 		op.TryClaim.AddFixed(" " + noWait)
+	}
+}
+
+// planJoinedClaims sets Joined.
+func (l *lockPlanner) planJoinedClaims() {
+	if len(l.tables) == 1 {
+		return
+	}
+	ed := l.b.uncommented()
+	l.byPrimaryKeys(ed)
+	parts := l.block.Locking.Parts
+	from := 0
+	for i, s := range l.tables {
+		joined := plan.JoinedLock{From: from, To: l.keyEnds[i]}
+		from = joined.To
+		at := slices.IndexFunc(parts, func(part parse.LockPart) bool { return logical.Covers(part, s) })
+		if at < 0 || parts[at].Wait != " SKIP LOCKED" {
+			continue
+		}
+		joined.Claim = plan.Wrap("SELECT 1 FROM ", ed.compile(s.Ref.Span), " WHERE ")
+		joined.Claim.Add(plan.FilterText())
+		joined.Claim.AddFixed(l.readsWholeRow(s) + " " + parts[at].Strength + parts[at].Wait)
+		l.op.Joined = append(l.op.Joined, joined)
 	}
 }
 
@@ -503,7 +608,7 @@ func (l *lockPlanner) selectColumns(ed *editor, columns []plan.LockColumn, filte
 	if filter != nil {
 		where = append(where, filter)
 	}
-	query := new(plan.Text).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
+	query := l.withClause(ed).AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from)
 	return query.AddClause(" WHERE ", " AND ", where)
 }
 

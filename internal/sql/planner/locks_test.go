@@ -31,6 +31,13 @@ func TestLockQueries(t *testing.T) {
 		{"select * from event use index (primary) limit 1 /*!80000 for update skip locked */", "`event`.`id` IN (1)"},
 		{"select e.id from event e join customer c on c.id = e.kind order by e.id limit 1 for update skip locked",
 			"(`e`.`id` = 1 AND `c`.`id` = 4)"},
+		{"with event as (select id from event order by id limit 3 for update skip locked) select * from event",
+			"`event`.`id` IN (1)"},
+		{"with a as (select age from customer for share), n (x) as (select id from event where kind in " +
+			"(select age from a) order by -id limit 3 for update skip locked) select * from n", "`event`.`id` IN (1)"},
+		{"with n as (select id from event limit 3 for update skip locked) update event join n using (id) set kind = 1",
+			"`event`.`id` IN (1)"},
+		{"update event set kind = 1 where id between 4 and 5 or id > 9", "`event`.`id` IN (4)"},
 		{"update event set label = uuid() where kind in (select age from customer) order by id limit 2",
 			"`event`.`id` IN (1)"},
 		{
@@ -68,6 +75,14 @@ func TestLockQueries(t *testing.T) {
 		queries := []*plan.Text{op.Claim}
 		if op.Final != nil {
 			queries = append(queries, op.Final)
+		}
+		if len(op.Joined) > 0 {
+			filter := []byte(op.Keys[op.Joined[1].From].Name + " IN (4)")
+			query := op.Joined[1].Claim.Fill(nil, plan.Bindings{Src: src, Slots: slots, Filter: filter})
+			const want = "SELECT 1 FROM customer c FORCE INDEX (PRIMARY)  WHERE `c`.`id` IN (4) AND "
+			if !strings.HasPrefix(string(query), want) || !strings.HasSuffix(string(query), " FOR UPDATE SKIP LOCKED") {
+				t.Errorf("%s claims a customer with %s", sql, query)
+			}
 		}
 		for _, text := range queries {
 			got := explain(text, "")
