@@ -206,7 +206,7 @@ func callsWriter(pl *plan.Plan) bool { return pl.CallsWriter && pl.Fast != nil }
 // unsafeReasonOf returns why a statement that has not run yet will make p unsafe for replay, or "".
 func (b *Backend) unsafeReasonOf(p *ShardSession, pl *plan.Plan) string {
 	if tables, shows := b.volatileReads(p, pl); shows || pl.Volatility.Returned || assignsVariables(pl) {
-		if reason := p.unsafeRead(tables, pl.ReadsServerFilled); reason != "" && !p.canSaveImages(pl) {
+		if reason := p.unsafeRead(tables, pl); reason != "" && !p.canSaveImages(pl) {
 			return reason
 		}
 	}

@@ -356,7 +356,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	type replayState struct {
 		logSize      int64
 		unsafeReason string
-		volatile     map[string]volatileValues
+		volatile     map[string][]volatileValues
 		rewritten    []string
 	}
 	saved := map[*ShardSession]replayState{} // of the shards that have the savepoint

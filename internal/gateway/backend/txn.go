@@ -38,7 +38,7 @@ type ShardSession struct {
 	unsafeReason string
 	tempTables   bool
 	// volatile has the tables with values that a replay would not repeat.
-	volatile map[string]volatileValues
+	volatile map[string][]volatileValues
 	// audits has the tables to which triggers have added rows, and rewritten those that may have
 	// changed in any other way. showsAudits is true once the client may have seen such new rows.
 	audits      map[string]*auditRows

@@ -22,11 +22,42 @@ import (
 // The first shard that a transaction writes to can be its coordinator, which is never replayed. On
 // the others the gateway makes values repeatable where it can.
 
-// volatileValues describes the values in one table that a replay would not repeat.
+// volatileValues describes values in one table that a replay would not repeat.
 type volatileValues struct {
-	cause string
-	// confined is true if they are only in columns that the server fills itself.
-	confined bool
+	cause   string
+	reach   reach
+	columns []string // for inColumns
+}
+
+// reach says which parts of a table may have volatile values.
+type reach uint8
+
+const (
+	anywhere       reach = iota // they may even decide which rows exist
+	inServerFilled              // the columns that the server fills itself
+	inColumns
+)
+
+// storedBy describes the volatile values that a write stores in one of its tables.
+func storedBy(v *props.Volatility, table, cause string) volatileValues {
+	if columns, ok := v.Logged[table]; ok {
+		return volatileValues{cause: cause, reach: inColumns, columns: columns}
+	}
+	if v.Confined {
+		return volatileValues{cause: cause, reach: inServerFilled}
+	}
+	return volatileValues{cause: cause}
+}
+
+// isReadBy reports whether a statement on their table may read the values. A nil plan reads all.
+func (v volatileValues) isReadBy(pl *plan.Plan) bool {
+	switch {
+	case pl == nil || v.reach == anywhere:
+		return true
+	case v.reach == inServerFilled:
+		return pl.ReadsServerFilled
+	}
+	return pl.ReadColumns.HasAny(v.columns)
 }
 
 // seesUncommitted reports whether the client can see values of pl's writes before they are
@@ -58,24 +89,31 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 		return
 	}
 	p.noteRewrites(v)
-	// Without a pinned clock, the redo log has only the gateway's estimate of NOW().
-	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
-		p.markVolatile(volatileValues{"the server's clock", v.Confined}, v.Written...)
-	}
 	for table, cause := range v.Causes {
 		if v.Capture == nil || v.Capture.Table != table {
-			p.markVolatile(volatileValues{cause, v.Confined}, table)
+			p.markVolatile(table, storedBy(v, table, cause))
+		}
+	}
+	// Without a pinned clock, the redo log has only the gateway's estimate of NOW(). An error names
+	// the first cause, so this follows those that the user can do something about.
+	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
+		for _, table := range v.Written {
+			times := storedBy(v, table, "the server's clock")
+			if times.reach == inColumns { // a trigger can also use the time to decide what it logs
+				times = volatileValues{cause: times.cause}
+			}
+			p.markVolatile(table, times)
 		}
 	}
 	// This comes last, because it can depend on the marks of the audit tables.
 	if c := v.Capture; c != nil && !b.capture(p, c, w) {
-		p.markVolatile(volatileValues{v.Causes[c.Table], v.Confined}, c.Table)
+		p.markVolatile(c.Table, storedBy(v, c.Table, v.Causes[c.Table]))
 	}
 	// Variables and RETURNING show the new values to the client at once.
 	if assignsVariables(pl) {
-		p.markRead(pl, v.Written, true)
+		p.markRead(pl, p.unsafeRead(v.Written, nil))
 	} else if w.Rows {
-		p.markRead(pl, pl.OwnTables(), pl.ReadsServerFilled)
+		p.markRead(pl, p.unsafeRead(pl.OwnTables(), pl))
 	}
 	// The client has seen audit rows on the promise of images, which this write may have broken.
 	if p.showsAudits && !p.canSaveImages(pl) {
@@ -148,33 +186,37 @@ func (b *Backend) readCaptured(p *ShardSession, sql string) (values []string, _ 
 	return values, err
 }
 
-func (p *ShardSession) markVolatile(v volatileValues, tables ...string) {
-	for _, table := range tables {
-		if p.volatile == nil {
-			p.volatile = map[string]volatileValues{}
-		}
-		// Values that have spread to other columns are never confined again.
-		if old, ok := p.volatile[table]; !ok || old.confined {
-			p.volatile[table] = v
-		}
+func (p *ShardSession) markVolatile(table string, v volatileValues) {
+	if v.reach == inColumns && len(v.columns) == 0 {
+		return
+	}
+	if p.volatile == nil {
+		p.volatile = map[string][]volatileValues{}
+	}
+	covers := func(old volatileValues) bool {
+		return old.reach == anywhere || old.reach == v.reach && slices.Equal(old.columns, v.columns)
+	}
+	if !slices.ContainsFunc(p.volatile[table], covers) {
+		p.volatile[table] = append(p.volatile[table], v)
 	}
 }
 
-// unsafeRead describes the volatile values that the client sees by reading the tables, or returns
-// "". serverFilled is true if it reads the columns that the server fills itself.
-func (p *ShardSession) unsafeRead(tables []string, serverFilled bool) string {
-	for table, v := range p.volatile {
-		// Reading only the columns that the client itself has written reveals nothing volatile.
-		if (serverFilled || !v.confined) && containsFold(tables, table) {
-			return "reading " + table + ", which has values from " + v.cause
+// unsafeRead describes the volatile values that the client sees if pl reads the tables, or returns
+// "". A nil plan reads all of their columns.
+func (p *ShardSession) unsafeRead(tables []string, pl *plan.Plan) string {
+	for table, list := range p.volatile {
+		for _, v := range list {
+			if v.isReadBy(pl) && containsFold(tables, table) {
+				return "reading " + table + ", which has values from " + v.cause
+			}
 		}
 	}
 	return ""
 }
 
-// markRead records that pl may have shown the client the rows of the tables; see unsafeRead.
-func (p *ShardSession) markRead(pl *plan.Plan, tables []string, serverFilled bool) {
-	switch reason := p.unsafeRead(tables, serverFilled); {
+// markRead records that pl may have shown the client what reason describes; see unsafeRead.
+func (p *ShardSession) markRead(pl *plan.Plan, reason string) {
+	switch {
 	case reason == "":
 	case p.canSaveImages(pl):
 		p.showsAudits = true
@@ -214,15 +256,29 @@ func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string
 
 // noteReads handles a statement that is about to run on a shard with volatile values.
 func (b *Backend) noteReads(p *ShardSession, pl *plan.Plan) {
-	tables, shows := b.volatileReads(p, pl)
-	if shows {
-		p.markRead(pl, tables, pl.ReadsServerFilled)
+	if len(p.volatile) == 0 {
 		return
 	}
+	tables, shows := b.volatileReads(p, pl)
+	if shows {
+		p.markRead(pl, p.unsafeRead(tables, pl))
+		tables = nil // only those that its triggers read remain
+	}
 	// The write or its triggers may copy the values to other columns and tables.
-	for table, v := range maps.Clone(p.volatile) {
-		if containsFold(tables, table) && !(v.confined && pl.Volatility.Confined) {
-			p.markVolatile(volatileValues{cause: v.cause}, pl.Volatility.Written...)
+	for table, list := range maps.Clone(p.volatile) {
+		isReadByTrigger := containsFold(pl.Volatility.Read, table)
+		if !containsFold(tables, table) && !isReadByTrigger {
+			continue
+		}
+		for _, v := range list {
+			for _, target := range pl.Volatility.Written {
+				copies := volatileValues{cause: v.cause}
+				// The analysis of the write expects such values only in server-filled columns.
+				if v.reach == inServerFilled && pl.Volatility.Confined && !isReadByTrigger {
+					copies = storedBy(&pl.Volatility, target, v.cause)
+				}
+				p.markVolatile(target, copies)
+			}
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // Capture makes the replay of an INSERT or UPDATE exact. The gateway reads the rows after the
-// write, and the replay stores their volatile values with statements that fire no trigger.
+// write, and the replay stores their volatile values with statements whose triggers are idle.
 type Capture struct {
 	Table string // as in Plan.Tables
 	// NeedsAudits is true if triggers may copy the values to audit tables. The replay must then
@@ -25,6 +25,8 @@ type Capture struct {
 	// replaces is true if the rows are restored with REPLACE. key and columns are then all stored
 	// columns.
 	replaces bool
+	// idleIf has the idleConditions of the restoring statement. No other row can be restored.
+	idleIf []string
 }
 
 // CaptureQuery reads the rows that a write has stored. Each is one value for Capture.Restore.
@@ -148,21 +150,36 @@ func encodingOf(c *catalog.Column) encoding {
 	return encoding{asText, "_utf8mb4 %s"}
 }
 
-// newCapture returns the Capture for the volatile columns of t, or nil if none is possible.
-func newCapture(database string, t *catalog.Table, volatile []string) *Capture {
+func hasTrigger(t *catalog.Table, event string) bool {
+	return slices.ContainsFunc(t.Triggers, func(x catalog.Trigger) bool { return x.Event == event })
+}
+
+// newCapture returns the Capture for the volatile columns of t, or nil if none is possible. updates
+// is true for an UPDATE, and false for an INSERT.
+func newCapture(database string, t *catalog.Table, volatile []string, updates bool, mode parse.Mode) *Capture {
 	// The statement that restores the values must not have side effects, such as a history row.
-	hasTrigger := func(event string) bool {
-		return slices.ContainsFunc(t.Triggers, func(x catalog.Trigger) bool { return x.Event == event })
-	}
-	canUpdate := !hasTrigger("UPDATE")
-	canReplace := !hasTrigger("INSERT") && !hasTrigger("DELETE")
 	if t.PrimaryKey() == nil || t.Versioned {
 		return nil
 	}
+	updateIf, canUpdate := idleConditions(t, "UPDATE", mode)
+	replaceIf, canReplace := idleConditions(t, "INSERT", mode)
+	canReplace = canReplace && !hasTrigger(t, "DELETE")
 	if !canUpdate && !canReplace {
 		return nil
 	}
-	c := &Capture{Table: database + "." + t.Name, table: t, replaces: !canUpdate}
+	c := &Capture{Table: database + "." + t.Name, table: t, updates: updates}
+	switch {
+	case !canUpdate || !canReplace:
+		c.replaces = canReplace
+	case len(updateIf) == 0 || len(replaceIf) == 0: // one of the statements fires no trigger
+		c.replaces = len(updateIf) > 0
+	default: // the triggers that the write has just fired are the more likely to be idle
+		c.replaces = !updates
+	}
+	c.idleIf = updateIf
+	if c.replaces {
+		c.idleIf = replaceIf
+	}
 	for _, part := range t.PrimaryKey().Parts {
 		// Both statements find their row by the key, so the replay must produce the same key.
 		column := t.Column(part.Column)
@@ -214,8 +231,12 @@ func (c *Capture) isTable(name parse.TableName, defaultDatabase string) bool {
 
 // query ends with one row more than maxRows, which shows the caller that there are too many.
 func (c *Capture) query(from, where string, minRows, maxRows int) CaptureQuery {
-	sql := fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d",
-		hexFields(slices.Concat(c.key, c.columns)), from, where, maxRows+1)
+	image := hexFields(slices.Concat(c.key, c.columns))
+	if len(c.idleIf) > 0 {
+		// Restore rejects the question mark. A row that WHERE had omitted could go unnoticed.
+		image = "IF(" + strings.Join(c.idleIf, " AND ") + ", " + image + ", _binary '?')"
+	}
+	sql := fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d", image, from, where, maxRows+1)
 	return CaptureQuery{SQL: sql, MinRows: minRows, MaxRows: maxRows}
 }
 
@@ -230,7 +251,7 @@ func (c *Capture) queryInserted(x *parse.InsertStmt, w *ExecutedWrite) CaptureQu
 	// With an UPDATE trigger, an upsert can store volatile values in a row with another key.
 	isUpsert := len(x.OnDuplicate) > 0
 	assignsDefault := slices.ContainsFunc(x.OnDuplicate, func(a parse.Assignment) bool { return namesDefault(a.Value) })
-	if isUpsert && (c.replaces || assignsDefault) {
+	if isUpsert && (hasTrigger(c.table, "UPDATE") || assignsDefault) {
 		return CaptureQuery{}
 	}
 
@@ -387,12 +408,8 @@ func valuesOf(t *catalog.Table, x *parse.InsertStmt) (names []string, tuples [][
 	for _, column := range x.Columns {
 		names = append(names, column.Name)
 	}
-	if len(x.Columns) == 0 { // the values are for the visible columns, in order
-		for _, column := range t.Columns {
-			if !column.Invisible {
-				names = append(names, column.Name)
-			}
-		}
+	if len(x.Columns) == 0 {
+		names = visibleColumns(t)
 	}
 	for _, row := range x.Rows {
 		tuples = append(tuples, row.Values)

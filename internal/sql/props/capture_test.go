@@ -6,11 +6,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 func TestCaptureInsert(t *testing.T) {
 	table := catalogtest.Table("t (id int primary key auto_increment, a int, secret varbinary(16) default uuid())")
-	c := newCapture("k", table, []string{"secret"})
+	c := newCapture("k", table, []string{"secret"}, false, parse.Mode{})
 	const head = "SELECT CAST(CONCAT_WS(',', IFNULL(HEX(CAST(`id` AS CHAR CHARACTER SET utf8mb4)), " +
 		"IF(`id` IS NULL, 'NULL', '?')), IFNULL(HEX(CAST(`secret` AS BINARY)), " +
 		"IF(`secret` IS NULL, 'NULL', '?'))) AS BINARY) FROM `t` WHERE "
@@ -53,11 +54,11 @@ func TestCaptureInsert(t *testing.T) {
 		}
 	}
 
-	if newCapture("k", table, []string{"id"}) != nil {
+	if newCapture("k", table, []string{"id"}, false, parse.Mode{}) != nil {
 		t.Error("captured a table whose key differs in a replay")
 	}
 	table.Triggers = []catalog.Trigger{{Timing: "AFTER", Event: "UPDATE"}, {Timing: "AFTER", Event: "DELETE"}}
-	if newCapture("k", table, []string{"secret"}) != nil {
+	if newCapture("k", table, []string{"secret"}, false, parse.Mode{}) != nil {
 		t.Error("captured a table on which both UPDATE and REPLACE fire a trigger")
 	}
 }
@@ -65,8 +66,7 @@ func TestCaptureInsert(t *testing.T) {
 func TestCaptureUpdate(t *testing.T) {
 	table := catalogtest.Table("t (id int primary key, a int, b int, secret varbinary(16))")
 	table.Triggers = []catalog.Trigger{{Timing: "BEFORE", Event: "UPDATE", Body: "SET NEW.secret = UUID()"}}
-	c := newCapture("k", table, []string{"secret"})
-	c.updates = true
+	c := newCapture("k", table, []string{"secret"}, true, parse.Mode{})
 	// The value is empty if the rows cannot be identified.
 	for sql, want := range map[string]string{
 		"UPDATE t SET a = 1":                                   "`t` WHERE TRUE",

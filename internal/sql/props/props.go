@@ -57,6 +57,8 @@ type Properties struct {
 	// ReadsServerFilled is true if the statement may read a column with an expression as its
 	// default, an ON UPDATE clause, a generated value, or one that a trigger assigns.
 	ReadsServerFilled bool
+	// ReadColumns has all columns that the statement may read.
+	ReadColumns ReadColumns
 }
 
 // Env contains the inputs other than the statement.
@@ -118,12 +120,12 @@ func (e Env) Derive(s Statement) Properties {
 	code := e.findCode(s, uses)
 	effects := code.result()
 	p := Properties{
-		Uses:              uses,
-		Effects:           effects,
-		ReplicaSafe:       e.replicaSafe(s, uses, effects),
-		SameServer:        sameServer(s, uses, code),
-		ReadsServerFilled: e.readsServerFilled(s, uses),
+		Uses:        uses,
+		Effects:     effects,
+		ReplicaSafe: e.replicaSafe(s, uses, effects),
+		SameServer:  sameServer(s, uses, code),
 	}
+	p.ReadColumns, p.ReadsServerFilled = e.readColumns(s, uses)
 	// A read on one server sees one clock by itself, and is never replayed.
 	if !s.SingleShard || s.Class == Write {
 		p.UsesClock = e.usesClock(s, uses)

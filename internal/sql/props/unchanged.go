@@ -1,8 +1,6 @@
 package props
 
 import (
-	"slices"
-
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -37,17 +35,15 @@ func (e Env) unchangedIf(s Statement, uses Uses) Evidence {
 		return NoRowAffected
 	}
 	// IGNORE skips a row after its BEFORE trigger has run, and keeps the trigger's writes.
-	isIgnore := func(o parse.SelectOption) bool { return o.Name == "IGNORE" }
-	switch x := s.Tree.(type) {
+	if ignoresErrors(s.Tree) {
+		return NoEvidence
+	}
+	switch s.Tree.(type) {
 	case *parse.UpdateStmt:
 		// Its triggers also run for a row that keeps its values.
-		if !slices.ContainsFunc(x.Options, isIgnore) {
-			return NoRowMatched
-		}
+		return NoRowMatched
 	case *parse.DeleteStmt:
-		if !slices.ContainsFunc(x.Options, isIgnore) {
-			return NoRowAffected
-		}
+		return NoRowAffected
 	}
 	return NoEvidence
 }

@@ -16,6 +16,8 @@ import (
 type Volatility struct {
 	// Written lists the tables that the statement or its triggers may write.
 	Written []string
+	// Read lists the tables that its triggers may read.
+	Read []string
 	// Causes maps the tables that may get such values to their source.
 	Causes map[string]string
 	// Capture is set if the values in the statement's own table can be read and restored.
@@ -28,8 +30,12 @@ type Volatility struct {
 	// TakesInsertID is true if a BEFORE trigger of an INSERT generates keys in another table. In a
 	// replay, it would get the insert_id that is meant for the statement's own row.
 	TakesInsertID bool
+	// Logged is set if the triggers only add rows to other tables, and a replay adds the same rows
+	// except for some columns. It has those columns for each such table. It does not cover the
+	// current time.
+	Logged map[string][]string
 	// Confined is true if such values, and the current time, can reach only the columns that the
-	// server fills itself; see isServerFilled.
+	// server fills itself; see filledColumns. It does not apply to the tables of Logged.
 	Confined bool
 	// Returned is true if the statement has a RETURNING clause.
 	Returned bool
@@ -122,7 +128,20 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 				notAudits = append(notAudits, database+"."+written)
 			}
 		}
+		for _, read := range slices.Sorted(maps.Keys(f.usedOtherwise)) {
+			// The definition of a view adds all of its names.
+			if db.Table(read) != nil {
+				v.Read = append(v.Read, database+"."+read)
+			}
+		}
 		writesOtherTables = writesOtherTables || len(f.written) > 1
+		// The statement could copy a volatile value to a column that the triggers log. With IGNORE,
+		// such a value in a unique key could decide whether they add a row.
+		mayCopy := len(columns) > 0 && readsServerFilled
+		isSimple := len(s.Tables) == 1 && !mayCopy && !ignoresErrors(s.Tree)
+		if isSimple && len(f.written) > 1 {
+			v.Logged = f.logged(database, t, w.events)
+		}
 		v.TakesInsertID = v.TakesInsertID || insert != nil && f.generatesKeysFirst
 		for affected, cause := range f.causes {
 			if v.Causes == nil {
@@ -134,13 +153,15 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 			v.Capture = f.capture(database, t, columns, isUpdate)
 		}
 		if insert != nil && s.Form != StagedRows && f.hasVolatileDefault(t, w) {
-			v.NeedsStaging = v.Capture == nil || v.Capture.NeedsAudits || !isShortList(insert)
+			mayFail := v.Capture == nil || v.Capture.NeedsAudits || len(v.Capture.idleIf) > 0
+			v.NeedsStaging = mayFail || !isShortList(insert)
 		}
 	}
 	// The statement, or the triggers of another of its tables, may do more than add rows.
 	v.Audits = slices.DeleteFunc(v.Audits, func(a *AuditTable) bool { return slices.Contains(notAudits, a.Name) })
 	// Each of these can put such a value in an ordinary column, as in SET note = created_at.
-	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !writesOtherTables
+	spreads := writesOtherTables && v.Logged == nil
+	v.Confined = !readsServerFilled && !callsClock(s.Tree) && !spreads
 	return v
 }
 
@@ -165,53 +186,18 @@ func returningOf(n parse.Node) []parse.SelectItem {
 	return nil
 }
 
-// isServerFilled reports whether a server may store a value in c that no statement shows.
-func isServerFilled(c *catalog.Column) bool {
-	return c.DefaultIsExpr || c.Generated != "" || storesTime(c)
-}
-
-// readsServerFilled returns Properties.ReadsServerFilled. It matches columns by name alone.
-func (e Env) readsServerFilled(s Statement, uses Uses) bool {
-	// The tree does not show what a procedure or stored function reads.
-	analyzed := s.Class == Read || s.Class == Write
-	if !analyzed || uses&CallsStored != 0 {
-		return true
+// ignoresErrors reports whether a write has IGNORE, which also applies inside its triggers.
+func ignoresErrors(stmt parse.Statement) bool {
+	isIgnore := func(o parse.SelectOption) bool { return o.Name == "IGNORE" }
+	switch x := stmt.(type) {
+	case *parse.InsertStmt:
+		return x.Ignore
+	case *parse.UpdateStmt:
+		return slices.ContainsFunc(x.Options, isIgnore)
+	case *parse.DeleteStmt:
+		return slices.ContainsFunc(x.Options, isIgnore)
 	}
-	var filled []string
-	for _, name := range s.Tables {
-		// A view may rename such a column, and a versioned table has hidden timestamps.
-		_, t := e.table(name)
-		if t == nil || t.View != nil || t.Versioned {
-			return true
-		}
-		for i := range t.Columns {
-			if c := &t.Columns[i]; isServerFilled(c) {
-				filled = append(filled, c.Name)
-			}
-		}
-		for _, trigger := range t.Triggers {
-			if trigger.Timing == "BEFORE" {
-				filled = append(filled, assignedColumns(tokensOf(trigger.Body, trigger.SQLMode, e.Mode))...)
-			}
-		}
-	}
-	if len(filled) == 0 {
-		return false
-	}
-	isStar := func(x parse.SelectItem) bool { return x.Star }
-	return contains(s.Tree, func(n parse.Node) bool {
-		switch x := n.(type) {
-		case *parse.ColumnRef:
-			return indexFold(filled, x.Name.Name) >= 0
-		case *parse.SelectStmt:
-			return slices.ContainsFunc(x.Items, isStar)
-		case *parse.JoinExpr: // these compare columns without a ColumnRef
-			return len(x.Using) > 0 || strings.HasPrefix(x.Kind, "NATURAL")
-		case *parse.TableStmt:
-			return true
-		}
-		return slices.ContainsFunc(returningOf(n), isStar)
-	})
+	return true // LOAD DATA LOCAL implies it
 }
 
 // volatilityFinder follows one write through the triggers, defaults and routines of a database.
@@ -249,12 +235,29 @@ func (f *volatilityFinder) capture(database string, t *catalog.Table, columns []
 			return nil
 		}
 	}
-	c := newCapture(database, t, columns)
+	c := newCapture(database, t, columns, updates, f.mode)
 	if c != nil {
-		c.updates = updates
 		c.NeedsAudits = len(f.written) > 1
 	}
 	return c
+}
+
+// logged returns Volatility.Logged for the write to t that addWrite has followed.
+func (f *volatilityFinder) logged(database string, t *catalog.Table, events []string) map[string][]string {
+	columns := loggedColumns(f.database, t, events, f.mode)
+	logged := map[string][]string{}
+	for name := range f.written {
+		if name == t.Name {
+			continue
+		}
+		// A view or a default can write a table that no trigger of t names.
+		list, ok := columns[name]
+		if !ok {
+			return nil
+		}
+		logged[database+"."+name] = list
+	}
+	return logged
 }
 
 // defaultSource returns the source of volatile values in the default that w stores in c, or "".

@@ -65,6 +65,21 @@ func TestReplayMatchesOriginal(t *testing.T) {
 		{name: "load", statements: []string{
 			"LOAD DATA LOCAL INFILE 'Reader::ids' INTO TABLE reply (id) SET k = 500, s = UUID()",
 		}, queries: []string{"SELECT CONCAT_WS('/', id, s) FROM reply WHERE k = 500 ORDER BY id"}},
+		{name: "UUID trigger beside a time trigger", statements: []string{
+			"INSERT INTO ticket (id, n) VALUES (1, 1)", "INSERT INTO ticket (id, n) VALUES (2, 1), (4, 1)",
+			"UPDATE ticket SET n = 2 WHERE id = 1",
+		}, queries: []string{"SELECT CONCAT_WS('/', id, n, s, at) FROM ticket ORDER BY id"}},
+		{name: "trigger that fills an empty column", statements: []string{
+			"INSERT INTO voucher (id, n) VALUES (1, 1)", "INSERT INTO voucher (id, n) VALUES (2, 1), (4, 1)",
+		}, queries: []string{"SELECT CONCAT_WS('/', id, n, s, at) FROM voucher ORDER BY id"}},
+		// No replay can restore permit.s or edits.who, but the queries do not read them.
+		{name: "unread columns", statements: []string{
+			"INSERT INTO permit (id, n) VALUES (1, 1), (4, 1)",
+			"UPDATE permit SET n = n + 1 WHERE id = 1", "UPDATE permit SET n = n + 1 WHERE id = 4",
+		}, queries: []string{
+			"SELECT COUNT(*) FROM (SELECT * FROM permit) x", "SELECT CONCAT_WS('/', id, n) FROM permit ORDER BY id",
+			"SELECT CONCAT_WS('/', id, n, at) FROM edits ORDER BY id, n",
+		}},
 	}
 	withImages := []replayCase{
 		{name: "audit rows",
@@ -100,6 +115,10 @@ func TestReplayMatchesOriginal(t *testing.T) {
 					"stamped": "id int PRIMARY KEY, n int, s varchar(40)",
 					"trail":   "id int, s varchar(200), PRIMARY KEY (id, s)",
 					"member":  "id int PRIMARY KEY, n int UNIQUE, s varchar(40) DEFAULT (UUID())",
+					"ticket":  "id int PRIMARY KEY, n int, s varchar(40), at datetime(6) DEFAULT NOW(6)",
+					"voucher": "id int PRIMARY KEY, n int, s varchar(40), at datetime(6)",
+					"permit":  "id int PRIMARY KEY, n int, s varchar(40)",
+					"edits":   "id int, n int, who varchar(99), at datetime(6) DEFAULT NOW(6)",
 					"keyed":   "id int PRIMARY KEY, n int, s varchar(40) DEFAULT (UUID())",
 				},
 			})
@@ -127,6 +146,16 @@ func TestReplayMatchesOriginal(t *testing.T) {
 				"CREATE TABLE journal (id int AUTO_INCREMENT PRIMARY KEY, s varchar(40))",
 				"CREATE TRIGGER log_change BEFORE UPDATE ON logged FOR EACH ROW BEGIN "+
 					"SET NEW.s = SYSDATE(6); INSERT INTO journal (s) VALUES (NEW.s); END",
+				"CREATE TRIGGER ticket_added BEFORE INSERT ON ticket FOR EACH ROW SET NEW.s = UUID()",
+				"CREATE TRIGGER ticket_changed BEFORE UPDATE ON ticket FOR EACH ROW SET NEW.at = NOW(6)",
+				"CREATE TRIGGER voucher_added BEFORE INSERT ON voucher FOR EACH ROW "+
+					"IF NEW.s IS NULL THEN SET NEW.s = UUID(); END IF",
+				"CREATE TRIGGER voucher_changed BEFORE UPDATE ON voucher FOR EACH ROW SET NEW.at = NOW(6)",
+				"CREATE TRIGGER permit_added BEFORE INSERT ON permit FOR EACH ROW SET NEW.s = UUID()",
+				"CREATE TRIGGER permit_old AFTER UPDATE ON permit FOR EACH ROW "+
+					"INSERT INTO edits (id, n) VALUES (OLD.id, OLD.n)",
+				"CREATE TRIGGER permit_new AFTER UPDATE ON permit FOR EACH ROW "+
+					"INSERT INTO edits (id, n, who) VALUES (NEW.id, NEW.n, USER())",
 				"CREATE FUNCTION token() RETURNS char(36) NO SQL RETURN UUID()",
 				"CREATE PROCEDURE bump(x int) UPDATE item SET n = n + 1, s = NOW(6) WHERE id = x",
 				"CREATE PROCEDURE scramble(x int) UPDATE item SET s = UUID() WHERE id = x")
