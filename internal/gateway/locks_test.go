@@ -49,6 +49,7 @@ func TestRowLocks(t *testing.T) {
 			{"same answers", b.sameAnswers},
 			{"list costs", b.listCosts}, {"crowded keys", b.crowdedKeys}, {"many workers", b.manyWorkers},
 			{"kept effects", b.keptEffects}, {"own rows", b.ownRows}, {"locked parent", b.lockedParent},
+			{"copy down", b.copyDown}, // it must be the last
 		} {
 			expectAll(t, c, "DELETE FROM job", "DELETE FROM done", "DELETE FROM author")
 			for id := 1; id <= 8; id++ {
@@ -144,6 +145,16 @@ func (b lockFixture) referenceRow(t *testing.T) {
 		mustExec(t, y, "COMMIT")
 		finish()
 	}
+}
+
+// copyDown locks a reference row before the gateway knows that the shard of another copy is down.
+func (b lockFixture) copyDown(t *testing.T) {
+	x, y := b.session(t), b.session(t)
+	b.cutOffPrimary(t, "queue", "80-")
+	const lock = "SELECT uses FROM coupon WHERE id = 1 FOR UPDATE"
+	expectAll(t, x, "BEGIN", lock+" => 1")
+	expect(t, y, lock+" NOWAIT", b.lockedError())
+	expectAll(t, x, "COMMIT", lock+" => 1")
 }
 
 // keyOrder has one transaction lock two rows in key order, while another statement that wants both

@@ -110,6 +110,10 @@ func (x *shardQuery) result(rows *shardRows, err error) (exec.Rows, error) {
 	return rows, nil
 }
 
+// optionalWait limits the wait for the connection of an exec.Query that is Optional. A login to a
+// hung server would otherwise last until the stall timeout.
+const optionalWait = 2 * time.Second
+
 func (x *shardQuery) send() (err error) {
 	r, b, q := x.r, x.r.b, x.q
 	if err := r.claimState(x.shard, q.Write && !q.Internal && !q.Serial); err != nil {
@@ -118,9 +122,17 @@ func (x *shardQuery) send() (err error) {
 	// Queries on other shards may be adding shard sessions.
 	b.txMu.Lock()
 	active := b.Tx.Active()
+	hasJoined := b.Tx.find(x.shard) != nil
 	b.txMu.Unlock()
 	waitCtx, end := b.waitContextWithin(x.ctx)
 	defer end()
+	x.buffering.NoWait = q.Optional
+	// A timeout must not break a connection that the transaction already has.
+	if q.Optional && !hasJoined {
+		var cancel context.CancelFunc
+		waitCtx, cancel = context.WithTimeout(waitCtx, optionalWait)
+		defer cancel()
+	}
 	x.view = r.viewFor(x.shard, q)
 	if r.readsDetached(x.view, x.shard) {
 		active = false

@@ -2,10 +2,12 @@ package exec
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -54,8 +56,13 @@ func (e *Executor) lockCopies(ctx context.Context) error {
 				continue
 			}
 			group.Go(func() error {
-				query := Query{SQL: lock.sql, Lock: true, Internal: true}
-				return ForEachRow(ctx, e.session, ref, query, func([][]byte) error { return nil })
+				query := Query{SQL: lock.sql, Lock: true, Internal: true, Optional: true}
+				err := ForEachRow(ctx, e.session, ref, query, func([][]byte) error { return nil })
+				// IsUp knows of an outage only after a statement has met it.
+				if survivesOutage(err) {
+					return e.session.Interrupted()
+				}
+				return err
 			})
 		}
 		if err := group.Wait(); err != nil {
@@ -63,4 +70,15 @@ func (e *Executor) lockCopies(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// survivesOutage reports whether a query has failed because its shard is down, and the transaction
+// has survived that.
+func survivesOutage(err error) bool {
+	if errcode.Has(err, errcode.TxnRolledBack) {
+		return false
+	}
+	has := func(code errcode.Code) bool { return errcode.Has(err, code) }
+	outages := []errcode.Code{errcode.NoPrimary, errcode.ServerUnreachable, errcode.ServerLost, errcode.ServerStalled}
+	return slices.ContainsFunc(outages, has)
 }

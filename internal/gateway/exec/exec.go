@@ -57,6 +57,9 @@ type Query struct {
 	// Serial declares that the writes run in the order of their rows if they change connection
 	// state. They may then do so on several shards.
 	Serial bool
+	// Optional is true if the statement can do without the shard. The query then fails instead of
+	// waiting for a failover, or for long for a connection.
+	Optional bool
 	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.
 	Lookup *LookupStatement
 	// Linked names the table of SQL if a remote foreign key has led to it. The statement then runs
