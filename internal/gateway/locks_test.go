@@ -177,6 +177,7 @@ func (b lockFixture) keyOrder(t *testing.T) {
 		{4, 5, "SELECT COUNT(*) FROM job WHERE id > 2 AND id < 7 FOR UPDATE", "4"},
 		{4, 5, "INSERT INTO job (id) VALUES (4), (5) ON DUPLICATE KEY UPDATE n = n + 1", ""},
 		{4, 5, "REPLACE INTO job (id) VALUES (4), (5)", ""},
+		{4, 5, "INSERT INTO job (id) VALUES (1), (4), (5), (6) ON DUPLICATE KEY UPDATE n = n + 1", ""},
 		{6, 5, "INSERT IGNORE INTO job (id) VALUES (7), (6), (5), (3)", ""},
 	} {
 		expectAll(t, x, "BEGIN", fmt.Sprint("UPDATE job SET n = n + 1 WHERE id = ", test.first))

@@ -40,6 +40,10 @@ type shardInsert struct {
 	returned [][][]byte // rows of RETURNING
 }
 
+// maxOrderedRuns limits the statements into which a batch is divided to keep the order of its rows.
+// Each costs a round trip, so a larger batch goes shard by shard.
+const maxOrderedRuns = 100
+
 // divide returns the statements for rows, in the order in which they are to be sent.
 func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
 	byShard := map[exec.ShardRef][]*insertRow{}
@@ -55,7 +59,7 @@ func (ins *inserter) divide(rows []*insertRow) (parts []*shardInsert) {
 	// One server locks the rows as they are listed, and applications sort an upsert to avoid
 	// deadlocks. A statement that can start again does not need that order.
 	needsOrder := ins.op.Resolves() && ins.input.FollowsOthers
-	if needsOrder && len(runs) == len(byShard) {
+	if needsOrder && len(runs) <= max(maxOrderedRuns, len(byShard)) {
 		return runs
 	}
 	for _, shard := range exec.SortedShards(byShard) {
