@@ -183,7 +183,8 @@ func (p *insertPair) changedMode(t *testing.T) {
 	expectAll(t, connect(t, p.addr, "shop"),
 		`PREPARE pipes FROM 'SELECT 1 || 0'`, `PREPARE quotes FROM 'SELECT "a" FROM (SELECT 1 a) d'`,
 		"PREPARE plain FROM 'SELECT 7'", "SET sql_mode = 'ANSI'",
-		"1615 EXECUTE pipes", "1615 EXECUTE quotes", "EXECUTE plain => 7", "SET sql_mode = DEFAULT", "EXECUTE pipes => 1")
+		"1615 EXECUTE pipes", "1615 EXECUTE quotes", "EXECUTE plain => 7", "SET sql_mode = DEFAULT",
+		"EXECUTE pipes => 1")
 }
 
 // executeBulk returns the response to COM_STMT_BULK_EXECUTE, without column definitions.

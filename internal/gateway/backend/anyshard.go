@@ -28,8 +28,8 @@ func (b *Backend) Find(
 ) (Target, error) {
 	sh, err := b.Route.Find(snap, f, sql, slots, params)
 	if errors.Is(err, route.ErrAnyShard) {
-		// A SERIALIZABLE transaction locks what it reads. FOR UPDATE SKIP LOCKED notices such a lock
-		// only on the first copy of a reference table.
+		// A SERIALIZABLE transaction locks what it reads. FOR UPDATE SKIP LOCKED notices such a
+		// lock only on the first copy of a reference table.
 		readsCopy := f.Kind == plan.AnyShard && f.Choice == plan.HealthyShard
 		if readsCopy && b.isSerializable() && b.Tx.clientControlled() {
 			return b.anyShard(snap, f.Database, plan.NoChoice)

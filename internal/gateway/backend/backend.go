@@ -290,8 +290,9 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	defer cancel()
 	ticker := time.NewTicker(timeout / maxAttempts)
 	defer ticker.Stop()
-	// Killing the connection leaves the outcome of a write unknown, and disconnects the client. Most
-	// writes that are killed wait for a lock and not for an ACK, so killing the query ends them.
+	// Killing the connection leaves the outcome of a write unknown, and disconnects the client.
+	// Most writes that are killed wait for a lock and not for an ACK, so killing the query ends
+	// them.
 	const queryAttempts = 2
 	for attempt := 0; ; attempt++ {
 		err := c.Pool().Kill(ctx, c.ConnectionID(), hard && attempt >= queryAttempts)

@@ -30,7 +30,7 @@ func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout ti
 	}
 	for deadline := time.Now().Add(timeout); ; {
 		// Only the transactions found above count, because new ones may keep arriving.
-		_, rows, err := conn.QueryAll(ctx, list+" WHERE txn_id IN ("+strings.Join(ids, ", ")+")")
+		_, rows, err := conn.QueryAll(ctx, list+" AND txn_id IN ("+strings.Join(ids, ", ")+")")
 		if err != nil || len(rows) == 0 {
 			return err
 		}

@@ -90,7 +90,8 @@ func idleIf(t *catalog.Table, body *parse.Cursor) string {
 		return ""
 	}
 	if inner := test; inner.Is("(") {
-		if group := inner.Group(); inner.Empty() {
+		group := inner.Group()
+		if inner.Empty() {
 			test = group
 		}
 	}
