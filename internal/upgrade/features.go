@@ -73,13 +73,17 @@ var Placement = Feature{Name: "placing tables with DDL", Since: Version{0, 4}}
 // images. A 0.3 agent could not replay one, and would take each part for a record.
 var RedoParts = Feature{Name: "a redo record in several parts", Since: Version{0, 4}}
 
+// DeclaredClusters allows a spec, providers' reports and joined hosts. A 0.3 control node would not
+// reconcile the spec, and a 0.3 process would accept the key of a removed host.
+var DeclaredClusters = Feature{Name: "declaring a cluster", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
-		Databases, Placement, RedoParts,
+		Databases, Placement, RedoParts, DeclaredClusters,
 	}
 }
 

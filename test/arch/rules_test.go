@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
-		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence",
+		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "provider",
 	},
 	{"gateway", "agent", "orch", "ops"},
 	{"control", "cli", "web", "devcluster"},
