@@ -3606,7 +3606,10 @@ type ReparentPlannedRequest struct {
 	Timeout    *durationpb.Duration `protobuf:"bytes,4,opt,name=timeout" json:"timeout,omitempty"`
 	DryRun     *bool                `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	// force allows the promotion of a replica whose data may differ or is far out of date.
-	Force         *bool `protobuf:"varint,6,opt,name=force" json:"force,omitempty"`
+	Force *bool `protobuf:"varint,6,opt,name=force" json:"force,omitempty"`
+	// old_primary makes the call do nothing unless the tablet with this alias is the primary. An agent
+	// must name a tablet of its own host, and cannot set new_primary or force.
+	OldPrimary    *string `protobuf:"bytes,7,opt,name=old_primary,json=oldPrimary" json:"old_primary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3681,6 +3684,13 @@ func (x *ReparentPlannedRequest) GetForce() bool {
 		return *x.Force
 	}
 	return false
+}
+
+func (x *ReparentPlannedRequest) GetOldPrimary() string {
+	if x != nil && x.OldPrimary != nil {
+		return *x.OldPrimary
+	}
+	return ""
 }
 
 type ReparentPlannedResponse struct {
@@ -7336,7 +7346,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x0e\n" +
 	"\x02by\x18\x03 \x01(\tR\x02by\"S\n" +
 	"\x16RebuildIndexesResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xcd\x01\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xee\x01\n" +
 	"\x16ReparentPlannedRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
@@ -7344,7 +7354,9 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"newPrimary\x123\n" +
 	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05force\x18\x06 \x01(\bR\x05force\"w\n" +
+	"\x05force\x18\x06 \x01(\bR\x05force\x12\x1f\n" +
+	"\vold_primary\x18\a \x01(\tR\n" +
+	"oldPrimary\"w\n" +
 	"\x17ReparentPlannedResponse\x12,\n" +
 	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xcf\x01\n" +

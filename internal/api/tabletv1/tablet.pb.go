@@ -2576,9 +2576,14 @@ type ServerStatus struct {
 	DataDamaged *bool `protobuf:"varint,70,opt,name=data_damaged,json=dataDamaged" json:"data_damaged,omitempty"`
 	// error_log_tail is the end of the server's error log after its last failure. It is empty
 	// unless the server is failing. last_error has the summary.
-	ErrorLogTail  *string `protobuf:"bytes,71,opt,name=error_log_tail,json=errorLogTail" json:"error_log_tail,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ErrorLogTail *string `protobuf:"bytes,71,opt,name=error_log_tail,json=errorLogTail" json:"error_log_tail,omitempty"`
+	// stopping is true if the agent is about to stop the server and exit.
+	Stopping *bool `protobuf:"varint,73,opt,name=stopping" json:"stopping,omitempty"`
+	// old_system_tables is the release series of the system tables, such as "10.11", if it is older
+	// than the server's. It is empty otherwise.
+	OldSystemTables *string `protobuf:"bytes,74,opt,name=old_system_tables,json=oldSystemTables" json:"old_system_tables,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
@@ -2824,6 +2829,20 @@ func (x *ServerStatus) GetDataDamaged() bool {
 func (x *ServerStatus) GetErrorLogTail() string {
 	if x != nil && x.ErrorLogTail != nil {
 		return *x.ErrorLogTail
+	}
+	return ""
+}
+
+func (x *ServerStatus) GetStopping() bool {
+	if x != nil && x.Stopping != nil {
+		return *x.Stopping
+	}
+	return false
+}
+
+func (x *ServerStatus) GetOldSystemTables() string {
+	if x != nil && x.OldSystemTables != nil {
+		return *x.OldSystemTables
 	}
 	return ""
 }
@@ -6532,7 +6551,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\x98\t\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xe0\t\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -6570,7 +6589,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fbinlog_state\x18( \x01(\tR\vbinlogState\x12.\n" +
 	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\x12!\n" +
 	"\fdata_damaged\x18F \x01(\bR\vdataDamaged\x12$\n" +
-	"\x0eerror_log_tail\x18G \x01(\tR\ferrorLogTail\"\x92\b\n" +
+	"\x0eerror_log_tail\x18G \x01(\tR\ferrorLogTail\x12\x1a\n" +
+	"\bstopping\x18I \x01(\bR\bstopping\x12*\n" +
+	"\x11old_system_tables\x18J \x01(\tR\x0foldSystemTables\"\x92\b\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +

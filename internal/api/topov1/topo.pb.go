@@ -972,7 +972,10 @@ type Tablet struct {
 	// send it no split reads.
 	Unfit *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
 	// release is the version of the agent that registered last.
-	Release       *string `protobuf:"bytes,16,opt,name=release" json:"release,omitempty"`
+	Release *string `protobuf:"bytes,16,opt,name=release" json:"release,omitempty"`
+	// restarting is set by an agent before it stops its server and exits, and cleared by the next one
+	// once the server has its role. Meanwhile, gateways read from the tablet only as a last resort.
+	Restarting    *bool `protobuf:"varint,42,opt,name=restarting" json:"restarting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1131,6 +1134,13 @@ func (x *Tablet) GetRelease() string {
 		return *x.Release
 	}
 	return ""
+}
+
+func (x *Tablet) GetRestarting() bool {
+	if x != nil && x.Restarting != nil {
+		return *x.Restarting
+	}
+	return false
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -2333,7 +2343,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xdf\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xff\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -2355,7 +2365,10 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
 	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
 	"\x05unfit\x18) \x01(\bR\x05unfit\x12\x18\n" +
-	"\arelease\x18\x10 \x01(\tR\arelease\"A\n" +
+	"\arelease\x18\x10 \x01(\tR\arelease\x12\x1e\n" +
+	"\n" +
+	"restarting\x18* \x01(\bR\n" +
+	"restarting\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xfa\x03\n" +

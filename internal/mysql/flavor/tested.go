@@ -14,7 +14,15 @@ func TestedSeries() []string {
 
 // Series returns the server's release series, such as "MySQL 8.4".
 func (f *Flavor) Series() string {
-	return fmt.Sprintf("%s %d.%d", f.pick("MySQL", "MariaDB"), f.version.Major, f.version.Minor)
+	return f.pick("MySQL ", "MariaDB ") + f.SeriesNumber()
+}
+
+// SeriesNumber returns the release series without the flavor, such as "8.4".
+func (f *Flavor) SeriesNumber() string { return fmt.Sprintf("%d.%d", f.version.Major, f.version.Minor) }
+
+// OlderSeries reports whether f is of the same kind as other and of an earlier release series.
+func (f *Flavor) OlderSeries(other *Flavor) bool {
+	return f.kind == other.kind && !f.CanReplicateFrom(other)
 }
 
 // UntestedWarning returns a warning for operators if the server's series is not in TestedSeries,
