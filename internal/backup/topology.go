@@ -59,7 +59,7 @@ func Archived(key string) bool {
 	case topo.ClassTransient, topo.ClassIndex, topo.ClassPolicy, topo.ClassOpenWorkflow, topo.ClassFinishedWorkflow:
 		return false
 	}
-	return true
+	return key != topo.SpecKey // it names the tablets and hosts of this cluster, not of a restored one
 }
 
 func decodeTopology(records []archive.Record) (*Topology, error) {

@@ -20,6 +20,7 @@ type controlClient struct {
 	Advisor   controlv1connect.AdvisorServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	Upgrade   controlv1connect.UpgradeServiceClient
+	Spec      controlv1connect.SpecServiceClient
 	Backups   controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
 	Orchestrator controlv1connect.OrchestratorServiceClient
@@ -55,6 +56,7 @@ func (a *app) control() *controlClient {
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),
 		Upgrade:      controlv1connect.NewUpgradeServiceClient(h, base, apierr.Typed()),
+		Spec:         controlv1connect.NewSpecServiceClient(h, base, apierr.Typed()),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base, apierr.Typed()),
 		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base, apierr.Typed()),

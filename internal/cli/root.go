@@ -112,7 +112,7 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
 		a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
-	root.AddCommand(a.migrationCommand())
+	root.AddCommand(a.migrationCommand(), a.applyCommand(), a.specCommand())
 	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
 		a.topCommand(), a.verifyCommand(), a.indexCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),

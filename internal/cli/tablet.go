@@ -265,7 +265,11 @@ func (a *app) statusCommand() *cobra.Command {
 			for _, k := range res.GetKeyspaces() {
 				a.printOutages(k.GetShards())
 			}
-			return a.printWorkflowConditions(res)
+			if err := a.printWorkflowConditions(res); err != nil || res.GetSpec() == nil {
+				return err
+			}
+			fmt.Fprintln(a.Out)
+			return a.printSpecStatus(res.GetSpec())
 		},
 	}
 	a.jsonFlag(cmd)

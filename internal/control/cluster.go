@@ -30,8 +30,9 @@ func (s clusterService) GetStatus(
 	if err != nil {
 		return nil, err
 	}
-	var wg sync.WaitGroup // both wait for a timeout while etcd is down
+	var wg sync.WaitGroup // all wait for a timeout while etcd is down
 	wg.Go(func() { resp.Gateways, resp.GatewaysUnknown = s.gateways(ctx) })
+	wg.Go(func() { resp.Spec = s.specStatus(ctx) })
 	s.addWorkflowStatus(ctx, req.Msg.GetKeyspace(), resp)
 	wg.Wait()
 	return connect.NewResponse(resp), nil

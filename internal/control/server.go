@@ -174,10 +174,8 @@ func (s *Server) Handler() http.Handler {
 	}}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
-	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
-		Movement: s.movementDeps(), Workflows: s.Workflows,
-		Steps: apiSteps, Changes: s.Agents.Changes, ClusterVersion: s.ClusterVersion, Log: s.Log,
-	}, opts...))
+	mount(controlv1connect.NewReshardServiceHandler(s.reshards(), opts...))
+	mount(controlv1connect.NewSpecServiceHandler(specService{s}, opts...))
 	mount(controlv1connect.NewMigrationServiceHandler(s.Migrations(), opts...))
 	if s.Backups != nil {
 		mount(controlv1connect.NewBackupServiceHandler(s.Backups, opts...))
@@ -198,6 +196,13 @@ func (s *Server) Migrations() *onlineddl.Service {
 	return &onlineddl.Service{
 		Deps: onlineddl.Deps{Deps: s.movementDeps(), Schemas: s.schemas()}, Workflows: s.Workflows, Steps: apiSteps,
 		Log: s.Log,
+	}
+}
+
+func (s *Server) reshards() ReshardService {
+	return ReshardService{
+		Movement: s.movementDeps(), Workflows: s.Workflows,
+		Steps: apiSteps, Changes: s.Agents.Changes, ClusterVersion: s.ClusterVersion, Log: s.Log,
 	}
 }
 
@@ -267,7 +272,8 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			}
 			s.calls.WithLabelValues(procedure, code).Observe(time.Since(began).Seconds())
 			level := slog.LevelInfo
-			if isReadOnly(procedure) && err == nil {
+			isRoutine := isReadOnly(procedure) || procedure == controlv1connect.SpecServiceSyncProviderProcedure
+			if isRoutine && err == nil {
 				level = slog.LevelDebug
 			}
 			s.Log.Log(ctx, level, "call", "procedure", procedure, "code", code, "peer", req.Peer().Addr,
@@ -281,7 +287,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
-		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory",
+		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory", "GetSpec",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
 		return true
 	}

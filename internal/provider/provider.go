@@ -200,6 +200,11 @@ func (r *runner) addOutcomes(report *specv1.Report) map[string]*specv1.InstanceR
 		case isDeletion && a.result == nil && entries[name] == nil:
 			entries[name] = &specv1.InstanceReport{Instance: a.instance}
 		}
+		if a.result != nil { // its state is unknown until the attempt ends
+			entries[name] = &specv1.InstanceReport{
+				Instance: &specv1.Instance{Name: &name}, Error: new(entries[name].GetError()),
+			}
+		}
 	}
 	report.Instances = nil
 	for _, name := range slices.Sorted(maps.Keys(entries)) {

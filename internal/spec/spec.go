@@ -3,8 +3,6 @@
 package spec
 
 import (
-	"fmt"
-	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +10,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // Values of Spec.Flavor.
@@ -38,6 +37,7 @@ const (
 
 	DefaultCell         = "zone1"
 	DefaultReplicas     = 2
+	DefaultRevertWithin = time.Hour
 	DefaultRetireAfter  = 24 * time.Hour
 	DefaultReplaceAfter = 30 * time.Minute
 )
@@ -66,7 +66,9 @@ type Spec struct {
 	// window, and otherwise CutoverAutomatic.
 	Cutover       string `yaml:"cutover,omitempty"`
 	CutoverWindow Window `yaml:"cutover_window,omitempty"`
-	// RetireAfter is how long old shards and the files of removed tablets are kept.
+	// RevertWithin is how long the old shards of a reshard stay current after its cutover.
+	RevertWithin Duration `yaml:"revert_within,omitempty"`
+	// RetireAfter is how long the files of old shards and other removed tablets are kept.
 	RetireAfter Duration `yaml:"retire_after,omitempty"`
 	// ReplaceAfter is how long a tablet may be dead before it is replaced.
 	ReplaceAfter Duration `yaml:"replace_after,omitempty"`
@@ -117,19 +119,12 @@ type Restore struct {
 // Shards lists key ranges such as "-80". In a file it can also be a number; see EvenShards.
 type Shards []string
 
-// EvenShards divides the keyspace IDs into n ranges, for 1 <= n <= MaxShards. Their sizes are equal
-// if n is a power of two, and otherwise differ by less than 2 %.
+// EvenShards returns the names of n ranges of nearly equal width, or none if n is out of range.
 func EvenShards(n int) Shards {
-	bound := func(i int) string {
-		if i == 0 || i == n {
-			return ""
-		}
-		fraction, _ := bits.Div64(uint64(i), 0, uint64(n))
-		return strings.TrimSuffix(fmt.Sprintf("%04x", fraction>>48), "00")
-	}
-	shards := make(Shards, n)
-	for i := range shards {
-		shards[i] = bound(i) + "-" + bound(i+1)
+	ranges, _ := vindex.SplitEven(n) // Validate rejects an empty list
+	var shards Shards
+	for _, r := range ranges {
+		shards = append(shards, r.Name())
 	}
 	return shards
 }
@@ -141,6 +136,11 @@ func (s *Spec) Document() string {
 		panic(err) // every field has a plain type
 	}
 	return string(text)
+}
+
+// RevertPeriod returns RevertWithin. Its default never exceeds RetireAfter.
+func (s *Spec) RevertPeriod() time.Duration {
+	return s.RevertWithin.Or(min(DefaultRevertWithin, s.RetireAfter.Or(DefaultRetireAfter)))
 }
 
 // Keyspace returns the keyspace with a name, or nil.

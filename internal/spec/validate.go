@@ -53,6 +53,7 @@ func (s *Spec) Validate() error {
 		s.checkCount("gateways", s.Gateways, MaxGateways),
 		s.checkCount("controls", s.Controls, MaxControls),
 		s.checkCount("parallel_restarts", s.ParallelRestarts, MaxShards),
+		s.checkDuration("revert_within", s.RevertWithin, 0),
 		s.checkDuration("retire_after", s.RetireAfter, 0),
 		s.checkDuration("replace_after", s.ReplaceAfter, time.Second),
 		s.checkCutover(),

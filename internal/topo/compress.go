@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/klauspost/compress/zstd"
 	"google.golang.org/protobuf/proto"
@@ -36,7 +37,7 @@ func shouldCompress(key string, value []byte) bool {
 		// release 0.3 could store must therefore keep its form.
 		return len(value) > MaxRecordSize
 	}
-	return false
+	return key == SpecKey || strings.HasPrefix(key, ProvidersRange)
 }
 
 // Compress returns the compressed form of an encoded record, which Unmarshal accepts.

@@ -46,7 +46,7 @@ var pure = []string{
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
 	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",
-	"internal/control/doctor",
+	"internal/control/doctor", "internal/spec", "internal/ops/reconcile",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
 	"internal/orch/policy",
 }
@@ -56,7 +56,7 @@ var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
-	"internal/agent/lease/keeper", "internal/redo/newrows",
+	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/ops/reconcile/loop",
 }
 
 // maxFileLines limits files. Functions have no limit: a long one that reads from top to bottom is

@@ -188,6 +188,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions
 	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
 	wg.Go(func() { srv.Migrations().Run(ctx) })
+	wg.Go(func() { srv.Reconciler().Run(ctx, func() bool { return o.member.Owns(topo.SpecKey) }) })
 	wg.Go(func() { srv.ServeCalls(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {

@@ -119,6 +119,11 @@ func ControlRules() Rules {
 		viewer:   "ListDigests GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
 	}, {
+		service:  "Spec",
+		viewer:   "GetSpec",
+		operator: "ApproveCutover",
+		admin:    "ApplySpec SetProviderMode",
+	}, {
 		service: "Upgrade",
 		viewer:  "GetUpgradeStatus",
 		admin:   "FinalizeUpgrade",
@@ -132,6 +137,7 @@ func ControlRules() Rules {
 		r.add(prefix, allow(certs.Admin), s.admin)
 	}
 	r["/pelorus.control.v1.ReshardService/WatchChanges"] = allow(certs.Feed, certs.Admin)
+	r["/pelorus.control.v1.SpecService/SyncProvider"] = quiet(certs.Admin)
 	for path, rule := range r {
 		rule.Console = path == "/audit" ||
 			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")

@@ -1,0 +1,241 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
+	"github.com/pelorusdb/pelorus/internal/spec"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+)
+
+// maxSyncWait limits how long SyncProvider waits for new assignments.
+const maxSyncWait = 10 * time.Second
+
+var providerNamePattern = regexp.MustCompile(`^\w[\w.-]{0,252}$`)
+
+// specService implements SpecService.
+type specService struct{ *Server }
+
+// ApplySpec implements the API.
+func (s specService) ApplySpec(
+	ctx context.Context, req *connect.Request[controlv1.ApplySpecRequest],
+) (*connect.Response[controlv1.ApplySpecResponse], error) {
+	if err := s.ClusterVersion.Require(upgrade.DeclaredClusters); err != nil {
+		return nil, err
+	}
+	next, err := s.parseSpec(req.Msg.GetDocument())
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	l := s.Reconciler()
+	stored, _, err := l.Record(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := l.Observe(ctx, stored)
+	if err != nil {
+		return nil, err
+	}
+	res := new(controlv1.ApplySpecResponse)
+	apply := func(rec *reconcilev1.Record) error {
+		err := reconcile.Apply(rec, cluster, next, req.Msg)
+		if _, isInvalid := errors.AsType[*spec.Error](err); isInvalid {
+			return connect.NewError(connect.CodeInvalidArgument, err)
+		}
+		res.Generation = rec.Generation
+		return err
+	}
+	if !req.Msg.GetDryRun() {
+		return respond(res, l.Update(ctx, apply))
+	}
+	if err := apply(stored); err != nil {
+		return nil, err
+	}
+	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
+	return connect.NewResponse(res), nil
+}
+
+// parseSpec adds the checks that depend on this node to those of spec.Parse.
+func (s *Server) parseSpec(document string) (*spec.Spec, error) {
+	next, err := spec.Parse(document)
+	if err != nil {
+		return nil, err
+	}
+	if release, isSet := upgrade.OfRelease(next.Release).Get(); isSet {
+		if err := upgrade.Admit(release, s.ClusterVersion.Version()); err != nil {
+			return nil, next.Errorf("release", "%v", err)
+		}
+	}
+	if schedule := next.Backups.Schedule; schedule != "" {
+		if _, err := backups.ParseSchedule(schedule); err != nil {
+			return nil, next.Errorf("backups.schedule", "%v", err)
+		}
+	}
+	return next, nil
+}
+
+// GetSpec implements the API.
+func (s specService) GetSpec(
+	ctx context.Context, _ *connect.Request[controlv1.GetSpecRequest],
+) (*connect.Response[controlv1.GetSpecResponse], error) {
+	store := s.Reconciler().Store
+	rec, _, err := store.Record(ctx)
+	if err != nil {
+		return nil, err
+	}
+	reports, err := store.Reports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	res := &controlv1.GetSpecResponse{
+		Document: rec.Document, Generation: rec.Generation, Status: rec.GetStatus(), Events: rec.GetEvents(),
+	}
+	keyspaces := s.Fleet.Keyspaces()
+	for _, report := range reports {
+		mode, isRestricted := rec.GetProviderModes()[report.GetProvider()]
+		if !isRestricted {
+			mode = specv1.ProviderMode_PROVIDER_MODE_ACTIVE
+		}
+		p := &controlv1.ProviderStatus{
+			Report: report, Responding: new(reconcile.IsCurrent(report, time.Now())), Mode: &mode,
+		}
+		for _, m := range rec.GetMembers() {
+			instance := m.GetInstance()
+			if m.GetProvider() != report.GetProvider() || m.GetPhase() == reconcilev1.Phase_PHASE_RETIRED {
+				continue
+			}
+			p.Running = append(p.Running, instance.GetName())
+			view := keyspaces[instance.GetKeyspace()]
+			if view != nil && view.Shards[instance.GetShard()].GetPrimary() == instance.GetName() {
+				p.Primaries = append(p.Primaries, instance.GetName())
+			}
+		}
+		res.Providers = append(res.Providers, p)
+	}
+	return connect.NewResponse(res), nil
+}
+
+// specStatus returns the reconciler's status. It is nil without a spec, and while etcd is down.
+func (s *Server) specStatus(ctx context.Context) *specv1.Status {
+	ctx, cancel := s.Topo.WithTimeout(ctx, probeTimeout, 2)
+	defer cancel()
+	rec, _, err := s.Reconciler().Record(ctx)
+	if err != nil {
+		return nil
+	}
+	return rec.GetStatus()
+}
+
+// ApproveCutover implements the API.
+func (s specService) ApproveCutover(
+	ctx context.Context, req *connect.Request[controlv1.ApproveCutoverRequest],
+) (*connect.Response[controlv1.ApproveCutoverResponse], error) {
+	res := new(controlv1.ApproveCutoverResponse)
+	return respond(res, s.Reconciler().Update(ctx, func(rec *reconcilev1.Record) error {
+		id, err := reconcile.Approve(rec, req.Msg, time.Now())
+		res.Workflow = &id
+		return err
+	}))
+}
+
+func (s *Server) checkProvider(name string) error {
+	if !providerNamePattern.MatchString(name) {
+		return connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%.64q is not the name of a provider", name))
+	}
+	return s.ClusterVersion.Require(upgrade.DeclaredClusters)
+}
+
+// SetProviderMode implements the API.
+func (s specService) SetProviderMode(
+	ctx context.Context, req *connect.Request[controlv1.SetProviderModeRequest],
+) (*connect.Response[controlv1.SetProviderModeResponse], error) {
+	name, mode := req.Msg.GetProvider(), req.Msg.GetMode()
+	if err := s.checkProvider(name); err != nil {
+		return nil, err
+	}
+	store := s.Reconciler().Store
+	switch mode {
+	case specv1.ProviderMode_PROVIDER_MODE_ACTIVE, specv1.ProviderMode_PROVIDER_MODE_REMOVED:
+	case specv1.ProviderMode_PROVIDER_MODE_DRAINED, specv1.ProviderMode_PROVIDER_MODE_EVACUATED:
+		reports, err := store.Reports(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(reports, func(r *specv1.Report) bool { return r.GetProvider() == name }) {
+			return nil, errcode.New(errcode.RecordMissing, "host", name)
+		}
+	default:
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("mode must be active, drained, evacuated or removed"))
+	}
+	err := store.Update(ctx, func(rec *reconcilev1.Record) error {
+		if rec.ProviderModes == nil {
+			rec.ProviderModes = map[string]specv1.ProviderMode{}
+		}
+		reconcile.ResetStatus(rec)
+		rec.ProviderModes[name] = mode
+		if mode == specv1.ProviderMode_PROVIDER_MODE_ACTIVE {
+			delete(rec.ProviderModes, name)
+		}
+		return nil
+	})
+	if err == nil && mode == specv1.ProviderMode_PROVIDER_MODE_REMOVED {
+		err = store.DeleteReport(ctx, name)
+	}
+	return respond(&controlv1.SetProviderModeResponse{}, err)
+}
+
+// SyncProvider implements the API.
+func (s specService) SyncProvider(
+	ctx context.Context, req *connect.Request[controlv1.SyncProviderRequest],
+) (*connect.Response[controlv1.SyncProviderResponse], error) {
+	report := req.Msg.GetReport()
+	if err := s.checkProvider(report.GetProvider()); err != nil {
+		return nil, err
+	}
+	store := s.Reconciler().Store
+	if err := store.PutReport(ctx, report); err != nil {
+		return nil, err
+	}
+	waitCtx, cancel := context.WithTimeout(ctx, min(req.Msg.GetWait().AsDuration(), maxSyncWait))
+	defer cancel()
+	var changes <-chan topo.Range
+	for {
+		// The watch only wakes the call. Assignments from a lagging one could restart a primary.
+		rec, _, err := store.Record(ctx)
+		if err != nil {
+			return nil, err
+		}
+		res := &controlv1.SyncProviderResponse{Instances: reconcile.Assignments(rec, s.Topo.Epoch(), report)}
+		encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(res)
+		if err != nil {
+			return nil, err
+		}
+		res.Revision = new(int64(xxhash.Sum64(encoded)))
+		if res.GetRevision() != req.Msg.GetKnownRevision() || waitCtx.Err() != nil {
+			return connect.NewResponse(res), nil
+		}
+		if changes == nil {
+			changes = s.Topo.WatchRange(waitCtx, topo.SpecKey)
+		}
+		select {
+		case <-changes:
+		case <-waitCtx.Done():
+		}
+	}
+}

@@ -1,0 +1,328 @@
+package declared
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+// file returns a spec with keys for the keyspace shop, and further lines.
+func file(keyspace string, lines ...string) string {
+	return "retire_after: 2m\nreplace_after: 2m\nkeyspaces: [{name: shop, " + keyspace + "}]\n" +
+		strings.Join(lines, "\n")
+}
+
+// start returns a cluster that matches the document, with an empty log.
+func start(t *testing.T, hosts int, document string) *world {
+	w := newWorld(t, testenv.Seed(), hosts)
+	w.apply(document)
+	w.settle()
+	w.log = nil
+	return w
+}
+
+func (w *world) shard(name string) *reconcile.Shard { return w.truth.Keyspace("shop").Shard(name) }
+
+func (w *world) count(event string) int { return strings.Count(strings.Join(w.log, "\n"), event) }
+
+func (w *world) untilEvent(event string) {
+	w.t.Helper()
+	w.until(event, func() bool { return w.count(event) > 0 })
+}
+
+func (w *world) untilNote(note string) {
+	w.t.Helper()
+	w.until(note, func() bool { return strings.Contains(w.status(), note) })
+}
+
+// staysIdle checks that the reconciler does nothing for longer than all of the spec's periods.
+func (w *world) staysIdle(note string) {
+	w.t.Helper()
+	before := len(w.log)
+	w.run(5 * time.Minute)
+	w.require(len(w.log) == before, "the reconciler has acted")
+	w.require(strings.Contains(w.status(), note), "no note says %q", note)
+}
+
+func (w *world) approve() {
+	_, err := reconcile.Approve(w.rec, &controlv1.ApproveCutoverRequest{Keyspace: new("shop")}, w.now)
+	w.require(err == nil, "approve: %v", err)
+}
+
+func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
+	for ticks := range 45 { // from before the first shard is created until after the cutover
+		w := start(t, 0, file("shards: 1, replicas: 1"))
+		w.apply(file("shards: 2, replicas: 1"))
+		w.run(time.Duration(ticks) * tick)
+		w.apply(file("shards: 1, replicas: 1"))
+		w.settle()
+		w.require(w.shard("-").Record.GetPrimary() == "zone1-101", "the shard was replaced")
+		w.require(ticks < 44 || w.count("traffic back") == 1, "the last round did not reach the cutover")
+	}
+}
+
+func TestSeparateRangesAreReshardedInTurn(t *testing.T) {
+	w := start(t, 0, file("shards: 4, replicas: 0"))
+	w.apply(file("shards: [-20, 20-40, 40-80, 80-], replicas: 0"))
+	w.settle()
+	w.require(w.count("reshard from") == 2 && w.count("shop/40-80") == 0, "expected two reshards around 40-80")
+}
+
+func TestCutoverPolicies(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	w.apply(file("shards: 2", "cutover: approval"))
+	w.untilNote("APPROVAL")
+	w.staysIdle("spec approve shop")
+	w.approve()
+	w.untilNote("can be reverted")
+	w.apply(file("shards: 1", "cutover: approval"))
+	w.staysIdle("spec approve shop") // the first approval does not cover the reversal
+	w.approve()
+	w.settle()
+
+	w = start(t, 0, file("shards: 1"))
+	w.apply(file("shards: 2", "cutover_window: Mon 12:20-12:30"))
+	w.untilNote("waits for the window")
+	w.untilEvent("switch the traffic")
+	w.require(w.now.Format("15:04") == "12:20" && w.count("verify the rows") == 1, "the cutover is at %v", w.now)
+	w.settle()
+}
+
+func TestFailingCutoverNeedsAnOperator(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	w.failCutovers = true
+	w.apply(file("shards: 2"))
+	w.untilNote("FAILED")
+	w.staysIdle("has failed 3 times")
+	w.failCutovers = false
+	w.approve()
+	w.settle()
+}
+
+func TestMistakesDeleteNoData(t *testing.T) {
+	w := start(t, 0, file("shards: 1, durability: semi_sync", "backups: {url: 'file:///b', schedule: '@daily'}"))
+	w.apply(file("shards: 1"))
+	w.staysIdle("")
+	typo := strings.Replace(file("shards: 1"), "shop", "shpo", 1)
+	w.apply(typo)
+	w.converge()
+	w.staysIdle("--delete-keyspace shop")
+	w.require(w.count("stop it") == 0, "a tablet was stopped")
+
+	err := w.tryApply(&controlv1.ApplySpecRequest{Document: &typo, DeleteKeyspaces: []string{"shpo"}})
+	w.require(err != nil, "a declared keyspace was deleted")
+	err = w.tryApply(&controlv1.ApplySpecRequest{Document: new(file("shards: 1")), DeleteKeyspaces: []string{"shpo"}})
+	w.require(err == nil, "apply: %v", err)
+	w.untilEvent("stop it")
+	stopped := w.now
+	w.untilEvent("delete its files")
+	w.require(w.now.Sub(stopped) == 2*time.Minute, "files were kept for %v", w.now.Sub(stopped))
+	w.settle()
+}
+
+func TestTooManyShardsCanBeCorrected(t *testing.T) {
+	w := newWorld(t, testenv.Seed(), 3)
+	for _, r := range w.truth.Reports {
+		r.MaxTablets = new(uint32(2))
+	}
+	w.apply(file("shards: 20"))
+	w.run(time.Minute)
+	w.staysIdle("has room")
+	w.apply(file("shards: 2"))
+	w.settle()
+}
+
+func TestUnknownIsNotAbsent(t *testing.T) {
+	for name, distort := range map[string]func(*reconcile.Cluster){
+		"no agent reports":    hideStatus,
+		"no provider reports": func(c *reconcile.Cluster) { clear(c.Reports) },
+		"providers list nothing": func(c *reconcile.Cluster) {
+			for _, r := range c.Reports {
+				r.Instances = nil
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := start(t, 6, file("shards: 2"))
+			w.distort = distort
+			w.staysIdle("")
+			w.apply(file("shards: 2", "server_options: [a = 1]"))
+			w.staysIdle("cannot restart")
+			w.distort = nil
+			w.settle()
+		})
+	}
+}
+
+func TestRestoredRecordIsNotActedOn(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	snapshot := proto.CloneOf(w.rec)
+	current := file("shards: 2", "server_options: [a = 1]")
+	w.apply(current)
+	w.settle()
+	w.rec = snapshot
+	w.truth.Epoch++
+	w.staysIdle("topology was rebuilt")
+	w.apply(current)
+	w.staysIdle("")
+	w.settle()
+}
+
+func TestRolloutRestartsOneTabletAtATime(t *testing.T) {
+	for _, keyspace := range []string{
+		"replicas: 2", "replicas: 0", "replicas: 1, durability: semi_sync", "durability: cross_cell, rdonly: 1",
+	} {
+		w := start(t, 0, file("shards: 2, "+keyspace, "cells: [a, b]"))
+		s := w.shard("-80")
+		old := sorted(s.Tablets)
+		hadSemiSync := w.semiSync(s)
+		w.apply(file("shards: 2, "+keyspace, "cells: [a, b]", "server_version: 8.4", "release: 0.4.1"))
+		w.until("the end of the rollout", func() bool {
+			down := slices.DeleteFunc(slices.Clone(old), w.isUp)
+			w.require(len(down) <= 1, "%v are down", down)
+			w.require(w.semiSync(s) || !hadSemiSync, "semi-sync is off")
+			w.require(w.count("a-101: restart") == 0 || !slices.ContainsFunc(old, func(alias string) bool {
+				return w.count(alias+": restart") == 0
+			}), "the primary is not last")
+			return w.rec.GetStatus().GetConverged()
+		})
+		w.settle()
+		w.require(slices.Equal(sorted(s.Tablets), old) && w.count("FAILOVER") == 0, "tablets were replaced")
+	}
+}
+
+func TestLastSourceOfACKsIsNotRestarted(t *testing.T) {
+	w := start(t, 2, file("shards: 1, replicas: 1, durability: semi_sync"))
+	w.apply(file("shards: 1, replicas: 1, durability: semi_sync", "server_options: [a = 1]"))
+	w.staysIdle("no other replica would acknowledge commits")
+}
+
+func TestFailedStepStopsTheRollout(t *testing.T) {
+	w := start(t, 0, file("shards: 2"))
+	w.apply(file("shards: 2", "server_options: ["+badOption+"]"))
+	w.untilNote("FAILED")
+	w.staysIdle("unknown variable")
+	w.apply(file("shards: 2"))
+	w.settle()
+	w.require(w.count("restart it") == 2, "more than one tablet was restarted")
+}
+
+func TestServerUpgrade(t *testing.T) {
+	const backups = "backups: {url: 'file:///b'}"
+	w := start(t, 0, file("shards: 1", backups))
+	refuses := func(line, reason string) {
+		err := w.tryApply(&controlv1.ApplySpecRequest{Document: new(file("shards: 1", line))})
+		text := fmt.Sprint(err)
+		w.require(strings.HasPrefix(text, "line 4: ") && strings.Contains(text, reason), "%s: %v", line, err)
+	}
+	refuses("server_version: 9.7", "upgraded to 8.4 before")
+	refuses("flavor: mariadb", "cannot read")
+
+	w.apply(file("shards: 1", "server_version: 8.4"))
+	w.untilEvent("put it into service")
+	w.apply(file("shards: 1", "server_version: 8.0"))
+	w.settle()
+	w.require(w.count("cannot be downgraded") == 1, "the upgraded replica was not replaced")
+
+	w.log = nil
+	w.apply(file("shards: 1, replicas: 3", "server_version: 8.4")) // the new replica needs a clone
+	w.settle()
+	w.require(w.count("take a backup") == 1, "no backup follows the upgrade")
+	refuses("server_version: 8.0", "cannot be downgraded")
+}
+
+func TestHostsLeave(t *testing.T) {
+	w := start(t, 6, file("shards: 1"))
+	s := w.shard("-")
+	w.setMode("db1", specv1.ProviderMode_PROVIDER_MODE_DRAINED)
+	w.settle()
+	w.require(s.Record.GetPrimary() != "zone1-101" && s.Tablets["zone1-101"] != nil, "db1 is not drained")
+	w.setMode("db1", specv1.ProviderMode_PROVIDER_MODE_EVACUATED)
+	w.settle()
+	w.require(s.Tablets["zone1-101"] == nil && w.count("FAILOVER") == 0, "db1 is not evacuated")
+
+	dead := w.processes[s.Record.GetPrimary()].provider
+	w.lost[dead] = true
+	lostAt := w.now
+	w.untilEvent("because it is dead")
+	w.require(w.now.Sub(lostAt) >= 2*time.Minute, "replaced after %v", w.now.Sub(lostAt))
+	w.untilNote("when " + dead + " reports again")
+	w.setMode(dead, specv1.ProviderMode_PROVIDER_MODE_REMOVED)
+	w.settle()
+}
+
+func TestPrimariesAreSpread(t *testing.T) {
+	w := start(t, 0, file("shards: 3", "cells: [a]"))
+	w.apply(file("shards: 3", "cells: [a, b, c]", "spread_primaries: true"))
+	w.settle()
+	cells := map[string]bool{}
+	for _, s := range w.shards() {
+		cells[s.Tablets[s.Record.GetPrimary()].Record.GetCell()] = true
+	}
+	w.require(len(cells) == 3, "the primaries are in %v", cells)
+}
+
+func TestManualChangesAreDrift(t *testing.T) {
+	document := file("shards: 1, durability: semi_sync")
+	w := start(t, 0, document)
+	w.truth.Keyspace("shop").Record.Durability = topov1.Durability_DURABILITY_NONE.Enum()
+	w.staysIdle("DRIFT shop: its durability")
+	w.shard("-").Tablets["zone1-102"].Record.Type = topov1.TabletType_TABLET_TYPE_SPARE.Enum()
+	delete(w.shard("-").Tablets, "zone1-103")
+	w.apply(document + "# another edit")
+	w.staysIdle("DRIFT zone1-102")
+	err := w.tryApply(&controlv1.ApplySpecRequest{Document: &document, CorrectDrift: new(true)})
+	w.require(err == nil, "apply: %v", err)
+	w.settle()
+	w.require(w.status() == "", "drift remains")
+
+	w.apply(file("shards: 2", "cutover: approval"))
+	w.untilNote("APPROVAL")
+	w.truth.AssumeCalled(&controlv1.CancelReshardRequest{Id: new(w.shard("-").Movement)}, w.now)
+	w.converge()
+	w.staysIdle("DRIFT shop/-80: the shard does not serve")
+}
+
+func TestMaintenanceWindowHolds(t *testing.T) {
+	for _, edit := range []string{
+		file("shards: 2"), file("shards: 1, replicas: 1"), file("shards: 1, replicas: 3"),
+		file("shards: 1", "release: 0.4.1"), file("shards: 1, durability: none"),
+	} {
+		w := start(t, 0, file("shards: 1"))
+		w.shard("-").Maintenance = "m1"
+		w.apply(edit)
+		w.staysIdle("maintenance window m1")
+		w.shard("-").Maintenance = ""
+		w.settle()
+	}
+}
+
+func TestPlanListsWhatHappens(t *testing.T) {
+	w := start(t, 6, file("shards: 2"))
+	w.apply(file("shards: 4", "server_options: [a = 1]"))
+	plan, notes := reconcile.Forecast(proto.CloneOf(w.rec), w.observe(), w.now)
+	w.log = nil
+	w.settle()
+	var planned, done []string
+	for _, step := range plan {
+		if verb := strings.Fields(step.GetMessage())[0]; verb != "wait" {
+			planned = append(planned, step.GetScope()+": "+verb)
+		}
+	}
+	for _, line := range w.log {
+		done = append(done, strings.Join(strings.Fields(line)[1:3], " "))
+	}
+	slices.Sort(planned)
+	slices.Sort(done)
+	w.require(slices.Equal(planned, done) && len(notes) == 0, "planned %q\ndone %q\n%v", planned, done, notes)
+}
