@@ -23,9 +23,9 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
-		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "provider",
+		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec",
 	},
-	{"gateway", "agent", "orch", "ops"},
+	{"gateway", "agent", "orch", "ops", "provider"},
 	{"control", "cli", "web", "devcluster"},
 }
 
