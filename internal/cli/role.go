@@ -111,13 +111,14 @@ func (a *app) topoCommand() *cobra.Command {
 		"  pelorus topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
-			f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")
+			f.StringVar(&cfg.Host, "host", cfg.Host, "IP address or DNS name to listen on")
 			f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for etcd client connections")
 			f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port for etcd peer traffic")
 			f.StringSliceVar(&cfg.Members, "members", nil,
 				"peer addresses of all members as NAME=HOST:PORT,... (default: a single member)")
 			f.StringVar(&cfg.Name, "name", "", "name of this member in --members")
-			f.BoolVar(&cfg.Join, "join", false, "join a running cluster after etcdctl member add")
+			f.BoolVar(&cfg.Join, "join", false,
+				"with an empty directory, join the running cluster in place of the member that had this address")
 			f.StringVar(&cfg.Prefix, "etcd-prefix", etcd.DefaultPrefix,
 				"key prefix within which agents and gateways may write")
 			f.BoolVar(&cfg.RestrictGateways, "restrict-gateways", false,

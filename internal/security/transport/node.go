@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -176,6 +177,7 @@ func (n *Node) AllowsPlaintext(addr string) bool {
 
 // Advertise returns the HOST:PORT at which peers can verify a listener. If the certificate does not
 // cover the listener's host, such as 0.0.0.0, the first public host in the certificate replaces it.
+// In a wildcard such as *.example.com, this machine's name replaces the asterisk.
 func (n *Node) Advertise(listen string) string {
 	host, port, err := net.SplitHostPort(listen)
 	if err != nil || n.Mode() == Off || IsLoopback(host) {
@@ -183,7 +185,9 @@ func (n *Node) Advertise(listen string) string {
 	}
 	leaf := n.material().cert.Leaf
 	if hosts := slices.DeleteFunc(certs.Hosts(leaf), IsLoopback); len(hosts) > 0 && leaf.VerifyHostname(host) != nil {
-		return net.JoinHostPort(hosts[0], port)
+		name, _ := os.Hostname() // on error, peers report the incomplete name
+		label, _, _ := strings.Cut(name, ".")
+		return net.JoinHostPort(strings.Replace(hosts[0], "*", label, 1), port)
 	}
 	return listen
 }

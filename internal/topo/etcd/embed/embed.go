@@ -38,7 +38,7 @@ const (
 type Config struct {
 	// DataDir holds etcd's log and snapshots; it is created with mode 0700.
 	DataDir string `json:"data_dir" yaml:"data_dir"`
-	// Host is the address to listen on; 127.0.0.1 unless set.
+	// Host is the IP address or DNS name to listen on; 127.0.0.1 unless set.
 	Host string `json:"host" yaml:"host"`
 	// ClientPort serves the etcd API, /health and /metrics. PeerPort serves the peer protocol.
 	ClientPort int `json:"client_port" yaml:"client_port"`
@@ -47,7 +47,8 @@ type Config struct {
 	// Without Members, etcd has a single member and PeerPort stays closed.
 	Name    string
 	Members []string
-	// Join makes a member without data join a running cluster, to which it must have been added.
+	// Join makes a member without data join a running cluster. It replaces the member that had its
+	// address. A member with a new address must have been added.
 	Join bool
 	// Prefix is the key prefix of the cluster. Agents and gateways can write nothing outside it.
 	Prefix string
@@ -68,8 +69,9 @@ func (c Config) Validate() error {
 	if c.DataDir == "" {
 		return fmt.Errorf("topo: no data directory given: %w", topo.ErrInvalid)
 	}
-	if net.ParseIP(c.Host) == nil {
-		return fmt.Errorf("topo: host %q is not an IP address: %w", c.Host, topo.ErrInvalid)
+	isName := c.Host != "" && !strings.ContainsAny(c.Host, ":/ ")
+	if net.ParseIP(c.Host) == nil && !isName {
+		return fmt.Errorf("topo: host %q is neither an IP address nor a DNS name: %w", c.Host, topo.ErrInvalid)
 	}
 	for name, port := range map[string]int{"client": c.ClientPort, "peer": c.PeerPort} {
 		if port < 1 || port > 65535 {

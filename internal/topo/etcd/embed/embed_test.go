@@ -111,7 +111,8 @@ func TestRunEndsWithContext(t *testing.T) {
 func TestConfigValidate(t *testing.T) {
 	for name, change := range map[string]func(*embed.Config){
 		"no directory": func(c *embed.Config) { c.DataDir = "" },
-		"host name":    func(c *embed.Config) { c.Host = "example.org" },
+		"public host":  func(c *embed.Config) { c.Host = "example.org" },
+		"port in host": func(c *embed.Config) { c.Host = "localhost:1" },
 		"no port":      func(c *embed.Config) { c.ClientPort = 0 },
 		"port range":   func(c *embed.Config) { c.PeerPort = 65536 },
 		"same ports":   func(c *embed.Config) { c.PeerPort = c.ClientPort },

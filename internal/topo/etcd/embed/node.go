@@ -20,6 +20,8 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"go.etcd.io/etcd/server/v3/storage/datadir"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
@@ -106,7 +108,13 @@ func (n *Node) start(ctx context.Context, log *slog.Logger) error {
 	}
 	n.peers = append(n.peers, func() { ln.Close() })
 	trusted := n.transport.TrustedCAs()
-	if n.etcd, err = embed.StartEtcd(n.cfg.etcd(log)); err != nil {
+	etcdConfig := n.cfg.etcd(log)
+	if n.cfg.Join && !wal.Exist(datadir.ToWALDir(etcdConfig.Dir)) {
+		if err := n.awaitReadmission(ctx, log); err != nil {
+			return err
+		}
+	}
+	if n.etcd, err = embed.StartEtcd(etcdConfig); err != nil {
 		return err
 	}
 	if len(n.cfg.Members) > 0 {
@@ -181,6 +189,10 @@ func (n *Node) servePeers() error {
 			// A member takes status 403 to mean that it was removed, and exits.
 			w.Header().Set("Connection", "close")
 			http.Error(w, "a topo certificate is required", http.StatusUnauthorized)
+			return
+		}
+		if r.Method == http.MethodPost && r.URL.Path == readmitPath {
+			n.serveReadmission(w, r)
 			return
 		}
 		raft.ServeHTTP(w, r)
