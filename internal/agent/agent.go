@@ -69,6 +69,9 @@ type Deps struct {
 	// LeaseStore is a separate connection to the same etcd cluster, used only for the lease. It
 	// defaults to Store.
 	LeaseStore topo.Store
+	// Stop is closed to make the agent hand over the primary role, stop a managed server and
+	// return.
+	Stop <-chan struct{}
 }
 
 // Agent manages one MySQL or MariaDB server.
@@ -150,6 +153,10 @@ type Agent struct {
 	killedInTerm atomic.Uint64
 	// startFailure is the error of the last failed attempt to start the server, or nil.
 	startFailure atomic.Pointer[error]
+	// stopping is true once the agent has been asked to stop its server and exit.
+	stopping atomic.Bool
+	// oldSystemTables is the status field of that name. It is nil until a managed server is set up.
+	oldSystemTables atomic.Pointer[string]
 	// statements remembers the outcomes of the statements of schema changes.
 	statements request.Memory
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
@@ -159,7 +166,7 @@ type Agent struct {
 }
 
 // Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when
-// it returns.
+// it returns, unless Config.StopServer is set.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	return RunWith(ctx, cfg, log, Deps{})
 }
@@ -177,6 +184,10 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		return err
 	}
 	defer lock.Unlock()
+	// A handover needs all of the agent's tasks, so they outlive the request to exit.
+	exit := ctx
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
 	a, err := newAgent(ctx, cfg, log, deps)
 	if err != nil {
 		return err
@@ -209,9 +220,15 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err != nil {
 		return fmt.Errorf("listen for agent RPCs: %w", err)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	group, ctx := errgroup.WithContext(ctx)
+	started := make(chan struct{})
+	group.Go(func() error {
+		defer cancel()
+		if a.awaitExit(ctx, exit) {
+			a.leaveService(ctx, started)
+		}
+		return nil
+	})
 	empty := a.srv != nil && !a.srv.Initialized()
 	// Nothing may change the server until this binary is known to be fit for the cluster.
 	if err := a.clusterVersion.Join(ctx, func() <-chan struct{} {
@@ -226,6 +243,9 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		cancel()
 		_ = group.Wait()     // the refusal matters more
 		_ = listener.Close() // nothing was served
+		if a.stopping.Load() && errors.Is(err, context.Canceled) {
+			return a.stopForExit(context.WithoutCancel(ctx))
+		}
 		return err
 	}
 	group.Go(func() error { return a.clusterVersion.Run(ctx) })
@@ -241,9 +261,13 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		})
 	}
 	go a.checkDeployment(ctx) // it reads a file, and a stalled disk must not delay the exit
+	close(started)
 	err = group.Wait()
 	if errors.Is(err, context.Canceled) {
-		return nil
+		err = nil
+	}
+	if a.stopping.Load() {
+		err = errors.Join(err, a.stopForExit(context.WithoutCancel(ctx)))
 	}
 	return err
 }
@@ -319,7 +343,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		a.srv, err = mysqld.New(ctx, mysqld.Config{
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
-			PerformanceSchema: cfg.PerformanceSchema, MaxBinlogBytes: cfg.MaxBinlogBytes,
+			PerformanceSchema: cfg.PerformanceSchema, MaxBinlogBytes: cfg.MaxBinlogBytes, Series: cfg.ServerSeries,
 			Extra: slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
 		})
 		if err != nil {

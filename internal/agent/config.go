@@ -58,6 +58,11 @@ type Config struct {
 
 	// ServerBinary is the absolute path of mysqld or mariadbd. It must be empty if Adopt is set.
 	ServerBinary string
+	// ServerSeries, such as "8.4", is the only release series that ServerBinary may have. Empty
+	// allows any.
+	ServerSeries string
+	// StopServer makes the end of the agent's context act like Deps.Stop.
+	StopServer bool
 	// ServerPort and ServerBind are where the server listens.
 	ServerPort int
 	ServerBind string
@@ -149,6 +154,7 @@ func (c *Config) Validate() error {
 		bad(net.ParseIP(c.ServerBind) == nil, "server bind address %q is not an IP address", c.ServerBind)
 	} else {
 		bad(c.ServerBinary != "", "cannot both adopt a running server and specify a server binary")
+		bad(c.ServerSeries != "", "cannot require a release series of an adopted server")
 	}
 	bad(c.HeartbeatInterval < 100*time.Millisecond || c.HeartbeatInterval > time.Minute,
 		"heartbeat interval %v is not between 100ms and 1m", c.HeartbeatInterval)

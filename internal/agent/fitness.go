@@ -93,6 +93,7 @@ func (a *Agent) publishFitnessLoop(ctx context.Context) {
 		if own.GetFitness() == nil || view == nil {
 			continue
 		}
+		a.clearRestarting(ctx, view)
 		unfit := own.GetFitness().GetSettings() != "" || own.GetFitness().GetDivergence() != ""
 		if rec := view.Tablets[a.cfg.Alias]; rec == nil || rec.GetUnfit() == unfit {
 			continue

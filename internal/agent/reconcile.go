@@ -230,6 +230,9 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	if err == nil {
 		err = a.checkRelayLog(d, false)
 	}
+	if err == nil {
+		err = a.upgradeData(ctx)
+	}
 	if err != nil {
 		r.RecordResult(err)
 		return err
@@ -363,6 +366,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if warning := fl.UntestedWarning(); warning != "" {
 		a.log.Warn("server_version_untested", "version", fl.Version(), "reason", warning)
 	}
+	a.recordDataVersion(fl)
 	a.setUpAccounts(ctx, fl, database)
 	a.loadTimeZones(ctx, fl)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)

@@ -165,6 +165,10 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	}
 	s.Server.LastError = proto.String(a.role.lastError)
 	a.role.mu.Unlock()
+	s.Server.Stopping = new(a.stopping.Load())
+	if s.Server.OldSystemTables = a.oldSystemTables.Load(); s.Server.OldSystemTables == nil {
+		s.Unknowns["server.old_system_tables"] = "the server was adopted, or has not been set up yet"
+	}
 	s.Server.AwaitsTopology = new(a.awaitsRebuild())
 	if s.TopoType == nil {
 		s.Unknowns["topo_type"] = "the topology has not been read, or has no record of this tablet"

@@ -69,6 +69,10 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime,
 			"time allowed at shutdown for running statements and transactions to finish before clients are "+
 				"disconnected")
+		f.DurationVar(&cfg.DrainDelay, "drain-delay", cfg.DrainDelay,
+			"time to keep serving at shutdown while /healthz fails, so that a load balancer can remove the gateway")
+		f.BoolVar(&cfg.ReusePort, "reuse-port", cfg.ReusePort,
+			"let a second gateway with this flag open the same ports and take over all new connections")
 		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert,
 			"PEM certificate file for TLS connections from clients (default: the one in --certs-dir)")
 		gatewayLoginFlags(f, &cfg)

@@ -5,7 +5,9 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"os/signal"
 	"strconv"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -31,6 +33,10 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 			"file of credentials for the accounts on the MySQL servers")
 		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary,
 			"absolute path of the mysqld or mariadbd binary")
+		f.StringVar(&cfg.ServerSeries, "server-series", cfg.ServerSeries,
+			"refuse a server binary of another release series than this one, such as 8.4")
+		f.BoolVar(&cfg.StopServer, "stop-server", cfg.StopServer,
+			"treat SIGTERM and SIGINT like SIGUSR1: hand over the primary role and stop the server before exiting")
 		f.IntVar(&cfg.ServerPort, "server-port", cfg.ServerPort, "port that the MySQL server listens on")
 		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the MySQL server listens on")
 		f.Var(newSizeValue(&cfg.BufferPoolBytes), "buffer-pool-bytes",
@@ -80,9 +86,12 @@ func (a *app) tabletRole() *cobra.Command {
 			return cfg.Validate()
 		},
 		func(ctx context.Context, log *slog.Logger) error {
-			return agent.Run(ctx, cfg, log)
+			stop, cancel := signal.NotifyContext(context.Background(), syscall.SIGUSR1)
+			defer cancel()
+			return agent.RunWith(ctx, cfg, log, agent.Deps{Stop: stop.Done()})
 		})
-	cmd.Long += "\n\n" + sizeHelp
+	cmd.Long += "\n\nAn agent that exits leaves its server running. On SIGUSR1, it first hands over\n" +
+		"the primary role and stops the server. The next agent starts the server again.\n\n" + sizeHelp
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(envName("tablet", flag)) != "" }

@@ -21,6 +21,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -97,9 +100,16 @@ func (s shardService) ReparentPlanned(
 	ctx context.Context, req *connect.Request[controlv1.ReparentPlannedRequest],
 ) (*connect.Response[controlv1.ReparentPlannedResponse], error) {
 	m := req.Msg
+	if err := s.checkHandover(ctx, m); err != nil {
+		return nil, err
+	}
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
 	if err != nil {
 		return nil, err
+	}
+	// The workflow is tied to the term of rec, so it cannot replace a later primary either.
+	if m.OldPrimary != nil && m.GetOldPrimary() != rec.GetPrimary() {
+		return connect.NewResponse(&controlv1.ReparentPlannedResponse{Shard: rec}), nil
 	}
 	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
 		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(),
@@ -109,6 +119,27 @@ func (s shardService) ReparentPlanned(
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.ReparentPlannedResponse{Shard: rec, Steps: steps}), nil
+}
+
+// checkHandover fails if an agent asks for more than a reparent away from a tablet of its host.
+func (s *Server) checkHandover(ctx context.Context, m *controlv1.ReparentPlannedRequest) error {
+	caller := access.Caller(ctx)
+	if caller.Role != certs.Tablet {
+		return nil
+	}
+	denied := connect.NewError(connect.CodePermissionDenied,
+		fmt.Errorf("%s may only hand over the primary role of a tablet on its own host", caller))
+	if m.GetOldPrimary() == "" || m.GetNewPrimary() != "" || m.GetForce() {
+		return denied
+	}
+	tablet, _, err := s.Topo.TabletByAlias(ctx, m.GetOldPrimary())
+	if err != nil {
+		return err
+	}
+	if cert := transport.PeerOf(ctx).Cert; cert == nil || cert.VerifyHostname(tablet.GetHost()) != nil {
+		return denied
+	}
+	return nil
 }
 
 // ReparentEmergency implements the API.
@@ -164,6 +195,9 @@ func (s *Server) reparent(
 		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind,
 		Title: fmt.Sprintf(params.title, path),
 		Spec:  spec, Claims: []string{policy.ShardClaim(keyspace, shard)}, By: "an operator",
+	}
+	if caller := access.Caller(ctx); caller.Role == certs.Tablet {
+		req.By = caller.String()
 	}
 	if params.dryRun {
 		list, err := s.Workflows.DryRun(ctx, req)

@@ -71,6 +71,12 @@ type Config struct {
 	// DrainTime is how long clients have to finish a running statement or open transaction at
 	// shutdown. 0 disconnects them immediately.
 	DrainTime time.Duration
+	// DrainDelay is how long the gateway keeps serving at shutdown while /healthz fails, so that a
+	// load balancer can remove it first. DrainTime begins afterward.
+	DrainDelay time.Duration
+	// ReusePort lets a successor open Listen and HTTP while this gateway runs. Both are then opened
+	// only once the gateway is ready.
+	ReusePort bool
 	// TLSCert and TLSKey are PEM files. They default to the gateway's own certificate.
 	TLSCert, TLSKey string
 	// RequireTLS refuses clients that do not use TLS.
@@ -148,7 +154,7 @@ func (c *Config) Validate() error {
 		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary},
 		{"write-timeout", c.WriteTimeout}, {"idle-transaction-timeout", c.IdleTransactionTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
-		{"slow-query-time", c.SlowQueryTime},
+		{"slow-query-time", c.SlowQueryTime}, {"drain-delay", c.DrainDelay},
 	} {
 		if d.v < 0 {
 			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %s, want 0 or more", d.name, d.v))
@@ -171,6 +177,16 @@ func (c *Config) Validate() error {
 		return errcode.New(errcode.BadConfig, "tls-cert and tls-key must be set together")
 	}
 	return c.validateSecurity()
+}
+
+// acceptDelay returns how long the listener stays open after the shutdown has begun.
+func (c *Config) acceptDelay() time.Duration {
+	// Connections that arrived just before the successor are still in this gateway's queue.
+	const queueTime = 250 * time.Millisecond
+	if c.ReusePort {
+		return max(c.DrainDelay, queueTime)
+	}
+	return c.DrainDelay
 }
 
 func isHTTPURLWithPort(text string) bool {

@@ -153,11 +153,11 @@ func (g *gateway) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancelWork()
-	lis, err := net.Listen("tcp", g.cfg.Listen)
+	var addr net.Addr
+	addr, err := net.ResolveTCPAddr("tcp", g.cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("listen for clients: %w", err)
 	}
-	defer lis.Close()
 	if g.audit, err = audit.Open(g.cfg.AuditLog, g.log); err != nil {
 		return err
 	}
@@ -171,11 +171,15 @@ func (g *gateway) run(ctx context.Context) error {
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })
 	wg.Go(func() { g.watchAccounts(workCtx) })
-	stopHTTP, err := g.serveHTTP()
-	if err != nil {
-		return err
+	var open ports
+	defer open.close()
+	// A shared port is opened last, because that takes the clients away from the previous gateway.
+	if !g.cfg.ReusePort {
+		if open, err = g.openPorts(); err != nil {
+			return err
+		}
+		addr = open.clients.Addr()
 	}
-	defer stopHTTP()
 	if err := g.initShared(ctx); err != nil || g.shared == nil {
 		return err
 	}
@@ -186,7 +190,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.shared.Tracer.Close()
 	g.shared.Insight = insight.NewCluster(g.topo, g.node,
-		&insight.Gateway{Name: gatewayName(lis.Addr()), Service: insightService{g}})
+		&insight.Gateway{Name: gatewayName(addr), Service: insightService{g}})
 	defer g.shared.Insight.Close()
 	if err := g.reloadRules(ctx); err != nil {
 		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)
@@ -198,13 +202,28 @@ func (g *gateway) run(ctx context.Context) error {
 	wg.Go(func() { g.evictionLoop(workCtx) })
 	wg.Go(func() { g.checkLogins(workCtx) })
 	// Joining the bus also gives the gateway its range of connection IDs.
-	register := func() <-chan struct{} { return g.joinBus(workCtx, &wg, lis.Addr()) }
+	register := func() <-chan struct{} { return g.joinBus(workCtx, &wg, addr) }
 	if err := g.clusterVersion.Join(ctx, register); err != nil {
 		return err
 	}
 	g.ready.Store(true)
+	if g.cfg.ReusePort {
+		if open, err = g.openPorts(); err != nil {
+			return err
+		}
+	}
+	lis := open.clients
 	g.log.Info("gateway is serving", "listen", lis.Addr().String(), "version", g.shared.Version)
-	acceptCtx, stopAccepting := context.WithCancel(ctx)
+	acceptCtx, stopAccepting := context.WithCancel(workCtx)
+	wg.Go(func() {
+		select {
+		case <-ctx.Done():
+			g.draining.Store(true)
+			_ = retry.Sleep(acceptCtx, g.cfg.acceptDelay()) // it ends early if accepting has failed
+			stopAccepting()
+		case <-acceptCtx.Done():
+		}
+	})
 	wg.Go(func() {
 		if g.clusterVersion.Run(workCtx) != nil {
 			stopAccepting()
@@ -213,20 +232,30 @@ func (g *gateway) run(ctx context.Context) error {
 	stop := context.AfterFunc(acceptCtx, func() {
 		g.draining.Store(true)
 		_ = lis.Close()
+		if g.cfg.ReusePort { // see listen: a third listener would get no connections
+			open.stopHTTP()
+		}
 	})
 	defer stop()
 	var sessions sync.WaitGroup
+	serveCtx, endSessions := context.WithCancel(workCtx)
+	defer endSessions()
 	err = g.accept(acceptCtx, lis, func(nc net.Conn) {
 		sessions.Go(func() {
 			defer g.conns.Add(-1)
 			defer g.recoverPanic(nc)
-			session.Serve(workCtx, acceptCtx, nc, g.shared)
+			session.Serve(workCtx, serveCtx, nc, g.shared)
 		})
 	})
 	stopAccepting()
+	defer time.AfterFunc(min(loginGraceTime, g.cfg.DrainTime/4), endSessions).Stop()
 	g.drain(&sessions, cancelWork)
 	return cmp.Or(g.clusterVersion.Refusal(), err)
 }
+
+// loginGraceTime is how long sessions are left alone after the listener has closed. The last
+// clients are still logging in then, and no pool checks a new connection before its first use.
+const loginGraceTime = time.Second
 
 // drain waits for the sessions to finish after shutdown has started. It disconnects those that
 // remain after Config.DrainTime.

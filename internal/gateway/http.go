@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/pprof"
 	"runtime/debug"
@@ -33,7 +32,7 @@ import (
 // serveHTTP starts the server for metrics, health checks and query statistics. The returned
 // function stops it.
 func (g *gateway) serveHTTP() (stop func(), err error) {
-	lis, err := net.Listen("tcp", g.cfg.HTTP)
+	lis, err := listen(g.cfg.HTTP, g.cfg.ReusePort)
 	if err != nil {
 		return nil, fmt.Errorf("listen for metrics: %w", err)
 	}

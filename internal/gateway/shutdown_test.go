@@ -2,8 +2,12 @@ package gateway
 
 import (
 	"context"
+	"database/sql"
 	"errors"
+	"fmt"
 	"io"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -11,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // testTimeout is how long a test waits for an expected event.
@@ -78,6 +83,76 @@ func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
 			t.Errorf("the rows are %q", got)
 		}
 	})
+}
+
+// TestReplacementIsInvisibleToAPool replaces a gateway on its own port while database/sql keeps
+// all of its connections busy. The second round shows that a successor can be replaced too.
+func TestReplacementIsInvisibleToAPool(t *testing.T) {
+	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.ReusePort, c.DrainTime = true, time.Hour })
+	run(t, b.open(t, "main", ""), "CREATE TABLE t (id INT PRIMARY KEY)")
+	var inserted atomic.Int64
+	var finished atomic.Bool
+	var clients sync.WaitGroup
+	stopClients := func() {
+		finished.Store(true)
+		clients.Wait()
+	}
+	defer stopClients()
+	const insert = "INSERT INTO t VALUES (?)"
+	autocommit := func(db *sql.DB) error {
+		_, err := db.Exec(insert, inserted.Add(1))
+		return err
+	}
+	transaction := func(db *sql.DB) error {
+		tx, err := db.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+		if err != nil {
+			return err
+		}
+		_, err = tx.Exec(insert, inserted.Add(1))
+		return errors.Join(err, tx.Commit())
+	}
+	read := func(db *sql.DB) error { return db.QueryRow("SELECT COUNT(*) FROM t WHERE id = ?", 1).Scan(new(int)) }
+	reconnecting := b.open(t, "main", "")
+	reconnecting.SetMaxIdleConns(0)
+	for _, db := range []*sql.DB{b.open(t, "main", ""), b.open(t, "main", "interpolateParams=true"), reconnecting} {
+		for _, use := range []func(*sql.DB) error{autocommit, transaction, read} {
+			clients.Go(func() {
+				for !finished.Load() {
+					if err := use(db); err != nil {
+						t.Errorf("a client got: %v", err)
+						return
+					}
+				}
+			})
+		}
+	}
+
+	old := b
+	for range 2 {
+		ctx, stop := context.WithCancel(t.Context())
+		next := &fixture{gw: newGateway(b.gw.cfg, b.gw.creds, b.topo, b.gw.log), stop: stop, done: make(chan error, 1)}
+		go func() { next.done <- next.gw.run(ctx) }()
+		t.Cleanup(func() { next.waitStopped(t) })
+		b.waitFor(t, "a client of the successor", func() bool { return next.gw.conns.Load() > 0 })
+		old.stop()
+		old.waitStopped(t)
+		old = next
+	}
+	stopClients()
+	got := rows(t, b.direct(t, 0, "main"), "SELECT COUNT(*) FROM t")
+	if want := fmt.Sprintln(inserted.Load()); got != want {
+		t.Errorf("the table has %q rows, want %q", got, want)
+	}
+}
+
+// TestDrainDelay checks that a gateway keeps accepting clients while its health check fails.
+func TestDrainDelay(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.DrainDelay = 15 * time.Second })
+	b.stop()
+	b.waitFor(t, "the health check to fail", func() bool { return b.gw.notReadyReason() != "" })
+	mustExec(t, b.dial(t, "main"), "DO 1")
+	b.waitStopped(t)
 }
 
 // waitFor waits until cond returns true.

@@ -128,6 +128,9 @@ func (r *lastRun) checkUnchanged(srv *mysqld.Server) error {
 		return fmt.Errorf("its version has changed from %s to %s; reinstall %s, %s",
 			r.Version, version, r.Version, orClone)
 	}
+	if srv.UpgradeUnfinished() {
+		return errors.New("a newer server has begun to upgrade its data; install that server again, " + orClone)
+	}
 	if names := srv.ChangedExtraOptions(r.Options); len(names) > 0 {
 		return fmt.Errorf("its options have changed since it last ran (%s); correct them, %s",
 			strings.Join(names, ", "), orClone)

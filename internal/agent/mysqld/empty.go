@@ -56,9 +56,9 @@ func (s *Server) WithEmpty(ctx context.Context, purpose Purpose, use func(*Serve
 	return errors.Join(err, empty.discard())
 }
 
-// DiscardEmpty removes the empty servers that a killed agent has left running.
+// DiscardEmpty removes the temporary servers that a killed agent has left running.
 func (s *Server) DiscardEmpty() error {
-	return errors.Join(s.empty(Trial).discard(), s.empty(Recipient).discard())
+	return errors.Join(s.empty(Trial).discard(), s.empty(Recipient).discard(), s.upgrader().discard())
 }
 
 // discard kills the server and removes all its files.

@@ -47,6 +47,8 @@ type Config struct {
 	Dir string
 	// Binary is mysqld or mariadbd.
 	Binary string
+	// Series, such as "8.4", is the release series that Binary must have. Empty allows any.
+	Series string
 	// Port and Bind are where it listens for TCP.
 	Port int
 	Bind string
@@ -111,10 +113,22 @@ func (c *Config) Validate() error {
 	return nil
 }
 
+// inspect examines the binary and checks its series.
+func (c *Config) inspect(ctx context.Context) (Binary, error) {
+	b, err := Inspect(ctx, c.Binary)
+	if err == nil && c.Series != "" && b.Flavor.SeriesNumber() != c.Series {
+		err = fmt.Errorf("%s is %s, but --server-series requires %s; install that series or change the setting",
+			b.Path, b.Flavor.Series(), c.Series)
+	}
+	return b, err
+}
+
 // Server is one local database server. Only Find, Binary, ID, Starts and the methods that stop the
 // server are safe for concurrent use.
 type Server struct {
 	cfg Config
+	// socket replaces the usual path of the socket unless it is empty.
+	socket string
 	// binary is the latest result of Inspect.
 	binary atomic.Pointer[Binary]
 	// found is the process that was found last; nil before the first.
@@ -135,7 +149,7 @@ func New(ctx context.Context, cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	b, err := Inspect(ctx, cfg.Binary)
+	b, err := cfg.inspect(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +168,7 @@ func (s *Server) Binary() Binary { return *s.binary.Load() }
 // its version. changed reports whether the version differs. It fails if the flavor differs, because
 // that binary could not read the data.
 func (s *Server) RefreshBinary(ctx context.Context) (changed bool, err error) {
-	b, err := Inspect(ctx, s.cfg.Binary)
+	b, err := s.cfg.inspect(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -201,6 +215,9 @@ func (s *Server) ErrorLog() string { return filepath.Join(s.cfg.Dir, "error.log"
 // Socket returns the path of the Unix socket. It is in the server's directory unless that path
 // would be too long.
 func (s *Server) Socket() string {
+	if s.socket != "" {
+		return s.socket
+	}
 	path := filepath.Join(s.cfg.Dir, "mysqld.sock")
 	if len(path) <= maxSocketPath {
 		return path

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -115,4 +116,14 @@ func uptime(ctx context.Context, c *dba.Conn) (time.Duration, error) {
 		return 0, fmt.Errorf("parse the server's uptime: %w", err)
 	}
 	return time.Duration(seconds) * time.Second, nil
+}
+
+// AwaitIdleClients waits until no application session is running a statement, or ctx is done.
+func (r *Repl) AwaitIdleClients(ctx context.Context) error {
+	const interval = 20 * time.Millisecond
+	return wrap("wait for running statements", retry.Poll(ctx, interval, func() (bool, error) {
+		// The query lists the busy sessions first.
+		res, err := r.db.Query(ctx, r.fl.SessionCommandsQuery(r.apps)+" LIMIT 1")
+		return err == nil && (len(res.Rows) == 0 || res.Text(0, 1) == "Sleep"), err
+	}))
 }

@@ -49,10 +49,17 @@ func (f *Findings) CheckTopoMembers(members []upgrade.Process, own upgrade.Versi
 	}
 }
 
-// CheckServerVersions reports each release series of the servers that Pelorus is not tested with.
+// CheckServerVersions reports each release series of the servers that Pelorus is not tested with,
+// and system tables that are older than their server.
 func (f *Findings) CheckServerVersions(tablets []Tablet) {
 	aliases := map[string][]string{} // by warning
 	for _, t := range tablets {
+		if series := t.Status.GetServer().GetOldSystemTables(); series != "" {
+			f.Add(Warning, "system_tables_old", t.Alias,
+				fmt.Sprintf("the server runs %s, but its system tables are those of %s", t.Server, series),
+				fmt.Sprintf("while it is a replica, run `pelorus tablet stop %s` and `pelorus tablet start %[1]s`; "+
+					"the agent then runs mariadb-upgrade", t.Alias))
+		}
 		if fl, _, err := flavor.Detect(t.Server); err == nil && fl.UntestedWarning() != "" {
 			aliases[fl.UntestedWarning()] = append(aliases[fl.UntestedWarning()], t.Alias)
 		}

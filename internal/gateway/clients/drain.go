@@ -14,11 +14,10 @@ const (
 )
 
 // MarkIdle is called by a session with no unfinished work before it waits for a command. It returns
-// false if the session must exit.
+// false after Drain.
 func (t *DrainState) MarkIdle() bool { return t.state.CompareAndSwap(stateBusy, stateIdle) }
 
-// MarkBusy is called after the wait for a command. It returns false if the session must exit
-// without running the command.
+// MarkBusy is called after the wait for a command. It returns false after Drain.
 func (t *DrainState) MarkBusy() bool { return t.state.CompareAndSwap(stateIdle, stateBusy) }
 
 // Drain asks the session to exit and reports whether it was idle. If so, the caller must interrupt

@@ -504,6 +504,7 @@ func (w *Watcher) attachTablets(
 		sh.Replicas = append(sh.Replicas, &Endpoint{
 			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Keyspace: keyspace,
 			Local: w.cfg.Cell != "" && t.GetCell() == w.cfg.Cell, Shard: sh.Name, health: e.health,
+			Restarting: t.GetRestarting(),
 		})
 	}
 }

@@ -84,7 +84,7 @@ func (t *tracker) classify(r *replica, req Request, now time.Time) outcome {
 	switch at := r.applied.at; {
 	case r.endpoint.Unfit:
 		return unfit
-	case at.IsZero():
+	case at.IsZero(), r.endpoint.Restarting:
 		return unknownLag
 	case now.Sub(at) > req.MaxLag:
 		return lagging

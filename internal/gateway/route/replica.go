@@ -62,6 +62,9 @@ func (r *Router) bestReplica(sh *discovery.Shard, failed []string) *discovery.En
 func rank(ep *discovery.Endpoint) int {
 	n := 0
 	if !ep.Unfit {
+		n += 4
+	}
+	if !ep.Restarting {
 		n += 2
 	}
 	if ep.Local {

@@ -164,7 +164,7 @@ type connection struct {
 	// Other goroutines use these.
 	longDataIdleSince atomic.Int64 // Unix ns since the client is idle with large long data; else 0
 	killed            atomic.Bool
-	drain             clients.DrainState
+	drain             drainer
 }
 
 // user is who the client has logged in as.
@@ -345,19 +345,6 @@ func (s *Session) Kill(queryOnly bool) {
 // concurrent use.
 func (s *Session) TimeOut(limit time.Duration) { s.back.Kill(errcode.New(errcode.TimeLimit, limit)) }
 
-// drainReadTimeout is how long a draining session waits for one more command, so that the shutdown
-// error can be sent as its response. Drivers treat an unsolicited packet directly after a response
-// as a protocol error.
-const drainReadTimeout = 200 * time.Millisecond
-
-// Drain ends the session once its current command has completed and no transaction is open. It is
-// safe for concurrent use.
-func (s *Session) Drain() {
-	if s.conn.drain.Drain() {
-		_ = s.resp.Conn.NetConn().SetReadDeadline(time.Now().Add(drainReadTimeout)) // if this fails, the read fails too
-	}
-}
-
 // loop reads commands until the client quits.
 func (s *Session) loop() error {
 	for {
@@ -436,30 +423,6 @@ func (s *Session) releaseBuffers(bytes int) {
 	if max(bytes, cap(b.out), cap(b.rewritten), slotBytes*cap(b.slots)) > maxKept {
 		b.execute, b.out, b.rewritten, b.slots = wire.Execute{}, nil, nil, nil
 	}
-}
-
-// nextCommand reads the client's next command. If the gateway is shutting down and no transaction
-// is open, it sends the shutdown error and returns errQuit. A command received by then is not run.
-func (s *Session) nextCommand() (payload, raw []byte, err error) {
-	// A shutdown lets the client finish its transaction.
-	if s.back.Tx.Open() || s.back.Tx.Locked() {
-		return s.readInTransaction()
-	}
-	s.conn.idleDeadline = time.Time{}
-	active := s.conn.drain.MarkIdle()
-	if !active {
-		_ = s.resp.Conn.NetConn().SetReadDeadline(time.Now().Add(drainReadTimeout)) // if this fails, the read fails too
-	}
-	payload, raw, err = s.resp.Conn.ReadCommand()
-	// MarkBusy fails if the shutdown began during the read.
-	if active && s.conn.drain.MarkBusy() {
-		return payload, raw, err
-	}
-	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
-	if s.resp.Err(toMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
-		_ = s.resp.Conn.Flush() // the client may have disconnected
-	}
-	return nil, nil, errQuit
 }
 
 // textOf returns the SQL of a command other than COM_QUERY, or nil if it has none.

@@ -97,6 +97,9 @@ func checkSuccessor(s Shard, alias string) error {
 	if err := require(t.Responding(), fmt.Sprintf("the server of %s responds", alias), t); err != nil {
 		return err
 	}
+	if t.Status.GetServer().GetStopping() {
+		return errcode.Refused("%s is shutting down", alias)
+	}
 	if err := require(t.replicating(primary.Record),
 		fmt.Sprintf("%s replicates from the primary, with both threads running", alias), t); err != nil {
 		return err

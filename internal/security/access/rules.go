@@ -71,7 +71,7 @@ func ControlRules() Rules {
 	}, {
 		service:  "Shard",
 		viewer:   "ListShards GetShard",
-		operator: "CreateShard InitShard ReparentPlanned ReparentEmergency RetryTransaction",
+		operator: "CreateShard InitShard ReparentEmergency RetryTransaction",
 		admin:    "UpdateShard DeleteShard ListTransactions DiscardTransaction",
 	}, {
 		service:  "Fleet",
@@ -138,6 +138,8 @@ func ControlRules() Rules {
 	}
 	r["/pelorus.control.v1.ReshardService/WatchChanges"] = allow(certs.Feed, certs.Admin)
 	r["/pelorus.control.v1.SpecService/SyncProvider"] = quiet(certs.Admin)
+	// The handler limits an agent to handing over its own primary.
+	r["/pelorus.control.v1.ShardService/ReparentPlanned"] = allow(certs.Operator, certs.Admin, certs.Tablet)
 	for path, rule := range r {
 		rule.Console = path == "/audit" ||
 			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")

@@ -25,3 +25,21 @@ func peerClosed(nc net.Conn) (closed bool) {
 	})
 	return err == nil && closed
 }
+
+// cork makes the kernel hold back a partial segment until the socket is uncorked or closed, but for
+// no more than 200 ms. If that fails, the data is only sent earlier.
+func cork(nc net.Conn, on bool) {
+	sc, ok := nc.(syscall.Conn)
+	if !ok {
+		return
+	}
+	raw, err := sc.SyscallConn()
+	if err != nil {
+		return
+	}
+	value := 0
+	if on {
+		value = 1
+	}
+	_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_CORK, value) })
+}

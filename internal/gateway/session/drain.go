@@ -1,0 +1,130 @@
+package session
+
+import (
+	"bytes"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// The protocol has no message that asks a client to reconnect. A gateway that shuts down therefore
+// ends each connection where the client's pool checks it:
+//
+//   - Go's driver looks for a closed socket before it reuses a connection. The gateway closes the
+//     socket in the same TCP segment as a response, so that this check cannot come too early.
+//   - Other pools send a ping. The gateway refuses a ping, but never the statement after one that
+//     it has answered.
+//   - Any other client gets an error that says that its statement did not run.
+
+// drainIdleTime is how long a draining session waits for another command. Closing an idle
+// connection can race with its next use, which is the less likely the longer it has been idle.
+const drainIdleTime = time.Second
+
+// drainer is a session's state for the gateway's shutdown.
+type drainer struct {
+	state clients.DrainState
+	begun atomic.Bool
+	// deadline keeps Drain from setting a read deadline after the session has cleared it.
+	deadline sync.Mutex
+
+	// checkedOut is true if the last command was one that precedes a statement.
+	checkedOut bool
+	// corked is true while the kernel holds back the end of the current response.
+	corked bool
+}
+
+// Drain ends the session at the next safe moment outside a transaction. It is safe for concurrent
+// use.
+func (s *Session) Drain() {
+	d := &s.conn.drain
+	d.deadline.Lock()
+	defer d.deadline.Unlock()
+	d.begun.Store(true)
+	if wasIdle := d.state.Drain(); wasIdle {
+		s.setReadDeadline(time.Now().Add(drainIdleTime))
+	}
+}
+
+func (s *Session) setReadDeadline(t time.Time) {
+	_ = s.resp.Conn.NetConn().SetReadDeadline(t) // if this fails, the read fails too
+}
+
+// nextCommand reads the client's next command. It returns errQuit if the gateway's shutdown ends
+// the session.
+func (s *Session) nextCommand() (payload, raw []byte, err error) {
+	d := &s.conn.drain
+	inTransaction := s.back.Tx.Open() || s.back.Tx.Locked()
+	if d.corked {
+		if socket, ok := s.conn.socket.(*net.TCPConn); ok && !inTransaction {
+			_ = socket.CloseWrite() // the client may have disconnected
+			return nil, nil, errQuit
+		}
+		cork(s.conn.socket, false)
+		d.corked = false
+	}
+
+	if inTransaction { // a shutdown lets the client finish it
+		payload, raw, err = s.readInTransaction()
+	} else {
+		payload, raw, err = s.readUnlessDrained()
+	}
+	if err != nil || len(payload) == 0 {
+		return payload, raw, err
+	}
+	d.checkedOut = payload[0] == wire.ComPing || payload[0] == wire.ComStmtPrepare
+	if d.begun.Load() && s.clientChecksSocket() && mayReturnToPool(payload) {
+		cork(s.conn.socket, true)
+		d.corked = true
+	}
+	return payload, raw, nil
+}
+
+// readUnlessDrained reads a command outside a transaction. If the shutdown forbids running it, or
+// none arrives, it sends the shutdown error and returns errQuit.
+func (s *Session) readUnlessDrained() (payload, raw []byte, err error) {
+	d := &s.conn.drain
+	s.conn.idleDeadline = time.Time{}
+	active := d.state.MarkIdle()
+	if !active {
+		s.setReadDeadline(time.Now().Add(drainIdleTime))
+	}
+	payload, raw, err = s.resp.Conn.ReadCommand()
+	// MarkBusy fails if the shutdown began during the read.
+	if active && d.state.MarkBusy() {
+		return payload, raw, err
+	}
+	if err == nil && len(payload) > 0 {
+		followsCheck := d.checkedOut && payload[0] != wire.ComPing
+		if followsCheck || s.clientChecksSocket() {
+			d.deadline.Lock()
+			defer d.deadline.Unlock()
+			s.setReadDeadline(time.Time{})
+			return payload, raw, nil
+		}
+	}
+	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
+	if s.resp.Err(toMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
+		_ = s.resp.Conn.Flush() // the client may have disconnected
+	}
+	return nil, nil, errQuit
+}
+
+// clientChecksSocket reports whether the driver notices a closed connection before it sends a
+// statement. Any other would be left not knowing whether that statement has run.
+func (s *Session) clientChecksSocket() bool {
+	return s.user.login.Attrs["_client_name"] == "Go-MySQL-Driver"
+}
+
+// mayReturnToPool reports whether a command can be the last before the driver checks the connection
+// again. SET TRANSACTION, for example, is followed by START TRANSACTION without a check.
+func mayReturnToPool(command []byte) bool {
+	if command[0] == wire.ComQuery {
+		return !bytes.HasPrefix(command[1:], []byte("SET "))
+	}
+	return command[0] == wire.ComStmtExecute
+}
