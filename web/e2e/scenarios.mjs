@@ -27,7 +27,11 @@ const card = (title) => page.locator("section.card", { has: page.getByRole("head
 /** Saves the page for review if PELORUS_SCREENSHOTS names a directory. */
 async function screenshot(name) {
   const directory = process.env.PELORUS_SCREENSHOTS;
-  if (directory) await page.screenshot({ path: `${directory}/${scenario}-${name}.png`, animations: "disabled" });
+  for (const colorScheme of directory ? ["dark", "light"] : []) {
+    await page.emulateMedia({ colorScheme });
+    await page.locator(`html[data-mantine-color-scheme=${colorScheme}]`).waitFor();
+    await page.screenshot({ path: `${directory}/${scenario}-${name}-${colorScheme}.png`, animations: "disabled" });
+  }
 }
 
 async function visit(path) {
@@ -380,6 +384,33 @@ const scenarios = {
     await visit("/backups");
     await page.getByText("Backups are not configured").waitFor();
     await screenshot("no-backups");
+  },
+
+  /** Begins while a reshard of the cluster file is on its way to an approval. */
+  async clusterFile() {
+    const notice = page.getByRole("link", { name: "A cutover needs approval" });
+    await notice.waitFor({ timeout: 400_000 });
+    await screenshot("overview");
+    await notice.click();
+    await card("File").getByText("cutover: approval").waitFor();
+    await card("Hosts and other providers").getByRole("row", { name: /^local active/ }).waitFor();
+    await card("Recent events").getByRole("row", { name: /shop/ }).first().waitFor();
+    await screenshot("waiting");
+    await plan("Approve", "switches all traffic");
+    await confirm("Approve cutover");
+    await page.locator(".title").getByText("applied").waitFor({ timeout: 180_000 });
+    await screenshot("applied");
+  },
+
+  /** Runs against a fake API. */
+  async failedRollout() {
+    await page.getByRole("link", { name: "A change of the cluster file has failed" }).click();
+    assert.match(await card("Progress").getByRole("row").nth(1).innerText(), /failed/, "the failure is not first");
+    await card("Drift").getByText("added by hand").waitFor();
+    await page.getByRole("row", { name: /^db1 active.*zone1-101: the disk is full/ }).waitFor();
+    await page.getByRole("row", { name: /^db2 drained, last report/ }).waitFor();
+    assert.equal(await button("Approve").getAttribute("aria-disabled"), "true");
+    await screenshot("page");
   },
 
   /** Runs against a fake API. It prints its timings and asserts only on the size of the document. */

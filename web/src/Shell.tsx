@@ -7,6 +7,7 @@ import {
   Archive,
   Compass,
   Database,
+  FileCog,
   Gauge,
   Keyboard,
   LifeBuoy,
@@ -29,6 +30,7 @@ import { clock, includes } from "./format";
 import icon from "./icon.svg";
 import { Audit } from "./pages/Audit";
 import { Backups } from "./pages/Backups";
+import { ClusterFile } from "./pages/ClusterFile";
 import { Databases } from "./pages/Databases";
 import { Overview } from "./pages/Overview";
 import { Queries } from "./pages/Queries";
@@ -45,6 +47,7 @@ import { Empty, Notice } from "./ui/basics";
 const sections = [
   { path: "", key: "o", label: "Overview", icon: Gauge, page: Overview },
   { path: "topology", key: "t", label: "Topology", icon: Network, page: Topology },
+  { path: "cluster-file", key: "c", label: "Cluster file", icon: FileCog, page: ClusterFile },
   { path: "queries", key: "q", label: "Queries", icon: Activity, page: Queries },
   { path: "recoveries", key: "r", label: "Recoveries", icon: LifeBuoy, page: Recoveries },
   { path: "workflows", key: "w", label: "Workflows", icon: Split, page: Workflows },

@@ -68,6 +68,19 @@ func TestMigration(t *testing.T) {
 	runScenario(t, "migration", signInLink(c), fixture{c, t}.answer)
 }
 
+func TestClusterFile(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const document = "cutover: approval\nkeyspaces:\n  - name: shop\n    shards: %d\n    replicas: 0\n"
+	c := cluster.Start(t, cluster.Options{Config: fmt.Sprintf(document, 1)})
+	link := signInLink(c)
+	_, err := c.DB("shop").Exec(schema + " SHARD BY (id)")
+	must(t, err)
+	file := filepath.Join(t.TempDir(), "cluster.yaml")
+	must(t, os.WriteFile(file, fmt.Appendf(nil, document, 2), 0o600))
+	c.Pelorus("apply", "--file", file)
+	runScenario(t, "clusterFile", link, nil)
+}
+
 func signInLink(c *cluster.Cluster) string {
 	return regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/web"
@@ -35,6 +36,7 @@ func TestThousandShards(t *testing.T) {
 func TestRareStates(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	runScenario(t, "rareStates", startFake(t), nil)
+	runScenario(t, "failedRollout", startFake(t), nil)
 }
 
 // startFake serves the real console with a fake API, and returns its URL. Other calls fail.
@@ -68,6 +70,7 @@ func startFake(t *testing.T) string {
 		return resp
 	})
 	serve(mux, controlv1connect.BackupServiceListBackupsProcedure, fakeBackups)
+	serve(mux, controlv1connect.SpecServiceGetSpecProcedure, fakeSpec)
 	srv := httptest.NewServer(mux)
 	t.Cleanup(srv.Close)
 	return srv.URL
@@ -149,5 +152,32 @@ func fakeBackups() *controlv1.ListBackupsResponse {
 	}
 	return &controlv1.ListBackupsResponse{
 		Url: proto.String("s3://fake"), Keyspaces: []*controlv1.KeyspaceBackups{state},
+	}
+}
+
+// fakeSpec has a failed rollout, drift, and a host that no longer reports.
+func fakeSpec() *controlv1.GetSpecResponse {
+	note := func(kind specv1.NoteKind, scope, message string) *specv1.Note {
+		return &specv1.Note{Kind: &kind, Scope: &scope, Message: &message}
+	}
+	generation := new(uint64(7))
+	return &controlv1.GetSpecResponse{
+		Document: new("keyspaces:\n  - name: fake\n    shards: 1000\n"), Generation: generation,
+		Status: &specv1.Status{Generation: generation, Notes: []*specv1.Note{
+			note(specv1.NoteKind_NOTE_KIND_WAITING, "fake/-80", "no host has room for another tablet"),
+			note(specv1.NoteKind_NOTE_KIND_DRIFT, "zone1-104", "it was added by hand"),
+			note(specv1.NoteKind_NOTE_KIND_APPROVAL, "fake", "the new shards are ready"),
+			note(specv1.NoteKind_NOTE_KIND_FAILED, "zone1-101", "its server does not start: "+markup),
+		}},
+		Providers: []*controlv1.ProviderStatus{{
+			Responding: new(true), Mode: specv1.ProviderMode_PROVIDER_MODE_ACTIVE.Enum(),
+			Running: []string{"zone1-101", "gateway-1"},
+			Report: &specv1.Report{Provider: new("db1"), Cell: new("zone1"), Instances: []*specv1.InstanceReport{{
+				Instance: &specv1.Instance{Name: new("zone1-101")}, Error: new("the disk is full"),
+			}}},
+		}, {
+			Responding: new(false), Mode: specv1.ProviderMode_PROVIDER_MODE_DRAINED.Enum(),
+			Report: &specv1.Report{Provider: new("db2"), ReceivedAt: timestamppb.New(time.Now().Add(-time.Hour))},
+		}},
 	}
 }

@@ -25,6 +25,7 @@ import {
 } from "../ui/basics";
 import { Chart, WindowPicker } from "../ui/Chart";
 import { LagChart } from "../ui/LagChart";
+import { ClusterFileNotice } from "./ClusterFile";
 import { Coverage, digestLink, PlanTag } from "./Queries";
 import { RecoveryTimeline } from "./Recoveries";
 import { WorkflowTable } from "./Workflows";
@@ -42,6 +43,7 @@ export function Overview() {
   return (
     <Page title="Overview" actions={<WindowPicker />}>
       <Loaded query={map}>{(data) => <Problems map={data} />}</Loaded>
+      <ClusterFileNotice />
       <div className="card stats">
         <Stat label="Healthy shards">
           {show(shards, (all) => (
