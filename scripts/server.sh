@@ -102,6 +102,8 @@ wrap() {
   libraries=$(find "$root" -type d \( -path '*/lib/*-linux-gnu' -o -path '*/lib/mysql/private' \
     -o -path '*/lib/mysql-router' \) | paste -sd:)
   run="\"$loader\" --library-path \"$libraries\""
+  # mariadb-upgrade runs the clients that are in its own directory, which must be the wrapped ones.
+  if [ "$2" = mariadb-upgrade ]; then run+=" --argv0 \"$1/bin/$2\""; fi
   if [ "$(head -c 2 "$program")" = '#!' ]; then run=; fi
   cat >"$1/bin/$2.new" <<WRAPPER
 #!/bin/sh
@@ -167,5 +169,10 @@ if ! has_series "$binary"; then
   *) unpack_mariadb ;;
   esac >&2
   has_series "$binary" || fail "$binary is not $name: $("$binary" --no-defaults --version 2>&1 | head -n 3)"
+fi
+# This also completes an installation by an earlier version of this script.
+if $install && [ $server = mariadbd ] && [ ! -e "$prefix/bin/mariadb-upgrade" ]; then
+  wrap "$prefix" mariadb-check
+  wrap "$prefix" mariadb-upgrade
 fi
 echo "$binary"
