@@ -24,6 +24,7 @@ declare -A areas=(
     ./test/e2e/manyshards ./test/e2e/databases"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
+  [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"
   [console]="./internal/web ./test/e2e/console"
   [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"

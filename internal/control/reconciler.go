@@ -74,6 +74,8 @@ func describeTablets(
 		switch {
 		case rec.GetType() == topov1.TabletType_TABLET_TYPE_RESTORE:
 			t.Problem = "it is being cloned"
+		case server.GetStopping() || rec.GetRestarting():
+			t.Problem = cmp.Or(t.Problem, "it is restarting")
 		case health.Health != evidence.OK || status == nil:
 		case status.GetPrimaryTerm() != view.Shard.GetTerm():
 			// An empty server has no heartbeat row by which to lag.

@@ -14,10 +14,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/ops/reconcile/loop"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
@@ -52,12 +54,21 @@ func coveredElsewhere() map[string]string {
 	}
 }
 
+func withDeclaredReshard(r *rig) {
+	r.check(loop.Store{Topo: r.topo}.Update(r.t.Context(), func(rec *reconcilev1.Record) error {
+		rec.Document = new("keyspaces: [{name: shop, shards: 2}]")
+		rec.Keyspaces = map[string]*reconcilev1.Keyspace{"shop": {Reshard: &reconcilev1.Reshard{Workflow: new("shop.w")}}}
+		return nil
+	}))
+}
+
 func repeatCases() []repeatCase {
 	const (
 		exists, missing, refused = connect.CodeAlreadyExists, connect.CodeNotFound, connect.CodeFailedPrecondition
 		move, replica            = `{"id":"shop.w"}`, `{"alias":"zone1-103"}`
 		shard                    = `{"keyspace":"shop","name":"0"}`
 		txn                      = `{"keyspace":"shop","shard":"0","txn_id":"t1"}`
+		report                   = `{"report":{"provider":"db1"}}`
 		window                   = `{"duration":"3600s","owner":"ann","reason":"disks"}`
 		rule                     = `{"rule":{"name":"r","user":"ann","block":true}}`
 		grants                   = `"name":"ann","privileges":["DROP"],"object":"shop.t"`
@@ -103,6 +114,13 @@ func repeatCases() []repeatCase {
 				}
 				r.model.Do("zone1-101", func(s *orchtest.Server) { s.BreakSQL(broken) })
 			},
+		},
+		{method: "ApplySpec", body: `{"document":"keyspaces: [{name: shop, shards: 2}]"}`},
+		{method: "ApproveCutover", body: `{"keyspace":"shop"}`, setup: with(withDeclaredReshard)},
+		{method: "SyncProvider", body: report},
+		{
+			method: "SetProviderMode", body: `{"provider":"db1","mode":"PROVIDER_MODE_REMOVED"}`,
+			setup: with(after("SyncProvider", report)),
 		},
 		{method: "Verify", body: `{"keyspace":"shop"}`, needsID: true},
 		{method: "RebuildIndexes", body: `{"keyspace":"shop","table":"t"}`, needsID: true},

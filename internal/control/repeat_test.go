@@ -29,8 +29,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
@@ -463,6 +465,12 @@ func (r *rig) state() map[string]string {
 
 // recordAt returns an empty record for a key, or nil for one that holds none.
 func recordAt(key string) proto.Message {
+	if key == topo.SpecKey {
+		return new(reconcilev1.Record)
+	}
+	if strings.HasPrefix(key, topo.ProvidersRange) {
+		return new(specv1.Report)
+	}
 	if key == topo.QueryRulesRange {
 		return new(topov1.QueryRules)
 	}

@@ -114,6 +114,8 @@ type Restore struct {
 	// URL and Cluster select the archive of another cluster.
 	URL     string `yaml:"url,omitempty"`
 	Cluster string `yaml:"cluster,omitempty"`
+	// ServerVersion is the series that wrote the backups, if the cluster has been upgraded since.
+	ServerVersion string `yaml:"server_version,omitempty"`
 }
 
 // Shards lists key ranges such as "-80". In a file it can also be a number; see EvenShards.

@@ -193,5 +193,11 @@ func (s *Spec) checkKeyspace(i int) error {
 	if _, err := time.Parse(time.RFC3339, k.Restore.ToTime); err != nil && k.Restore.ToTime != "" {
 		return s.Errorf(path+"restore.to_time", "must be a time such as 2027-01-05T14:30:00Z")
 	}
-	return s.checkURL(path+"restore.url", cmp.Or(k.Restore.URL, s.Backups.URL))
+	if series := k.Restore.ServerVersion; series != "" && !seriesPattern.MatchString(series) {
+		return s.Errorf(path+"restore.server_version", "must be a release series such as 8.0 or 10.11")
+	}
+	if k.Restore.URL == "" {
+		return nil
+	}
+	return s.checkURL(path+"restore.url", k.Restore.URL)
 }

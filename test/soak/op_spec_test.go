@@ -27,7 +27,6 @@ func (operations) DeclaredReshard() operation {
 		if len(before) == len(k.Shards) {
 			k.Shards = spec.Shards{stableShard, "80-c0", "c0-"}
 		}
-		s.apply(declared)
 		if s.rng.IntN(3) == 0 {
 			// After a cutover, the reconciler would delete the targets before the feed has left
 			// them.
@@ -35,8 +34,8 @@ func (operations) DeclaredReshard() operation {
 			s.apply(declared)
 			s.sleep(between(s.rng, 0, time.Minute))
 			k.Shards = before
-			s.apply(declared)
 		}
+		s.apply(declared)
 		s.moment(s.awaitSpec)
 		s.feed.catchUp(s)
 		declared.RevertWithin = "0s"

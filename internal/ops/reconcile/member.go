@@ -116,6 +116,11 @@ func (p *pass) loadMembers() {
 			m.offer = r
 			m.report = reported[[2]string{m.GetProvider(), m.name()}]
 		}
+		other := m.report.GetInstance()
+		isOtherShard := other.GetKeyspace() != m.GetInstance().GetKeyspace() || other.GetShard() != m.GetInstance().GetShard()
+		if m.GetUnregistered() && other.GetState() == running && isOtherShard {
+			m.report = nil // an operator has removed the tablet, and given its alias to another
+		}
 		if keepsSettings(stored, m.report) {
 			m.Instance.Settings = proto.CloneOf(m.report.GetInstance().GetSettings())
 		}

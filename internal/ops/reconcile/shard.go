@@ -278,6 +278,9 @@ func (s *shard) initialSettings(offer *specv1.Report) *specv1.Settings {
 		model = primary.settings()
 	}
 	want := s.wantedSettings(specv1.Role_ROLE_TABLET, offer, model)
+	if k := s.keyspace; k.seen.Restore != nil && k.want.Restore.ServerVersion != "" {
+		want.Server.Series = &k.want.Restore.ServerVersion
+	}
 	if server := s.primary().Server; server != nil && server.GetSeries() != want.GetServer().GetSeries() {
 		want.Server = server
 		if model.GetRevision() != "" {

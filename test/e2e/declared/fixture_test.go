@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
@@ -147,10 +147,7 @@ func (f *fixture) wantNoRecovery() {
 	res := new(controlv1.ListWorkflowsResponse)
 	f.read(res, "workflow", "list", "--all")
 	for _, w := range res.GetWorkflows() {
-		isRecovery := slices.ContainsFunc(w.GetClaims(), func(claim string) bool {
-			return strings.HasPrefix(claim, "primary of ") || strings.HasPrefix(claim, "data of ")
-		})
-		if isRecovery && w.GetCreatedBy() != reconcile.Requester {
+		if strings.HasPrefix(w.GetCreatedBy(), "orchestrator") && w.GetState() != workflowv1.State_STATE_DECLINED {
 			f.t.Errorf("%s has started %s: %s", w.GetCreatedBy(), w.GetId(), w.GetTitle())
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -52,8 +53,8 @@ type Loop struct {
 }
 
 type result struct {
-	scope string
-	err   error
+	call reconcile.Call
+	err  error
 }
 
 // Run reconciles until ctx is done, whenever isOwner returns true. Two owners at once only waste
@@ -159,21 +160,24 @@ func (l *Loop) start(ctx context.Context, call reconcile.Call) {
 	l.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		l.results <- result{call.Scope, l.Call(ctx, call.Request)}
+		l.results <- result{call, l.Call(ctx, call.Request)}
 	})
 }
 
 func (l *Loop) finish(ctx context.Context, r result) {
 	l.running--
-	last := l.calls[r.scope]
+	last := l.calls[r.call.Scope]
 	next := reconcile.CallState{Description: last.Description}
 	if r.err != nil {
 		next.Failures = last.Failures + 1
 		next.Error = r.err.Error()
-		backoff := retry.Backoff{Min: time.Second, Max: 10 * time.Minute}
+		backoff := retry.Backoff{Min: time.Second, Max: 30 * time.Second}
+		if _, interruptsWrites := r.call.Request.(*controlv1.ReparentPlannedRequest); interruptsWrites {
+			backoff.Max = 10 * time.Minute
+		}
 		next.RetryAt = time.Now().Add(backoff.Delay(next.Failures))
-		l.Log.WarnContext(ctx, "a step of the reconciler failed", "scope", r.scope, "step", last.Description,
+		l.Log.WarnContext(ctx, "a step of the reconciler failed", "scope", r.call.Scope, "step", last.Description,
 			obs.Err(r.err))
 	}
-	l.calls[r.scope] = next
+	l.calls[r.call.Scope] = next
 }
