@@ -232,7 +232,7 @@ func (a *app) showSpec(ctx context.Context, documentOnly bool) error {
 	case err != nil:
 		return err
 	case res.GetDocument() == "":
-		return &codedError{Code: exitRefused, Err: errors.New("the cluster has no spec; store one with `pelorus apply`")}
+		return &codedError{Code: exitRefused, Err: errors.New("the cluster has no spec; see `pelorus apply`")}
 	case documentOnly:
 		_, err := io.WriteString(a.Out, res.GetDocument())
 		return err

@@ -20,6 +20,8 @@ func TestOnlyEvidenceMakesATabletDead(t *testing.T) {
 		return evidence.Observation{ReceivedAt: now, Status: &tabletv1.FullStatus{Peers: &tabletv1.Peers{List: peers}}}
 	}
 	agreeing := reporting(&tabletv1.Peer{Alias: new("a-2"), Agent: silent, Server: silent})
+	reachesServer := reporting(&tabletv1.Peer{Alias: new("a-2"), Agent: silent, Server: answers})
+	partitioned := evidence.Observation{Unreachable: "timeout", Status: agreeing.Status}
 	view := &topo.ShardView{
 		Shard:   &topov1.Shard{Primary: new("a-1"), Term: new(uint64(1))},
 		Tablets: map[string]*topov1.Tablet{"a-1": {Alias: new("a-1")}, "a-2": {Alias: new("a-2")}},
@@ -29,10 +31,10 @@ func TestOnlyEvidenceMakesATabletDead(t *testing.T) {
 		isDead           bool
 	}{
 		"both observers agree":       {agreeing, lost, true},
-		"this node is partitioned":   {evidence.Observation{Unreachable: "timeout", Status: agreeing.Status}, lost, false},
+		"this node is partitioned":   {partitioned, lost, false},
 		"peers are not reported":     {reporting(), lost, false},
 		"contacts are not reported":  {reporting(&tabletv1.Peer{Alias: new("a-2")}), lost, false},
-		"only the agent is down":     {reporting(&tabletv1.Peer{Alias: new("a-2"), Agent: silent, Server: answers}), lost, false},
+		"only the agent is down":     {reachesServer, lost, false},
 		"a certificate is rejected":  {agreeing, evidence.Observation{Unreachable: "TLS", Rejected: true}, false},
 		"the server is not reported": {agreeing, reporting(), false},
 	} {

@@ -57,7 +57,9 @@ func coveredElsewhere() map[string]string {
 func withDeclaredReshard(r *rig) {
 	r.check(loop.Store{Topo: r.topo}.Update(r.t.Context(), func(rec *reconcilev1.Record) error {
 		rec.Document = new("keyspaces: [{name: shop, shards: 2}]")
-		rec.Keyspaces = map[string]*reconcilev1.Keyspace{"shop": {Reshard: &reconcilev1.Reshard{Workflow: new("shop.w")}}}
+		rec.Keyspaces = map[string]*reconcilev1.Keyspace{
+			"shop": {Reshard: &reconcilev1.Reshard{Workflow: new("shop.w")}},
+		}
 		return nil
 	}))
 }

@@ -181,7 +181,7 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 		}
 	case *controlv1.RestoreBackupRequest:
 		// Only the archive knows its shards. The plan continues with the declared ones.
-		c.Keyspace(r.GetSpec().GetInto()).Record = &topov1.Keyspace{Name: r.GetSpec().Into}
+		c.Keyspace(r.GetSpec().GetInto()).Record = &topov1.Keyspace{Name: new(r.GetSpec().GetInto())}
 	case *controlv1.UpdateKeyspaceRequest:
 		c.Keyspace(r.GetName()).Record.Durability = r.Durability
 	case *controlv1.SetBackupScheduleRequest:

@@ -102,7 +102,8 @@ func (k *keyspace) finish(task reconcilev1.Task) {
 func (k *keyspace) shard(name string) *shard {
 	if k.shards[name] == nil {
 		k.shards[name] = &shard{
-			pass: k.pass, keyspace: k, name: name, path: k.name + "/" + name, seen: cmp.Or(k.seen.Shards[name], &Shard{}),
+			pass: k.pass, keyspace: k, name: name, path: k.name + "/" + name,
+			seen: cmp.Or(k.seen.Shards[name], &Shard{}),
 		}
 	}
 	return k.shards[name]
@@ -214,7 +215,8 @@ func (k *keyspace) create() {
 		return
 	}
 	restore := &backupv1.RestoreSpec{
-		Keyspaces: []string{from.Keyspace}, Into: &k.name, Source: &backupv1.Source{Url: &from.URL, Cluster: &from.Cluster},
+		Keyspaces: []string{from.Keyspace}, Into: &k.name,
+		Source: &backupv1.Source{Url: &from.URL, Cluster: &from.Cluster},
 	}
 	if at, err := time.Parse(time.RFC3339, from.ToTime); err == nil {
 		restore.ToTime = timestamppb.New(at)

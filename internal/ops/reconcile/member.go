@@ -117,7 +117,8 @@ func (p *pass) loadMembers() {
 			m.report = reported[[2]string{m.GetProvider(), m.name()}]
 		}
 		other := m.report.GetInstance()
-		isOtherShard := other.GetKeyspace() != m.GetInstance().GetKeyspace() || other.GetShard() != m.GetInstance().GetShard()
+		isOtherShard := other.GetKeyspace() != m.GetInstance().GetKeyspace() ||
+			other.GetShard() != m.GetInstance().GetShard()
 		if m.GetUnregistered() && other.GetState() == running && isOtherShard {
 			m.report = nil // an operator has removed the tablet, and given its alias to another
 		}
@@ -151,6 +152,9 @@ func (p *pass) loadTablet(m *member) {
 		p.primariesOn[m.GetProvider()]++
 	}
 	isRegistered := m.tablet.Record != nil
+	if !isRegistered && (m.GetPhase() == draining || m.GetPhase() == restarting) {
+		p.enter(m, serving) // an operator has deleted its record, which must not block the rollout
+	}
 	m.Unregistered = new(!isRegistered && m.GetPhase() == serving)
 	if isRegistered && m.Type == nil { // it was adopted
 		m.Type = servingType(m.tablet.Record).Enum()

@@ -83,8 +83,6 @@ func (s *shard) advanceStart(m *member) {
 	switch {
 	case hasNewSettings && isUnused:
 		s.restartWith(m, m.GetPhase(), want)
-	case m.GetPhase() == restarting && m.tablet.Record == nil: // an operator has deleted it
-		s.enter(m, serving)
 	case hasPrimary && m.isInService() && m.isFulfilled():
 		s.enter(m, serving)
 	case s.whyReplace(m) != "":
@@ -112,7 +110,7 @@ func (s *shard) advanceDrain(m *member) {
 	want := s.settingsFor(m)
 	obstacle := cmp.Or(s.seen.obstacle(), s.unhealthyTablet(m))
 	switch {
-	case m.isPrimary, m.tablet.Record == nil && !isLeaving:
+	case m.isPrimary:
 		s.enter(m, serving)
 	case m.tablet.Record == nil:
 		s.retire(m)
@@ -170,7 +168,8 @@ func (s *shard) nextDisruption() (hasWork bool) {
 		s.enter(removal, leaving)
 		return true
 	}
-	if slices.ContainsFunc(s.members, func(m *member) bool { return m.GetPhase() != serving || s.isCalling(m.name()) }) {
+	isChanging := func(m *member) bool { return m.GetPhase() != serving || s.isCalling(m.name()) }
+	if slices.ContainsFunc(s.members, isChanging) {
 		if s.seen.obstacle() != "" && removal != nil {
 			s.note(waiting, s.path, "cannot remove %s: %s", removal.name(), s.seen.obstacle())
 		}
@@ -265,7 +264,8 @@ func (s *shard) disruptionObstacle(m *member) string {
 func (s *shard) unhealthyTablet(m *member) string {
 	primary := s.primary()
 	// A former primary cannot replicate from its upgraded successor until it is upgraded too.
-	isUseless := m != nil && !m.isPrimary && (m.DeadSince != nil || isNewer(primary.Server, m.tablet.Server))
+	isReplica := m != nil && !m.isPrimary
+	isUseless := isReplica && (m.DeadSince != nil || isNewer(primary.Server, m.tablet.Server))
 	switch {
 	case !primary.Responding:
 		return "the shard has no working primary"
@@ -274,7 +274,7 @@ func (s *shard) unhealthyTablet(m *member) string {
 	}
 	for _, alias := range sortedKeys(s.seen.Tablets) {
 		t := s.seen.Tablets[alias]
-		isExempt := m != nil && alias == m.name() && !m.isPrimary
+		isExempt := isReplica && alias == m.name()
 		if !isExempt && servingType(t.Record) == replica && !t.Healthy {
 			return fmt.Sprintf("%s is not healthy: %s", alias, cmp.Or(t.Problem, "its state is unknown"))
 		}
@@ -360,7 +360,8 @@ func (s *shard) restart(outdated []*member) (obstacle string) {
 			strings.Join(spec.Differences(m.settings(), want), " and "))
 		return ""
 	}
-	if slices.ContainsFunc(s.members, func(o *member) bool { return o.Since != nil && !s.elapsed(o.Since, typeDelay) }) {
+	isEntering := func(other *member) bool { return other.Since != nil && !s.elapsed(other.Since, typeDelay) }
+	if slices.ContainsFunc(s.members, isEntering) {
 		s.note(working, s.path, "a tablet is entering service")
 		return ""
 	}

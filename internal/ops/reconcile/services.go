@@ -19,7 +19,11 @@ func (p *pass) reconcileServices() {
 	for _, service := range []struct {
 		role  specv1.Role
 		count int
-	}{{specv1.Role_ROLE_GATEWAY, p.spec.Gateways}, {specv1.Role_ROLE_CONTROL, p.spec.Controls}, {specv1.Role_ROLE_TOPO, 0}} {
+	}{
+		{specv1.Role_ROLE_GATEWAY, p.spec.Gateways},
+		{specv1.Role_ROLE_CONTROL, p.spec.Controls},
+		{specv1.Role_ROLE_TOPO, 0},
+	} {
 		var members []*member
 		for _, m := range p.members {
 			switch {
@@ -105,8 +109,8 @@ func (p *pass) resizeService(role specv1.Role, declared int, members []*member) 
 			}
 			break
 		}
-		name := ""
-		for n := 1; name == "" || slices.ContainsFunc(p.members, func(m *member) bool { return m.name() == name }); n++ {
+		name := noun + "-1"
+		for n := 2; slices.ContainsFunc(p.members, func(m *member) bool { return m.name() == name }); n++ {
 			name = fmt.Sprintf("%s-%d", noun, n)
 		}
 		instance := &specv1.Instance{Name: &name, Role: &role, Cell: &at.cell, Settings: at.settings}

@@ -147,5 +147,5 @@ func (p *pass) findSite(
 			}
 		}
 	}
-	return nil, cmp.Or(obstacle, fmt.Sprintf("no further host in %s has room for it; see `pelorus host list`", cells[0]))
+	return nil, cmp.Or(obstacle, "no further host in "+cells[0]+" has room for it; see `pelorus host list`")
 }

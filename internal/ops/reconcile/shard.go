@@ -53,7 +53,8 @@ func (s *shard) willServe() bool {
 
 // isEnforced reports whether the shard is to get the spec's tablets now.
 func (s *shard) isEnforced() bool {
-	return s.keyspace.want != nil && s.keyspace.has(taskTablets) && (s.serves() || s.isTarget())
+	isDeclared := s.keyspace.want != nil && (s.serves() || s.isTarget())
+	return isDeclared && s.keyspace.has(taskTablets)
 }
 
 // primary returns the primary, which has no Record if there is none.
@@ -174,7 +175,7 @@ func (s *shard) census(typ topov1.TabletType) census {
 // all have a place.
 func (s *shard) addTablets() (allPlaced bool) {
 	for _, t := range s.unmanaged() {
-		s.note(drift, t.Record.GetAlias(), "no provider runs this tablet, so the reconciler cannot restart or remove it")
+		s.note(drift, t.Record.GetAlias(), "no provider runs it, so the reconciler cannot restart or remove it")
 	}
 	for _, typ := range []topov1.TabletType{replica, rdonly} {
 		c := s.census(typ)
@@ -320,7 +321,9 @@ func (s *shard) elect() {
 	// The next shard's choice takes this one into account.
 	s.primariesOn[primary.GetProvider()]++
 	s.keyspace.primariesIn[primary.cell()]++
-	isStarting := slices.ContainsFunc(s.members, func(m *member) bool { return !m.tablet.Responding || !m.isFulfilled() })
+	isStarting := slices.ContainsFunc(s.members, func(m *member) bool {
+		return !m.tablet.Responding || !m.isFulfilled()
+	})
 	isStopping := slices.ContainsFunc(s.former, func(m *member) bool { return m.tablet.Record != nil })
 	if isStarting || isStopping {
 		s.note(working, s.path, "its first primary is elected when its tablets have started")

@@ -76,7 +76,7 @@ func TestRevertedMerge(t *testing.T) {
 func TestRollout(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, cluster.Options{Config: file("shards: 1")}, func(t *testing.T, f *fixture) {
-		f.WaitFor("the table on the replicas", func() error { return f.onAllServers("SELECT COUNT(*) FROM shop.item", "0") })
+		f.WaitFor("the replicas", func() error { return f.onAllServers("SELECT COUNT(*) FROM shop.item", "0") })
 		const option = "server_options: [lock_wait_timeout = 77]"
 		f.underLoad(func() {
 			before := f.Running()

@@ -391,7 +391,8 @@ func (w *world) serve(request proto.Message) error {
 		}
 	case *controlv1.ReparentPlannedRequest:
 		s := w.truth.ShardOf(r.GetNewPrimary())
-		if s == nil || !s.Tablets[r.GetNewPrimary()].Healthy || s.Tablets[r.GetNewPrimary()].Record.GetType() != replica {
+		if s == nil || !s.Tablets[r.GetNewPrimary()].Healthy ||
+			s.Tablets[r.GetNewPrimary()].Record.GetType() != replica {
 			return refused
 		}
 		for alias, t := range s.Tablets {
@@ -459,7 +460,9 @@ func (w *world) settle() {
 	}
 	for _, k := range w.spec.Keyspaces {
 		shards := maps.Clone(w.truth.Keyspace(k.Name).Shards)
-		maps.DeleteFunc(shards, func(_ string, s *reconcile.Shard) bool { return s.Record == nil && len(s.Tablets) == 0 })
+		maps.DeleteFunc(shards, func(_ string, s *reconcile.Shard) bool {
+			return s.Record == nil && len(s.Tablets) == 0
+		})
 		w.require(slices.Equal(sorted(shards), slices.Sorted(slices.Values(k.Shards))), "shards %v", sorted(shards))
 		for name, s := range shards {
 			types := map[topov1.TabletType]int{}
@@ -470,7 +473,8 @@ func (w *world) settle() {
 				w.require(!hosts[p.provider] || len(w.truth.Reports) == 1, "%s has two tablets of %s", p.provider, name)
 				hosts[p.provider] = true
 				w.require(t.Healthy, "%s is not healthy", alias)
-				w.require(slices.Equal(p.GetSettings().GetServerOptions(), w.spec.ServerOptions), "%s has old options", alias)
+				w.require(slices.Equal(p.GetSettings().GetServerOptions(), w.spec.ServerOptions),
+					"%s has old options", alias)
 				w.require(t.Server.GetSeries() >= w.spec.ServerVersion, "%s has an old server", alias)
 				w.require(len(w.spec.Cells) == 0 || slices.Contains(w.spec.Cells, p.GetCell()), "%s is left", alias)
 			}
