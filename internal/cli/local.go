@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -17,8 +19,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -32,7 +37,7 @@ func (a *app) localCommand() *cobra.Command {
 	}
 	cmd.AddCommand(a.upCommand("pelorus local up"), a.downCommand("pelorus local down"), a.psCommand(),
 		a.addShardsCommand(), a.addTabletCommand(), a.removeShardsCommand(), a.removeKeyspaceCommand(),
-		a.restartCommand(), a.envCommand())
+		a.restartCommand(), a.envCommand(), a.localProviderCommand())
 	return cmd
 }
 
@@ -40,7 +45,7 @@ func (a *app) localCommand() *cobra.Command {
 type upFlags struct {
 	tlsMode, serverTLS                                     string
 	dir, flavor, mysqld, config, keyspace, schema, vschema string
-	shards, cells, etcd, bins                              []string
+	shards, cells, etcd, bins, offered                     []string
 	replicas, gatewayPort, controlPort                     int
 	detach                                                 bool
 	backup                                                 storage.Config
@@ -59,7 +64,8 @@ func (a *app) upCommand(path string) *cobra.Command {
 		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with " +
 			"shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded " +
 			"etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready " +
-			"contains a cluster, it is restarted with its existing data.\n\nBy default the command stays in the " +
+			"contains a cluster, it is restarted with its existing data. To change it, use\n`pelorus apply` " +
+			"or pass an edited --config.\n\nBy default the command stays in the " +
 			"foreground, restarts processes that exit, and\nstops the cluster on Ctrl-C or when the terminal " +
 			"closes.\n\nWith --detach the processes are not supervised. Use " +
 			"`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " +
@@ -78,13 +84,13 @@ func (a *app) upCommand(path string) *cobra.Command {
 	}
 	fl := cmd.Flags()
 	fl.StringVar(&f.dir, "dir", defaultDir, "directory of the local cluster")
-	fl.StringVar(&f.flavor, "flavor", devcluster.FlavorAuto, "server flavor: auto, mysql or mariadb")
+	fl.StringVar(&f.flavor, "flavor", spec.FlavorAuto, "server flavor: auto, mysql or mariadb")
 	fl.StringVar(&f.mysqld, "mysqld", "", "path to the mysqld or mariadbd binary (default: detect the installed one)")
 	fl.StringVar(&f.config, "config", "",
-		"YAML file that defines the cluster (keys: flavor, cells, gateways, controls, server_options, keyspaces)")
+		"cluster file, as for pelorus apply; it is applied if it has changed since the last start")
 	fl.StringVar(&f.keyspace, "keyspace", "commerce", "name of the keyspace to create")
 	fl.StringSliceVar(&f.shards, "shards", []string{"-80", "80-"},
-		"comma-separated key ranges of the shards, or - for an unsharded keyspace")
+		"number of shards, or their comma-separated key ranges")
 	fl.IntVar(&f.replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
 	fl.StringVar(&f.schema, "schema", "", "SQL file to apply when the keyspace is created")
 	fl.StringVar(&f.vschema, "vschema", "", "vschema JSON file to apply when the keyspace is created")
@@ -95,6 +101,8 @@ func (a *app) upCommand(path string) *cobra.Command {
 	fl.StringSliceVar(&f.etcd, "etcd", nil, "endpoints of an external etcd to use instead of the embedded one")
 	fl.StringArrayVar(&f.bins, "bin", nil,
 		"run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
+	fl.StringArrayVar(&f.offered, "offer-bin", nil,
+		"another pelorus binary that the cluster file can select with its key release (repeatable)")
 	fl.StringVar(&f.tlsMode, "tls-mode", "",
 		"required, or permissive to admit anonymous callers (default required)")
 	fl.StringVar(&f.serverTLS, "server-tls", "",
@@ -130,7 +138,7 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	if err := f.applyPorts(changed, &o); err != nil {
 		return o, err
 	}
-	if err := f.applyBinaries(&o); err != nil {
+	if err := f.applyBinaries(cmd.Context(), &o); err != nil {
 		return o, err
 	}
 	if err := f.applyBackups(changed, &o); err != nil {
@@ -139,22 +147,17 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	if err := f.applySpec(changed, &o); err != nil {
 		return o, err
 	}
-	// Validate the given flags now, using defaults for the rest. An invalid value is then a usage
-	// error even if the directory already contains a cluster.
-	spec := devcluster.DefaultConfig()
-	if o.Spec != nil {
-		spec = *o.Spec
-	}
 	if changed("flavor") {
-		o.Flavor, spec.Flavor = f.flavor, f.flavor
+		o.Flavor = f.flavor
 	}
 	if changed("cells") {
-		o.Cells, spec.Cells = f.cells, f.cells
+		o.Cells = f.cells
 	}
-	if err := spec.Validate(); err != nil {
-		return o, err
+	if len(f.cells) == 0 {
+		return o, errors.New("--cells: no cells specified")
 	}
-	return o, spec.CheckFiles()
+	// An invalid value is a usage error even if the directory already contains a cluster.
+	return o, o.Validate()
 }
 
 func (f *upFlags) applyPorts(changed func(string) bool, o *devcluster.Options) error {
@@ -176,7 +179,7 @@ func (f *upFlags) applyPorts(changed func(string) bool, o *devcluster.Options) e
 	return nil
 }
 
-func (f *upFlags) applyBinaries(o *devcluster.Options) error {
+func (f *upFlags) applyBinaries(ctx context.Context, o *devcluster.Options) error {
 	o.Binaries = map[string]string{}
 	roles := []string{devcluster.RoleTopo, devcluster.RoleControl, devcluster.RoleGateway, devcluster.RoleTablet}
 	for _, b := range f.bins {
@@ -190,41 +193,78 @@ func (f *upFlags) applyBinaries(o *devcluster.Options) error {
 		}
 		o.Binaries[role] = path
 	}
+	for _, b := range f.offered {
+		path, err := executablePath(b)
+		if err == nil {
+			_, err = process.ReleaseOf(ctx, path)
+		}
+		if err != nil {
+			return fmt.Errorf("--offer-bin: %w", err)
+		}
+		o.Offered = append(o.Offered, path)
+	}
 	return nil
 }
 
-// applySpec sets o.Spec if --config or any keyspace flag was given.
-func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) error {
+// applySpec handles --config and the flags that describe a keyspace.
+func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) (err error) {
 	short := []string{"keyspace", "shards", "replicas", "schema", "vschema"}
 	anyShort := slices.ContainsFunc(short, changed) && o.Restore == nil
 	switch {
 	case changed("config") && anyShort:
 		return fmt.Errorf("--config cannot be combined with --%s", strings.Join(short, ", --"))
 	case changed("config"):
-		spec, err := devcluster.LoadConfig(f.config)
-		o.Spec = &spec
+		o.File, err = devcluster.ReadFile(f.config)
 		return err
 	case !anyShort:
 		return nil
 	}
-	k := devcluster.KeyspaceConfig{Name: f.keyspace, Shards: f.shards, Replicas: &f.replicas}
-	for _, file := range []struct {
-		in  string
-		out *string
-	}{{f.schema, &k.Schema}, {f.vschema, &k.VSchema}} {
-		if file.in == "" {
+	for _, path := range []*string{&f.schema, &f.vschema} {
+		if *path == "" {
 			continue
 		}
-		path, err := readableFile(file.in)
-		if err != nil {
+		if *path, err = readableFile(*path); err != nil {
 			return err
 		}
-		*file.out = path
 	}
-	spec := devcluster.DefaultConfig()
-	spec.Keyspaces = []devcluster.KeyspaceConfig{k}
-	o.Spec = &spec
+	// -80 is a key range, and 0 is a name of the only shard.
+	if n, err := strconv.Atoi(strings.Join(f.shards, ",")); err == nil && n > 0 {
+		if n > spec.MaxShards {
+			return fmt.Errorf("--shards %d: the limit is %d", n, spec.MaxShards)
+		}
+		f.shards = spec.EvenShards(n)
+	}
+	o.EditKeyspace = func(k *spec.Keyspace) {
+		if changed("keyspace") {
+			k.Name = f.keyspace
+		}
+		if changed("shards") {
+			k.Shards = f.shards
+		}
+		if changed("replicas") {
+			k.Replicas = &f.replicas
+		}
+		k.Schema = cmp.Or(f.schema, k.Schema)
+		k.VSchema = cmp.Or(f.vschema, k.VSchema)
+	}
 	return nil
+}
+
+// localProviderCommand builds the background process that `up` starts.
+func (a *app) localProviderCommand() *cobra.Command {
+	var dir string
+	cmd := &cobra.Command{
+		Use: "provider", Short: "Run the processes that the cluster file asks for", Args: noArgs, Hidden: true,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			log, err := obs.NewLogger(a.Err, obs.DefaultLogConfig(), slog.String("role", "provider"))
+			if err != nil {
+				return err
+			}
+			return localError(devcluster.RunProvider(cmd.Context(), dir, log))
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	return cmd
 }
 
 func (a *app) up(ctx context.Context, o devcluster.Options, w devcluster.Waiting, detach bool) error {
@@ -256,7 +296,10 @@ func (a *app) up(ctx context.Context, o devcluster.Options, w devcluster.Waiting
 // be pasted into a shell.
 func (a *app) printCluster(c *devcluster.Cluster) {
 	host, port, _ := strings.Cut(c.Gateway, ":")
-	keyspace, _, _ := strings.Cut(c.Shards[len(c.Shards)-1], "/")
+	keyspace := ""
+	if len(c.Shards) > 0 {
+		keyspace, _, _ = strings.Cut(c.Shards[len(c.Shards)-1], "/")
+	}
 	control, dir := "", ""
 	if c.Control != a.ControlAddr {
 		control = " --control " + c.Control

@@ -18,13 +18,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
 	// probeTimeout limits one small request of a wait. It only replaces a connection that is stuck:
 	// if it were shorter than a starved process needs to answer, no probe would ever succeed.
 	probeTimeout = time.Minute
-	// glanceTimeout limits a request that `local ps` can do without.
+	// glanceTimeout limits a request that `local ps` or a report can do without.
 	glanceTimeout = 2 * time.Second
 )
 
@@ -38,6 +39,7 @@ type controlClient struct {
 	users     controlv1connect.UserServiceClient
 	workflows controlv1connect.WorkflowServiceClient
 	backups   controlv1connect.BackupServiceClient
+	specs     controlv1connect.SpecServiceClient
 }
 
 func (d *directory) newControlClient(addr string) *controlClient {
@@ -51,6 +53,7 @@ func (d *directory) newControlClient(addr string) *controlClient {
 		fleet:     controlv1connect.NewFleetServiceClient(c, base, apierr.Typed()),
 		users:     controlv1connect.NewUserServiceClient(c, base, apierr.Typed()),
 		workflows: controlv1connect.NewWorkflowServiceClient(c, base, apierr.Typed()),
+		specs:     controlv1connect.NewSpecServiceClient(c, base, apierr.Typed()),
 		backups:   controlv1connect.NewBackupServiceClient(c, base, apierr.Typed()),
 	}
 }
@@ -63,12 +66,27 @@ func (a *controlClient) ready(ctx context.Context) error {
 	return err
 }
 
-func (d *directory) agentClient(p *process) tabletv1connect.TabletServiceClient {
+// clusterVersion fails while a control node that has just started does not know the version.
+func (a *controlClient) clusterVersion(ctx context.Context) (upgrade.Version, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	res, err := a.cluster.GetVersion(ctx, connect.NewRequest(&controlv1.GetVersionRequest{}))
+	if err != nil {
+		return upgrade.Version{}, err
+	}
+	v, known := upgrade.Parse(res.Msg.GetClusterVersion()).Get()
+	if !known {
+		return v, errors.New("the control node has not read the cluster version")
+	}
+	return v, nil
+}
+
+func (d *directory) agentClient(p *member) tabletv1connect.TabletServiceClient {
 	return tabletv1connect.NewTabletServiceClient(adminClient{d, certs.Tablet}, "http://"+addr(p), apierr.Typed())
 }
 
 // agentStatus fetches an agent's full status.
-func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
+func (d *directory) agentStatus(ctx context.Context, p *member) (*tabletv1.FullStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	res, err := d.agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
@@ -80,13 +98,13 @@ func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.Full
 
 // checkServer returns nil if the MySQL server responds to its agent. If the agent does not report
 // this, the agent's /healthz must pass instead.
-func (d *directory) checkServer(ctx context.Context, p *process) error {
+func (d *directory) checkServer(ctx context.Context, p *member) error {
 	st, err := d.agentStatus(ctx, p)
 	switch server := st.GetServer(); {
 	case err != nil:
 		return err
 	case server == nil || server.Responding == nil:
-		return checkHealthEndpoint(ctx, p, "/healthz")
+		return checkHealth(ctx, p)
 	case !server.GetResponding():
 		return fmt.Errorf("the server does not respond to its agent: %s", server.GetLastError())
 	}
@@ -95,7 +113,7 @@ func (d *directory) checkServer(ctx context.Context, p *process) error {
 
 // startServer asks an agent to start its server and returns once the server sends a handshake.
 // The code is Aborted if the start has failed.
-func (d *directory) startServer(ctx context.Context, p *process) error {
+func (d *directory) startServer(ctx context.Context, p *member) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if _, err := d.agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
@@ -104,14 +122,18 @@ func (d *directory) startServer(ctx context.Context, p *process) error {
 	return nil
 }
 
-// checkEtcd queries etcd's health endpoint.
-func checkEtcd(ctx context.Context, p *process) error { return checkHealthEndpoint(ctx, p, "/health") }
-
-// checkHealthEndpoint returns nil if the process responds with 200 OK at path.
-func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
+// checkHealth returns nil if a member's health endpoint responds with 200 OK.
+func checkHealth(ctx context.Context, p *member) error {
+	port, path := p.Port, "/healthz"
+	switch p.Role {
+	case RoleTopo:
+		path = "/health"
+	case RoleGateway:
+		port = p.SidePort
+	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr(p)+path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d%s", port, path), nil)
 	if err != nil {
 		return err
 	}
@@ -124,44 +146,6 @@ func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
 		return fmt.Errorf("%s returned %s for %s", p.Name, res.Status, path)
 	}
 	return nil
-}
-
-// createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an
-// existing keyspace has a different durability than requested. That setting is kept, because an
-// operator may have changed it.
-func (st *starter) createKeyspace(
-	ctx context.Context, a *controlClient, k KeyspaceConfig,
-) (durabilityDiffers bool, err error) {
-	req := &controlv1.CreateKeyspaceRequest{
-		Name: proto.String(k.Name), Shards: st.d.state.remainingShards(k), IfNotExists: proto.Bool(true),
-	}
-	d, err := k.DurabilityValue()
-	if err != nil {
-		return false, err
-	}
-	if d != 0 {
-		req.Durability = d.Enum()
-	}
-	res, err := callControl(ctx, st, a.keyspaces.CreateKeyspace, req)
-	if err != nil {
-		return false, fmt.Errorf("create keyspace %s: %w", k.Name, err)
-	}
-	// CreateKeyspace omits a shard that overlaps a serving one, such as the deleted source of a
-	// reshard. Its tablets are still started, so it is created without serving.
-	created := map[string]bool{}
-	for _, shard := range res.GetShards() {
-		created[shard.GetName()] = true
-	}
-	for _, name := range req.GetShards() {
-		if created[name] {
-			continue
-		}
-		shard := &controlv1.CreateShardRequest{Keyspace: &k.Name, Name: &name, IfNotExists: proto.Bool(true)}
-		if _, err := callControl(ctx, st, a.shards.CreateShard, shard); err != nil {
-			return false, fmt.Errorf("create shard %s/%s: %w", k.Name, name, err)
-		}
-	}
-	return d != 0 && res.GetKeyspace().GetDurability() != d, nil
 }
 
 // createRoot creates the gateway user root, without a password, in a cluster without users. It
@@ -179,15 +163,6 @@ func (st *starter) createRoot(ctx context.Context, a *controlClient) error {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil
-}
-
-// term returns a shard's term, which is 0 until it has had a primary.
-func (st *starter) term(ctx context.Context, a *controlClient, keyspace, shard string) (uint64, error) {
-	res, err := callControl(ctx, st, a.shards.GetShard, &controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
-	if err != nil {
-		return 0, fmt.Errorf("read shard %s/%s: %w", keyspace, shard, err)
-	}
-	return res.GetShard().GetTerm(), nil
 }
 
 // checkShard runs a query on one shard through a gateway.

@@ -4,14 +4,27 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/provider"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 )
 
 // bufferPoolBytes is small so that a dozen servers fit on a laptop.
 const bufferPoolBytes = 64 << 20
 
-// args returns a process's arguments after the role name. Older and newer binaries (--bin) must
+func (d *directory) command(p *member) process.Command {
+	instance := p.instance()
+	if lacksReconciler(p.Release) {
+		instance.Settings.Server = nil // it has no --server-series
+	}
+	return process.Command{
+		Name: p.Name, Binary: p.Binary, Args: append(provider.Args(instance), d.args(p)...), Env: d.environment(p),
+	}
+}
+
+// args returns the flags that the local cluster chooses. Older and newer binaries (--bin) must
 // accept them too.
-func (d *directory) args(p *process) []string {
+func (d *directory) args(p *member) []string {
 	s := d.state
 	etcd := []string{"--etcd=" + strings.Join(s.endpoints(), ",")}
 	if s.Prefix != "" {
@@ -24,31 +37,28 @@ func (d *directory) args(p *process) []string {
 			fmt.Sprintf("--peer-port=%d", p.SidePort),
 		}
 	case RoleControl:
-		return append(etcd, fmt.Sprintf("--listen=127.0.0.1:%d", p.Port), "--name="+p.Name)
+		return append(etcd, fmt.Sprintf("--listen=127.0.0.1:%d", p.Port))
 	case RoleGateway:
 		return append(etcd, fmt.Sprintf("--listen=127.0.0.1:%d", p.Port),
-			fmt.Sprintf("--http=127.0.0.1:%d", p.SidePort), "--cell="+p.Cell,
-			"--credentials="+d.credentials())
+			fmt.Sprintf("--http=127.0.0.1:%d", p.SidePort), "--credentials="+d.credentials())
 	case RoleTablet:
-		list := append(etcd, "--alias="+p.Tablet, "--keyspace="+p.Keyspace, "--shard="+p.Shard, "--type="+p.Type,
-			"--dir="+d.tabletDir(p.Tablet),
+		return append(etcd, "--dir="+d.group().TabletDir(p.Tablet),
 			fmt.Sprintf("--port=%d", p.Port), "--host=127.0.0.1", fmt.Sprintf("--server-port=%d", p.SidePort),
-			"--server-binary="+s.Mysqld,
+			"--server-binary="+p.Server.Path,
 			fmt.Sprintf("--buffer-pool-bytes=%d", bufferPoolBytes), "--credentials="+d.credentials())
-		for _, line := range s.Spec.ServerOptions {
-			list = append(list, "--server-option="+line)
-		}
-		return list
 	}
 	panic("no such role: " + p.Role)
 }
 
 // environment returns the remaining settings. A new one belongs here, because an older binary
 // (--bin) rejects an unknown flag but ignores an unknown environment variable.
-func (d *directory) environment(p *process) []string {
+func (d *directory) environment(p *member) []string {
 	env, prefix := d.access().Environment(p.Role), "PELORUS_"+strings.ToUpper(p.Role)
 	if p.Role == RoleControl {
 		env = append(env, prefix+"_CREDENTIALS="+d.credentials())
+	}
+	if p.Role == RoleGateway {
+		env = append(env, prefix+"_REUSE_PORT=true")
 	}
 	if d.state.BackupURL != "" {
 		env = append(env, prefix+"_BACKUP_URL="+d.state.BackupURL)

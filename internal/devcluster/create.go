@@ -1,6 +1,7 @@
 package devcluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,7 +20,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 // A new tablet uses 145 MB, mostly for the redo log and undo tablespaces. etcd preallocates 64 MB
@@ -32,20 +36,36 @@ const (
 const etcdDialTimeout = 10 * time.Second
 
 // prepare creates the state of a new cluster or updates that of an existing one, and reserves its
-// ports.
-func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, running pidMap) error {
-	err := ports.CheckLockDir()
-	if err != nil {
-		return err
+// ports. It returns the requested file.
+func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, running pidMap) (file *File, err error) {
+	if err := ports.CheckLockDir(); err != nil {
+		return nil, err
 	}
 	if d.state == nil {
-		err = d.create(ctx, o, alloc)
+		if err := d.create(ctx, o, alloc); err != nil {
+			return nil, err
+		}
+		if err := d.configure(ctx, o, alloc, running); err != nil {
+			return nil, err
+		}
+		file = d.state.File
+		err = d.save()
 	} else {
-		err = adapt(ctx, o, d.state, alloc, running)
+		err = d.update(ctx, func(s *state) (err error) {
+			if file, err = s.adapt(ctx, o, alloc, running); err != nil {
+				return err
+			}
+			return d.configure(ctx, o, alloc, running)
+		})
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
+	return file, d.createCredentials(ctx, len(running) == 0)
+}
+
+// configure applies the options that mean the same for a new cluster and an existing one.
+func (d *directory) configure(ctx context.Context, o Options, alloc *allocator, running pidMap) error {
 	if err := checkExternalEtcd(ctx, d.state.Etcd); err != nil {
 		return err
 	}
@@ -63,17 +83,17 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 			p.Binary = bin
 		}
 	}
+	if d.state.Creating && len(o.Binaries) > 0 {
+		d.state.FirstBinaries = o.Binaries
+	}
+	if len(o.Offered) > 0 {
+		d.state.Offered = o.Offered
+	}
 	if err := alloc.reserveAll(d.state, running); err != nil {
 		return err
 	}
-	if err := d.secure(o, len(running) == 0); err != nil {
-		return err
-	}
 	d.state.Stopped = false
-	if err := d.save(); err != nil {
-		return err
-	}
-	return d.createCredentials(len(running) == 0)
+	return d.secure(o, len(running) == 0)
 }
 
 // checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means
@@ -102,34 +122,46 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 	if err := d.checkUnused(); err != nil {
 		return err
 	}
-	spec := DefaultConfig()
-	if o.Spec != nil {
-		spec = *o.Spec
+	file, err := o.requestedFile(nil)
+	if err != nil {
+		return err
 	}
-	if o.Flavor != "" {
-		spec.Flavor = o.Flavor
-	}
-	if len(o.Cells) > 0 {
-		spec.Cells = o.Cells
-	}
-	s := &state{BackupURL: o.Backup.URL, BackupKeyFile: o.Backup.KeyFile}
+	s := &state{Format: stateFormat, Creating: true, BackupURL: o.Backup.URL, BackupKeyFile: o.Backup.KeyFile}
 	if o.Restore != nil {
-		var err error
-		if s.Restore, err = planRestore(ctx, o, &spec); err != nil {
+		if s.Restore, err = planRestore(ctx, o, file.spec); err != nil {
+			return err
+		}
+		file.Text = file.spec.Document()
+		if err := file.parse(); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(spec.Validate(), spec.CheckFiles()); err != nil {
+	s.File = file
+	isDeclared := func(binary string) bool { return releaseOf(ctx, binary) == file.spec.Release }
+	if file.spec.Release != "" && !isDeclared("") && !slices.ContainsFunc(o.Offered, isDeclared) {
+		return file.spec.Errorf("release", "this binary is release %s; name another with --offer-bin", version.Version)
+	}
+	server, err := chooseServer(ctx, cmp.Or(file.spec.Flavor, o.Flavor), file.spec.ServerVersion, o.Mysqld)
+	if err != nil {
 		return err
 	}
-	if err := plan(ctx, o, spec, alloc, s); err != nil {
+	s.Flavor, s.Mysqld, s.Series = server.Flavor, server.Path, server.Series
+	if err := s.bootstrap(o, alloc); err != nil {
 		return err
+	}
+	if o.Restore != nil {
+		// The restore creates the keyspaces, on tablets that the reconciler adopts afterwards.
+		for _, k := range file.spec.Keyspaces {
+			if err := s.addShards(file.spec, k, alloc); err != nil {
+				return err
+			}
+		}
 	}
 	var fsys unix.Statfs_t
 	if err := unix.Statfs(d.path, &fsys); err != nil {
 		return fmt.Errorf("check free space in %s: %w", d.path, err)
 	}
-	if err := checkSpace(d.path, fsys.Bavail*uint64(fsys.Bsize), len(s.byRole(RoleTablet))); err != nil {
+	if err := checkSpace(d.path, fsys.Bavail*uint64(fsys.Bsize), tabletCount(file.spec)); err != nil {
 		return err
 	}
 	if _, err := os.Stat(d.credentials()); errors.Is(err, fs.ErrNotExist) {
@@ -146,7 +178,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 // would delete. An empty logs directory is allowed, because a start that is killed before its first
 // save leaves one.
 func (d *directory) checkUnused() error {
-	for _, name := range []string{tabletsDir, topoDir, logsDir, securityDir} {
+	for _, name := range []string{process.TabletsDir, topoDir, process.LogsDir, securityDir, locksDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("list %s: %w", d.path, err)

@@ -11,12 +11,10 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -28,7 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/progress"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -36,24 +34,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-func TestPlan(t *testing.T) {
-	spec := DefaultConfig()
-	spec.Cells = []string{"a", "b"}
-	spec.Keyspaces[0].Rdonly = 1
-	s := &state{Spec: spec}
-	p := newAllocator(filepath.Join(t.TempDir(), stateFile), s)
-	defer p.close()
-	zero := 0
-	if err := planTopo(p, s); err != nil {
-		t.Fatal(err)
-	}
-	if err := planEntryPoints(Options{GatewayPort: &zero, ControlPort: &zero}, spec, p, s); err != nil {
-		t.Fatal(err)
-	}
-	for _, shard := range spec.Keyspaces[0].Shards {
-		if err := planShard(s, p, spec.Keyspaces[0], shard); err != nil {
-			t.Fatal(err)
-		}
+func TestNamesAndPorts(t *testing.T) {
+	s := &state{File: parsed(t, "{cells: [a, b], keyspaces: [{name: commerce, shards: 2, rdonly: 1}]}")}
+	alloc := newAllocator(filepath.Join(t.TempDir(), stateFile), s)
+	defer alloc.close()
+	must(t, s.bootstrap(Options{GatewayPort: new(0), ControlPort: new(0)}, alloc))
+	for range 2 { // a repetition adds nothing
+		must(t, s.addShards(s.File.spec, s.File.spec.Keyspaces[0], alloc))
 	}
 	var got []string
 	seen := map[int]bool{}
@@ -120,8 +107,8 @@ func TestStatePersists(t *testing.T) {
 		t.Errorf("a second command: %v, want ErrBusy", err)
 	}
 	d.state = &state{
-		Format: stateFormat, Spec: DefaultConfig(), Flavor: "mysql",
-		Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}},
+		Format: stateFormat, File: parsed(t, defaultDocument), Flavor: "mysql",
+		Processes: []*member{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}},
 	}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
@@ -132,7 +119,7 @@ func TestStatePersists(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer again.close()
-	if diff := cmp.Diff(d.state, again.state); diff != "" {
+	if diff := cmp.Diff(d.state, again.state, cmp.AllowUnexported(member{}, File{}, spec.Spec{})); diff != "" {
 		t.Error(diff)
 	}
 	if err := os.WriteFile(filepath.Join(dir, stateFile), []byte("{"), 0o600); err != nil {
@@ -156,83 +143,6 @@ func TestNoCluster(t *testing.T) {
 	}
 }
 
-// TestMain lets the test binary act as a role. The gateway exits on SIGTERM, and the control node
-// does not.
-func TestMain(m *testing.M) {
-	if len(os.Args) > 1 {
-		switch os.Args[1] {
-		case RoleGateway:
-			select {}
-		case RoleControl:
-			// Catch SIGTERM and never handle it.
-			ignoreSIGTERM()
-		}
-	}
-	os.Exit(m.Run())
-}
-
-func ignoreSIGTERM() {
-	ignored := make(chan os.Signal, 1)
-	signal.Notify(ignored, syscall.SIGTERM)
-	os.Stdout.WriteString("ready\n")
-	select {}
-}
-
-func TestProcesses(t *testing.T) {
-	d, err := openDir(t.TempDir(), true)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.close()
-	d.state = &state{}
-	gw, ctl := &process{Name: "gateway-1", Role: RoleGateway}, &process{Name: "control-1", Role: RoleControl}
-	var done []<-chan struct{}
-	for _, p := range []*process{gw, ctl} {
-		ch, err := d.start(p, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		done = append(done, ch)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	var running pidMap
-	err = retry.Poll(ctx, 20*time.Millisecond, func() (bool, error) {
-		running, err = d.findProcesses()
-		return len(running) == 2 && strings.Contains(d.tail(ctl), "ready"), err
-	})
-	if err != nil {
-		t.Fatalf("%v: running %v", err, running)
-	}
-	other := t.TempDir()
-	if none, err := findProcesses(other); err != nil || len(none) > 0 {
-		t.Errorf("another directory's processes: %v, %v", none, err)
-	}
-	// A process whose name does not match must not be signaled, regardless of its PID.
-	if err := d.signal("gateway-2", running["gateway-1"], syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	if identify(running["gateway-1"], d.path) != "gateway-1" {
-		t.Fatal("a process was killed under a different name")
-	}
-	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Minute, func(string) {}); err != nil {
-		t.Error(err)
-	}
-	if err := d.stop(ctx, "control-1", running["control-1"], time.Second, func(string) {}); err != nil {
-		t.Error(err)
-	}
-	for _, ch := range done {
-		<-ch
-	}
-	if left, err := d.findProcesses(); err != nil || len(left) > 0 {
-		t.Errorf("left: %v, %v", left, err)
-	}
-	// Stopping a process that has exited is not an error.
-	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Second, func(string) {}); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestStartFailureShowsTheLog(t *testing.T) {
 	d, err := openDir(t.TempDir(), true)
 	if err != nil {
@@ -243,17 +153,19 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{Name: "topo", Role: RoleTopo, Binary: sh}
-	d.state = &state{Processes: []*process{p}}
+	p := &member{Name: "topo", Role: RoleTopo, settings: settings{Binary: sh}}
+	d.state = &state{Format: stateFormat, File: parsed(t, defaultDocument), Processes: []*member{p}}
+	must(t, d.save())
 	if err := os.WriteFile(d.log(p), []byte("the disk is full\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	st := &starter{d: d, logf: func(string, ...any) {}}
-	if err := st.startOne(p); err != nil {
+	st := newStarter(Waiting{Progress: io.Discard})
+	st.d = d
+	if err := st.startRoles(t.Context(), RoleTopo); err != nil {
 		t.Fatal(err)
 	}
-	never := func(context.Context, *process) error { return errors.New("not yet") }
-	err = st.await(t.Context(), []*process{p}, "it is ready", never)
+	never := func(context.Context, *member) error { return errors.New("not yet") }
+	err = st.await(t.Context(), []*member{p}, "it is ready", never)
 	if err == nil || !strings.Contains(err.Error(), "the disk is full") {
 		t.Errorf("got error %v, want an immediate failure that includes the log", err)
 	}
@@ -266,11 +178,11 @@ func TestTimeoutMessage(t *testing.T) {
 		defer cancel()
 		st.d = &directory{path: "/d"}
 		answers := []error{errors.New("crash recovery is running")}
-		check := func(context.Context, *process) error {
+		check := func(context.Context, *member) error {
 			answers = append(answers, connect.NewError(connect.CodeDeadlineExceeded, context.DeadlineExceeded))
 			return answers[len(answers)-2]
 		}
-		err := st.await(ctx, []*process{{Name: "tablet-1"}}, "the server is ready", check)
+		err := st.await(ctx, []*member{{Name: "tablet-1"}}, "the server is ready", check)
 		text := st.explainTimeout(err).Error()
 		for _, want := range []string{
 			"tablet-1",
@@ -288,33 +200,10 @@ func TestTimeoutMessage(t *testing.T) {
 	})
 }
 
-func TestServerOf(t *testing.T) {
-	args := func(s string) [][]byte {
-		var out [][]byte
-		for _, a := range strings.Fields(s) {
-			out = append(out, []byte(a))
-		}
-		return out
-	}
-	for _, c := range []struct{ cmdline, want string }{
-		{"/usr/sbin/mariadbd --defaults-file=/d/tablets/zone1-101/server/my.cnf", "zone1-101"},
-		{"/lib/ld.so --library-path x /opt/mysqld --defaults-file=/d/tablets/zone1-102/my.cnf --basedir=x",
-			"zone1-102"},
-		{"/usr/sbin/mysqld --no-defaults --initialize-insecure --datadir=/d/tablets/zone1-103/data.new", "zone1-103"},
-		{"/usr/bin/mysql --defaults-file=/d/tablets/zone1-101/my.cnf", ""},
-		{"/usr/sbin/mysqld --defaults-file=/other/tablets/zone1-101/my.cnf", ""},
-		{"/usr/sbin/mysqld --defaults-file=/d/tablets-old/zone1-101/my.cnf", ""},
-	} {
-		if got := serverOf(args(c.cmdline), "/d"); got != c.want {
-			t.Errorf("%s: %q, want %q", c.cmdline, got, c.want)
-		}
-	}
-}
-
 func TestArgsCoverEveryRole(t *testing.T) {
 	d := &directory{path: "/d", state: &state{Etcd: []string{"http://e:1", "http://f:1"}, Prefix: "/p", Mysqld: "/m"}}
 	for _, role := range []string{RoleTopo, RoleControl, RoleGateway, RoleTablet} {
-		args := d.args(&process{Role: role, Tablet: "z-1", Port: 7, SidePort: 8})
+		args := d.args(&member{Role: role, Tablet: "z-1", Port: 7, SidePort: 8})
 		if len(args) < 3 {
 			t.Errorf("%s: %v", role, args)
 		}
@@ -382,7 +271,7 @@ func TestPurgeKeepsUnrelatedFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: DefaultConfig()}
+	d.state = &state{Format: stateFormat, File: parsed(t, defaultDocument)}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -406,24 +295,18 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer node.Stop()
-	server := filepath.Join(t.TempDir(), "mysqld")
-	if err := os.WriteFile(server,
-		[]byte("#!/bin/sh\necho 'mysqld  Ver 8.4.6 for Linux on x86_64 (MySQL Community Server - GPL)'\n"),
-		0o700); err != nil {
-		t.Fatal(err)
-	}
 	zero, ctx := 0, t.Context()
 	o := Options{
-		Dir: "/home/me/pelorus-data", Mysqld: server, Etcd: []string{cfg.Endpoint()}, GatewayPort: &zero,
+		Dir: "/home/me/pelorus-data", Etcd: []string{cfg.Endpoint()}, GatewayPort: &zero,
 		ControlPort: &zero,
 	}
 	var stores []topo.Store
 	var clusters []*directory
 	for range 2 {
-		d := &directory{path: t.TempDir(), state: &state{}}
+		d := &directory{path: t.TempDir(), state: &state{File: parsed(t, defaultDocument)}}
 		alloc := newAllocator(d.statePath(), nil)
 		defer alloc.close()
-		if err := plan(ctx, o, DefaultConfig(), alloc, d.state); err != nil {
+		if err := d.state.bootstrap(o, alloc); err != nil {
 			t.Fatal(err)
 		}
 		store, err := etcd.Open(etcd.Config{Endpoints: o.Etcd, Prefix: d.state.Prefix})
@@ -446,69 +329,7 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 	}
 }
 
-func TestAdaptServerOptions(t *testing.T) {
-	o := Options{Dir: "/d"}
-	old := DefaultConfig()
-	old.ServerOptions = []string{"max_connections = 7"}
-	for _, c := range []struct {
-		yaml    string // "" means the config came from flags
-		running pidMap
-		want    string // "refused" or the options
-	}{
-		{"", pidMap{"tablet-zone1-101": 1}, "max_connections = 7"},
-		{"server_options: [max_connections = 7]", pidMap{"tablet-zone1-101": 1}, "max_connections = 7"},
-		{"server_options: [max_connections = 8]", pidMap{"topo": 1}, "max_connections = 8"},
-		{"cells: [zone1]", nil, ""},
-		{"server_options: [max_connections = 8]", pidMap{"tablet-zone1-101": 1}, "refused"},
-		{"cells: [zone1]", pidMap{"mysqld-zone1-101": 1}, "refused"},
-	} {
-		spec := DefaultConfig()
-		if c.yaml != "" {
-			var err error
-			if spec, err = parseConfig([]byte(c.yaml)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		o.Spec = &spec
-		s := &state{Spec: old, Mysqld: os.Args[0]}
-		err := adapt(t.Context(), o, s, nil, c.running)
-		got := strings.Join(s.Spec.ServerOptions, ",")
-		if errors.Is(err, ErrConfigMismatch) {
-			got, err = "refused", nil
-		}
-		if err != nil || got != c.want {
-			t.Errorf("%q while %v runs: %s, %v; want %s", c.yaml, c.running, got, err, c.want)
-		}
-	}
-}
-
 // TestPortClaimsAreRestored simulates a cleanup of the temporary directory that holds the claims.
-func TestConfigAddsKeyspace(t *testing.T) {
-	const commerce = `{name: commerce, shards: ["-80", "80-"]}`
-	for config, want := range map[string]string{
-		`keyspaces: [{name: shop, shards: ["-"], replicas: 1}, ` + commerce + `]`: "commerce/-80 shop/-",
-		`keyspaces: [{name: shop, shards: ["-"]}]`:                                "refused",
-	} {
-		spec, err := parseConfig([]byte(config))
-		if err != nil {
-			t.Fatal(err)
-		}
-		s := &state{Spec: DefaultConfig(), Mysqld: os.Args[0], Processes: []*process{
-			{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
-		}}
-		alloc := newAllocator(filepath.Join(t.TempDir(), stateFile), s)
-		err = adapt(t.Context(), Options{Dir: "/d", Spec: &spec}, s, alloc, nil)
-		alloc.close()
-		got := strings.Join(s.shards(), " ")
-		if errors.Is(err, ErrConfigMismatch) {
-			got = "refused"
-		}
-		if got != want {
-			t.Errorf("%s: %s, %v; want %s", config, got, err, want)
-		}
-	}
-}
-
 func TestPortClaimsAreRestored(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	owner := filepath.Join(t.TempDir(), stateFile)
@@ -517,7 +338,7 @@ func TestPortClaimsAreRestored(t *testing.T) {
 	}
 	port := servers.FreePort(t)
 	t.Setenv("TMPDIR", t.TempDir())
-	s := &state{Processes: []*process{{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Port: port}}}
+	s := &state{Processes: []*member{{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Port: port}}}
 	alloc := newAllocator(owner, s)
 	if err := alloc.reserveAll(s, nil); err != nil {
 		t.Fatal(err)
@@ -546,7 +367,7 @@ func TestGrowRequiresOwnControlNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: DefaultConfig(), Stopped: true, Processes: []*process{
+	d.state = &state{Format: stateFormat, File: parsed(t, defaultDocument), Stopped: true, Processes: []*member{
 		{Name: "control-1", Role: RoleControl, Port: n},
 		{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
 	}}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
@@ -63,12 +64,15 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 	d.purging = purge
 	if d.state != nil {
 		// Save this first, so that a foreground `up` does not restart the processes.
-		d.state.Stopped = true
-		if err := d.save(); err != nil {
+		if err := d.update(ctx, func(s *state) error {
+			s.Stopped = true
+			return nil
+		}); err != nil {
 			return err
 		}
 	}
-	n, err := d.stopAll(ctx, newStarter(Waiting{Progress: w}).report)
+	d.report = newStarter(Waiting{Progress: w}).report
+	n, err := d.stopAll(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("%w\nthe shutdown that is in progress continues: follow it with `pelorus local ps "+
 			"--dir %s`, and repeat this command to stop the remaining processes", withCause(ctx, err), d.path)
@@ -99,8 +103,8 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 // lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		tabletsDir, topoDir, logsDir, securityDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile,
-		stateFile + atomicfile.TempSuffix, lockFile,
+		process.TabletsDir, topoDir, process.LogsDir, securityDir, locksDir,
+		secretsFile, secretsFile + atomicfile.TempSuffix, stateFile, stateFile + atomicfile.TempSuffix, lockFile,
 	}
 	for _, name := range names {
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
@@ -115,21 +119,27 @@ func (d *directory) remove() (left bool, err error) {
 }
 
 // stopAll stops all processes and returns how many were running.
-func (d *directory) stopAll(ctx context.Context, report func(string)) (int, error) {
+func (d *directory) stopAll(ctx context.Context) (int, error) {
+	if err := d.group().StopAll(ctx, providerName, process.StallLimit); err != nil {
+		return 0, err
+	}
+	if err := d.reload(); err != nil && !errors.Is(err, ErrNoCluster) { // it may have added tablets
+		return 0, err
+	}
 	running, err := d.findProcesses()
 	if err != nil {
 		return 0, err
 	}
 	n := len(running)
 	// The control nodes go first. They would take the stopping primaries for failures.
-	if err := d.stopRoles(ctx, running, report, RoleGateway, RoleControl); err != nil {
+	if err := d.stopRoles(ctx, running, RoleGateway, RoleControl); err != nil {
 		return 0, err
 	}
 	// The servers stop through their agents, which would restart a server that was only signaled.
-	if err := d.stopServers(ctx, running, report); err != nil {
+	if err := d.stopServers(ctx, running); err != nil {
 		return 0, err
 	}
-	if err := d.stopRoles(ctx, running, report, RoleTablet); err != nil {
+	if err := d.stopRoles(ctx, running, RoleTablet); err != nil {
 		return 0, err
 	}
 	// Stop the servers that no agent stopped. Scan again, because an agent may have started one in
@@ -138,7 +148,7 @@ func (d *directory) stopAll(ctx context.Context, report func(string)) (int, erro
 		if running, err = d.findProcesses(); err != nil {
 			return 0, err
 		}
-		if err := d.stopRoles(ctx, running, report, role); err != nil {
+		if err := d.stopRoles(ctx, running, role); err != nil {
 			return 0, err
 		}
 	}
@@ -152,21 +162,21 @@ func (d *directory) stopAll(ctx context.Context, report func(string)) (int, erro
 }
 
 // stopRoles stops all processes of the given roles concurrently.
-func (d *directory) stopRoles(ctx context.Context, running pidMap, report func(string), roles ...string) error {
+func (d *directory) stopRoles(ctx context.Context, running pidMap, roles ...string) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var errs []error
-	for name, pid := range running {
+	for name := range running {
 		for _, role := range roles {
-			if roleOf(name) != role {
+			if process.RoleOf(name) != role {
 				continue
 			}
-			idleLimit := termStallLimit
+			idleLimit := process.StallLimit
 			if hasData := role == RoleMysqld || role == RoleTopo; hasData && !d.purging {
 				idleLimit = stallLimit
 			}
 			wg.Go(func() {
-				if err := d.stop(ctx, name, pid, idleLimit, report); err != nil {
+				if err := d.group().StopAll(ctx, name, idleLimit); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					errs = append(errs, err)
@@ -182,7 +192,7 @@ func (d *directory) stopRoles(ctx context.Context, running pidMap, report func(s
 // seconds longer to shut down while replicas are connected. Replicas fetch any missed transactions
 // after the next start; no other tablet becomes primary in between. Servers that fail to stop are
 // signaled later, so it fails only if ctx ends.
-func (d *directory) stopServers(ctx context.Context, running pidMap, report func(string)) error {
+func (d *directory) stopServers(ctx context.Context, running pidMap) error {
 	if d.state == nil {
 		return nil
 	}
@@ -191,11 +201,11 @@ func (d *directory) stopServers(ctx context.Context, running pidMap, report func
 		if _, ok := running[p.Name]; !ok {
 			continue
 		}
-		if _, ok := running[RoleMysqld+"-"+p.Tablet]; !ok {
+		if _, ok := running[process.ServerName(p.Tablet)]; !ok {
 			continue
 		}
 		group.Go(func() error {
-			err := d.stopServer(ctx, p, report)
+			err := d.stopServer(ctx, p)
 			if ctx.Err() != nil {
 				return err
 			}
@@ -206,9 +216,9 @@ func (d *directory) stopServers(ctx context.Context, running pidMap, report func
 }
 
 // stopServer stops a server through its agent, which kills it only if the shutdown stalls.
-func (d *directory) stopServer(ctx context.Context, p *process, report func(string)) error {
+func (d *directory) stopServer(ctx context.Context, p *member) error {
 	wait := progress.Wait{
-		What: "the server of " + p.Tablet + " has shut down", StallLimit: agentStallLimit, Report: report,
+		What: "the server of " + p.Tablet + " has shut down", StallLimit: agentStallLimit, Report: d.report,
 		// An agent that answers is not hung, and ends the call itself if its server is. An agent
 		// that is starting its server answers the call only afterwards.
 		Sensor: func(ctx context.Context) bool {
@@ -222,7 +232,7 @@ func (d *directory) stopServer(ctx context.Context, p *process, report func(stri
 	return wait.Until(ctx, func(ctx context.Context) error {
 		res, err := d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
 		if err == nil && res.Msg.GetKilled() {
-			report("the server of " + p.Tablet + " did not shut down and was killed; its next start recovers it")
+			d.report("the server of " + p.Tablet + " did not shut down and was killed; its next start recovers it")
 		}
 		return progress.Fatal(err)
 	})

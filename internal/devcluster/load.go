@@ -12,105 +12,34 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/spec"
 )
 
 const (
-	// initTimeout limits electing a shard's first primary and attaching its replicas. The shard
-	// has no clients yet, so it is the longest that the control node accepts.
-	initTimeout = 10 * time.Minute
-	// initRetryDelay slows the attempts, each of which records a workflow.
-	initRetryDelay = 150 * time.Millisecond
 	// healthPollInterval is the interval between requests for the status.
 	healthPollInterval = 50 * time.Millisecond
 )
 
-func (st *starter) createKeyspaces(ctx context.Context, api *controlClient) error {
-	for _, k := range st.d.state.Spec.Keyspaces {
-		durabilityDiffers, err := st.createKeyspace(ctx, api, k)
-		if err != nil {
-			return err
-		}
-		if durabilityDiffers {
-			st.logf("keyspace %s keeps its current durability instead of %s; change it with `pelorus keyspace set "+
-				"%[1]s --durability %[2]s`", k.Name, k.Durability)
-		}
+// awaitPrimaries waits for the primary of each local shard that has had one.
+func (st *starter) awaitPrimaries(ctx context.Context, api *controlClient) error {
+	res, err := callControl(ctx, st, api.shards.ListShards, &controlv1.ListShardsRequest{})
+	if err != nil {
+		return fmt.Errorf("list the shards: %w", err)
 	}
-	return st.createRoot(ctx, api)
-}
-
-// ensurePrimaries elects a first primary for each new shard and waits for the primaries of the
-// other shards, all concurrently.
-func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) error {
 	g, ctx := errgroup.WithContext(ctx)
-	for _, name := range st.d.state.shards() {
-		keyspace, shard, _ := strings.Cut(name, "/")
-		g.Go(func() error {
-			term, err := st.term(ctx, api, keyspace, shard)
-			configured := slices.ContainsFunc(st.d.state.Spec.Keyspaces,
-				func(k KeyspaceConfig) bool { return k.Name == keyspace })
-			// A restore has added the tablets of any other keyspace. It elects their primaries
-			// itself, and the keyspace may have been deleted since.
-			hasNoPrimary := err == nil && term == 0
-			isDeleted := connect.CodeOf(err) == connect.CodeNotFound
-			if !configured && (hasNoPrimary || isDeleted) {
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-			if term == 0 {
-				err = st.initShard(ctx, api, keyspace, shard)
-			} else {
-				err = st.awaitPrimary(ctx, keyspace, shard)
-			}
-			return err
-		})
+	for _, shard := range res.GetShards() {
+		if shard.GetTerm() > 0 {
+			g.Go(func() error { return st.awaitPrimary(ctx, shard.GetKeyspace(), shard.GetName()) })
+		}
 	}
 	return g.Wait()
-}
-
-func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
-	req := &controlv1.InitShardRequest{
-		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)),
-		Timeout: durationpb.New(initTimeout),
-	}
-	control := st.d.working(st.d.state.byRole(RoleControl)[0])
-	// The attempts themselves keep the control node busy, so its work is no progress while they
-	// fail.
-	var failed atomic.Bool
-	sensor := func(ctx context.Context) bool {
-		working := control(ctx)
-		hasFailed := failed.Swap(false)
-		return working && !hasFailed
-	}
-	err := st.poll(ctx, keyspace+"/"+shard+" has a primary", sensor, func(ctx context.Context) error {
-		_, err := api.shards.InitShard(ctx, connect.NewRequest(req))
-		// The control node may not have discovered every agent yet, so retry when it rejects the
-		// request.
-		rejected := slices.Contains([]connect.Code{
-			connect.CodeFailedPrecondition, connect.CodeUnavailable, connect.CodeNotFound, connect.CodeAborted,
-			connect.CodeDeadlineExceeded,
-		}, connect.CodeOf(err))
-		if !rejected {
-			return progress.Fatal(err)
-		}
-		failed.Store(true)
-		_ = retry.Sleep(ctx, initRetryDelay) // poll checks ctx
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("the first primary of %s/%s: %w", keyspace, shard, err)
-	}
-	st.logf("%s/%s has a primary", keyspace, shard)
-	return nil
 }
 
 // firstTablet returns the tablet that is planned as the shard's first primary.
@@ -128,16 +57,20 @@ func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) err
 	what := fmt.Sprintf("the primary of %s/%s is writable", keyspace, shard)
 	// A promotion first applies the relay log, which moves the position of a server.
 	var applied atomic.Bool
-	positions := map[*process]string{}
+	positions := map[string]string{}
 	sensor := func(context.Context) bool { return applied.Swap(false) }
 	err := st.poll(ctx, what, sensor, func(ctx context.Context) error {
-		for _, p := range st.d.state.byRole(RoleTablet) {
+		current, err := readDir(st.d.path) // the reconciler may add and remove tablets meanwhile
+		if err != nil || current.state.firstTablet(keyspace, shard) == "" {
+			return progress.Fatal(err)
+		}
+		for _, p := range current.state.byRole(RoleTablet) {
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
 			}
 			s, err := st.d.agentStatus(ctx, p)
-			if position := s.GetServer().GetExecuted(); position != "" && position != positions[p] {
-				positions[p] = position
+			if position := s.GetServer().GetExecuted(); position != "" && position != positions[p.Name] {
+				positions[p.Name] = position
 				applied.Store(true)
 			}
 			isPrimary := err == nil && s.GetPrimaryAlias() == p.Tablet
@@ -156,8 +89,10 @@ func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) err
 
 // load applies the schema and vschema files that have not been applied yet.
 func (st *starter) load(ctx context.Context, api *controlClient) error {
-	s := st.d.state
-	for _, k := range s.Spec.Keyspaces {
+	file := st.d.state.File
+	for _, k := range file.spec.Keyspaces {
+		s := st.d.state
+		k.Schema, k.VSchema = file.path(k.Schema), file.path(k.VSchema)
 		if slices.Contains(s.Loaded, k.Name) {
 			continue
 		}
@@ -165,7 +100,7 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 		// keys that span shards. Applying it again in the middle of the schema would remove those.
 		isResuming := s.Loading != nil && s.Loading.Keyspace == k.Name
 		if k.VSchema != "" && !isResuming {
-			doc, err := readSchemaFile(k.VSchema)
+			doc, err := readText(k.VSchema)
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
@@ -183,9 +118,11 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 				return fmt.Errorf("apply %s to keyspace %s: %w", k.Schema, k.Name, err)
 			}
 		}
-		s.Loaded = append(s.Loaded, k.Name)
-		s.Loading = nil
-		if err := st.d.save(); err != nil {
+		if err := st.d.update(ctx, func(s *state) error {
+			s.Loaded = append(s.Loaded, k.Name)
+			s.Loading = nil
+			return nil
+		}); err != nil {
 			return err
 		}
 	}
@@ -195,8 +132,8 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 // loadSchema runs a schema file one statement at a time and saves its progress, so that an
 // interrupted start can resume. The first statement after resuming may have run before, so an
 // "already applied" error counts as success for it.
-func (st *starter) loadSchema(ctx context.Context, api *controlClient, k KeyspaceConfig) error {
-	text, err := readSchemaFile(k.Schema)
+func (st *starter) loadSchema(ctx context.Context, api *controlClient, k spec.Keyspace) error {
+	text, err := readText(k.Schema)
 	if err != nil {
 		return err
 	}
@@ -206,17 +143,16 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 	if err != nil {
 		return err
 	}
-	s := st.d.state
-	resuming := s.Loading != nil && s.Loading.Keyspace == k.Name
-	if !resuming {
-		s.Loading = &schemaProgress{Keyspace: k.Name}
-	}
+	earlier := st.d.state.Loading
+	resuming := earlier != nil && earlier.Keyspace == k.Name
 	for i, sql := range res.GetStatements() {
-		if i < s.Loading.Done {
+		if resuming && i < earlier.Done {
 			continue
 		}
-		s.Loading.Done = i
-		if err := st.d.save(); err != nil {
+		if err := st.d.update(ctx, func(s *state) error {
+			s.Loading = &schemaProgress{Keyspace: k.Name, Done: i}
+			return nil
+		}); err != nil {
 			return err
 		}
 		res, err := callControl(ctx, st, api.keyspaces.ApplySchema,
@@ -274,13 +210,12 @@ func (st *starter) awaitHealthy(ctx context.Context, api *controlClient) {
 }
 
 // awaitShards waits until every serving shard responds through each of the gateways.
-func (st *starter) awaitShards(ctx context.Context, gateways []*process) error {
-	var names []string
-	for _, k := range st.d.state.Spec.Keyspaces {
-		for _, shard := range st.d.state.remainingShards(k) {
-			names = append(names, k.Name+"/"+shard)
-		}
-	}
+func (st *starter) awaitShards(ctx context.Context, gateways []*member) error {
+	// Another keyspace may be the target of an unfinished restore.
+	names := slices.DeleteFunc(st.d.state.shards(), func(name string) bool {
+		keyspace, _, _ := strings.Cut(name, "/")
+		return st.d.state.File.spec.Keyspace(keyspace) == nil
+	})
 	// A reshard may have replaced some shards. If the control node does not respond, wait for all
 	// of them.
 	if res, err := st.d.newControlClient(st.d.state.control()).shards.ListShards(ctx,
@@ -298,15 +233,13 @@ func (st *starter) awaitShards(ctx context.Context, gateways []*process) error {
 			return err
 		}
 		names = slices.DeleteFunc(names, func(name string) bool {
-			return !slices.ContainsFunc(st.d.state.byRole(RoleTablet), func(p *process) bool {
-				_, hasAgent := running[p.Name]
-				_, hasServer := running[RoleMysqld+"-"+p.Tablet]
-				return p.Keyspace+"/"+p.Shard == name && (hasAgent || hasServer)
+			return !slices.ContainsFunc(st.d.state.byRole(RoleTablet), func(p *member) bool {
+				return p.Keyspace+"/"+p.Shard == name && !running.lacksTablet(p)
 			})
 		})
 	}
 	return st.await(ctx, gateways, "all shards are reachable",
-		func(ctx context.Context, p *process) error {
+		func(ctx context.Context, p *member) error {
 			for _, name := range names {
 				keyspace, shard, _ := strings.Cut(name, "/")
 				if err := checkShard(ctx, addr(p), keyspace, shard); err != nil {

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 )
 
 // Range of automatically assigned ports. It lies below 32768, where the kernel's ephemeral ports
@@ -114,7 +115,7 @@ func (p *allocator) keep(port int, lock *ports.Lock) {
 // other commands. A gateway's HTTP port is reassigned if it is taken, because nothing depends on
 // it.
 func (p *allocator) reserveAll(s *state, running pidMap) error {
-	for _, proc := range s.Processes {
+	for _, proc := range s.active() {
 		_, runs := running[proc.Name]
 		sideRuns, side := runs, proc.Name
 		if proc.Role == RoleTablet {
@@ -138,9 +139,11 @@ func (p *allocator) reserveAll(s *state, running pidMap) error {
 				p.keep(need.port, lock)
 				continue
 			}
+			if dir, _ := process.Owner(process.Listener(need.port)); dir == filepath.Dir(p.owner) {
+				continue // an agent or the provider has just started it
+			}
 			if proc.Role != RoleGateway || need.port != proc.SidePort {
-				return fmt.Errorf("port %d on 127.0.0.1, which %s needs, is in use by %s; stop that process%s: %w",
-					need.port, need.name, describeListener(need.port), portFlagHint(proc), ErrPortTaken)
+				return portTaken(need.port, need.name, proc)
 			}
 			var err error
 			if proc.SidePort, err = p.any(); err != nil {
@@ -151,8 +154,14 @@ func (p *allocator) reserveAll(s *state, running pidMap) error {
 	return nil
 }
 
+// portTaken describes the conflict over a port of p, or of its server, whichever name says.
+func portTaken(port int, name string, p *member) error {
+	return fmt.Errorf("port %d on 127.0.0.1, which %s needs, is in use by %s; stop that process%s: %w",
+		port, name, describeListener(port), portFlagHint(p), ErrPortTaken)
+}
+
 // portFlagHint returns a hint about the flag that changes a process's port, or "" if there is none.
-func portFlagHint(p *process) string {
+func portFlagHint(p *member) string {
 	switch p.Name {
 	case RoleGateway + "-1":
 		return ", or choose another port with --gateway-port"
@@ -164,11 +173,11 @@ func portFlagHint(p *process) string {
 
 // describeListener describes the process that listens on a port.
 func describeListener(port int) string {
-	pid := ports.ListenerPID(port)
+	pid := process.Listener(port)
 	if pid == 0 {
 		return "another program or a cluster that is starting"
 	}
-	if dir, name := clusterOf(pid); name != "" {
+	if dir, name := process.Owner(pid); name != "" {
 		return fmt.Sprintf("%s (pid %d) of the cluster in %s", name, pid, dir)
 	}
 	b, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "comm"))

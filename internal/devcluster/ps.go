@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 )
 
 // Process is one process of a cluster as `local ps` shows it.
@@ -41,7 +42,7 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 		return nil, err
 	}
 	types := map[string]string{}
-	if _, ok := running[RoleControl+"-1"]; ok { // otherwise another cluster may be on its port
+	if _, ok := running[d.state.controlName()]; ok { // otherwise another cluster may be on its port
 		types = d.tabletTypes(ctx)
 	}
 	var out []Process
@@ -51,7 +52,7 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 		}
 		out = append(out, p)
 	}
-	for _, p := range d.state.Processes {
+	for _, p := range d.state.active() {
 		row := Process{
 			Name: p.Name, Role: p.Role, Cell: p.Cell, Keyspace: p.Keyspace, Shard: p.Shard, Tablet: p.Tablet,
 			Port: p.Port, Log: d.log(p),
@@ -62,7 +63,7 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 		case RoleTablet:
 			row.TabletType = cmp.Or(types[p.Tablet], p.Type)
 			add(row)
-			row.Name, row.Role, row.Port, row.Log = RoleMysqld+"-"+p.Tablet, RoleMysqld, p.SidePort, ""
+			row.Name, row.Role, row.Port, row.Log = process.ServerName(p.Tablet), RoleMysqld, p.SidePort, ""
 		}
 		add(row)
 	}

@@ -3,10 +3,7 @@ package devcluster
 import (
 	"context"
 	"fmt"
-	"maps"
-	"os"
 	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 
@@ -14,20 +11,20 @@ import (
 )
 
 // RemoveKeyspace deletes an added or restored keyspace with its tablets and their data. It refuses
-// a keyspace of the cluster's configuration. An interrupted call can be repeated.
+// a keyspace of the cluster's spec. An interrupted call can be repeated.
 func RemoveKeyspace(ctx context.Context, dir, keyspace string, w Waiting) error {
 	return withCluster(ctx, dir, w, func(ctx context.Context, st *starter) error {
 		s := st.d.state
-		inKeyspace := func(p *process) bool { return p.Role == RoleTablet && p.Keyspace == keyspace }
-		switch {
-		case slices.ContainsFunc(s.Spec.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == keyspace }):
-			return fmt.Errorf("keyspace %s was created by `up`, so only `down --purge` removes it: %w", keyspace,
-				ErrConfigMismatch)
-		case !slices.ContainsFunc(s.Processes, inKeyspace):
-			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
-		}
+		inKeyspace := func(p *member) bool { return p.Role == RoleTablet && p.Keyspace == keyspace }
 		if err := st.checkControlRunning(); err != nil {
 			return err
+		}
+		switch {
+		case st.d.currentSpec(ctx).Keyspace(keyspace) != nil:
+			return fmt.Errorf("keyspace %s is in the cluster file; remove it there and run `pelorus apply`: %w",
+				keyspace, ErrConfigMismatch)
+		case !slices.ContainsFunc(s.Processes, inKeyspace):
+			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
 		}
 		api := st.d.newControlClient(s.control())
 		_, err := callControl(ctx, st, api.keyspaces.DeleteKeyspace,
@@ -62,48 +59,35 @@ func RemoveShards(ctx context.Context, dir, keyspace string, shards []string, w 
 				return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
 			}
 		}
-		return st.removeTablets(ctx, api, func(p *process) bool {
+		return st.removeTablets(ctx, api, func(p *member) bool {
 			return p.Keyspace == keyspace && slices.Contains(shards, p.Shard)
 		})
 	})
 }
 
-// remainingShards returns the configured shards of a keyspace that RemoveShards has not removed.
-// The configuration itself keeps them, because a later `up` compares its options with it.
-func (s *state) remainingShards(k KeyspaceConfig) []string {
-	return slices.DeleteFunc(slices.Clone(k.Shards),
-		func(shard string) bool { return s.firstTablet(k.Name, shard) == "" })
-}
-
-// removeTablets removes the selected tablets, and saves the state without them.
-func (st *starter) removeTablets(ctx context.Context, api *controlClient, selected func(*process) bool) error {
-	s := st.d.state
-	for _, p := range s.Processes {
-		if selected(p) {
-			if err := st.removeTablet(ctx, api, p); err != nil {
-				return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
-			}
-			st.logf("%s removed", p.Tablet)
+func (st *starter) removeTablets(ctx context.Context, api *controlClient, selected func(*member) bool) error {
+	for _, p := range st.d.state.Processes {
+		if !selected(p) {
+			continue
 		}
+		if err := st.d.withMember(ctx, p.Name, func(*member) error { return st.removeTablet(ctx, api, p) }); err != nil {
+			return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
+		}
+		st.logf("%s removed", p.Tablet)
 	}
-	s.Processes = slices.DeleteFunc(s.Processes, selected)
-	return st.d.save()
+	return nil
 }
 
 // removeTablet stops a tablet's processes and deletes its record and its files.
-func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *process) error {
-	for _, role := range []string{RoleTablet, RoleMysqld} { // the agent would restart its server
-		running, err := st.d.findProcesses()
-		if err != nil {
-			return err
-		}
-		maps.DeleteFunc(running, func(name string, _ int) bool {
-			// The hyphen selects the tablet's scratch server too, but not a longer alias.
-			return !strings.HasPrefix(name+"-", role+"-"+p.Tablet+"-")
-		})
-		if err := st.d.stopRoles(ctx, running, st.report, role); err != nil {
-			return err
-		}
+func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *member) error {
+	if err := st.d.update(ctx, func(s *state) error {
+		s.Removed = append(s.Removed, p.Tablet)
+		return nil
+	}); err != nil {
+		return err
+	}
+	if err := st.d.group().TerminateTablet(ctx, p.Tablet); err != nil {
+		return err
 	}
 	// The agent may have registered again.
 	_, err := callControl(ctx, st, api.fleet.DeleteTablet,
@@ -111,5 +95,5 @@ func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *proc
 	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 		return err
 	}
-	return os.RemoveAll(st.d.tabletDir(p.Tablet))
+	return st.d.erase(ctx, p)
 }

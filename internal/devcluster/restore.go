@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -33,16 +34,16 @@ type pendingRestore struct {
 }
 
 // checkSame fails if a repeated `up` asks for another restore than the pending one.
-func (p *pendingRestore) checkSame(spec *backupv1.RestoreSpec) error {
+func (p *pendingRestore) checkSame(request *backupv1.RestoreSpec) error {
 	pending := new(backupv1.RestoreSpec)
 	if err := protojson.Unmarshal([]byte(p.Spec), pending); err != nil {
 		return err
 	}
-	if spec.GetSource().GetCluster() == "" {
+	if request.GetSource().GetCluster() == "" {
 		// planRestore has filled in the cluster that the first request left open.
 		pending.Source.Cluster = new("")
 	}
-	if !proto.Equal(pending, spec) {
+	if !proto.Equal(pending, request) {
 		return fmt.Errorf("the directory holds an unfinished restore with other options; delete it with "+
 			"`pelorus down --purge`: %w", ErrConfigMismatch)
 	}
@@ -50,7 +51,7 @@ func (p *pendingRestore) checkSame(spec *backupv1.RestoreSpec) error {
 }
 
 // planRestore gives a new cluster the flavor, cells, keyspaces and shards of the archived one.
-func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore, error) {
+func planRestore(ctx context.Context, o Options, cluster *spec.Spec) (*pendingRestore, error) {
 	repo, err := storage.Open(storage.Config{URL: o.Restore.GetSource().GetUrl(), KeyFile: o.Backup.KeyFile})
 	if err != nil {
 		return nil, err
@@ -67,10 +68,10 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 	if err != nil {
 		return nil, err
 	}
-	keyspaces, cells := map[string]*KeyspaceConfig{}, map[string]bool{}
+	keyspaces, cells := map[string]*spec.Keyspace{}, map[string]bool{}
 	for _, c := range backups.RestoredShards(o.Restore, plan) {
 		if name := c.GetShard().GetKeyspace(); keyspaces[name] == nil {
-			keyspaces[name] = &KeyspaceConfig{Name: name, Replicas: new(0)}
+			keyspaces[name] = &spec.Keyspace{Name: name, Replicas: new(0)}
 		}
 		k := keyspaces[c.GetShard().GetKeyspace()]
 		tablets, rdonly := 0, 0
@@ -91,18 +92,19 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 		if k.Replicas, k.Rdonly = new(max(*k.Replicas, tablets-rdonly-1)), max(k.Rdonly, rdonly); o.Replicas != nil {
 			k.Replicas, k.Rdonly = o.Replicas, 0
 		}
-		if spec.Flavor != FlavorAuto && spec.Flavor != c.GetFlavor() {
+		flavor := cmp.Or(cluster.Flavor, o.Flavor, spec.FlavorAuto)
+		if flavor != spec.FlavorAuto && flavor != c.GetFlavor() {
 			return nil, fmt.Errorf("shard %s was archived from %s, but the cluster's flavor is %s: %w",
-				backup.Path(c.GetShard()), c.GetFlavor(), spec.Flavor, ErrWrongServer)
+				backup.Path(c.GetShard()), c.GetFlavor(), flavor, ErrWrongServer)
 		}
-		spec.Flavor = c.GetFlavor()
+		cluster.Flavor = c.GetFlavor()
 	}
-	spec.Keyspaces = nil
+	cluster.Keyspaces = nil
 	if len(o.Cells) == 0 && len(cells) > 0 {
-		spec.Cells = slices.Sorted(maps.Keys(cells))
+		cluster.Cells = slices.Sorted(maps.Keys(cells))
 	}
 	for _, name := range slices.Sorted(maps.Keys(keyspaces)) {
-		spec.Keyspaces = append(spec.Keyspaces, *keyspaces[name])
+		cluster.Keyspaces = append(cluster.Keyspaces, *keyspaces[name])
 	}
 	o.Restore.Source.Cluster = &a.Cluster
 	text, err := protojson.Marshal(o.Restore)
@@ -111,6 +113,9 @@ func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore,
 
 // restore starts or resumes the pending restore and waits for it.
 func (st *starter) restore(ctx context.Context, api *controlClient) error {
+	if err := st.startTablets(ctx, st.d.state.byRole(RoleTablet)); err != nil {
+		return err
+	}
 	pending := st.d.state.Restore
 	w, err := st.beginRestore(ctx, api, pending)
 	if err == nil {
@@ -125,8 +130,14 @@ func (st *starter) restore(ctx context.Context, api *controlClient) error {
 	}
 	result, _ := workflow.Facts(w.GetFacts()).Text(backups.FactResult)
 	st.logf("%s", result)
-	st.d.state.Restore = nil
-	return st.d.save()
+	return st.d.saveRestore(ctx, nil)
+}
+
+func (d *directory) saveRestore(ctx context.Context, pending *pendingRestore) error {
+	return d.update(ctx, func(s *state) error {
+		s.Restore = pending
+		return nil
+	})
 }
 
 // followRestore waits until the workflow has no runnable step. It has no stall limit, because the
@@ -185,12 +196,12 @@ func (st *starter) beginRestore(
 			return w, nil
 		}
 	}
-	spec := new(backupv1.RestoreSpec)
-	if err := protojson.Unmarshal([]byte(pending.Spec), spec); err != nil {
+	request := new(backupv1.RestoreSpec)
+	if err := protojson.Unmarshal([]byte(pending.Spec), request); err != nil {
 		return nil, err
 	}
 	res, err := callControl(ctx, st, api.backups.RestoreBackup,
-		&controlv1.RestoreBackupRequest{Spec: spec, By: new("pelorus up")})
+		&controlv1.RestoreBackupRequest{Spec: request, By: new("pelorus up")})
 	if err != nil {
 		return nil, err
 	}
@@ -198,7 +209,7 @@ func (st *starter) beginRestore(
 		st.logf("note: %s", note)
 	}
 	pending.Workflow = res.GetWorkflow().GetId()
-	return res.GetWorkflow(), st.d.save()
+	return res.GetWorkflow(), st.d.saveRestore(ctx, pending)
 }
 
 // AddRestoreTablets starts empty tablets for the shards of a keyspace that a restore is about to
@@ -208,27 +219,15 @@ func AddRestoreTablets(
 	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w Waiting,
 ) error {
 	add := func(ctx context.Context, st *starter) error {
-		s := st.d.state
-		for _, k := range s.Spec.Keyspaces {
-			if k.Name == original && replicas < 0 {
-				replicas = k.ReplicaCount()
-			}
+		current := st.d.currentSpec(ctx)
+		if k := current.Keyspace(original); k != nil && replicas < 0 {
+			replicas = k.ReplicaCount()
 		}
 		replicas = max(replicas, 0)
-		if replicas >= MaxTabletsPerShard {
+		if replicas >= spec.MaxTabletsPerShard {
 			return errors.New("too many replicas for a local cluster")
 		}
-		before := len(s.Processes)
-		alloc := newAllocator(st.d.statePath(), s)
-		defer alloc.close()
-		for _, name := range shards {
-			if !slices.Contains(s.shards(), keyspace+"/"+name) {
-				if err := planShard(s, alloc, KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
-					return err
-				}
-			}
-		}
-		return st.startNew(ctx, before)
+		return st.startShards(ctx, current, spec.Keyspace{Name: keyspace, Shards: shards, Replicas: &replicas})
 	}
 	// The workflow already waits for the tablets, so wait for another command instead of failing.
 	// That command ends by itself if its processes stall.

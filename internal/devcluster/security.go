@@ -3,6 +3,7 @@ package devcluster
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -24,8 +26,8 @@ import (
 const (
 	// securityDir holds the CA, the certificates and the API tokens.
 	securityDir = "security"
-	// certValidity is long because a local cluster is not monitored. `up` replaces a certificate
-	// that has less than renewBefore left.
+	// certValidity is long because a local cluster is not monitored. `up` and the provider replace
+	// a certificate that has less than renewBefore left.
 	certValidity, renewBefore = 5 * certs.DefaultValidity, 60 * 24 * time.Hour
 )
 
@@ -78,7 +80,7 @@ func FindAccess(control string) (Access, bool) {
 			!bytes.Contains(status, fmt.Appendf(nil, "\nUid:\t%d\t", os.Geteuid())) {
 			continue
 		}
-		if dir, name := clusterOf(pid); roleOf(name) == RoleControl {
+		if dir, name := process.Owner(pid); process.RoleOf(name) == RoleControl {
 			a, err := ReadAccess(dir)
 			return a, err == nil
 		}
@@ -136,9 +138,14 @@ func (d *directory) secure(o Options, stopped bool) error {
 	return nil
 }
 
-// createCredentials creates the certificates and tokens that are missing. If the cluster is
-// stopped, it also replaces the console's token.
-func (d *directory) createCredentials(stopped bool) error {
+// renewCertificates issues the certificates that are missing or about to expire. Running processes
+// reload them.
+func (d *directory) renewCertificates(ctx context.Context) error {
+	lock, err := d.acquire(ctx, securityDir)
+	if err != nil {
+		return err
+	}
+	defer lock.Unlock()
 	ca := certs.Authority(d.securityPath("ca"))
 	if err := ca.Init(); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -153,6 +160,15 @@ func (d *directory) createCredentials(stopped bool) error {
 		}); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// createCredentials creates the certificates and tokens that are missing. If the cluster is
+// stopped, it also replaces the console's token.
+func (d *directory) createCredentials(ctx context.Context, stopped bool) error {
+	if err := d.renewCertificates(ctx); err != nil {
+		return err
 	}
 	for _, t := range []struct {
 		file, name string

@@ -3,12 +3,19 @@
 // servers each run as a separate process and listen on 127.0.0.1 only. One directory holds all
 // state.
 //
+// `up` starts etcd, a control node, a gateway and a provider, and applies a spec. The control node's
+// reconciler assigns everything else to the provider. The `local` commands make manual changes,
+// which the reconciler adopts.
+//
 // Only a foreground `up` restarts processes that exit (see Cluster.Supervise). With --detach they
 // stay down until the next `up` or `local restart`. The package never signals a process or deletes
 // a file that does not belong to the cluster.
 package devcluster
 
 import (
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,9 +24,12 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/filelock"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
@@ -36,8 +46,7 @@ const (
 	stateFile   = "state.json"
 	lockFile    = "lock"
 	secretsFile = "credentials.yaml"
-	logsDir     = "logs"
-	tabletsDir  = "tablets"
+	locksDir    = "locks"
 	topoDir     = "topo"
 	stateFormat = 1
 )
@@ -48,33 +57,30 @@ var ErrNoCluster = errors.New("no local cluster found")
 // ErrBusy indicates that another command is changing the cluster.
 var ErrBusy = errors.New("another pelorus command is modifying this cluster")
 
-// process is the configuration of one cluster process. Its PID is not stored but looked up each
-// time (see findProcesses), so it cannot become stale.
-type process struct {
-	Name     string `json:"name"`
-	Role     string `json:"role"`
-	Cell     string `json:"cell,omitempty"`
-	Keyspace string `json:"keyspace,omitempty"`
-	Shard    string `json:"shard,omitempty"`
-	Tablet   string `json:"tablet,omitempty"`
-	// Type is the tablet's initial type. The topology has the current one.
-	Type string `json:"type,omitempty"`
-	// Port is the main port: MySQL protocol for a gateway, HTTP for control nodes and agents, and
-	// the client port for etcd.
-	Port int `json:"port"`
-	// SidePort is the HTTP port of a gateway, the MySQL port of a tablet, or the peer port of etcd.
-	SidePort int `json:"side_port,omitempty"`
-	// Binary, if set, is used instead of the binary that runs `up`.
-	Binary string `json:"binary,omitempty"`
-}
+// lockInterval is the time between attempts to take a lock in locksDir.
+const lockInterval = 5 * time.Millisecond
 
-// state is the content of state.json. Only the holder of the directory lock writes it.
+// state is the content of state.json. Commands and the provider change it with directory.update.
 type state struct {
-	Format int    `json:"format"`
-	Spec   Config `json:"spec"`
-	// Flavor and Mysqld are the resolved server flavor and binary.
+	Format int `json:"format"`
+	// File is what `up` has last asked for. `pelorus apply` may have replaced it in the topology.
+	File *File `json:"file,omitempty"`
+	// PreviousSpec is kept for release 0.3, which can start its directory until the upgrade is
+	// finalized.
+	PreviousSpec json.RawMessage `json:"spec,omitempty"`
+	// Applied is true once `up` has stored a spec, and Creating until the cluster has first matched
+	// one. FirstBinaries has --bin by role for the members that the provider creates until then.
+	Applied       bool              `json:"applied,omitempty"`
+	Creating      bool              `json:"creating,omitempty"`
+	FirstBinaries map[string]string `json:"first_binaries,omitempty"`
+	// Offered lists the binaries of --offer-bin.
+	Offered []string `json:"offered,omitempty"`
+	// Removed lists the tablets that a command has removed and the reconciler may still assign.
+	Removed []string `json:"removed,omitempty"`
+	// Flavor, Mysqld and Series describe the default server.
 	Flavor string `json:"flavor"`
 	Mysqld string `json:"mysqld"`
+	Series string `json:"series,omitempty"`
 	// Etcd lists the endpoints of an external etcd and is empty for an embedded one. Prefix is the
 	// cluster's key prefix.
 	Etcd   []string `json:"etcd,omitempty"`
@@ -86,14 +92,14 @@ type state struct {
 	// the keyspace in progress.
 	Loaded  []string        `json:"loaded,omitempty"`
 	Loading *schemaProgress `json:"loading,omitempty"`
-	// BackupURL and BackupKeyFile are the flags of the same names. Restore is set until the cluster
-	// has been restored.
+	// BackupURL and BackupKeyFile are the flags of the same names. A URL in the spec takes
+	// precedence. Restore is set until the cluster has been restored.
 	BackupURL     string          `json:"backup_url,omitempty"`
 	BackupKeyFile string          `json:"backup_key_file,omitempty"`
 	Restore       *pendingRestore `json:"restore,omitempty"`
-	// Stopped is set by `down` so that the supervisor does not restart processes.
-	Stopped   bool       `json:"stopped,omitempty"`
-	Processes []*process `json:"processes"`
+	// Stopped is set by `down` so that neither the supervisor nor the provider starts processes.
+	Stopped   bool      `json:"stopped,omitempty"`
+	Processes []*member `json:"processes"`
 }
 
 // schemaProgress tracks a schema file that is being applied. The first Done statements have run on
@@ -103,7 +109,7 @@ type schemaProgress struct {
 	Done     int    `json:"done"`
 }
 
-// directory is a cluster directory locked by this process.
+// directory is a cluster directory. lock, if set, excludes other commands but not the provider.
 type directory struct {
 	path    string
 	lock    *filelock.Lock
@@ -115,7 +121,10 @@ type directory struct {
 	// clients holds an *http.Client for each certs.Role.
 	clients sync.Map
 
-	mu    sync.Mutex // guards state.json against concurrent saves
+	// report, if set, receives a line about each long wait for a process.
+	report func(string)
+
+	// state is a snapshot. reload and update replace it, so they must not run beside its readers.
 	state *state
 }
 
@@ -125,7 +134,7 @@ func openDir(dir string, create bool) (*directory, error) {
 	if create {
 		_, err := os.Stat(dir)
 		created = errors.Is(err, fs.ErrNotExist)
-		if err := os.MkdirAll(filepath.Join(dir, logsDir), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(dir, process.LogsDir), 0o700); err != nil {
 			return nil, fmt.Errorf("create the cluster directory: %w", err)
 		}
 	}
@@ -188,18 +197,72 @@ func readState(path string) (*state, error) {
 		return nil, fmt.Errorf("%s has format %d, but this binary supports format %d; use the binary that created it",
 			filepath.Join(path, stateFile), s.Format, stateFormat)
 	}
+	if s.File == nil {
+		err = s.convertPreviousFormat()
+	} else {
+		err = s.File.parse()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s is corrupt: %w", filepath.Join(path, stateFile), err)
+	}
 	return &s, nil
 }
 
-// save writes state.json atomically.
+// tryAcquire takes the lock with a name, or returns filelock.ErrHeld.
+func (d *directory) tryAcquire(name string) (*filelock.Lock, error) {
+	if err := os.Mkdir(filepath.Join(d.path, locksDir), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	return filelock.TryAcquire(filepath.Join(d.path, locksDir, name), 0o600)
+}
+
+// acquire waits for the lock with a name. A member's lock is taken before that of the state.
+func (d *directory) acquire(ctx context.Context, name string) (lock *filelock.Lock, err error) {
+	ctxErr := retry.Poll(ctx, lockInterval, func() (bool, error) {
+		lock, err = d.tryAcquire(name)
+		return !errors.Is(err, filelock.ErrHeld), nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("lock %s: %w", name, cmp.Or(ctxErr, err))
+	}
+	return lock, nil
+}
+
+func (d *directory) reload() error {
+	current, err := readDir(d.path)
+	if err == nil {
+		d.state = current.state
+	}
+	return err
+}
+
+// update applies change to the current state, and saves the result unless change fails.
+func (d *directory) update(ctx context.Context, change func(*state) error) error {
+	lock, err := d.acquire(ctx, stateFile)
+	if err != nil {
+		return err
+	}
+	defer lock.Unlock()
+	if err := d.reload(); err != nil {
+		return err
+	}
+	if err := change(d.state); err != nil {
+		return err
+	}
+	return d.save()
+}
+
+// save writes state.json atomically if it has changed. Use update for an existing cluster.
 func (d *directory) save() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	b, err := json.MarshalIndent(d.state, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encode the cluster's state: %w", err)
 	}
-	if err := atomicfile.Write(d.statePath(), append(b, '\n'), 0o600); err != nil {
+	b = append(b, '\n')
+	if stored, err := os.ReadFile(d.statePath()); err == nil && bytes.Equal(stored, b) {
+		return nil
+	}
+	if err := atomicfile.Write(d.statePath(), b, 0o600); err != nil {
 		return fmt.Errorf("write the cluster's state: %w", err)
 	}
 	return nil
@@ -207,7 +270,9 @@ func (d *directory) save() error {
 
 // discard removes the files created by openDir and create after cluster creation has failed.
 func (d *directory) discard() error {
-	names := []string{secretsFile + atomicfile.TempSuffix, stateFile + atomicfile.TempSuffix, lockFile, logsDir}
+	names := []string{
+		secretsFile + atomicfile.TempSuffix, stateFile + atomicfile.TempSuffix, lockFile, process.LogsDir,
+	}
 	if d.createdSecrets {
 		names = append(names, secretsFile)
 	}
@@ -231,16 +296,22 @@ func (d *directory) statePath() string { return filepath.Join(d.path, stateFile)
 
 func (d *directory) credentials() string { return filepath.Join(d.path, secretsFile) }
 
-func (d *directory) log(p *process) string { return filepath.Join(d.path, logsDir, p.Name+".log") }
+func (d *directory) log(p *member) string { return d.group().Log(p.Name) }
 
-// tabletDir returns the --dir of a tablet's agent.
-func (d *directory) tabletDir(alias string) string { return filepath.Join(d.path, tabletsDir, alias) }
+func (s *state) server() process.Server {
+	return process.Server{Path: s.Mysqld, Flavor: s.Flavor, Series: s.Series}
+}
 
-// byRole returns the processes of a role in their order.
-func (s *state) byRole(role string) []*process {
-	var out []*process
+// active returns the members that are not retired.
+func (s *state) active() []*member {
+	return slices.DeleteFunc(slices.Clone(s.Processes), func(p *member) bool { return p.Retired })
+}
+
+// byRole returns the active members of a role in their order.
+func (s *state) byRole(role string) []*member {
+	var out []*member
 	for _, p := range s.Processes {
-		if p.Role == role {
+		if p.Role == role && !p.Retired {
 			out = append(out, p)
 		}
 	}
@@ -249,8 +320,8 @@ func (s *state) byRole(role string) []*process {
 
 // byName finds a process by name, or an agent by its tablet alias. It returns nil if there is no
 // match.
-func (s *state) byName(name string) *process {
-	i := slices.IndexFunc(s.Processes, func(p *process) bool {
+func (s *state) byName(name string) *member {
+	i := slices.IndexFunc(s.Processes, func(p *member) bool {
 		return p.Name == name || p.Role == RoleTablet && p.Tablet == name
 	})
 	if i < 0 {
@@ -279,4 +350,12 @@ func (s *state) control() string {
 		return fmt.Sprintf("127.0.0.1:%d", p.Port)
 	}
 	return ""
+}
+
+// controlName returns the name of the control node that commands call.
+func (s *state) controlName() string {
+	for _, p := range s.byRole(RoleControl) {
+		return p.Name
+	}
+	return RoleControl
 }

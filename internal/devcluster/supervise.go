@@ -33,9 +33,9 @@ func (c *Cluster) Supervise(ctx context.Context, report func(text string)) {
 		if d.state.Stopped {
 			return true, nil
 		}
-		running, err := d.findProcesses()
+		running, err := d.group().Find()
 		if err == nil {
-			w.check(d, running, time.Now())
+			w.check(ctx, d, running, time.Now())
 		}
 		return false, nil
 	})
@@ -80,8 +80,8 @@ func (p *restartBackoff) markRunning(now time.Time) {
 }
 
 // check records which processes are running and restarts those whose delay has elapsed.
-func (w *supervisor) check(d *directory, running pidMap, now time.Time) {
-	for _, p := range d.state.Processes {
+func (w *supervisor) check(ctx context.Context, d *directory, running pidMap, now time.Time) {
+	for _, p := range append(d.state.active(), &member{Name: providerName}) {
 		backoff := w.backoffs[p.Name]
 		if backoff == nil {
 			backoff = &restartBackoff{startedAt: now}
@@ -91,13 +91,16 @@ func (w *supervisor) check(d *directory, running pidMap, now time.Time) {
 			backoff.markRunning(now)
 			continue
 		}
+		if !d.hasCrashed(p.Name) {
+			continue
+		}
 		if backoff.markExited(now) {
 			w.report(fmt.Sprintf("%s exited (see %s); restarting in %v", p.Name, d.log(p), backoff.delay))
 		}
 		if now.Before(backoff.restartAt) {
 			continue
 		}
-		switch started, err := restartIfDown(d.path, p.Name); {
+		switch started, err := restartIfDown(ctx, d.path, p.Name); {
 		case errors.Is(err, ErrBusy): // another command may be restarting this process
 		case err != nil:
 			backoff.down = false // count this as another exit
@@ -111,24 +114,18 @@ func (w *supervisor) check(d *directory, running pidMap, now time.Time) {
 
 // restartIfDown starts a process unless it is running or the cluster has been stopped since the
 // last check.
-func restartIfDown(dir, name string) (started bool, err error) {
+func restartIfDown(ctx context.Context, dir, name string) (started bool, err error) {
 	d, err := openDir(dir, false)
 	if err != nil {
 		return false, err
 	}
 	defer d.close()
 	// The caller looked without the lock, so `down` or `local restart` may have run since.
-	if d.state == nil || d.state.Stopped {
+	if d.state == nil || d.state.Stopped || !d.hasCrashed(name) {
 		return false, nil
 	}
-	running, err := d.findProcesses()
-	if err != nil {
-		return false, err
+	if name == providerName {
+		return true, d.startProvider()
 	}
-	p := d.state.byName(name)
-	if _, ok := running[name]; ok || p == nil {
-		return false, nil
-	}
-	_, err = d.start(p, d.args(p))
-	return err == nil, err
+	return true, d.startIfDown(ctx, name)
 }

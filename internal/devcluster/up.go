@@ -12,14 +12,14 @@ import (
 	"sync"
 	"time"
 
+	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
-
-	"connectrpc.com/connect"
 )
 
 // maxFailedStarts is the number of times that a server may exit during its start before the
@@ -67,12 +67,13 @@ type starter struct {
 	// restarting is true if a single process is being restarted.
 	restarting bool
 
-	mu           sync.Mutex
-	dependencies []dependency
+	mu sync.Mutex
+	// dependencies are the processes without which the command cannot succeed, by name.
+	dependencies map[string]mysqld.Process
 }
 
 func newStarter(w Waiting) *starter {
-	st := &starter{began: time.Now()}
+	st := &starter{began: time.Now(), dependencies: map[string]mysqld.Process{}}
 	var mu sync.Mutex
 	st.logf = func(format string, args ...any) {
 		mu.Lock()
@@ -89,14 +90,18 @@ func newStarter(w Waiting) *starter {
 // progress.ErrTimeout.
 func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 	st := newStarter(w)
+	limited, cancel := progress.WithTimeout(ctx, w.Timeout)
+	defer cancel()
+	if err := createWithPreviousRelease(limited, o); err != nil {
+		return nil, withCause(limited, err)
+	}
 	d, err := openDir(o.Dir, true)
 	if err != nil {
 		return nil, err
 	}
 	o.Dir = d.path
 	st.d = d
-	limited, cancel := progress.WithTimeout(ctx, w.Timeout)
-	defer cancel()
+	d.report = st.report
 	if err := withCause(limited, st.up(limited, o)); err != nil {
 		err = st.cleanUpFailedStart(ctx, err)
 		d.close()
@@ -116,8 +121,11 @@ func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 	} else {
 		st.logf("warning: the cluster accepts unauthenticated callers; secure it with `pelorus down` and `pelorus up`")
 	}
+	for _, p := range s.byRole(RoleTablet) {
+		c.Mysqld = p.Server.Path // the spec may have replaced the default
+	}
 	// The agents have just started this binary, so an error here adds nothing.
-	if b, err := mysqld.Inspect(ctx, s.Mysqld); err == nil && b.Flavor.UntestedWarning() != "" {
+	if b, err := mysqld.Inspect(ctx, c.Mysqld); err == nil && b.Flavor.UntestedWarning() != "" {
 		st.logf("warning: %s", b.Flavor.UntestedWarning())
 	}
 	c.Shards, c.Servers = s.shards(), len(s.byRole(RoleTablet))
@@ -146,7 +154,7 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	}
 	st.logf("stopping the started processes")
 	// An interrupt may be what has ended the start, and must not end the cleanup too.
-	if _, err := st.d.stopAll(context.WithoutCancel(ctx), st.report); err != nil {
+	if _, err := st.d.stopAll(context.WithoutCancel(ctx)); err != nil {
 		return errors.Join(cause, err)
 	}
 	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with "+
@@ -162,53 +170,78 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	st.isNew = d.state == nil
 	alloc := newAllocator(d.statePath(), d.state)
 	defer alloc.close() // hold the ports until all processes listen
-	if err := d.prepare(ctx, o, alloc, running); err != nil {
+	file, err := d.prepare(ctx, o, alloc, running)
+	if err != nil {
 		return err
 	}
-	s := d.state
-	st.dependOnRunning(running, s.Processes...)
-	if err := st.startTopo(ctx, running); err != nil {
+	changed := !file.sameAs(d.state.File)
+
+	if err := st.startRoles(ctx, RoleTopo); err != nil {
 		return err
 	}
-	// The remaining roles can start concurrently, because each waits for its own dependencies.
-	for _, role := range []string{RoleTablet, RoleControl} {
-		if err := st.startRole(role, running); err != nil {
+	if err := st.await(ctx, d.state.byRole(RoleTopo), "etcd is ready", checkHealth); err != nil {
+		return err
+	}
+	st.logf("topology ready (etcd at %s)", strings.Join(d.state.endpoints(), ","))
+
+	// The remaining processes can start together, because each waits for its own dependencies.
+	// But a restore needs an empty topology, and a changed file may have new server options.
+	isRestore := d.state.Restore != nil
+	startsLater := isRestore || changed
+	if err := st.startRoles(ctx, RoleControl); err != nil {
+		return err
+	}
+	if !startsLater {
+		if err := st.startRemaining(ctx); err != nil {
 			return err
 		}
 	}
-	api := st.d.newControlClient(s.control())
-	if err := st.awaitControls(ctx, s.byRole(RoleControl)); err != nil {
+	api := d.newControlClient(d.state.control())
+	if err := st.awaitControls(ctx, d.state.byRole(RoleControl)); err != nil {
 		return err
 	}
 	st.logf("control ready")
-	// A restore of the whole cluster needs one without keyspaces, so it comes before they are
-	// created.
-	if s.Restore != nil {
-		if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
-			return err
-		}
+	if isRestore {
 		if err := st.restore(ctx, api); err != nil {
 			return err
 		}
 	}
-	if err := st.createKeyspaces(ctx, api); err != nil {
+	generation, err := st.apply(ctx, api, file, changed)
+	if startsLater {
+		err = errors.Join(err, st.startRemaining(ctx)) // a rejected file must not keep the cluster down
+	}
+	if err != nil {
 		return err
 	}
-	// The gateways do not wait for the servers, so that the other shards serve while one recovers.
-	if err := st.startRole(RoleGateway, running); err != nil {
+	if err := st.createRoot(ctx, api); err != nil {
 		return err
 	}
-	if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
+	if generation > 0 {
+		if err := st.awaitSpec(ctx, api, generation); err != nil {
+			return err
+		}
+	}
+	if err := d.update(ctx, func(s *state) error {
+		s.File = file // its schema files may have moved
+		s.Creating = false
+		s.FirstBinaries = nil
+		return nil
+	}); err != nil {
 		return err
 	}
-	st.logf("%s running (%s)", prose.Count(len(s.byRole(RoleTablet)), "server"), s.Flavor)
-	if err := st.ensurePrimaries(ctx, api); err != nil {
+
+	tablets := d.state.byRole(RoleTablet)
+	if err := st.awaitServers(ctx, tablets); err != nil {
+		return err
+	}
+	st.logf("%s running (%s)", prose.Count(len(tablets), "server"), d.state.Flavor)
+	if err := st.awaitPrimaries(ctx, api); err != nil {
 		return err
 	}
 	if err := st.load(ctx, api); err != nil {
 		return err
 	}
-	if err := st.awaitShards(ctx, s.byRole(RoleGateway)); err != nil {
+	if err := st.awaitShards(ctx, d.state.byRole(RoleGateway)); err != nil {
 		return err
 	}
 	st.logf("all shards are reachable through the gateway")
@@ -216,60 +249,60 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	return nil
 }
 
-func (st *starter) startTopo(ctx context.Context, running pidMap) error {
-	if err := st.startRole(RoleTopo, running); err != nil {
+// startRemaining starts the tablets, the gateways and a new provider, which has this command's
+// binary and environment, and looks for installed servers again.
+func (st *starter) startRemaining(ctx context.Context) error {
+	// The old provider goes first, because it may be interrupted between a stop and a start.
+	if err := st.d.group().StopAll(ctx, providerName, process.StallLimit); err != nil {
 		return err
 	}
-	if err := st.await(ctx, st.d.state.byRole(RoleTopo), "etcd is ready", checkEtcd); err != nil {
+	if err := st.startRoles(ctx, RoleTopo, RoleControl, RoleTablet, RoleGateway); err != nil {
 		return err
 	}
-	st.logf("topology ready (etcd at %s)", strings.Join(st.d.state.endpoints(), ","))
-	return nil
+	st.dependOn(providerName)
+	return st.d.startProvider()
 }
 
-// startRole starts those processes of a role that are not running.
-func (st *starter) startRole(role string, running pidMap) error {
-	for _, p := range st.d.state.byRole(role) {
-		if _, ok := running[p.Name]; ok {
-			continue
-		}
-		if err := st.startOne(p); err != nil {
+// startRoles starts those members of the roles that are not running.
+func (st *starter) startRoles(ctx context.Context, roles ...string) error {
+	for _, role := range roles {
+		if err := st.start(ctx, st.d.state.byRole(role)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (st *starter) startOne(p *process) error {
-	if p.Role == RoleTablet {
-		if err := os.MkdirAll(st.d.tabletDir(p.Tablet), 0o700); err != nil {
-			return fmt.Errorf("create the directory of %s: %w", p.Tablet, err)
-		}
-	}
-	done, err := st.d.start(p, st.d.args(p))
+func (st *starter) start(ctx context.Context, members []*member) error {
+	running, err := st.d.findProcesses()
 	if err != nil {
 		return err
 	}
-	st.dependOn(p, func() bool {
-		select {
-		case <-done:
-			return false
-		default:
-			return true
+	for _, p := range members {
+		if _, runs := running[p.Name]; !runs {
+			if err := st.d.startIfDown(ctx, p.Name); err != nil {
+				return err
+			}
 		}
-	})
+		st.dependOn(p.Name)
+	}
 	return nil
 }
 
 // await waits until cond succeeds for every process, for as long as the process is working.
 func (st *starter) await(
-	ctx context.Context, all []*process, what string, cond func(context.Context, *process) error,
+	ctx context.Context, all []*member, what string, cond func(context.Context, *member) error,
 ) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, p := range all {
+		st.dependOn(p.Name)
 		g.Go(func() error {
-			err := st.poll(ctx, what+" on "+p.Name, st.d.working(p),
-				func(ctx context.Context) error { return cond(ctx, p) })
+			err := st.poll(ctx, what+" on "+p.Name, st.d.working(p), func(ctx context.Context) error {
+				if !st.isDependency(p.Name) {
+					return nil // the reconciler has removed it
+				}
+				return cond(ctx, p)
+			})
 			if errors.Is(err, progress.ErrTimeout) {
 				return fmt.Errorf("%w; its log is %s", err, st.d.log(p))
 			}
@@ -279,21 +312,21 @@ func (st *starter) await(
 	return g.Wait()
 }
 
-func (st *starter) awaitControls(ctx context.Context, controls []*process) error {
+func (st *starter) awaitControls(ctx context.Context, controls []*member) error {
 	return st.await(ctx, controls, "the control API is ready",
-		func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) })
+		func(ctx context.Context, p *member) error { return st.d.newControlClient(addr(p)).ready(ctx) })
 }
 
 // awaitServers waits until the servers of the given tablets respond. It starts stopped servers
 // explicitly, because an agent does not restart a server that `down` has stopped.
-func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
+func (st *starter) awaitServers(ctx context.Context, tablets []*member) error {
 	var suspended sync.Once
-	failedStarts := map[*process]*int{}
+	failedStarts := map[*member]*int{}
 	for _, p := range tablets {
 		failedStarts[p] = new(0)
 	}
 	return st.await(ctx, tablets, "the MySQL server is ready",
-		func(ctx context.Context, p *process) error {
+		func(ctx context.Context, p *member) error {
 			s, err := st.d.agentStatus(ctx, p)
 			if err != nil {
 				return err
@@ -327,15 +360,15 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 }
 
 // hasSibling reports whether a tablet's shard has another tablet.
-func (s *state) hasSibling(p *process) bool {
-	return slices.ContainsFunc(s.byRole(RoleTablet), func(other *process) bool {
-		return other != p && other.Keyspace == p.Keyspace && other.Shard == p.Shard
+func (s *state) hasSibling(p *member) bool {
+	return slices.ContainsFunc(s.byRole(RoleTablet), func(other *member) bool {
+		return other.Name != p.Name && other.Keyspace == p.Keyspace && other.Shard == p.Shard
 	})
 }
 
-func addr(p *process) string { return fmt.Sprintf("127.0.0.1:%d", p.Port) }
+func addr(p *member) string { return fmt.Sprintf("127.0.0.1:%d", p.Port) }
 
-// shards returns the cluster's shards as KEYSPACE/SHARD, in the order they were planned.
+// shards returns the cluster's shards as KEYSPACE/SHARD, in the order of their tablets.
 func (s *state) shards() []string {
 	var out []string
 	for _, p := range s.byRole(RoleTablet) {

@@ -4,54 +4,61 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/progress"
-
-	"connectrpc.com/connect"
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 )
 
 // stallLimit is how long a command waits for processes that show no progress.
 const stallLimit = 5 * time.Minute
 
-// dependency is a process without which a command cannot succeed.
-type dependency struct {
-	*process
-	alive func() bool
-}
-
-// dependOn makes all later waits fail as soon as p has exited.
-func (st *starter) dependOn(p *process, alive func() bool) {
+// dependOn makes all later waits fail as soon as the named process has crashed.
+func (st *starter) dependOn(name string) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.dependencies = append(st.dependencies, dependency{p, alive})
-}
-
-// dependOnRunning is like dependOn for those of the processes that an earlier command has started.
-func (st *starter) dependOnRunning(running pidMap, all ...*process) {
-	for _, p := range all {
-		if pid, ok := running[p.Name]; ok {
-			handle, _ := mysqld.ProcessOf(pid) // after an error, the handle is not alive
-			st.dependOn(p, handle.Alive)
-		}
+	if _, ok := st.dependencies[name]; !ok {
+		st.dependencies[name] = mysqld.Process{} // checkDependencies looks it up
 	}
 }
 
-// checkDependencies returns an error with the log of a process that has exited.
+// checkDependencies returns an error with the log of a process that has crashed. The provider may
+// restart or remove a process meanwhile.
 func (st *starter) checkDependencies() error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	i := slices.IndexFunc(st.dependencies, func(d dependency) bool { return !d.alive() })
-	if i < 0 {
-		return nil
+	find := sync.OnceValues(st.d.group().Find)
+	for name, known := range st.dependencies {
+		if known.Alive() {
+			continue
+		}
+		running, err := find()
+		switch pid, runs := running[name]; {
+		case err != nil:
+			return err
+		case runs:
+			st.dependencies[name], _ = mysqld.ProcessOf(pid) // after an error, it is not alive
+		case !st.d.isWanted(name):
+			delete(st.dependencies, name)
+		case st.d.hasCrashed(name):
+			return st.d.group().ExitError(name)
+		}
 	}
-	p := st.dependencies[i].process
-	return fmt.Errorf("%s exited during startup; the last lines of its log %s are:\n%s", p.Name, st.d.log(p),
-		st.d.tail(p))
+	return nil
+}
+
+// isDependency reports whether the command still waits for the named process.
+func (st *starter) isDependency(name string) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	_, ok := st.dependencies[name]
+	return ok
 }
 
 // poll calls check as progress.Wait.Until does, and fails as soon as a dependency has exited. what
@@ -71,11 +78,11 @@ func (st *starter) poll(
 func (st *starter) report(line string) { st.logf("%s", line) }
 
 // working returns a sensor for the work that makes p ready.
-func (d *directory) working(p *process) progress.Sensor {
+func (d *directory) working(p *member) progress.Sensor {
 	return progress.Processes(func() []int {
 		running, _ := d.findProcesses() // an error counts as no progress
 		pid, ok := running[p.Name]
-		switch server, hasServer := running[RoleMysqld+"-"+p.Tablet]; {
+		switch server, hasServer := running[process.ServerName(p.Tablet)]; {
 		case !ok:
 			return nil
 		case p.Role != RoleTablet:
@@ -98,7 +105,7 @@ func (st *starter) explainTimeout(err error) error {
 
 func (st *starter) explainRunning(err error) error {
 	// Repeating a command such as add-tablet would add another tablet. `up` only waits for the
-	// existing ones, and elects the primaries that are missing.
+	// existing ones.
 	return fmt.Errorf("%w\nthe processes keep running and may still become ready: check with `pelorus status`, "+
 		"wait again with `pelorus up --detach --dir %s`, or stop them with `pelorus down --dir %[2]s`", err, st.d.path)
 }

@@ -26,13 +26,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 )
 
 const (
-	flavorMySQL   = devcluster.FlavorMySQL
-	flavorMariaDB = devcluster.FlavorMariaDB
+	flavorMySQL   = spec.FlavorMySQL
+	flavorMariaDB = spec.FlavorMariaDB
 
 	targetDirect = "direct"
 	targetRouter = "router"

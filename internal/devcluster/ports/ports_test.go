@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/provider/process"
 )
 
 // freePort returns an unused ephemeral port.
@@ -18,11 +20,11 @@ func freePort(t *testing.T) int {
 	if _, ok := Reserve(port); ok {
 		t.Error("reserved a port that is in use")
 	}
-	if pid := ListenerPID(port); pid != os.Getpid() {
+	if pid := process.Listener(port); pid != os.Getpid() {
 		t.Errorf("process %d listens, want this one, %d", pid, os.Getpid())
 	}
 	l.Close()
-	if pid := ListenerPID(port); pid != 0 {
+	if pid := process.Listener(port); pid != 0 {
 		t.Errorf("process %d listens on a closed port", pid)
 	}
 	return port

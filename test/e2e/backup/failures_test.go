@@ -304,7 +304,7 @@ func TestLossyFailover(t *testing.T) {
 		s.restore("shop", "copy")
 		s.expect("copy", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,3")
 		// The copy is discarded, and its name is used again.
-		s.fails("local remove-keyspace shop --force --dir "+s.Dir, "created by `up`")
+		s.fails("local remove-keyspace shop --force --dir "+s.Dir, "is in the cluster file")
 		s.run("local remove-keyspace copy --force --dir " + s.Dir)
 		s.restore("shop", "copy", "--to-time", rfc3339(beforeFailover))
 		s.expect("copy", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,2")
