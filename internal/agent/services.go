@@ -66,5 +66,8 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 			func(ctx context.Context) { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log) },
 			func(ctx context.Context) { a.serverTLS.Run(ctx, a.db, a.srv.Binary().Flavor.IsMariaDB(), a.log) })
 	}
+	if a.srv != nil && a.node.ListsPeers() {
+		tasks = append(tasks, a.evictLoop)
+	}
 	return tasks
 }

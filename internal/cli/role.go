@@ -101,7 +101,8 @@ func fromEnvironment(cmd *cobra.Command, role string, lookup func(string) (strin
 
 // etcdFlags adds the flags shared by all roles that read the topology.
 func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
-	f.StringSliceVar(endpoints, "etcd", *endpoints, "comma-separated etcd endpoints, such as http://127.0.0.1:15379")
+	f.StringSliceVar(endpoints, "etcd", *endpoints,
+		"comma-separated etcd endpoints, such as http://127.0.0.1:15379, or file:///PATH of a list that may change")
 	f.StringVar(prefix, "etcd-prefix", cmp.Or(*prefix, etcd.DefaultPrefix), "etcd key prefix of this cluster")
 }
 

@@ -87,8 +87,9 @@ func (s *Server) securedProcesses(ctx context.Context, status *controlv1.GetStat
 	add := func(role certs.Role, scope, addr string) {
 		list = append(list, securedProcess{scope, addr, transport.Dialer{Node: s.Security.Node, Role: role}})
 	}
-	if dialer, err := s.Security.Etcd.Dialer(s.Log); err == nil {
-		for _, e := range s.Security.Etcd.Endpoints {
+	members, _ := s.Security.Etcd.Resolve() // the store logs an unusable file
+	if dialer, err := members.Dialer(s.Log); err == nil {
+		for _, e := range members.Endpoints {
 			addr := strings.TrimPrefix(strings.TrimPrefix(e, "http://"), "https://")
 			list = append(list, securedProcess{"etcd " + addr, addr, dialer})
 		}

@@ -134,7 +134,7 @@ func (s *Server) surveyProcesses(ctx context.Context) ([]upgrade.Process, error)
 func (s *Server) topoMembers(ctx context.Context) []upgrade.Process {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	cfg := s.Security.Etcd
+	cfg, _ := s.Security.Etcd.Resolve() // the store logs an unusable file
 	members := make([]upgrade.Process, len(cfg.Endpoints))
 	var requests sync.WaitGroup
 	for i, e := range cfg.Endpoints {

@@ -57,6 +57,13 @@ func ClassOf(method string) Class {
 		return AwaitsWorkflow
 	case "ApplySchema", "StartMaintenance":
 		return RunsOnce
+	// HostService. A repeated CreateJoinToken leaves a token that no client knows.
+	case "GetTrust", "ListHosts", "ReadAccessFile":
+		return Reads
+	case "CreateJoinToken", "JoinHost", "RotateSecrets", "SyncHost", "WriteAccessFile":
+		return Converges
+	case "RemoveHost":
+		return Deletes
 	}
 	return Unclassified
 }

@@ -137,9 +137,14 @@ func ControlRules() Rules {
 		r.add(prefix, allow(certs.Admin), s.admin)
 	}
 	r["/pelorus.control.v1.ReshardService/WatchChanges"] = allow(certs.Feed, certs.Admin)
-	r["/pelorus.control.v1.SpecService/SyncProvider"] = quiet(certs.Admin)
 	// The handler limits an agent to handing over its own primary.
 	r["/pelorus.control.v1.ShardService/ReparentPlanned"] = allow(certs.Operator, certs.Admin, certs.Tablet)
+	r["/pelorus.control.v1.SpecService/SyncProvider"] = quiet(certs.Admin, certs.Host)
+	const hosts = "/pelorus.host.v1.HostService/"
+	r.add(hosts, Rule{Public: true}, "GetTrust JoinHost") // JoinHost checks and audits its own token
+	r.add(hosts, quiet(certs.Host), "SyncHost")
+	r.add(hosts, quiet(certs.UserRoles()...), "ListHosts")
+	r.add(hosts, allow(certs.Admin), "CreateJoinToken RemoveHost RotateSecrets ReadAccessFile WriteAccessFile")
 	for path, rule := range r {
 		rule.Console = path == "/audit" ||
 			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
@@ -188,8 +193,9 @@ func TopoRules() Rules {
 	r["/health"] = Rule{Public: true}
 	r.add("/etcdserverpb.", quiet(certs.Control, certs.Admin, certs.Tablet, certs.Gateway), `KV/Range KV/Txn Watch/Watch
 		Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseRevoke Lease/LeaseTimeToLive`)
-	r.add("/etcdserverpb.", allow(certs.Admin), `KV/Put KV/DeleteRange KV/Compact Lease/LeaseLeases
-		Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberUpdate Cluster/MemberList Cluster/MemberPromote
+	r.add("/etcdserverpb.Cluster/", quiet(certs.Control, certs.Admin), "MemberList")
+	r.add("/etcdserverpb.Cluster/", allow(certs.Control, certs.Admin), "MemberAdd MemberPromote MemberRemove")
+	r.add("/etcdserverpb.", allow(certs.Admin), `KV/Put KV/DeleteRange KV/Compact Lease/LeaseLeases Cluster/MemberUpdate
 		Maintenance/Alarm Maintenance/Status Maintenance/Defragment Maintenance/Hash Maintenance/HashKV
 		Maintenance/Snapshot Maintenance/MoveLeader Maintenance/Downgrade`)
 	return r

@@ -2,6 +2,7 @@ package certs
 
 import (
 	"cmp"
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -55,15 +56,24 @@ func ensureCA(path string) (*x509.Certificate, error) {
 	if ca, err := tls.LoadX509KeyPair(path, path); !errors.Is(err, fs.ErrNotExist) {
 		return ca.Leaf, err
 	}
+	cert, pair, err := NewCA()
+	if err != nil {
+		return nil, err
+	}
+	return cert, WriteFile(path, pair, 0o600)
+}
+
+// NewCA returns the certificate of a new CA, and that certificate with its key in PEM format.
+func NewCA() (_ *x509.Certificate, pair []byte, _ error) {
 	// OpenSSL finds issuers by name, so two CAs in one file need different names.
 	cert, key, err := sign(&x509.Certificate{
 		Subject: pkix.Name{CommonName: "Pelorus CA " + rand.Text()[:8]},
 		IsCA:    true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
 	}, caValidity, nil)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return cert, WriteFile(path, append(Encode(cert), key...), 0o600)
+	return cert, append(Encode(cert), key...), nil
 }
 
 func (a Authority) signer() (*tls.Certificate, error) {
@@ -112,11 +122,11 @@ func (r Request) template() (*x509.Certificate, error) {
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
 	switch {
-	case !slices.Contains(Roles(), r.Role):
+	case !slices.Contains(Roles(), r.Role) && r.Role != Host:
 		return nil, fmt.Errorf("the role must be one of %v", Roles())
 	case r.Name == "":
 		return nil, errors.New("a name is required")
-	case slices.Contains(UserRoles(), r.Role):
+	case !slices.Contains(ProcessRoles(), r.Role):
 		return t, nil
 	case len(r.Hosts) == 0:
 		return nil, errors.New("at least one host name or IP address is required")
@@ -140,28 +150,57 @@ func (r Request) template() (*x509.Certificate, error) {
 	return t, nil
 }
 
-// sign generates a key and returns its certificate and its PEM form. A nil ca means self-signed.
-func sign(t *x509.Certificate, validity time.Duration, ca *tls.Certificate) (*x509.Certificate, []byte, error) {
+// Certify returns the certificate, in PEM format, for a public key in PKIX format.
+func (r Request) Certify(publicKey []byte, ca *tls.Certificate) ([]byte, error) {
+	template, templateErr := r.template()
+	key, keyErr := x509.ParsePKIXPublicKey(publicKey)
+	if err := cmp.Or(templateErr, keyErr); err != nil {
+		return nil, fmt.Errorf("issue a certificate for role %q: %w", r.Role, err)
+	}
+	cert, err := certify(template, key, cmp.Or(r.Validity, DefaultValidity), ca)
+	if err != nil {
+		return nil, err
+	}
+	return Encode(cert), nil
+}
+
+// NewKey returns a private key and its PEM form.
+func NewKey() (crypto.Signer, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, fmt.Errorf("generate a key: %w", err)
-	}
-	if ca == nil {
-		ca = &tls.Certificate{Leaf: t, PrivateKey: key}
-	}
-	t.NotBefore = time.Now().Add(-clockSkew)
-	t.NotAfter = time.Now().Add(validity)
-	t.BasicConstraintsValid = true
-	der, err := x509.CreateCertificate(rand.Reader, t, ca.Leaf, key.Public(), ca.PrivateKey)
-	if err != nil {
-		return nil, nil, fmt.Errorf("sign certificate %q: %w", t.Subject, err)
 	}
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return nil, nil, fmt.Errorf("encode a key: %w", err)
 	}
-	cert, err := x509.ParseCertificate(der)
-	return cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), err
+	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), nil
+}
+
+// sign generates a key and returns its certificate and its PEM form. A nil ca means self-signed.
+func sign(t *x509.Certificate, validity time.Duration, ca *tls.Certificate) (*x509.Certificate, []byte, error) {
+	key, keyPEM, err := NewKey()
+	if err != nil {
+		return nil, nil, err
+	}
+	if ca == nil {
+		ca = &tls.Certificate{Leaf: t, PrivateKey: key}
+	}
+	cert, err := certify(t, key.Public(), validity, ca)
+	return cert, keyPEM, err
+}
+
+func certify(
+	t *x509.Certificate, key crypto.PublicKey, validity time.Duration, ca *tls.Certificate,
+) (*x509.Certificate, error) {
+	t.NotBefore = time.Now().Add(-clockSkew)
+	t.NotAfter = time.Now().Add(validity)
+	t.BasicConstraintsValid = true
+	der, err := x509.CreateCertificate(rand.Reader, t, ca.Leaf, key, ca.PrivateKey)
+	if err != nil {
+		return nil, fmt.Errorf("sign certificate %q: %w", t.Subject, err)
+	}
+	return x509.ParseCertificate(der)
 }
 
 // WriteFile replaces a file atomically. If root runs it, the file goes to the owner of its

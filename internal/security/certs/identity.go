@@ -32,6 +32,8 @@ const (
 	// Feed may only read the change feeds of some keyspaces. It is not among Roles or UserRoles,
 	// because only a token can name those keyspaces, and a certificate or an OIDC group cannot.
 	Feed Role = "feed"
+	// Host is the daemon of a joined host. It is not among Roles, because only joining confers it.
+	Host Role = "host"
 )
 
 // PeerName is a DNS name that only topo certificates may have. etcd members verify each other
@@ -71,7 +73,7 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	id := Identity{Name: cert.Subject.CommonName}
 	for _, unit := range cert.Subject.OrganizationalUnit {
 		if role, ok := strings.CutPrefix(unit, unitPrefix); ok {
-			if id.Role != "" || !slices.Contains(Roles(), Role(role)) {
+			if id.Role != "" || !slices.Contains(append(Roles(), Host), Role(role)) {
 				return Identity{}, fmt.Errorf("certificate %q must have exactly one of the roles %v",
 					cert.Subject, Roles())
 			}

@@ -72,6 +72,12 @@ func (m *material) verifyServer(chain []*x509.Certificate, host string) error {
 	if err := checkRole(chain[0], certs.Tablet); err != nil && !errors.Is(err, certs.ErrNoRole) {
 		return err
 	}
+	if unlisted := m.peers.Check(chain[0]); unlisted != nil {
+		// The list does not cover adopted servers with a CA of their own.
+		if _, err := verify(chain, m.roots, x509.ExtKeyUsageServerAuth); err == nil {
+			return unlisted
+		}
+	}
 	return chain[0].VerifyHostname(host)
 }
 

@@ -14,7 +14,9 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/reload"
 )
 
 const handshakeTimeout = 10 * time.Second
@@ -46,10 +48,33 @@ type Dialer struct {
 }
 
 // secureConn is a TLS connection that closes without an alert, which a hung peer would block.
-type secureConn struct{ net.Conn }
+type secureConn struct {
+	net.Conn
+	markClosed func()
+}
 
 // Close implements net.Conn.
-func (c secureConn) Close() error { return c.Conn.(*tls.Conn).NetConn().Close() }
+func (c secureConn) Close() error {
+	c.markClosed()
+	return c.Conn.(*tls.Conn).NetConn().Close()
+}
+
+// secure wraps a verified connection, and closes it if the server's key leaves the list of peers.
+func (n *Node) secure(conn *tls.Conn) secureConn {
+	open, markClosed := context.WithCancel(context.Background())
+	c := secureConn{Conn: conn, markClosed: markClosed}
+	if n.ListsPeers() {
+		server := conn.ConnectionState().PeerCertificates[0]
+		go func() {
+			for retry.Tick(open, reload.Interval) == nil {
+				if n.material().peers.Check(server) != nil {
+					c.Close()
+				}
+			}
+		}()
+	}
+	return c
+}
 
 // Dial connects to HOST:PORT and verifies the peer's host name and role.
 func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -62,7 +87,7 @@ func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	defer cancel()
 	conn := tls.Client(raw, d.Config(addr))
 	if err = conn.HandshakeContext(ctx); err == nil {
-		return secureConn{conn}, nil
+		return d.Node.secure(conn), nil
 	}
 	raw.Close()
 	_, plain := errors.AsType[tls.RecordHeaderError](err)
@@ -87,7 +112,7 @@ func (d Dialer) Config(addr string) *tls.Config {
 		MinVersion: tls.VersionTLS12, RootCAs: m.roots, ServerName: hostOf(addr),
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.cert, nil },
 		VerifyConnection: func(s tls.ConnectionState) error {
-			err := checkRole(s.PeerCertificates[0], d.Role)
+			err := cmp.Or(m.peers.Check(s.PeerCertificates[0]), checkRole(s.PeerCertificates[0], d.Role))
 			if err == nil || d.External && errors.Is(err, certs.ErrNoRole) {
 				return nil
 			}

@@ -35,6 +35,8 @@ type material struct {
 	roots, serverRoots *x509.CertPool
 	serverCAs          []*x509.Certificate
 	caPEM, pairPEM     []byte
+	// peers is nil unless the certificate directory had that file at startup.
+	peers *certs.Peers
 }
 
 // Open loads a role's certificate. It fails unless the certificate is valid, has that role and
@@ -47,6 +49,9 @@ func Open(cfg Config, role certs.Role, log *slog.Logger, hosts ...string) (*Node
 	if dir := certs.Dir(cfg.CertsDir); dir != "" {
 		n.mode = cmp.Or(cfg.Mode, Required)
 		paths = []string{dir.CA(), dir.Cert(role), dir.Key(role), cfg.ServerCA}
+		if _, err := os.Stat(dir.Peers()); !errors.Is(err, os.ErrNotExist) {
+			paths = append(paths, dir.Peers())
+		}
 		if st, err := os.Stat(dir.Key(role)); err == nil && st.Mode()&0o007 != 0 {
 			return nil, fmt.Errorf("all users can access the private key %s; run chmod 600 on it", dir.Key(role))
 		}
@@ -78,7 +83,7 @@ func OpenFiles(ca, cert, key string, log *slog.Logger) (*Node, error) {
 	return &Node{mode: Required, files: files}, nil
 }
 
-// parseMaterial parses the CAs, the certificate, its key and the server CAs.
+// parseMaterial parses the CAs, the certificate, its key, the server CAs and optionally the peers.
 func parseMaterial(files [][]byte) (m *material, err error) {
 	m = &material{caPEM: files[0], pairPEM: slices.Concat(files[1], []byte("\n"), files[2])}
 	if files[0] != nil {
@@ -101,6 +106,11 @@ func parseMaterial(files [][]byte) (m *material, err error) {
 		m.serverCAs = append(m.serverCAs, extra...)
 	}
 	m.serverRoots = pool(m.serverCAs)
+	if len(files) > 4 {
+		if m.peers, err = certs.ParsePeers(files[4]); err != nil {
+			return nil, err
+		}
+	}
 	return m, nil
 }
 
@@ -190,6 +200,17 @@ func (n *Node) Advertise(listen string) string {
 		return net.JoinHostPort(strings.Replace(hosts[0], "*", label, 1), port)
 	}
 	return listen
+}
+
+// ListsPeers reports whether the process accepts only listed keys; see certs.Peers.
+func (n *Node) ListsPeers() bool { return n != nil && n.material().peers != nil }
+
+// Evicted returns certs.Peers.Evicted, which the caller must not change.
+func (n *Node) Evicted() []string {
+	if !n.ListsPeers() {
+		return nil
+	}
+	return n.material().peers.Evicted
 }
 
 // TrustedCAs returns the content of the CA file that is in use.

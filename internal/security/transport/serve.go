@@ -175,6 +175,9 @@ func (c *serverConn) negotiate(cfg *tls.Config) (net.Conn, error) {
 		m := c.node.material()
 		first, err := verify(chain, m.roots, x509.ExtKeyUsageClientAuth)
 		if err == nil {
+			err = m.peers.Check(chain[0])
+		}
+		if err == nil {
 			c.peer.Identity, err = certs.IdentityOf(chain[0])
 		}
 		c.peer.Err = err
@@ -196,6 +199,10 @@ func (c *serverConn) closeWhenUntrusted(chain []*x509.Certificate, m *material, 
 		// Verification is costly, so it is repeated only after a reload or an expiry.
 		if now := c.node.material(); now != m || time.Now().After(first.NotAfter) {
 			m = now
+			if m.peers.Check(chain[0]) != nil {
+				c.Close() // the client has no newer certificate to return with
+				return
+			}
 			first, err = verify(chain, m.roots, x509.ExtKeyUsageClientAuth)
 		}
 	}

@@ -46,7 +46,8 @@ const (
 
 // Config holds the etcd connection settings.
 type Config struct {
-	// Endpoints are URLs or HOST:PORT.
+	// Endpoints are URLs or HOST:PORT. A single file:///PATH names a file that lists them, and
+	// whose changes the store follows.
 	Endpoints []string
 	// Prefix separates clusters that share one etcd; DefaultPrefix if empty.
 	Prefix string
@@ -84,7 +85,7 @@ func (c Config) Validate() error {
 // Store is a topo.Store backed by etcd. Create it with Open.
 type Store struct {
 	client *clientv3.Client
-	// members is nil with a single endpoint.
+	// members is nil with a single, fixed endpoint.
 	members     *memberMonitor
 	prefix      string
 	connections *connectionCounter
@@ -100,6 +101,11 @@ func Open(cfg Config) (*Store, error) {
 	log := cfg.Logger
 	if log == nil {
 		log = slog.Default()
+	}
+	file := cfg.endpointsFile()
+	cfg, err := cfg.Resolve()
+	if err != nil {
+		return nil, err
 	}
 	dial, err := cfg.dialer(log)
 	if err != nil {
@@ -131,7 +137,7 @@ func Open(cfg Config) (*Store, error) {
 		})},
 	}
 	config.DialOptions = append(config.DialOptions, cfg.credentials())
-	members, err := watchMembers(&config, dial, log)
+	members, err := watchMembers(&config, file, dial, log)
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
@@ -141,6 +147,9 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		members.close()
 		return nil, fmt.Errorf("etcd at %s: %w", strings.Join(cfg.Endpoints, ","), err)
+	}
+	if members != nil {
+		members.storeClient.Store(client)
 	}
 	return &Store{client: client, members: members, prefix: prefix + "/", connections: connections}, nil
 }

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -14,6 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pelorusdb/pelorus/internal/security/reload"
 )
 
 const (
@@ -48,6 +52,10 @@ type memberMonitor struct {
 	wake    chan struct{}
 	stop    context.CancelFunc
 	done    chan struct{}
+	// config is the template for the members' clients. file is nil if the endpoints are fixed.
+	config      clientv3.Config
+	file        *reload.Value[[]string]
+	storeClient atomic.Pointer[clientv3.Client]
 
 	mu sync.Mutex
 	// conns holds the store's latest connection to each address. Older ones are closed or will
@@ -67,44 +75,90 @@ type member struct {
 }
 
 // watchMembers starts monitoring the endpoints of cfg and installs the monitor's dialer in cfg. It
-// returns nil for a single endpoint, where failover is impossible.
-func watchMembers(cfg *clientv3.Config, dial dialFunc, log *slog.Logger) (*memberMonitor, error) {
-	if len(cfg.Endpoints) < 2 {
+// returns nil for a single endpoint without a file, where failover is impossible.
+func watchMembers(cfg *clientv3.Config, path string, dial dialFunc, log *slog.Logger) (*memberMonitor, error) {
+	if len(cfg.Endpoints) < 2 && path == "" {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithContextDialer(dial))
 		return nil, nil
+	}
+	var file *reload.Value[[]string]
+	if path != "" {
+		var err error
+		file, err = reload.New(log, func(files [][]byte) ([]string, error) { return parseEndpoints(files[0]) }, path)
+		if err != nil {
+			return nil, err
+		}
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	ms := &memberMonitor{
 		connect: dial, log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}),
+		config: *cfg, file: file,
 		conns:        map[string]net.Conn{},
 		unresponsive: map[string]bool{},
 	}
-	for _, endpoint := range cfg.Endpoints {
-		m := &member{endpoint: endpoint}
-		memberCfg := *cfg
-		memberCfg.Endpoints = []string{endpoint}
-		// Probes need no credentials. An authentication error also proves health, because the
-		// member contacts the quorum first.
-		memberCfg.Username, memberCfg.Password = "", ""
-		memberCfg.DialOptions = append([]grpc.DialOption{
-			grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-				ms.mu.Lock()
-				m.addr = addr
-				ms.mu.Unlock()
-				return dial(ctx, addr)
-			}),
-		}, cfg.DialOptions...)
-		var err error
-		if m.client, err = clientv3.New(memberCfg); err != nil {
-			close(ms.done)
-			ms.close()
-			return nil, fmt.Errorf("member %s: %w", endpoint, err)
-		}
-		ms.members = append(ms.members, m)
+	if err := ms.setMembers(cfg.Endpoints); err != nil {
+		close(ms.done)
+		ms.close()
+		return nil, err
 	}
 	cfg.DialOptions = append([]grpc.DialOption{grpc.WithContextDialer(ms.dial)}, cfg.DialOptions...)
 	go ms.run(ctx)
 	return ms, nil
+}
+
+// setMembers opens and closes probe clients, so that there is one for each endpoint.
+func (ms *memberMonitor) setMembers(endpoints []string) error {
+	var kept []*member
+	for _, m := range ms.members {
+		if slices.Contains(endpoints, m.endpoint) {
+			kept = append(kept, m)
+		} else {
+			_ = m.client.Close() // the error only reports the closure
+		}
+	}
+	ms.members = kept
+	for _, endpoint := range endpoints {
+		if slices.ContainsFunc(kept, func(m *member) bool { return m.endpoint == endpoint }) {
+			continue
+		}
+		m := &member{endpoint: endpoint}
+		cfg := ms.config
+		cfg.Endpoints = []string{endpoint}
+		// Probes need no credentials. An authentication error also proves health, because the
+		// member contacts the quorum first.
+		cfg.Username, cfg.Password = "", ""
+		cfg.DialOptions = append([]grpc.DialOption{
+			grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				ms.mu.Lock()
+				m.addr = addr
+				ms.mu.Unlock()
+				return ms.connect(ctx, addr)
+			}),
+		}, cfg.DialOptions...)
+		var err error
+		if m.client, err = clientv3.New(cfg); err != nil {
+			return fmt.Errorf("member %s: %w", endpoint, err)
+		}
+		ms.members = append(ms.members, m)
+	}
+	return nil
+}
+
+// followFile applies a change of the endpoints in their file.
+func (ms *memberMonitor) followFile() {
+	client := ms.storeClient.Load()
+	if ms.file == nil || client == nil {
+		return
+	}
+	endpoints, _ := ms.file.Current() // it logs an error, and returns the last usable list
+	if slices.Equal(endpoints, client.Endpoints()) {
+		return
+	}
+	if err := ms.setMembers(endpoints); err != nil {
+		ms.log.Warn("cannot use the new etcd endpoints", "error", err)
+		return
+	}
+	client.SetEndpoints(endpoints...)
 }
 
 // dial opens the store's connections. It refuses to connect to unresponsive members.
@@ -138,6 +192,7 @@ func (ms *memberMonitor) run(ctx context.Context) {
 	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for {
+		ms.followFile()
 		ms.probeAll(ctx)
 		select {
 		case <-ctx.Done():

@@ -23,6 +23,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
@@ -93,10 +94,11 @@ func (fx *fixture) withCert(cert, key string) *transport.Node {
 func procedures() map[certs.Role][]string {
 	// The harness links the other descriptors.
 	_, _ = changev1.File_pelorus_change_v1_change_proto, gatewayv1.File_pelorus_gateway_v1_gateway_proto
+	_ = hostv1.File_pelorus_host_v1_host_proto
 	all := map[certs.Role][]string{}
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		role := certs.Topo
-		if f.Package() == "pelorus.control.v1" {
+		if f.Package() == "pelorus.control.v1" || f.Package() == "pelorus.host.v1" {
 			role = certs.Control
 		} else if f.Package() == "pelorus.gateway.v1" {
 			role = certs.Gateway
@@ -170,9 +172,10 @@ func TestLocalClusterIsSecured(t *testing.T) {
 // checkRoutes requests every RPC, every pattern that the source registers with a mux, and the paths
 // of a standard etcd. The expectations are written here, independently of the rules.
 func (fx *fixture) checkRoutes() {
-	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$`
+	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$` +
+		`|HostService/(GetTrust|JoinHost)$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
-	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)`
+	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/ListHosts$`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
 	callers := map[string]struct {
 		caller
