@@ -1,6 +1,6 @@
 #!/bin/sh
-# Creates the service users. It starts and restarts nothing, because the operator must upgrade a
-# cluster one process at a time.
+# Creates the service users. It starts and restarts nothing, because a cluster must be upgraded
+# one process at a time.
 set -e
 add_user() {
   getent group "$1" >/dev/null || groupadd --system "$1"

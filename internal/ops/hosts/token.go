@@ -77,6 +77,6 @@ func checkToken(r *hostv1.Registry, token string, roles []string, now time.Time)
 		}
 		return nil
 	}
-	return connect.NewError(connect.CodeUnauthenticated,
+	return connect.NewError(connect.CodePermissionDenied,
 		errors.New("the join token is unknown, withdrawn or expired; create one with `pelorus host token`"))
 }

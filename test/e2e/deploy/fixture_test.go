@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-const repo, hangGuard = "../../..", 3 * time.Minute
+const repo, hangGuard = "../../..", 6 * time.Minute
 
 // fixture is three hosts and a workstation. Each has a private copy of /etc, /usr and /var, and
 // all share /mnt/backups.
@@ -29,6 +29,8 @@ type fixture struct {
 	dir         string
 	hosts       []*lan.Host
 	workstation *lan.Host
+	// shards is the number of shards, each of which has three tablets.
+	shards int
 	// localize replaces the guide's addresses and server binary.
 	localize *strings.Replacer
 }
@@ -42,12 +44,16 @@ func must(t *testing.T, err error) {
 
 // newFixture installs bin on the workstation only.
 func newFixture(t *testing.T, flavor, bin string) *fixture {
-	fx := &fixture{t: t, dir: servers.TempDir(t)}
+	fx := &fixture{t: t, dir: servers.TempDir(t), shards: 1}
 	network := lan.New(t)
 	fx.hosts = []*lan.Host{network.Host("db1"), network.Host("db2"), network.Host("db3")}
 	fx.workstation = network.Host("workstation")
+	// The hosts share one machine's name, memory and servers.
+	offer := " --name db$N --memory 768MiB --server-binary " + servers.Binary(t, flavor)
 	fx.localize = strings.NewReplacer(
-		"$POOL", "128MiB", // the hosts share one machine's memory
+		"pelorus host init", "pelorus host init"+offer,
+		"pelorus host join", "pelorus host join"+offer,
+		"$POOL", "128MiB",
 		"10.0.0.", strings.TrimSuffix(fx.hosts[0].Addr().String(), "1"),
 		"/usr/sbin/mysqld", servers.Binary(t, flavor))
 	backups := filepath.Join(fx.dir, "backups")
@@ -68,7 +74,8 @@ func newFixture(t *testing.T, flavor, bin string) *fixture {
 	fx.run(fx.workstation, "ln -sf "+bin+" /usr/local/bin/pelorus")
 	t.Cleanup(func() {
 		logs, _ := filepath.Glob(fx.dir + "/*/*.log")
-		for _, name := range logs {
+		instanceLogs, _ := filepath.Glob(fx.dir + "/*/logs/*.log")
+		for _, name := range append(logs, instanceLogs...) {
 			text, _ := os.ReadFile(name)
 			if t.Failed() {
 				t.Logf("%s:\n%s", name, text[max(0, len(text)-6000):])
@@ -120,12 +127,12 @@ func (fx *fixture) await(what, script string, ok func(out []byte) bool) {
 		out, _ := fx.try(fx.workstation, script+" 2>/dev/null")
 		return ok([]byte(out)), nil
 	}) != nil {
-		out, _ := fx.try(fx.workstation, "pelorus status; pelorus doctor")
+		out, _ := fx.try(fx.workstation, "pelorus status; pelorus host list; pelorus spec show; pelorus doctor")
 		fx.t.Fatalf("timed out waiting for %s\n%s", what, out)
 	}
 }
 
-// awaitTablets waits until all three tablets report and satisfy ok.
+// awaitTablets waits until three tablets of each shard report and satisfy ok.
 func (fx *fixture) awaitTablets(what string, ok func(*controlv1.TabletStatus) bool) {
 	fx.t.Helper()
 	since := time.Now()
@@ -134,11 +141,12 @@ func (fx *fixture) awaitTablets(what string, ok func(*controlv1.TabletStatus) bo
 		if protojson.Unmarshal(out, &res) != nil || len(res.GetKeyspaces()) == 0 {
 			return false
 		}
-		return slices.ContainsFunc(res.GetKeyspaces()[0].GetShards(), func(s *controlv1.ShardStatus) bool {
+		complete := slices.DeleteFunc(res.GetKeyspaces()[0].GetShards(), func(s *controlv1.ShardStatus) bool {
 			return len(slices.DeleteFunc(s.GetTablets(), func(t *controlv1.TabletStatus) bool {
 				return t.GetStatus().GetTakenAt().AsTime().Before(since) || !ok(t)
-			})) == len(fx.hosts)
+			})) != 3
 		})
+		return len(complete) == fx.shards
 	})
 }
 
