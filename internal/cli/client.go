@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
 )
 
 // controlClient bundles the service clients of the control API.
@@ -20,6 +21,7 @@ type controlClient struct {
 	Advisor   controlv1connect.AdvisorServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	Upgrade   controlv1connect.UpgradeServiceClient
+	Hosts     hostv1connect.HostServiceClient
 	Spec      controlv1connect.SpecServiceClient
 	Backups   controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
@@ -56,6 +58,7 @@ func (a *app) control() *controlClient {
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),
 		Upgrade:      controlv1connect.NewUpgradeServiceClient(h, base, apierr.Typed()),
+		Hosts:        hostv1connect.NewHostServiceClient(h, base, apierr.Typed()),
 		Spec:         controlv1connect.NewSpecServiceClient(h, base, apierr.Typed()),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base, apierr.Typed()),
 		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),

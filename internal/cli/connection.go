@@ -14,9 +14,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/host"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
+
+const defaultControl = "127.0.0.1:15000"
+
+// isJoinedHost reports whether this machine has joined a cluster, and the caller can use that.
+func isJoinedHost() bool {
+	_, err := host.Host{Dir: host.DefaultDir}.Config()
+	return err == nil
+}
 
 // controlConnection caches the client and token for the control node.
 type controlConnection struct {
@@ -40,7 +49,8 @@ func (a controlHTTP) Do(r *http.Request) (*http.Response, error) {
 	return client.Do(r)
 }
 
-// credentials uses the flags and the environment, and else the files of a running local cluster.
+// credentials uses the flags and the environment, and else the files of a running local cluster or
+// of a joined host.
 func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
 	c := &a.connection
 	c.mu.Lock()
@@ -57,6 +67,12 @@ func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
 				token = cmp.Or(token, local.AdminToken)
 			}
 		}
+	}
+	if ca+a.Cert == "" && a.ControlAddr == defaultControl && isJoinedHost() {
+		var err error
+		c.client, err = host.Host{Dir: host.DefaultDir}.AdminClient()
+		c.token = token
+		return c.client, token, err
 	}
 	if ca == "" && a.Cert == "" && u.Scheme != "https" {
 		if token != "" && !transport.IsLoopback(u.Host) && !strings.HasPrefix(a.ControlAddr, "http://") {

@@ -81,7 +81,7 @@ func (a *app) root() *cobra.Command {
 		&cobra.Group{ID: groupCluster, Title: "Cluster management:"},
 		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
-	flags.StringVar(&a.ControlAddr, "control", envOr("PELORUS_CONTROL", "127.0.0.1:15000"),
+	flags.StringVar(&a.ControlAddr, "control", envOr("PELORUS_CONTROL", defaultControl),
 		"HOST:PORT of a control node (env PELORUS_CONTROL)")
 	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
 	flags.StringVar(&a.CA, "control-ca", envOr("PELORUS_CA", ""),
@@ -119,7 +119,7 @@ func (a *app) root() *cobra.Command {
 		a.backfillCommand(), a.changesCommand(), a.backupCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
-	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
+	root.AddCommand(a.hostCommand(), a.certsCommand(), a.tokenCommand(), a.auditCommand())
 	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand())
 	return root
 }

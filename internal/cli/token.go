@@ -19,13 +19,15 @@ import (
 
 func (a *app) tokenCommand() *cobra.Command {
 	var (
-		path, role string
-		validity   time.Duration
+		role     string
+		validity time.Duration
 	)
+	file := &accessFile{app: a}
 	cmd := &cobra.Command{
 		Use: "token", Short: "Manage the tokens of the control API", GroupID: groupCluster, RunE: helpOnly,
 		Long: "Manage the tokens of the control API.\n\nThese commands edit the access file, which holds only " +
-			"hashes. Copy it to every\ncontrol node. A change applies within a second.",
+			"hashes. Joined hosts share one.\nOtherwise, copy it to every control node. " +
+			"A change applies within a second.",
 	}
 	var loopbackHTTP bool
 	var keyspaces []string
@@ -48,7 +50,7 @@ func (a *app) tokenCommand() *cobra.Command {
 			if validity != 0 {
 				expires = time.Now().Add(validity).UTC().Round(time.Second)
 			}
-			err := access.EditFile(path, func(f *access.File) error {
+			err := file.edit(cmd.Context(), func(f *access.File) error {
 				token = f.Add(args[0], certs.Role(role), expires, keyspaces...)
 				if loopbackHTTP {
 					f.AllowLoopbackHTTP(args[0])
@@ -69,15 +71,15 @@ func (a *app) tokenCommand() *cobra.Command {
 		"also accept the token without TLS from the control node's own machine, for the web console")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens", Args: noArgs,
-		RunE: func(*cobra.Command, []string) error { return a.listTokens(path) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.listTokens(cmd.Context(), file) },
 	}
 	a.jsonFlag(list)
-	cmd.AddCommand(create, list, &cobra.Command{
+	cmd.AddCommand(create, list, a.tokenOIDC(file), &cobra.Command{
 		Use: "revoke NAME", Short: "Revoke a token", Args: exactArgs("NAME"), Example: "  pelorus token revoke ann",
-		RunE: func(_ *cobra.Command, args []string) error {
-			err := access.EditFile(path, func(f *access.File) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			err := file.edit(cmd.Context(), func(f *access.File) error {
 				if !f.Remove(args[0]) {
-					return fmt.Errorf("%s has no token %s", path, args[0])
+					return fmt.Errorf("the access file has no token %s", args[0])
 				}
 				return nil
 			})
@@ -88,7 +90,7 @@ func (a *app) tokenCommand() *cobra.Command {
 		},
 	})
 	for _, sub := range cmd.Commands() {
-		sub.Flags().StringVar(&path, "access-file", "/etc/pelorus/access.yaml", "the control nodes' access file")
+		file.addFlags(sub)
 	}
 	return cmd
 }
@@ -118,8 +120,8 @@ func (a *app) warnOfUnknownKeyspaces(ctx context.Context, names []string) {
 	}
 }
 
-func (a *app) listTokens(path string) error {
-	f, err := access.LoadFile(path)
+func (a *app) listTokens(ctx context.Context, file *accessFile) error {
+	f, _, err := file.load(ctx)
 	if err != nil {
 		return err
 	}

@@ -78,6 +78,9 @@ func (s clusterService) RunDoctor(
 	if seesAllProcesses {
 		s.checkClusterVersion(ctx, f, resp.Upgrade)
 	}
+	if status.Topology == nil {
+		s.checkHosts(topoCtx, f)
+	}
 	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
 	s.checkDatabases(ctx, f, status)

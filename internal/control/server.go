@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
@@ -28,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
+	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/orch"
@@ -88,6 +90,8 @@ type Parts struct {
 	Backups      *backups.Manager
 	Hooks        *hooks.Hooks
 	Orchestrator *orch.Orchestrator
+	// Hosts is nil unless the node runs on a joined host. New sets its Cluster.
+	Hosts *hosts.Manager
 	// Name identifies this node as a lock holder.
 	Name     string
 	Log      *slog.Logger
@@ -137,6 +141,9 @@ func New(parts Parts) *Server {
 		s.Backups.Control = backups.Control{Workflows: s.Workflows, InitShard: s.initShard, Steps: apiSteps}
 		s.registry.MustRegister(s.Backups)
 	}
+	if s.Hosts != nil {
+		s.Hosts.Cluster = hostCluster{s}
+	}
 	if s.Suggestions != nil {
 		*s.Suggestions = s.applier()
 	}
@@ -185,6 +192,7 @@ func (s *Server) Handler() http.Handler {
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
 	}
 	mount(controlv1connect.NewConsoleServiceHandler(consoleService{s}, opts...))
+	mount(s.hostHandler(opts))
 	web.Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
@@ -272,7 +280,8 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			}
 			s.calls.WithLabelValues(procedure, code).Observe(time.Since(began).Seconds())
 			level := slog.LevelInfo
-			isRoutine := isReadOnly(procedure) || procedure == controlv1connect.SpecServiceSyncProviderProcedure
+			isRoutine := isReadOnly(procedure) || procedure == controlv1connect.SpecServiceSyncProviderProcedure ||
+				procedure == hostv1connect.HostServiceSyncHostProcedure
 			if isRoutine && err == nil {
 				level = slog.LevelDebug
 			}
@@ -288,6 +297,7 @@ func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
 		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory", "GetSpec",
+		"ListHosts", "ReadAccessFile",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
 		return true
 	}

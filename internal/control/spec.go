@@ -205,6 +205,9 @@ func (s specService) SyncProvider(
 	ctx context.Context, req *connect.Request[controlv1.SyncProviderRequest],
 ) (*connect.Response[controlv1.SyncProviderResponse], error) {
 	report := req.Msg.GetReport()
+	if err := s.checkReporter(ctx, report); err != nil {
+		return nil, err
+	}
 	if err := s.checkProvider(report.GetProvider()); err != nil {
 		return nil, err
 	}

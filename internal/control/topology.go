@@ -85,7 +85,7 @@ func (s *Server) suspendedGauge() prometheus.Collector {
 func (s *Server) suspensionInterceptor() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			if s.Guard == nil {
+			if s.Guard == nil || usesOnlyHostRegistry(req.Spec().Procedure) {
 				return next(ctx, req)
 			}
 			check, cancel := context.WithTimeout(ctx, reconnectTimeout)
@@ -108,6 +108,16 @@ func (s *Server) suspensionInterceptor() connect.UnaryInterceptorFunc {
 			return next(ctx, req)
 		}
 	}
+}
+
+// usesOnlyHostRegistry reports whether a procedure works without the topology. Certificates must
+// renew, and tokens be revocable, however long a suspension lasts.
+func usesOnlyHostRegistry(procedure string) bool {
+	switch path.Base(procedure) {
+	case "GetTrust", "SyncHost", "ReadAccessFile", "WriteAccessFile":
+		return true
+	}
+	return false
 }
 
 func allowedWhileSuspended(procedure string, phase lineage.Phase) bool {

@@ -112,7 +112,9 @@ func (h Host) has(file string) bool {
 
 func (h Host) secrets(role certs.Role) certs.Dir { return certs.Dir(h.path(secretsDir, string(role))) }
 
-func (h Host) secret(role certs.Role, file string) string { return h.path(secretsDir, string(role), file) }
+func (h Host) secret(role certs.Role, file string) string {
+	return h.path(secretsDir, string(role), file)
+}
 
 // accountOf returns the account that uses a role's key. It is nil for the daemon and the CLI.
 func (h Host) accountOf(role certs.Role) *syscall.Credential {

@@ -26,7 +26,7 @@ var layers = [][]string{
 		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec",
 	},
 	{"gateway", "agent", "orch", "ops", "provider"},
-	{"control", "cli", "web", "devcluster"},
+	{"control", "cli", "web", "devcluster", "host"},
 }
 
 // roles must not import one another. They communicate through API messages and etcd.

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -60,6 +61,8 @@ type Config struct {
 	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it,
 	// because a rejected login shows that a server is alive.
 	CredentialsFile string
+	// RegistryFile and RegistryKeyFile are set on a joined host; see hosts.OpenStore.
+	RegistryFile, RegistryKeyFile string
 	// Backup locates the backup storage.
 	Backup storage.Config
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
@@ -131,6 +134,13 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 			return clusterVersion.Explain(ctx, err)
 		}
 	}
+	var hostManager *hosts.Manager
+	if cfg.RegistryFile != "" {
+		hostManager = &hosts.Manager{Membership: store, Audit: security.Audit, Log: log}
+		if hostManager.Store, err = hosts.OpenStore(store, cfg.RegistryFile, cfg.RegistryKeyFile, log); err != nil {
+			return err
+		}
+	}
 
 	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
@@ -183,13 +193,16 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Hooks: o.hooks, Orchestrator: o.loop, ClusterVersion: clusterVersion,
 		Sealer:  creds.Sealer(),
 		Streams: creds.Stream, DBA: creds.DBA, App: creds.App, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
-		Suggestions: &o.suggestions,
+		Suggestions: &o.suggestions, Hosts: hostManager,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions
 	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
 	wg.Go(func() { srv.Migrations().Run(ctx) })
 	wg.Go(func() { srv.Reconciler().Run(ctx, func() bool { return o.member.Owns(topo.SpecKey) }) })
 	wg.Go(func() { srv.ServeCalls(ctx) })
+	if hostManager != nil {
+		wg.Go(func() { hostManager.Run(ctx) })
+	}
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

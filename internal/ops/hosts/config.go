@@ -23,7 +23,9 @@ const (
 )
 
 // Addr returns the HOST:PORT of a host's port.
-func Addr(h *hostv1.Host, port int) string { return net.JoinHostPort(h.GetAddress(), strconv.Itoa(port)) }
+func Addr(h *hostv1.Host, port int) string {
+	return net.JoinHostPort(h.GetAddress(), strconv.Itoa(port))
+}
 
 func peerURL(h *hostv1.Host) string { return "https://" + Addr(h, EtcdPeerPort) }
 

@@ -140,6 +140,10 @@ func (m *Manager) CheckReport(ctx context.Context, report *specv1.Report) error 
 	if err != nil {
 		return err
 	}
+	return checkReport(h, report)
+}
+
+func checkReport(h *hostv1.Host, report *specv1.Report) error {
 	if report.GetProvider() != h.GetName() {
 		return denied(fmt.Errorf("host %s may not report for %.64q", h.GetName(), report.GetProvider()))
 	}
