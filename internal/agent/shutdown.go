@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,7 +127,7 @@ func (a *Agent) handOver(ctx context.Context) error {
 			return errors.New("the shard has no other tablet")
 		}
 		if attempt == handOverAttempts {
-			return errors.Join(errors.New("the tablet is still the primary"), refusal)
+			return cmp.Or(refusal, errors.New("the tablet has become the primary again"))
 		}
 		if refusal = a.requestReparent(ctx); refusal == nil {
 			a.log.Info("primary_handed_over")

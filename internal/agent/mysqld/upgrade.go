@@ -175,7 +175,7 @@ func (b Binary) upgradeTool(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, versionTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, tool, "--no-defaults", "--version").Output()
-	if err != nil {
+	if err != nil && len(out) == 0 { // it exits with status 1 after printing its version
 		return "", fmt.Errorf("run %s --version: %w", tool, err)
 	}
 	if !strings.Contains(string(out), " "+b.Flavor.SeriesNumber()+".") {

@@ -81,6 +81,17 @@ func TestInitialSkipsUnfitAndForbidden(t *testing.T) {
 	}
 }
 
+func TestPlannedAvoidsStoppingReplica(t *testing.T) {
+	s := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-9", two: uOld + ":1-8"})
+	s.Tablets[one].Status.Server.Stopping = new(true)
+	if plan, err := recovery.PlanSwitchover(s, "", false); err != nil || plan.New != two {
+		t.Errorf("got %+v, %v; want %s", plan, err, two)
+	}
+	if _, err := recovery.PlanSwitchover(s, one, true); err == nil {
+		t.Error("a tablet that is shutting down was promoted on request")
+	}
+}
+
 func TestPlannedRefusesLaggingReplica(t *testing.T) {
 	s := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-2", two: uOld + ":1-9"})
 	s.Tablets[one].Status.Lag = &tabletv1.LagStatus{

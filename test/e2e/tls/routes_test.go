@@ -163,6 +163,7 @@ func TestLocalClusterIsSecured(t *testing.T) {
 	t.Setenv("PELORUS_GATEWAY_PROFILING", "true")
 	c := cluster.Start(t, cluster.Options{Args: []string{"--shards=-", "--replicas=0"}})
 	t.Run("agent SQL", func(t *testing.T) { attach(t, c).checkAgentSQL() })
+	t.Run("handover", func(t *testing.T) { attach(t, c).checkHandover() })
 	t.Run("foreign logins", func(t *testing.T) { attach(t, c).checkForeignLogins() })
 	t.Run("command line", func(t *testing.T) { attach(t, c).checkCommandLine() })
 	// This runs last, because it exhausts the rate at which anonymous denials are audited.
@@ -236,6 +237,28 @@ func (fx *fixture) wantLog(process, pattern string) {
 		}
 		return err
 	})
+}
+
+// checkHandover checks that an agent can only move the primary role away from its own host.
+func (fx *fixture) checkHandover() {
+	own := caller{node: fx.Node(certs.Tablet)}
+	other := caller{node: certstest.Node(fx.t, certstest.Issue(fx.t, fx.ca(), "192.0.2.1"), certs.Tablet)}
+	for _, tt := range []struct {
+		caller caller
+		extra  string
+		status int
+	}{
+		{own, "", http.StatusNotFound}, // it is admitted, but there is no such shard
+		{other, "", http.StatusForbidden},
+		{own, `,"force":true`, http.StatusForbidden},
+		{own, `,"newPrimary":"zone1-102"`, http.StatusForbidden},
+	} {
+		body := `{"keyspace":"absent","name":"-","oldPrimary":"zone1-101"` + tt.extra + "}"
+		const path = "/pelorus.control.v1.ShardService/ReparentPlanned"
+		if status, text := fx.send(tt.caller, certs.Control, http.MethodPost, path, body); status != tt.status {
+			fx.t.Errorf("%s: got %d %s, want %d", body, status, text, tt.status)
+		}
+	}
 }
 
 func (fx *fixture) checkAgentSQL() {
