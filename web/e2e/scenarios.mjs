@@ -393,7 +393,9 @@ const scenarios = {
     await screenshot("overview");
     await notice.click();
     await card("File").getByText("cutover: approval").waitFor();
-    await card("Hosts and other providers").getByRole("row", { name: /^local active/ }).waitFor();
+    await card("Hosts and other providers")
+      .getByRole("row", { name: /^local active/ })
+      .waitFor();
     await card("Recent events").getByRole("row", { name: /shop/ }).first().waitFor();
     await screenshot("waiting");
     await plan("Approve", "switches all traffic");
