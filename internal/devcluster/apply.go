@@ -16,10 +16,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
+
+// settleTime is how long the reconciler may report a failure, or only waits, before `up` believes
+// it. Its view can date from before the processes were started.
+const settleTime = 15 * time.Second
 
 // apply stores the requested spec if it differs from that of the last `up`, or if the cluster has
 // never had one. It returns the generation to wait for, or 0 if there is none.
@@ -78,7 +83,8 @@ func (running pidMap) lacksTablet(p *member) bool {
 func (d *directory) currentSpec(ctx context.Context) *spec.Spec {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	res, err := d.newControlClient(d.state.control()).specs.GetSpec(ctx, connect.NewRequest(&controlv1.GetSpecRequest{}))
+	res, err := d.newControlClient(d.state.control()).specs.GetSpec(ctx,
+		connect.NewRequest(&controlv1.GetSpecRequest{}))
 	if err == nil {
 		if stored, err := spec.Parse(res.Msg.GetDocument()); err == nil {
 			return stored
@@ -101,7 +107,7 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 		}
 		return pids
 	})
-	sensor := func(ctx context.Context) bool { return serversWork(ctx) || advanced.Swap(false) }
+	sensor := func(ctx context.Context) bool { return advanced.Swap(false) || serversWork(ctx) }
 
 	// Each new or changed server is watched until it has started once.
 	var watchers sync.WaitGroup
@@ -109,6 +115,7 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watched := map[string]bool{}
+	var starting atomic.Int32
 	var failure atomic.Pointer[error]
 	options := st.d.currentSpec(ctx).ServerOptions
 	watch := func(p *member) {
@@ -117,7 +124,9 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 			return
 		}
 		watched[key] = true
+		starting.Add(1)
 		watchers.Go(func() {
+			defer starting.Add(-1)
 			// The spec may be about to replace the options with which a server fails.
 			if err := st.awaitServers(ctx, []*member{p}); err != nil && slices.Equal(p.ServerOptions, options) {
 				failure.CompareAndSwap(nil, &err)
@@ -168,7 +177,9 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 		working := notes[specv1.NoteKind_NOTE_KIND_WORKING]
 		failed := notes[specv1.NoteKind_NOTE_KIND_FAILED]
 		waiting := slices.Concat(notes[specv1.NoteKind_NOTE_KIND_WAITING], notes[specv1.NoteKind_NOTE_KIND_APPROVAL])
-		if blockedSince.IsZero() || len(working) > 0 && len(failed) == 0 {
+		// The reconciler also waits while the servers of a restarted cluster recover.
+		isWorking := len(working) > 0 || starting.Load() > 0
+		if blockedSince.IsZero() || isWorking && len(failed) == 0 {
 			blockedSince = time.Now()
 		}
 		switch {
@@ -179,10 +190,6 @@ func (st *starter) awaitSpec(ctx context.Context, api *controlClient, generation
 			st.logf("the change is not complete: %s; follow it with `pelorus spec show`", strings.Join(waiting, "; "))
 			return nil
 		}
-		return errors.New(strings.Join(slices.Concat(failed, working, waiting), "; "))
+		return errors.New(prose.List(slices.Concat(failed, working, waiting), 3))
 	})
 }
-
-// settleTime is how long the reconciler may report a failure, or only waits, before `up` believes
-// it. Its view can date from before the processes were started.
-const settleTime = 15 * time.Second

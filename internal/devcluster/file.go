@@ -110,7 +110,7 @@ func tabletCount(s *spec.Spec) (n int) {
 	return n
 }
 
-// requestedFile combines the options with the file of the last `up`, which is nil for a new cluster.
+// requestedFile combines the options with the file of the last `up`, if there was one.
 func (o Options) requestedFile(last *File) (*File, error) {
 	standard := &File{Text: defaultDocument}
 	if err := standard.parse(); err != nil {

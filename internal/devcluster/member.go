@@ -73,7 +73,8 @@ func ifSet(value string) *string {
 // instance returns the member as the provider reports it.
 func (p *member) instance() *specv1.Instance {
 	out := &specv1.Instance{
-		Name: new(cmp.Or(p.Tablet, p.Name)), Role: specv1.Role(specv1.Role_value["ROLE_"+strings.ToUpper(p.Role)]).Enum(),
+		Name: new(cmp.Or(p.Tablet, p.Name)),
+		Role: specv1.Role(specv1.Role_value["ROLE_"+strings.ToUpper(p.Role)]).Enum(),
 		Cell: ifSet(p.Cell), Keyspace: ifSet(p.Keyspace), Shard: ifSet(p.Shard),
 		State: specv1.InstanceState_INSTANCE_STATE_RUNNING.Enum(), Settings: p.proto(),
 	}
@@ -134,8 +135,8 @@ func (d *directory) findProcesses() (pidMap, error) {
 	return running, err
 }
 
-// withMember calls f with the current record of a member, or with nil if it has none. Whoever
-// stops or starts a member does so inside f, which excludes the provider and other commands.
+// withMember calls f with the current record of a member, or with nil if it has none. A caller
+// stops or starts a member only inside f, which excludes the provider and other commands.
 func (d *directory) withMember(ctx context.Context, name string, f func(*member) error) error {
 	lock, err := d.acquire(ctx, name)
 	if err != nil {
@@ -148,7 +149,7 @@ func (d *directory) withMember(ctx context.Context, name string, f func(*member)
 	return f(d.state.byName(name))
 }
 
-// hasCrashed reports whether a member should run but does not, while nobody is restarting it.
+// hasCrashed reports whether a member should run but does not, and is not being restarted.
 func (d *directory) hasCrashed(name string) bool {
 	lock, err := d.tryAcquire(name)
 	if err != nil {

@@ -116,11 +116,13 @@ func (s *state) bootstrap(o Options, alloc *allocator) (err error) {
 	cell := cellsOf(s.File.spec)[0]
 	control := &member{Name: RoleControl + "-1", Role: RoleControl, Cell: cell}
 	control.BackupURL = s.File.spec.Backups.URL
-	if control.Port, err = alloc.require(*cmp.Or(o.ControlPort, new(defaultControlPort)), "--control-port"); err != nil {
+	control.Port, err = alloc.require(*cmp.Or(o.ControlPort, new(defaultControlPort)), "--control-port")
+	if err != nil {
 		return err
 	}
 	gateway := &member{Name: RoleGateway + "-1", Role: RoleGateway, Cell: cell}
-	if gateway.Port, err = alloc.require(*cmp.Or(o.GatewayPort, new(defaultGatewayPort)), "--gateway-port"); err != nil {
+	gateway.Port, err = alloc.require(*cmp.Or(o.GatewayPort, new(defaultGatewayPort)), "--gateway-port")
+	if err != nil {
 		return err
 	}
 	if gateway.SidePort, err = alloc.prefer(defaultGatewayHTTP); err != nil {

@@ -61,7 +61,8 @@ func TestProviderChangesRelease(t *testing.T) {
 	before := fixture.Observe(t, gateway).Processes
 
 	gateway.Settings.Release = new("0.4.98")
-	if err := l.Ensure(t.Context(), gateway); err == nil || !slices.Equal(before, fixture.Observe(t, gateway).Processes) {
+	err := l.Ensure(t.Context(), gateway)
+	if err == nil || !slices.Equal(before, fixture.Observe(t, gateway).Processes) {
 		t.Fatalf("a release that is not offered must fail and stop nothing: %v", err)
 	}
 	gateway.Settings.Release = new("0.4.99")

@@ -70,7 +70,8 @@ func (st *starter) removeTablets(ctx context.Context, api *controlClient, select
 		if !selected(p) {
 			continue
 		}
-		if err := st.d.withMember(ctx, p.Name, func(*member) error { return st.removeTablet(ctx, api, p) }); err != nil {
+		err := st.d.withMember(ctx, p.Name, func(*member) error { return st.removeTablet(ctx, api, p) })
+		if err != nil {
 			return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
 		}
 		st.logf("%s removed", p.Tablet)

@@ -3,7 +3,7 @@
 // servers each run as a separate process and listen on 127.0.0.1 only. One directory holds all
 // state.
 //
-// `up` starts etcd, a control node, a gateway and a provider, and applies a spec. The control node's
+// `up` starts etcd, a control node, a gateway and a provider, and applies a spec. The
 // reconciler assigns everything else to the provider. The `local` commands make manual changes,
 // which the reconciler adopts.
 //

@@ -216,6 +216,10 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.createRoot(ctx, api); err != nil {
 		return err
 	}
+	if generation == 0 && o.File != nil && !file.sameAs(&File{spec: d.currentSpec(ctx)}) {
+		st.logf("the file has not changed since the last `up`, so the cluster keeps the spec that was applied " +
+			"later; replace that with `pelorus apply`")
+	}
 	if generation > 0 {
 		if err := st.awaitSpec(ctx, api, generation); err != nil {
 			return err

@@ -32,6 +32,8 @@ const (
 	// learns of a new assignment at once.
 	idleInterval = 5 * time.Second
 	busyInterval = 250 * time.Millisecond
+	// startPeriod is how long a new process that is not ready counts as changing.
+	startPeriod = time.Minute
 	// syncTimeout limits one report and its call.
 	syncTimeout = 30 * time.Second
 	// retryDelay follows a failed call of Ensure.
@@ -64,7 +66,7 @@ type Control interface {
 // Run reports to the control nodes and carries out their assignments until ctx is done. While they
 // do not answer, it starts no change. It never touches an instance that they do not list.
 func Run(ctx context.Context, p Provider, control Control, log *slog.Logger) {
-	r := &runner{provider: p, control: control, log: log, attempts: map[string]*attempt{}}
+	r := &runner{provider: p, control: control, log: log, began: time.Now(), attempts: map[string]*attempt{}}
 	defer r.workers.Wait()
 	failures := 0
 	for ctx.Err() == nil {
@@ -86,6 +88,7 @@ type runner struct {
 	provider Provider
 	control  Control
 	log      *slog.Logger
+	began    time.Time
 	workers  sync.WaitGroup
 	revision int64
 	attempts map[string]*attempt
@@ -113,7 +116,7 @@ func (r *runner) sync(ctx context.Context) error {
 	}
 	reported := r.addOutcomes(report)
 	wait := idleInterval
-	if isBusy {
+	if isBusy || r.awaitsReadiness(reported) {
 		wait = busyInterval
 	}
 	res, err := r.control.SyncProvider(callCtx, connect.NewRequest(&controlv1.SyncProviderRequest{
@@ -180,6 +183,23 @@ func (r *runner) collect() (running int, isBusy bool) {
 		}
 	}
 	return running, isBusy || running > 0
+}
+
+// awaitsReadiness reports whether the reconciler waits to hear that a new process is ready. A new
+// cluster's gateways are ready only once its servers are.
+func (r *runner) awaitsReadiness(reported map[string]*specv1.InstanceReport) bool {
+	for name, entry := range reported {
+		startedAt := r.began // a provider starts some processes by itself
+		if a := r.attempts[name]; a != nil {
+			startedAt = a.endedAt
+		}
+		runs := entry.GetInstance().GetState() == specv1.InstanceState_INSTANCE_STATE_RUNNING && entry.GetError() == ""
+		isUnready := entry.GetInstance().GetRole() != specv1.Role_ROLE_TABLET && !entry.GetReady()
+		if runs && isUnready && time.Since(startedAt) < startPeriod {
+			return true
+		}
+	}
+	return false
 }
 
 // addOutcomes adds failures and completed deletions to a report, and returns its entries by name.

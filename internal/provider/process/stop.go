@@ -107,7 +107,7 @@ func (g Group) StopTablet(ctx context.Context, alias string) error {
 	return g.TerminateTablet(ctx, alias)
 }
 
-// TerminateTablet stops a tablet's agent and then its servers, without a handover.
+// TerminateTablet stops a tablet's agent and then its servers, without a planned reparent.
 func (g Group) TerminateTablet(ctx context.Context, alias string) error {
 	if err := g.StopAll(ctx, AgentName(alias), StallLimit); err != nil {
 		return err

@@ -117,9 +117,9 @@ func Run(t *testing.T, f Fixture) {
 		s.check(t, tablet)
 	})
 	step("an interrupted change can be repeated", func(t *testing.T) {
-		for i, patience := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond} {
+		for i, timeout := range []time.Duration{0, time.Millisecond, 10 * time.Millisecond} {
 			tablet.Settings.ServerOptions = []string{fmt.Sprintf("max_connections = %d", 100+i)}
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			_ = s.provider.Ensure(ctx, proto.CloneOf(tablet)) // it may also have finished
 			cancel()
 			restart()

@@ -3,7 +3,10 @@ package upgrade
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -83,6 +86,7 @@ func TestUpgrade(t *testing.T) {
 			fx.wantFeedRole()
 			fx.wantClerkServed(false)
 			fx.wantDatabases()
+			fx.wantAdopted()
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)
@@ -178,5 +182,27 @@ func (fx *fixture) wantLargeWorkflowRefused() {
 		"--target-shards="+strings.Join(shards, ","))
 	if err == nil || !strings.Contains(err.Error(), upgrade.LargeClusters.Name) {
 		fx.t.Fatalf("%v: a reshard to %d shards gives %v", fx.mix, len(shards), err)
+	}
+}
+
+// wantAdopted applies the file from which the old release has created the cluster, with one more
+// gateway. No other process may start or stop.
+func (fx *fixture) wantAdopted() {
+	fx.t.Helper()
+	file := filepath.Join(fx.t.TempDir(), "cluster.yaml")
+	before := fx.Running()
+	for _, gateways := range []int{3, 2} {
+		text := strings.Replace(fmt.Sprintf(config, len(fx.tablets)-1), "gateways: 2",
+			fmt.Sprint("gateways: ", gateways), 1)
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			fx.t.Fatal(err)
+		}
+		fx.Pelorus("apply", "--file", file, "--wait")
+		after := fx.Running()
+		_, hasThird := after["gateway-3"]
+		delete(after, "gateway-3")
+		if hasThird != (gateways == 3) || !maps.Equal(before, after) {
+			fx.t.Fatalf("with %d gateways, the processes %v have become %v", gateways, before, fx.Running())
+		}
 	}
 }
