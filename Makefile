@@ -43,6 +43,10 @@ build: ## build bin/pelorus
 dist: ## build archives, deb and rpm packages in dist/ (ARCHS=amd64 selects one architecture)
 	@scripts/dist.sh dist $(or $(ARCHS),amd64 arm64)
 
+.PHONY: image
+image: ## build a container image in dist/, without a container engine (SERVER=mariadb-11.8)
+	@scripts/image.sh dist $(or $(SERVER),mysql-8.4)
+
 .PHONY: setup
 setup: ## install the servers, clients and drivers that the tests need
 	@scripts/setup.sh all
@@ -116,7 +120,7 @@ bench: build ## measure the gateway, scaling and resharding (BENCH=-quick takes 
 
 .PHONY: lint
 lint: ## run gofmt, vet, staticcheck and the protobuf checks
-	@bad=$$(gofmt -l cmd examples internal test); \
+	@bad=$$(gofmt -l cmd examples internal operator test); \
 	  if [ -n "$$bad" ]; then echo "run gofmt -w on these files:"; echo "$$bad"; exit 1; fi
 	@go vet ./...
 	@$(TOOL) staticcheck ./...
@@ -135,6 +139,11 @@ lint-workflows: ## check the files in .github/workflows (needs actionlint, which
 generate: ## regenerate the protobuf code and the reference pages
 	$(TOOL) buf generate
 	PELORUS_TIER=unit go test ./internal/cli ./internal/errcode ./internal/orch/analysis -rewrite
+
+.PHONY: generate-operator
+generate-operator: ## regenerate the Kubernetes resource's definition after a change in operator/api
+	cd operator && go run sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0 \
+	  object crd paths=./api/... output:crd:dir=chart/crds
 
 .PHONY: console
 console: ## rebuild the web console in internal/web/dist from web/ (needs Node.js 20.19 or later)

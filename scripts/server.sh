@@ -55,37 +55,13 @@ has_series() { [[ $("$1" --no-defaults --version 2>/dev/null) == *" Ver $series.
 unpack() (
   suite=$1 prefix=$2
   shift 2
-  command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null ||
+  command -v apt-get >/dev/null ||
     unavailable "$name needs Debian's or Ubuntu's package tools; elsewhere set PELORUS_MYSQLD or PELORUS_MARIADBD"
-  keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-  [ -r $keyring ] || unavailable "$keyring is missing: install debian-archive-keyring"
   [ ! -e "$prefix/bin" ] || [ -d "$prefix/root" ] || fail "$prefix/bin was not created by this script"
-
-  # Use this host's Debian mirror if it has one.
-  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 2>/dev/null |
-    grep -E '/debian/?$' | head -n 1 || true)
-  mirror=${mirror:-http://deb.debian.org/debian/}
-
-  # Run apt with separate sources, lists and cache. The empty status file makes it fetch all libraries.
   mkdir -p "$prefix"
   private=$(mktemp -d "$prefix/.fetch.XXXXXX")
   trap 'rm -rf "$private"' EXIT
-  mkdir -p "$private"/{state/lists/partial,cache/archives/partial,root}
-  : >"$private/status"
-  echo "deb [signed-by=$keyring] $mirror $suite main" >"$private/sources.list"
-  private_apt() {
-    apt-get -qq -y -o APT::Sandbox::User=root -o Debug::NoLocking=1 \
-      -o Dir::Etc::SourceList="$private/sources.list" -o Dir::Etc::SourceParts=/dev/null \
-      -o Dir::State="$private/state" -o Dir::State::Status="$private/status" -o Dir::Cache="$private/cache" "$@"
-  }
-  private_apt update
-  private_apt install --download-only --no-install-recommends libc6 "$@"
-  for package in "$private"/cache/archives/*.deb; do
-    case ${package##*/} in
-    perl* | libperl* | galera*) ;; # large, and needed only by features that Pelorus does not use
-    *) dpkg-deb --extract "$package" "$private/root" ;;
-    esac
-  done
+  "$(dirname "$0")/debs.sh" "$suite" "$private/root" "$@"
   rm -rf "$prefix/root" "$prefix/bin"
   mv "$private/root" "$prefix/root"
   mkdir "$prefix/bin"

@@ -43,7 +43,7 @@ unit | gate) seed=1 timeout=20m ;;
 full) seed=$((RANDOM + 1)) timeout=90m ;;
 long) seed=$((RANDOM + 1)) timeout=12h ;;
 packages) ;;
-areas) printf '%s\n' "${!areas[@]}" rest | sort; exit ;;
+areas) printf '%s\n' "${!areas[@]}" kubernetes rest | sort; exit ;;
 *) fail "usage: test.sh unit|gate|full|long [AREA...]" ;;
 esac
 shift
@@ -53,17 +53,26 @@ list() {
   go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' "$@" | sed "s|^$(go list -m)|.|"
 }
 
+# The area kubernetes is the module in operator/. It takes minutes to compile, so the lower tiers
+# include it only if it is named.
+kubernetes=false
+if [[ $# = 0 && $tier =~ full|long ]]; then kubernetes=true; fi
 patterns=
+if [ $# = 0 ]; then patterns=./...; fi
 for area in "$@"; do
+  if [ "$area" = kubernetes ]; then
+    kubernetes=true
+    continue
+  fi
   if [ "$area" = rest ]; then # the packages of no other area, so that the areas cover all tests
     patterns+=" $(list ./... | grep -vxFf <(list ${areas[*]}))"
     continue
   fi
   [[ $area == ./* || -n ${areas[$area]:-} ]] ||
-    fail "unknown area \"$area\"; use a package pattern or one of: ${!areas[*]} rest"
+    fail "unknown area \"$area\"; use a package pattern or one of: ${!areas[*]} kubernetes rest"
   patterns+=" ${areas[$area]:-$area}"
 done
-packages=$(list ${patterns:-./...})
+packages=${patterns:+$(list $patterns)}
 if [ "$tier" = packages ]; then
   echo "$packages"
   exit
@@ -124,6 +133,26 @@ run pure "$pure" "$none" -p "$parallel"
 run memory '^./internal/(gateway/session|mysql/wire|orch)$' "$none" -run '^TestFootprint'
 run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
 run exclusive "$exclusive" "$none" -p 1
+
+if $kubernetes; then
+  go -C operator vet ./...
+  on_node=()
+  if [[ $tier =~ full|long ]]; then
+    if scripts/kube-node.sh install; then
+      on_node=("$PWD/scripts/kube-node.sh" run)
+      install -D "$PELORUS_BIN" bin/images/pelorus
+      go -C operator build -o ../bin/images ./cmd/pelorus-operator
+      for server in mariadb-10.11 mariadb-11.8 mysql-8.0 mysql-8.4; do
+        IMAGE_BINARIES=bin/images IMAGE_CACHE=bin/images/layers scripts/image.sh bin/images $server
+      done
+    elif [ $? != 3 ]; then # on a machine that cannot run the node, its tests are skipped
+      exit 1
+    fi
+  fi
+  go tool -modfile=tools/go.mod gotestsum --format testname --hide-summary skipped \
+    --jsonfile "$results/kubernetes.json" --raw-command \
+    -- "${on_node[@]}" go -C operator test -json -vet=off -count=1 -timeout "$timeout" ./... || status=1
+fi
 
 [ $status = 0 ] || echo "To repeat the random choices of this run, set PELORUS_SEED=$PELORUS_SEED"
 cat "$results"/*.json | go run ./test/tally

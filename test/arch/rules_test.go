@@ -63,10 +63,10 @@ var impureBelow = []string{
 // easier to follow than its fragments.
 const maxFileLines = 800
 
-// layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and
-// examples.
+// layerOf returns the layer of a project package. Layer 6 is cmd and the operator, and layer 7 is
+// tests and examples.
 func layerOf(pkg string) (int, bool) {
-	if under(pkg, "cmd") {
+	if under(pkg, "cmd", "operator") {
 		return 6, true
 	}
 	if under(pkg, "test", "examples") {
@@ -260,7 +260,7 @@ func TestUnknownFactsAreChecked(t *testing.T) {
 func TestNoMutableGlobals(t *testing.T) {
 	tr := load(t)
 	for pkg, files := range tr.packages() {
-		if !under(pkg, "internal", "cmd") {
+		if !under(pkg, "internal", "cmd", "operator") {
 			continue
 		}
 		globals := map[string]bool{}
@@ -443,6 +443,11 @@ func TestDependenciesHaveReasons(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	operatorMod, err := os.ReadFile(filepath.Join(root, "operator/go.mod"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	mod = append(mod, operatorMod...)
 	doc, err := os.ReadFile(filepath.Join(root, "docs/design/dependencies.md"))
 	if err != nil {
 		t.Fatal(err)

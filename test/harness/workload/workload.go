@@ -88,6 +88,7 @@ type Workload struct {
 
 	clients [Connections]*client
 	groups  int
+	rate    int
 	next    atomic.Uint64
 	// dbMu guards db. It is read-locked while a statement is in flight.
 	dbMu sync.RWMutex
@@ -114,8 +115,15 @@ type clientError struct {
 // empty. The workload runs until Stop is called or the test ends.
 func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 	t.Helper()
+	return StartAtRate(t, db, groups, Rate)
+}
+
+// StartAtRate is like Start with another number of rows per second. The reads change in proportion.
+func StartAtRate(t testing.TB, db *sql.DB, groups, rate int) *Workload {
+	t.Helper()
+	interval := writeInterval * Rate / time.Duration(rate)
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &Workload{t: t, cancel: cancel, ctx: ctx, began: time.Now(), db: db, groups: groups}
+	w := &Workload{t: t, cancel: cancel, ctx: ctx, began: time.Now(), db: db, groups: groups, rate: rate}
 	// IDs must be unique across workloads, because a write of an earlier workload may still be in
 	// flight.
 	w.next.Store(uint64(w.began.UnixMicro()))
@@ -124,8 +132,8 @@ func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 		c := &client{group: i % groups}
 		w.clients[i] = c
 		w.done.Go(func() {
-			_ = retry.Sleep(w.ctx, time.Duration(i)*writeInterval/Connections)
-			w.writeLoop(c, fmt.Sprintf("client %d", i), writeInterval, w.insertOne)
+			_ = retry.Sleep(w.ctx, time.Duration(i)*interval/Connections)
+			w.writeLoop(c, fmt.Sprintf("client %d", i), interval, w.insertOne)
 		})
 	}
 	for i := range 2 {
@@ -280,7 +288,7 @@ func discard(conn *sql.Conn) {
 // readLoop looks up each writer's most recently acknowledged row, which must be visible. If db is
 // nil, it uses the writers' pool.
 func (w *Workload) readLoop(db *sql.DB, name string, strict bool) {
-	tick := time.NewTicker(readInterval)
+	tick := time.NewTicker(readInterval * Rate / time.Duration(w.rate))
 	defer tick.Stop()
 	for i := 0; w.ctx.Err() == nil; i++ {
 		if id := w.clients[i%Connections].last.Load(); id != 0 {
