@@ -69,7 +69,7 @@ run_outside() {
         cat "$group/../cpuset.mems" >"$group/cpuset.mems"
       fi
       # By default, all of the node together would get the CPU share of a single process.
-      if [ -f "$group/cpu.shares" ]; then echo 8192 >"$group/cpu.shares"; fi
+      if [ -f "$group/cpu.shares" ]; then echo 20480 >"$group/cpu.shares"; fi
       echo $BASHPID >"$group/cgroup.procs"
     done
     PELORUS_NODE=$state PATH=$tools/bin:$PATH exec \

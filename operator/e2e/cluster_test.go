@@ -31,7 +31,8 @@ import (
 var (
 	noError  = regexp.MustCompile(`^$`)
 	anyError = regexp.MustCompile(``)
-	// The workload keeps its connections, so it notices when a gateway closes one between statements.
+	// The workload keeps its connections, so it notices when a gateway closes one between
+	// statements.
 	closedConnection = regexp.MustCompile(`Error 1053|invalid connection|bad connection`)
 
 	operatorPods = client.MatchingLabels{"app.kubernetes.io/name": "pelorus-operator"}

@@ -113,8 +113,10 @@ flavor: %s
 serverVersion: %q
 cells: [{name: zone1, zone: zone-a}]
 pods:
+  topo: {resources: {requests: {cpu: 180m}}}
+  gateway: {resources: {requests: {cpu: 70m}}}
   tablet:
-    resources: {requests: {cpu: 130m, memory: 256Mi}}
+    resources: {requests: {cpu: 115m, memory: 256Mi}}
     env: {PELORUS_TABLET_LEASE: 15s} # a pod can wait for seconds when all share two cores
 `, image(t, flavor, series), flavor, series), &resource.Spec))
 	claim.Namespace = n.name

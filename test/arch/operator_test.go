@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestDemoCompilesNoKubernetes keeps Kubernetes' API types and clients, which take minutes to compile,
-// in the operator's module.
+// TestDemoCompilesNoKubernetes keeps Kubernetes' API types and clients, which take minutes to
+// compile, in the operator's module.
 func TestDemoCompilesNoKubernetes(t *testing.T) {
 	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "./cmd/pelorus", "./examples/shop")
 	list.Dir = load(t).root

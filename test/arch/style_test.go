@@ -58,7 +58,8 @@ func TestLineLength(t *testing.T) {
 		})
 		for i, line := range strings.Split(texts[f.path], "\n") {
 			limit := maxCodeColumns
-			if strings.HasPrefix(strings.TrimSpace(line), "//") {
+			// A marker for the operator's generator cannot be wrapped.
+			if strings.HasPrefix(strings.TrimSpace(line), "//") && !strings.Contains(line, "// +kubebuilder:") {
 				limit = maxCommentColumns
 			}
 			columns := utf8.RuneCountInString(line) + (tabColumns-1)*strings.Count(line, "\t")

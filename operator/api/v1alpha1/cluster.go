@@ -1,5 +1,5 @@
-// Package v1alpha1 defines the resource PelorusCluster. `make generate-operator` derives the chart's
-// CustomResourceDefinition from it, so the comments are also the text of `kubectl explain`.
+// Package v1alpha1 defines the resource PelorusCluster. `make generate-operator` derives the
+// chart's CustomResourceDefinition from it, so the comments are also the text of `kubectl explain`.
 //
 // +groupName=pelorusdb.github.io
 // +kubebuilder:object:generate=true
@@ -25,8 +25,8 @@ func AddToScheme(scheme *runtime.Scheme) {
 	metav1.AddToGroupVersion(scheme, GroupVersion)
 }
 
-// These annotations are requests. The operator removes each one once a control node has answered it,
-// so that it cannot confirm a later change.
+// These annotations are requests. The operator removes each one once a control node has answered
+// it, so that it cannot confirm a later change.
 const (
 	// ApproveCutover names a keyspace whose reshard may switch traffic.
 	ApproveCutover = Group + "/approve-cutover"

@@ -1,5 +1,5 @@
-// Command pelorus-operator runs the PelorusCluster resources of one Kubernetes namespace. The chart in
-// operator/chart installs it; see docs/guides/kubernetes.md.
+// Command pelorus-operator runs the PelorusCluster resources of one Kubernetes namespace. The chart
+// in operator/chart installs it; see docs/guides/kubernetes.md.
 package main
 
 import (
@@ -65,7 +65,7 @@ func run(namespace, domain string, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	live, err := client.New(config, client.Options{HTTPClient: manager.GetHTTPClient(), Mapper: manager.GetRESTMapper()})
+	live, err := client.New(config, client.Options{Mapper: manager.GetRESTMapper()})
 	if err != nil {
 		return err
 	}

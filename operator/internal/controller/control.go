@@ -45,7 +45,8 @@ func (p *pass) openSession(ctx context.Context, admin *corev1.Secret) *session {
 
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(admin.Data[manifest.CAFile]) // without a valid CA, every call says so
-	// With HTTP/1, a call that times out closes its connection, so the next one can reach another pod.
+	// With HTTP/1, a call that times out closes its connection, so the next one can reach another
+	// pod.
 	httpClient := &http.Client{Transport: &http.Transport{
 		TLSClientConfig: &tls.Config{RootCAs: roots}, IdleConnTimeout: time.Minute,
 	}}
@@ -92,8 +93,8 @@ func (c *Controller) closeSession(cluster client.ObjectKey) {
 	}
 }
 
-// submit hands the spec, the annotations' requests and the SQL administrator to the control nodes. It
-// sets the observation's rejection or progress, unless they do not answer.
+// submit hands the spec, the annotations' requests and the SQL administrator to the control nodes.
+// It sets the observation's rejection or progress, unless they do not answer.
 func (p *pass) submit(ctx context.Context, control *session, admin *corev1.Secret) error {
 	if p.seen.readyPods[certs.Control] == 0 {
 		return nil

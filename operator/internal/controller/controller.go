@@ -27,7 +27,8 @@ import (
 )
 
 const (
-	// interval separates the passes, because no Kubernetes event announces the reconciler's progress.
+	// interval separates the passes, because no Kubernetes event announces the reconciler's
+	// progress.
 	interval    = 5 * time.Second
 	passTimeout = 2 * time.Minute
 	// maxParallel is the number of clusters that are reconciled at once.

@@ -105,7 +105,8 @@ func (p *pass) ensureBudgets(ctx context.Context) error {
 			continue
 		}
 		var sets appsv1.StatefulSetList
-		err := p.list(ctx, p.Live, &sets, client.MatchingLabels{manifest.ShardLabel: budget.Labels[manifest.ShardLabel]})
+		ofShard := client.MatchingLabels{manifest.ShardLabel: budget.Labels[manifest.ShardLabel]}
+		err := p.list(ctx, p.Live, &sets, ofShard)
 		if err == nil && len(sets.Items) == 0 {
 			err = client.IgnoreNotFound(p.Live.Delete(ctx, &budget))
 		}
@@ -114,10 +115,11 @@ func (p *pass) ensureBudgets(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// ensureRevision offers the resource's image and pod settings to the reconciler, which rolls them out.
+// ensureRevision offers the resource's image and pod settings to the reconciler, which rolls them
+// out.
 func (p *pass) ensureRevision(ctx context.Context) error {
-	// An image that cannot be pulled or started stops at etcd or the control nodes, and never reaches a
-	// tablet. The gateways are no test, because they need tablets to become ready.
+	// An image that cannot be pulled or started stops at etcd or the control nodes, and never
+	// reaches a tablet. The gateways are no test, because they need tablets to become ready.
 	if !p.seen.controlsAreCurrent && p.cluster.Status.Revision != "" {
 		return nil
 	}
@@ -168,7 +170,8 @@ func (p *pass) expandVolumes(ctx context.Context) error {
 	}
 	size := p.cluster.Spec.Storage.Size
 	for _, claim := range claims.Items {
-		isTooSmall := claim.Spec.Resources.Requests.Storage().Cmp(size) < 0 && claim.Status.Capacity.Storage().Cmp(size) < 0
+		isTooSmall := claim.Spec.Resources.Requests.Storage().Cmp(size) < 0 &&
+			claim.Status.Capacity.Storage().Cmp(size) < 0
 		if claim.Status.Phase != corev1.ClaimBound || !isTooSmall {
 			continue
 		}

@@ -60,8 +60,8 @@ func (p *pass) ensureRole(ctx context.Context, role certs.Role, hasTurn bool) er
 			fmt.Sprintf("%s pods that are ready and up to date: %d of %d", role, r.done, r.wanted))
 	}
 
-	// A healthy role keeps its template until its turn, so that an evicted pod does not return with an
-	// image that has not run yet.
+	// A healthy role keeps its template until its turn, so that an evicted pod does not return with
+	// an image that has not run yet.
 	mayChangeTemplate := hasTurn || len(r.restart) > 0 || r.missing == r.wanted
 	hasTemplates := true
 	for _, desired := range sets {
@@ -127,8 +127,8 @@ type rollout struct {
 	restart               []*corev1.Pod
 }
 
-// planRollout restarts a ready pod only while all others are ready. An outdated pod that does not run
-// is restarted at once, because the new settings may be the repair.
+// planRollout restarts a ready pod only while all others are ready. An outdated pod that does not
+// run is restarted at once, because the new settings may be the repair.
 func planRollout(sets []*appsv1.StatefulSet, pods []corev1.Pod, hasTurn bool, now time.Time) rollout {
 	var r rollout
 	var next *corev1.Pod
@@ -147,7 +147,8 @@ func planRollout(sets []*appsv1.StatefulSet, pods []corev1.Pod, hasTurn bool, no
 				settled++
 			}
 			isCurrent := pod.Annotations[manifest.TemplateAnnotation] == templateID(set)
-			// A short outage of etcd makes all pods of a role unready, and is no reason to stop them.
+			// A short outage of etcd makes all pods of a role unready, and is no reason to stop
+			// them.
 			isBroken := tablets.Problem(pod) != "" || now.Sub(readinessChangedAt(pod)) >= brokenAfter
 			switch {
 			case tablets.IsReady(pod) && isCurrent:

@@ -40,7 +40,8 @@ type observation struct {
 	// unsettled describes each of ownRoles that has pods that are outdated or not ready.
 	unsettled          []string
 	controlsAreCurrent bool
-	// progress is set if the control nodes have the resource's spec, and rejection if it is invalid.
+	// progress is set if the control nodes have the resource's spec, and rejection if it is
+	// invalid.
 	progress  *controlv1.GetSpecResponse
 	rejection error
 	err       error
@@ -61,7 +62,8 @@ func (o *observation) summarize(cluster manifest.Cluster) {
 	status := &cluster.Status
 	set := func(kind string, value metav1.ConditionStatus, reason, message string) {
 		meta.SetStatusCondition(&status.Conditions, metav1.Condition{
-			Type: kind, Status: value, Reason: reason, Message: shorten(message), ObservedGeneration: cluster.Generation,
+			Type: kind, Status: value, Reason: reason, Message: shorten(message),
+			ObservedGeneration: cluster.Generation,
 		})
 	}
 	// The first obstacle becomes the reason of the condition Ready.

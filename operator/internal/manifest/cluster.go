@@ -1,5 +1,5 @@
-// Package manifest derives a cluster's spec and its Kubernetes objects from its resource. It calls no
-// API.
+// Package manifest derives a cluster's spec and its Kubernetes objects from its resource. It calls
+// no API.
 package manifest
 
 import (
@@ -114,15 +114,16 @@ func (c Cluster) Services() []*corev1.Service {
 	return services
 }
 
-// Budget returns a disruption budget that lets one of the pods with some labels be evicted at a time.
+// Budget returns a disruption budget that lets one of the pods with some labels be evicted at a
+// time.
 func (c Cluster) Budget(suffix string, labels map[string]string) *policyv1.PodDisruptionBudget {
 	return &policyv1.PodDisruptionBudget{ObjectMeta: c.Owned(suffix, labels), Spec: policyv1.PodDisruptionBudgetSpec{
 		Selector: &metav1.LabelSelector{MatchLabels: labels}, MaxUnavailable: new(intstr.FromInt32(1)),
 	}}
 }
 
-// ClusterFile returns the spec for the control nodes, which is not yet validated. It omits the numbers
-// of gateways and control nodes, because the operator runs those by itself.
+// ClusterFile returns the spec for the control nodes, which is not yet validated. It omits the
+// numbers of gateways and control nodes, because the operator runs those by itself.
 func (c Cluster) ClusterFile() *spec.Spec {
 	in := c.Spec
 	out := &spec.Spec{

@@ -118,7 +118,8 @@ func (c Cluster) statefulSet(w workload) *appsv1.StatefulSet {
 	}
 	var claims []corev1.PersistentVolumeClaim
 	if !w.volumeSize.IsZero() {
-		container.VolumeMounts = append(container.VolumeMounts, corev1.VolumeMount{Name: dataVolume, MountPath: dataDir})
+		container.VolumeMounts = append(container.VolumeMounts,
+			corev1.VolumeMount{Name: dataVolume, MountPath: dataDir})
 		claims = append(claims, corev1.PersistentVolumeClaim{
 			ObjectMeta: metav1.ObjectMeta{Name: dataVolume},
 			Spec: corev1.PersistentVolumeClaimSpec{
@@ -135,8 +136,8 @@ func (c Cluster) statefulSet(w workload) *appsv1.StatefulSet {
 	return &appsv1.StatefulSet{ObjectMeta: c.Owned(w.suffix, w.labels), Spec: appsv1.StatefulSetSpec{
 		Replicas: &w.replicas, ServiceName: c.ObjectName(headless(w.role)),
 		Selector: &metav1.LabelSelector{MatchLabels: w.labels},
-		// The default policy waits for readiness before it adds or removes a pod, but the first etcd
-		// member needs the second to become ready.
+		// The default policy waits for readiness before it adds or removes a pod, but the first
+		// etcd member needs the second to become ready.
 		PodManagementPolicy: appsv1.ParallelPodManagement,
 		// A rolling update would restart a primary, or one etcd member while another is down.
 		UpdateStrategy:       appsv1.StatefulSetUpdateStrategy{Type: appsv1.OnDeleteStatefulSetStrategyType},
@@ -150,8 +151,8 @@ func (c Cluster) statefulSet(w workload) *appsv1.StatefulSet {
 	}}
 }
 
-// container has no liveness probe. Restarting a process does not restore a lost quorum, and it would
-// interrupt a server's crash recovery. An agent restarts a hung server by itself.
+// container has no liveness probe. Restarting a process does not restore a lost quorum, and it
+// would interrupt a server's crash recovery. An agent restarts a hung server by itself.
 func (w workload) container() corev1.Container {
 	health := &corev1.HTTPGetAction{Path: "/healthz", Port: intstr.FromString("api")}
 	if w.role == certs.Topo {
@@ -191,8 +192,10 @@ func (s podSettings) resources(role certs.Role) corev1.ResourceRequirements {
 	requests := corev1.ResourceList{
 		corev1.ResourceCPU: resource.MustParse("100m"), corev1.ResourceMemory: resource.MustParse("256Mi"),
 	}
-	if role == certs.Tablet {
+	if role == certs.Tablet || role == certs.Topo {
 		requests[corev1.ResourceCPU] = resource.MustParse("250m")
+	}
+	if role == certs.Tablet {
 		requests[corev1.ResourceMemory] = resource.MustParse("1Gi")
 	}
 	maps.Copy(requests, s.Resources.Limits) // as Kubernetes does for a missing request

@@ -55,8 +55,8 @@ func (c Cluster) workload(role certs.Role, pod v1alpha1.Pod, replicas int32) wor
 	}
 }
 
-// JoinConfig returns the ConfigMap that exists once etcd has had a quorum. From then on, a member that
-// starts with an empty volume joins the others instead of founding a cluster.
+// JoinConfig returns the ConfigMap that exists once etcd has had a quorum. From then on, a member
+// that starts with an empty volume joins the others instead of founding a cluster.
 func (c Cluster) JoinConfig() *corev1.ConfigMap {
 	return &corev1.ConfigMap{
 		ObjectMeta: c.Owned("topo", c.Selector(certs.Topo)), Data: map[string]string{"join": "true"},
@@ -77,7 +77,8 @@ func (c Cluster) topo() workload {
 		"topo", "--name=$(POD)", "--host=" + c.PodHost(certs.Topo, "$(POD)"), "--data-dir=" + dataDir + "topo",
 		"--members=" + strings.Join(members, ","),
 	}
-	// The kubelet reads the variable at each start of the container, so setting it restarts nothing.
+	// The kubelet reads the variable at each start of the container, so setting it restarts
+	// nothing.
 	w.env = append(w.env, corev1.EnvVar{Name: "PELORUS_TOPO_JOIN", ValueFrom: &corev1.EnvVarSource{
 		ConfigMapKeyRef: &corev1.ConfigMapKeySelector{
 			LocalObjectReference: corev1.LocalObjectReference{Name: c.JoinConfig().Name},
@@ -114,8 +115,8 @@ func (c Cluster) control() workload {
 	return w
 }
 
-// gateways run in a StatefulSet although they have no data, because control nodes verify each one by
-// its DNS name.
+// gateways run in a StatefulSet although they have no data, because control nodes verify each one
+// by its DNS name.
 func (c Cluster) gateways(cell string, replicas int32) workload {
 	w := c.workload(certs.Gateway, c.Spec.Pods.Gateway, replicas)
 	w.suffix += "-" + cell

@@ -22,7 +22,8 @@ const (
 	// instanceAnnotation, on a tablet's pod, is the assignment that it was made from.
 	instanceAnnotation = v1alpha1.Group + "/instance"
 	revisionKey        = "revision.json"
-	// TabletGraceSeconds covers a planned reparent, and a shutdown that flushes a large buffer pool.
+	// TabletGraceSeconds covers a planned reparent, and a shutdown that flushes a large buffer
+	// pool.
 	TabletGraceSeconds = 900
 )
 
@@ -114,8 +115,8 @@ func (c Cluster) Tablet(tablet *specv1.Instance, revision Revision) *appsv1.Stat
 // InstanceOf returns the tablet that a pod, or a pod template, runs.
 func InstanceOf(pod metav1.ObjectMeta) (*specv1.Instance, error) {
 	tablet := new(specv1.Instance)
-	err := protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal([]byte(pod.Annotations[instanceAnnotation]), tablet)
-	if err != nil {
+	decoder := protojson.UnmarshalOptions{DiscardUnknown: true}
+	if err := decoder.Unmarshal([]byte(pod.Annotations[instanceAnnotation]), tablet); err != nil {
 		return nil, fmt.Errorf("read %s of tablet %s: %w", instanceAnnotation, pod.Labels[TabletLabel], err)
 	}
 	tablet.State = specv1.InstanceState_INSTANCE_STATE_RUNNING.Enum()

@@ -1,7 +1,7 @@
 // Package secrets creates a cluster's keys and passwords, and gives each pod those of its role.
 //
-// The Secrets NAME-keys and NAME-admin are the originals. They outlast the resource, and no pod mounts
-// them. The pods' Secrets follow them, and their certificates are renewed.
+// The Secrets NAME-keys and NAME-admin are the originals. They outlast the resource, and no pod
+// mounts them. The pods' Secrets follow them, and their certificates are renewed.
 package secrets
 
 import (
@@ -111,9 +111,9 @@ func (k *Keys) EnsureRole(ctx context.Context, kube client.Client, role certs.Ro
 	})
 }
 
-// EnsureTablet creates or updates the Secret of a tablet. Tablets do not share a wildcard certificate:
-// a cached DNS answer can lead to another tablet that has since got the address, and only the name in
-// its certificate keeps a gateway from writing there.
+// EnsureTablet creates or updates the Secret of a tablet. Tablets do not share a wildcard
+// certificate: a cached DNS answer can lead to another tablet that has since got the address, and
+// only the name in its certificate keeps a gateway from writing there.
 func (k *Keys) EnsureTablet(ctx context.Context, kube client.Client, alias string) error {
 	return k.ensure(ctx, kube, certs.Request{
 		Identity: certs.Identity{Role: certs.Tablet, Name: alias},

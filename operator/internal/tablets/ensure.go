@@ -157,7 +157,8 @@ func (p *Provider) create(
 	return client.IgnoreAlreadyExists(err) // the next step reads it
 }
 
-// remove takes one step toward a deleted tablet. This is the only place that deletes a volume claim.
+// remove takes one step toward a deleted tablet. This is the only place that deletes a volume
+// claim.
 func (p *Provider) remove(ctx context.Context, cluster manifest.Cluster, tablet *specv1.Instance) (done bool, _ error) {
 	set, pod, err := p.objects(ctx, p.Live, cluster, tablet)
 	if err != nil {

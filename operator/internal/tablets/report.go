@@ -39,7 +39,9 @@ func (p *Provider) key(name string) client.ObjectKey {
 }
 
 // load returns the resource and its revisions by ID.
-func (p *Provider) load(ctx context.Context, from client.Reader) (manifest.Cluster, map[string]manifest.Revision, error) {
+func (p *Provider) load(
+	ctx context.Context, from client.Reader,
+) (manifest.Cluster, map[string]manifest.Revision, error) {
 	cluster := manifest.Cluster{PelorusCluster: new(v1alpha1.PelorusCluster), Domain: p.Domain}
 	if err := from.Get(ctx, p.Resource, cluster.PelorusCluster); err != nil {
 		return cluster, nil, err
@@ -70,7 +72,8 @@ func (p *Provider) Report(ctx context.Context) (*specv1.Report, error) {
 	}
 	report := &specv1.Report{
 		Provider: new("kubernetes"), Roles: []specv1.Role{specv1.Role_ROLE_TABLET}, Revision: &cluster.Status.Revision,
-		// Listing the servers of earlier revisions would let the reconciler pair one with this image.
+		// Listing the servers of earlier revisions would let the reconciler pair one with this
+		// image.
 		Servers: []*specv1.Server{revisions[cluster.Status.Revision].Server()},
 	}
 	report.Instances, err = p.List(ctx, cluster)
