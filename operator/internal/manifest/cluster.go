@@ -143,7 +143,9 @@ func (c Cluster) ClusterFile() *spec.Spec {
 	for _, k := range in.Keyspaces {
 		keyspace := spec.Keyspace{
 			Name: k.Name, Shards: k.Ranges, Rdonly: int(k.Rdonly), Durability: k.Durability,
-			Restore: spec.Restore(k.Restore),
+			Restore: spec.Restore{
+				Keyspace: k.Restore.Keyspace, ToTime: k.Restore.ToTime, URL: k.Restore.URL, Cluster: k.Restore.Cluster,
+			},
 		}
 		if k.Shards > 0 {
 			keyspace.Shards = spec.EvenShards(int(k.Shards))
