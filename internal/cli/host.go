@@ -41,7 +41,9 @@ func (a *app) hostToken() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "token", Short: "Print a command with which hosts can join", Args: noArgs,
 		Example: "  pelorus host token --roles gateway --valid-for 10m",
-		RunE:    func(cmd *cobra.Command, _ []string) error { return a.printJoinCommand(cmd.Context(), validity, roles) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.printJoinCommand(cmd.Context(), validity, roles)
+		},
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().DurationVar(&validity, "valid-for", defaultJoinValidity, "lifetime of the token, at most 24h")
@@ -82,7 +84,7 @@ type hostRow struct {
 	Servers    []string `json:"servers,omitempty"`
 }
 
-// hostRows joins the registry with the reports. The local cluster and Kubernetes have only a report.
+// hostRows joins the registry with the reports. Other providers have only a report.
 func hostRows(list *hostv1.ListHostsResponse, providers []*controlv1.ProviderStatus) []*hostRow {
 	rows := []*hostRow{}
 	byName := map[string]*hostRow{}

@@ -23,7 +23,8 @@ import (
 )
 
 func errNoHosts() error {
-	return errcode.New(errcode.RefusedByState, "the cluster has no hosts, because `pelorus host init` did not create it")
+	return errcode.New(errcode.RefusedByState,
+		"the cluster has no hosts, because `pelorus host init` did not create it")
 }
 
 // hostHandler serves HostService.

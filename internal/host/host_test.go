@@ -51,7 +51,8 @@ func newHost(t *testing.T, address string) (Host, providertest.Fixture) {
 func install(t *testing.T, h Host, release string) {
 	self, err := os.Executable()
 	must(t, err)
-	script := fmt.Sprintf("#!/bin/sh\n[ $1 = version ] || exec %s \"$@\" %s\necho '{\"version\": %[2]q}'\n", self, release)
+	script := fmt.Sprintf("#!/bin/sh\n[ $1 = version ] || exec %s \"$@\" %s\necho '{\"version\": %[2]q}'\n",
+		self, release)
 	must(t, writeFile(h.Binary, []byte(script), 0o755, nil))
 }
 

@@ -24,6 +24,8 @@ const (
 	// maxSlots limits the running and stopped tablets, each of which has its own ports.
 	maxSlots           = 200
 	minBufferPoolBytes = 32 << 20
+	// minGatewayBytes is the least that a gateway accepts with its default --max-packet.
+	minGatewayBytes = 512 << 20
 )
 
 // Settings is the file in which an operator says what a host offers.
@@ -95,7 +97,7 @@ func (s Settings) flags(role certs.Role) []string {
 	case certs.Tablet:
 		flags = append(flags, fmt.Sprint("--buffer-pool-bytes=", s.bufferPoolBytes()))
 	case certs.Gateway:
-		flags = append(flags, fmt.Sprint("--memory=", s.memoryBytes()/4))
+		flags = append(flags, fmt.Sprint("--memory=", max(s.memoryBytes()/4, minGatewayBytes)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Flags[role])) {
 		flags = append(flags, "--"+name+"="+s.Flags[role][name])

@@ -48,7 +48,7 @@ func TestUnlistedKey(t *testing.T) {
 			}
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
-			go nodes["server"].Serve(t.Context(), listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if errors.Is(transport.PeerOf(r.Context()).Err, certs.ErrNotListed) {
 					w.WriteHeader(http.StatusUnauthorized)
 					return
@@ -58,7 +58,8 @@ func TestUnlistedKey(t *testing.T) {
 				case <-r.Context().Done():
 				case <-time.After(2 * time.Minute):
 				}
-			}), 0)
+			})
+			go nodes["server"].Serve(t.Context(), listener, handler, 0)
 			client := transport.Dialer{Node: nodes["client"], Role: certs.Control}.Client()
 			url := "http://" + listener.Addr().String()
 			call, err := client.Get(url)

@@ -220,7 +220,8 @@ func (j *joined) removeRunningHost() {
 	if session.PingContext(j.t.Context()) == nil {
 		j.t.Error("a database session of the removed host is still open")
 	}
-	if denial, _ := errors.AsType[*mysql.MySQLError](server.Ping()); denial == nil || denial.Number != errno.AccessDenied {
+	denial, _ := errors.AsType[*mysql.MySQLError](server.Ping())
+	if denial == nil || denial.Number != errno.AccessDenied {
 		j.t.Errorf("a login with the removed host's password: %v, want it denied", denial)
 	}
 	j.await("the removed host to stop", ":", func([]byte) bool { return j.processes(j.db3) == "" })
@@ -233,8 +234,8 @@ func (j *joined) rejoin() {
 	j.awaitHealthy()
 }
 
-// TestControlPlane takes a cluster with one tablet through the rare operations: an evacuation, a new
-// CA, a stop that outlasts all certificates, and the loss of etcd's quorum.
+// TestControlPlane takes a cluster with one tablet through the rare operations: an evacuation, a
+// new CA, a stop that outlasts all certificates, and the loss of etcd's quorum.
 func TestControlPlane(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	lan.SkipIfUnsupported(t)
