@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -105,6 +106,10 @@ func (a *app) awaitSpec(ctx context.Context, generation uint64, seen []*specv1.E
 	lastLine := time.Now()
 	err := retry.Poll(ctx, specPollInterval, func() (done bool, err error) {
 		res, err = call(ctx, a, a.control().Spec.GetSpec, &controlv1.GetSpecRequest{})
+		if connect.IsWireError(err) && isTopologyDown(err) { // a rollout also restarts etcd
+			a.reportWait(formatError(err))
+			return false, retry.Sleep(ctx, time.Second)
+		}
 		if err != nil {
 			return false, err
 		}
