@@ -161,6 +161,7 @@ func (r *hostRow) cells() []string {
 func (a *app) hostList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the hosts with their state, load and software", Args: noArgs,
+		Example: "  pelorus host list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			declared, err := call(cmd.Context(), a, a.control().Spec.GetSpec, &controlv1.GetSpecRequest{})
 			if err != nil {
@@ -345,6 +346,7 @@ func (a *app) hostRotate() *cobra.Command {
 	}
 	passwords := &cobra.Command{
 		Use: "passwords", Short: "Replace the internal passwords without downtime", Args: noArgs,
+		Example: "  pelorus host rotate passwords",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return rotate(cmd, &hostv1.RotateSecretsRequest{Passwords: new(true)}, "")
 		},

@@ -190,6 +190,7 @@ func (a *app) hostJoin() *cobra.Command {
 func (a *app) hostRun() *cobra.Command {
 	return &cobra.Command{
 		Use: "run", Short: "Run this host's daemon, as the service " + hostUnit + " does", Args: noArgs,
+		Example: "  pelorus host run",
 		RunE: onHost(func(ctx context.Context, h host.Host, _ []string) error {
 			log, err := obs.NewLogger(a.Err, obs.DefaultLogConfig())
 			if err != nil {
@@ -208,6 +209,7 @@ func (a *app) hostStop() *cobra.Command {
 	var ifShuttingDown bool
 	cmd := &cobra.Command{
 		Use: "stop", Short: "Hand over this host's primaries, and stop all its processes", Args: noArgs,
+		Example: "  pelorus host stop",
 		Long: "Hand over this host's primaries, and stop all its processes.\n\nA shutdown of the machine does the " +
 			"same. Stopping only the service leaves the\nprocesses running. `systemctl start " + hostUnit +
 			"` or a boot starts them again.",
