@@ -35,7 +35,9 @@ func TestServerUpgrade(t *testing.T) {
 		{servers.MySQL, "8.0", "8.4"},
 	} {
 		t.Run(tt.flavor, func(t *testing.T) {
-			document := func(series string) string { return file("shards: 2", "server_version: "+strconv.Quote(series)) }
+			document := func(series string) string {
+				return file("shards: 2", "server_version: "+strconv.Quote(series))
+			}
 			servers.BinaryOf(t, tt.flavor+"-"+tt.to) // the provider finds it by itself
 			f := start(t, cluster.Options{
 				Flavor: tt.flavor, Server: servers.BinaryOf(t, tt.flavor+"-"+tt.from), Config: document(tt.from),
@@ -49,13 +51,13 @@ func TestServerUpgrade(t *testing.T) {
 				return nil
 			}
 			if err := run(
-				"CREATE TABLE person (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(40), UNIQUE (name)) SHARD BY (id)",
+				"CREATE TABLE person (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(40) UNIQUE) SHARD BY (id)",
 				"CREATE PROCEDURE greet() SELECT 'hello'",
 			); err != nil {
 				t.Fatal(err)
 			}
-			// These need counters, a global index, collations, temporary tables and stored code. They
-			// only read during the rollout, because a write to several shards is a transaction.
+			// These need counters, a global index, collations, temporary tables and stored code.
+			// The rollout gets only the reads, because a write to several shards is a transaction.
 			write := "INSERT INTO person (name) VALUES ('a%d'), ('B%[1]d'), ('é%[1]d'), ('d%[1]d')"
 			reads := []string{
 				"SELECT name FROM person ORDER BY name LIMIT 3",
@@ -98,7 +100,9 @@ func TestReleaseUpgrade(t *testing.T) {
 	binary, release := buildLaterPatch(t)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			f := start(t, cluster.Options{Flavor: flavor, Config: file("shards: 1"), Args: []string{"--offer-bin", binary}})
+			f := start(t, cluster.Options{
+				Flavor: flavor, Config: file("shards: 1"), Args: []string{"--offer-bin", binary},
+			})
 			f.underLoad(func() { f.apply(file("shards: 1", "release: "+release)) }, "shop@replica")
 			f.WaitFor("the new release everywhere", func() error {
 				status := f.Pelorus("upgrade", "status", "--json")
