@@ -255,6 +255,7 @@ func (a *app) localProviderCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
 		Use: "provider", Short: "Run the processes that the cluster file asks for", Args: noArgs, Hidden: true,
+		Example: "  pelorus local provider --dir ./pelorus-data",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			log, err := obs.NewLogger(a.Err, obs.DefaultLogConfig(), slog.String("role", "provider"))
 			if err != nil {

@@ -56,7 +56,7 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 		{exitUsage, "no cell", []string{"up", "--cells", ""}},
 		{exitUsage, "mysql", []string{"up", "--keyspace", "mysql"}},
 		{exitUsage, "name", []string{"up", "--keyspace", "a b"}},
-		{exitUsage, "40", []string{"up", "--shards=-40,80-"}},
+		{exitUsage, "40-80", []string{"up", "--shards=-40,80-"}},
 		{exitUsage, "overlap", []string{"up", "--shards=-80,40-"}},
 		{exitUsage, "80-40", []string{"up", "--shards", "80-40"}},
 		{exitUsage, "zz", []string{"up", "--shards", "zz"}},
@@ -73,7 +73,7 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 			"up", config("twice", keyspaces(`{name: k, shards: ["-"]}, {name: k, shards: ["-"]}`)),
 		}},
 		{exitUsage, "overlap", []string{"up", config("overlap", keyspaces(`{name: k, shards: ["-80", "40-"]}`))}},
-		{exitUsage, "80-", []string{"up", config("gap", keyspaces(`{name: k, shards: ["-40", "80-"]}`))}},
+		{exitUsage, "40-80", []string{"up", config("gap", keyspaces(`{name: k, shards: ["-40", "80-"]}`))}},
 		{exitUsage, "line 1: gateways", []string{"up", config("none", "gateways: 0")}},
 		{exitUsage, "must be none", []string{
 			"up", config("durability", keyspaces(`{name: k, shards: ["-"], durability: strong}`)),

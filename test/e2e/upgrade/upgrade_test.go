@@ -150,7 +150,7 @@ func (fx *fixture) wantFinalizeRefused(prefixes ...string) {
 func (fx *fixture) wantOldBinaryRefused(name string) {
 	fx.t.Helper()
 	text := fmt.Sprint(fx.tryRestart(name, older))
-	if !strings.Contains(text, "exited during startup") || !strings.Contains(text, errcode.BinaryTooOld.String()) {
+	if !strings.Contains(text, "has exited") || !strings.Contains(text, errcode.BinaryTooOld.String()) {
 		fx.t.Fatalf("%s with the old binary: %s", name, text)
 	}
 }
