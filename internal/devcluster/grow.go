@@ -334,13 +334,14 @@ func Restart(ctx context.Context, dir, name, bin string, w Waiting) error {
 				return fmt.Errorf("process %q: %w; the reconciler has removed it", name, ErrNotFound)
 			}
 			p.Binary = cmp.Or(bin, p.Binary)
+			p.Release = releaseOf(ctx, p.Binary) // before the stop, to keep the outage short
 			if err := st.d.saveMember(ctx, p); err != nil {
 				return err
 			}
 			if err := st.d.group().StopAll(ctx, p.Name, process.StallLimit); err != nil {
 				return err
 			}
-			return st.d.launch(ctx, p)
+			return st.d.launch(p)
 		}); err != nil {
 			return err
 		}

@@ -179,18 +179,16 @@ func (d *directory) startIfDown(ctx context.Context, name string) error {
 		if pids, err := d.group().PIDs(name); err != nil || len(pids) > 0 {
 			return err
 		}
-		return d.launch(ctx, p)
+		p.Release = releaseOf(ctx, p.Binary)
+		if err := d.saveMember(ctx, p); err != nil {
+			return err
+		}
+		return d.launch(p)
 	})
 }
 
 // launch starts a member that is not running. The caller is inside withMember.
-func (d *directory) launch(ctx context.Context, p *member) error {
-	if release := releaseOf(ctx, p.Binary); release != p.Release {
-		p.Release = release
-		if err := d.saveMember(ctx, p); err != nil {
-			return err
-		}
-	}
+func (d *directory) launch(p *member) error {
 	switch p.Role {
 	case RoleTablet:
 		if err := os.MkdirAll(d.group().TabletDir(p.Tablet), 0o700); err != nil {

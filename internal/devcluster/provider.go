@@ -287,7 +287,7 @@ func (l *localProvider) create(ctx context.Context, d *directory, want *specv1.I
 	if err != nil || p.Retired {
 		return err
 	}
-	return d.launch(context.WithoutCancel(ctx), p) // it is already reported as running
+	return d.launch(p)
 }
 
 // change makes an existing member run with the wanted settings.
@@ -324,7 +324,7 @@ func (l *localProvider) change(ctx context.Context, d *directory, p *member, wan
 	if err := d.saveMember(ctx, p); err != nil {
 		return err
 	}
-	return d.launch(ctx, p)
+	return d.launch(p)
 }
 
 // resolve changes s to the wanted settings, with binaries from the provider's offer.

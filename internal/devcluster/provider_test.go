@@ -74,7 +74,7 @@ func TestProviderChangesRelease(t *testing.T) {
 	}
 
 	other, _ := emptyCluster(t)
-	if err := other.launch(t.Context(), p); !errors.Is(err, ErrPortTaken) {
+	if err := other.launch(p); !errors.Is(err, ErrPortTaken) {
 		t.Errorf("a gateway of another cluster on the same port: %v", err)
 	}
 }
