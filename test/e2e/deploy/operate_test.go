@@ -53,7 +53,7 @@ func (j *joined) operate() {
 
 // processes lists the user, PID, program and first argument of a host's roles and servers.
 func (j *joined) processes(h *lan.Host) string {
-	return j.run(h, `ps -o user:16=,pid=,args= -u pelorus,pelorus-gateway | awk '{print $1, $2, $3, $4}'`)
+	return j.run(h, `ps -o user:16=,pid=,args= -u pelorus,pelorus-gateway | awk '!/<defunct>/ {print $1, $2, $3, $4}'`)
 }
 
 func (j *joined) checkAccounts() {
@@ -160,8 +160,8 @@ func (j *joined) upgrade() {
 	if after := j.processes(j.db3); after != before {
 		j.t.Errorf("installing a package has changed the processes\n%s\nto\n%s", before, after)
 	}
-	j.run(j.db3, `pid=$(ps -o pid= -u pelorus-gateway); kill -9 $pid
-		until now=$(ps -o pid= -u pelorus-gateway) && [ "$now" != "$pid" ]; do sleep 0.2; done`)
+	j.run(j.db3, `pid=$(pgrep -u pelorus-gateway -f /releases/); kill -9 $pid
+		until now=$(pgrep -u pelorus-gateway -f /releases/) && [ "$now" != "$pid" ]; do sleep 0.2; done`)
 	if list := j.processes(j.db3); strings.Contains(list, next) {
 		j.t.Errorf("a crash has upgraded a process:\n%s", list)
 	}
