@@ -186,6 +186,6 @@ func DeletePart(txnID string, seq int) string {
 // txn_id, conn_id, the lowest and the highest seq, and the age of the oldest part in seconds.
 func SelectPartOwners(limit int) string {
 	return fmt.Sprintf("SELECT txn_id, MAX(conn_id), MIN(seq), MAX(seq), "+
-		"TIMESTAMPDIFF(SECOND, MIN(created_at), NOW(6)) FROM "+
+		"MAX("+rowAgeMicros+") DIV 1000000 FROM "+
 		redoTable+" WHERE seq > 0 GROUP BY txn_id LIMIT %d", limit)
 }

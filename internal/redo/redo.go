@@ -141,6 +141,11 @@ func AppendRecord(insert, values []byte) []byte {
 	return append(append(slices.Grow(insert, len(separator)+len(values)), separator...), values...)
 }
 
+// rowAgeMicros is the age of a record, part or decision. A difference of local times would jump by
+// an hour when daylight saving time begins, and recovery would delete what a running commit needs.
+const rowAgeMicros = "(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))" +
+	" - CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED))"
+
 // SelectHeaders returns a query for the oldest records, without their statements. The columns are
 // txn_id, participant, coordinator, term, conn_id, coord_conn_id and the age in microseconds.
 // Records of the excluded coordinators are omitted.
@@ -150,8 +155,7 @@ func SelectHeaders(limit int, excluded ...string) string {
 		where += " AND coordinator NOT IN (" + literals(excluded) + ")"
 	}
 	return fmt.Sprintf(
-		"SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, TIMESTAMPDIFF(MICROSECOND, "+
-			"created_at, NOW(6))"+
+		"SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, "+rowAgeMicros+
 			" FROM "+redoTable+where+" ORDER BY created_at LIMIT %d", limit)
 }
 
@@ -222,9 +226,8 @@ func ConfirmCommit(txnID string) string {
 // in seconds.
 func SelectOldDecisions(commitAge, abortAge, limit int) string {
 	return fmt.Sprintf("SELECT txn_id, state, participants FROM "+decisionTable+
-		" WHERE created_at < NOW(6) - INTERVAL %d SECOND"+
-		" AND created_at < NOW(6) - INTERVAL IF(state = 'commit', %d, %d) SECOND ORDER BY created_at LIMIT %d",
-		min(commitAge, abortAge), commitAge, abortAge, limit)
+		" WHERE "+rowAgeMicros+" > IF(state = 'commit', %d, %d) * 1000000 ORDER BY created_at LIMIT %d",
+		commitAge, abortAge, limit)
 }
 
 // DeleteDecision returns the statement that deletes a decision. Run it only when no participant has

@@ -280,6 +280,9 @@ func (j *job) read(ctx context.Context) ([]string, error) {
 		j.deferred = true
 		return nil, errUnsigned
 	}
+	if manifest, _ := redo.UnpackManifest(r[2]); manifest != nil { // the replay reports a damaged one
+		j.r.noteFullySaved(h.txnID)
+	}
 	return r, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -199,12 +200,47 @@ func (j *job) reserveKeys(ctx context.Context) error {
 	return err
 }
 
+// maxFullySaved limits Resolver.fullySaved. The parts of further transactions may stay for
+// redo.PartLifetime.
+const maxFullySaved = 10_000
+
+// noteFullySaved remembers that a transaction's record has existed. A gateway saves the record once
+// and last, so the parts are useless as soon as it is gone. The connection cannot show that: after
+// a restart or a failover, another session can have its ID.
+func (r *Resolver) noteFullySaved(txnID string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.fullySaved) < maxFullySaved {
+		r.fullySaved[txnID] = true
+	}
+}
+
+// forgetFullySaved drops the transactions of noted that have no row in owners.
+func (r *Resolver) forgetFullySaved(noted map[string]bool, owners [][]string) {
+	if len(owners) >= gcBatchSize {
+		return // the list is incomplete
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for txnID := range noted {
+		hasParts := slices.ContainsFunc(owners, func(row []string) bool { return row[0] == txnID })
+		if !hasParts {
+			delete(r.fullySaved, txnID)
+		}
+	}
+}
+
 // collectParts deletes the parts that no record needs, which a crash or a replay has left.
 func (r *Resolver) collectParts(ctx context.Context, local func(sql string) ([][]string, error)) error {
+	// The copy precedes the queries. A later entry may be for a record that they have not seen.
+	r.mu.Lock()
+	fullySaved := maps.Clone(r.fullySaved)
+	r.mu.Unlock()
 	owners, err := local(redo.SelectPartOwners(gcBatchSize))
 	if err != nil {
 		return fmt.Errorf("list the parts of redo records: %w", err)
 	}
+	r.forgetFullySaved(fullySaved, owners)
 	for _, row := range owners {
 		txnID := row[0]
 		connID, connErr := strconv.ParseUint(row[1], 10, 64)
@@ -218,8 +254,9 @@ func (r *Resolver) collectParts(ctx context.Context, local func(sql string) ([][
 		if err != nil {
 			return err
 		}
-		// The gateway may still be saving parts.
-		if len(sessions) > 0 && time.Duration(age)*time.Second < redo.PartLifetime {
+		expired := time.Duration(age)*time.Second >= redo.PartLifetime
+		mayStillBeSaving := len(sessions) > 0 && !expired && !fullySaved[txnID]
+		if mayStillBeSaving {
 			continue
 		}
 		// This must follow the check of the connection. A record that is saved later can then not

@@ -126,6 +126,8 @@ type Resolver struct {
 	// unreachable maps each coordinator shard that failed to respond to the time of the last
 	// attempt.
 	unreachable map[string]time.Time
+	// fullySaved has the transactions with parts whose record a job has read; see noteFullySaved.
+	fullySaved map[string]bool
 
 	// local is the polling connection. Only Run uses it.
 	local *client.Conn
@@ -154,7 +156,7 @@ type retryState struct {
 func New(cfg Config) *Resolver {
 	r := &Resolver{
 		cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retryState{}, unreachable: map[string]time.Time{},
-		metrics: newMetrics(cfg.Registerer),
+		fullySaved: map[string]bool{}, metrics: newMetrics(cfg.Registerer),
 	}
 	r.base, r.cancel = context.WithCancel(client.WithTLSPolicy(context.Background(), cfg.TLS))
 	return r
