@@ -46,6 +46,7 @@ func TestConstraints(t *testing.T) {
 		b.switchCounters(t)
 		b.runScripts(t, "testdata/constraints/*.sql", single.Addr, "shop")
 		t.Run("refusals", b.constraintRefusals)
+		t.Run("restricted switches", b.restrictedSwitches)
 		t.Run("placement", b.placementChanges)
 		t.Run("two gateways", b.sharedCounter)
 	})
@@ -164,6 +165,29 @@ func (b *fixture) placementChanges(t *testing.T) {
 	expect(t, b.dial(t, "shop:80-"), "SELECT default_collation_name FROM information_schema.schemata "+
 		"WHERE schema_name = 'shop'", "utf8mb4_bin")
 	expect(t, b.dial(t, "shop:80-"), "SELECT id FROM unit", "1")
+}
+
+// restrictedSwitches sets the variables for which MySQL demands a privilege that no user has.
+func (b *fixture) restrictedSwitches(t *testing.T) {
+	c := b.dial(t, "shop")
+	mustExec(t, c, "SET sql_mode = 'STRICT_TRANS_TABLES', innodb_strict_mode = 1")
+	expect(t, c, "SELECT @@sql_mode", "STRICT_TRANS_TABLES")
+	runOrRefuse(t, c, `BEGIN
+		SET @old = @@innodb_strict_mode
+		SET SESSION innodb_strict_mode = ON
+		SET innodb_strict_mode = @old
+		SET innodb_strict_mode = DEFAULT
+		COMMIT`)
+	expect(t, c, "SET innodb_strict_mode = 2", "error 1231")
+	if c.IsMariaDB() {
+		mustExec(t, c, "SET innodb_strict_mode = 0")
+		expect(t, c, "SELECT @@innodb_strict_mode + 0", "0")
+		return
+	}
+	mustExec(t, c, "SET sql_require_primary_key = 0")
+	expect(t, c, "SET sql_require_primary_key = 1", "error 1227")
+	expect(t, c, "SET innodb_strict_mode = 0", "error 1227")
+	expect(t, c, "SELECT @@innodb_strict_mode + 0", "1")
 }
 
 func (b *fixture) sharedCounter(t *testing.T) {

@@ -154,6 +154,8 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		}
 		ch.next.Set(name, value)
 		ch.changed = true
+	case "innodb_strict_mode", "sql_require_primary_key":
+		return v.addRestrictedSwitch(ch, name, value)
 	// These would make a primary and its replicas diverge.
 	case "sql_log_bin", "gtid_next", "pseudo_slave_mode", "pseudo_replica_mode", "server_id":
 		return errcode.New(errcode.PrivilegeNeeded, "SUPER")
@@ -175,6 +177,37 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		ch.changed = true
 	}
 	return nil
+}
+
+// addRestrictedSwitch adds the assignment of a boolean for which MySQL demands
+// SESSION_VARIABLES_ADMIN. No user has that privilege, because it can also turn off the binlog.
+// Applications often assign the default as a precaution, which the servers need not see.
+func (v *Variables) addRestrictedSwitch(ch *pendingSet, name, value string) error {
+	hasDefault := v.system.Value(name) == "" && ch.next.Value(name) == ""
+	if !v.cfg.MariaDB && hasDefault && value != "" {
+		wanted, err := ParseBool(name, value)
+		if err != nil {
+			return err
+		}
+		current, err := v.readSwitch(name)
+		if err != nil || current == wanted {
+			return err
+		}
+	}
+	ch.next.Set(name, value)
+	ch.changed = true
+	return nil
+}
+
+// readSwitch returns the value that a boolean variable has on the session's connections.
+func (v *Variables) readSwitch(name string) (on bool, err error) {
+	err = v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
+		// Counting rows works with any character_set_results.
+		_, rows, err := backend.QueryAll(ctx, c, "SELECT 1 FROM DUAL WHERE @@SESSION."+name+" LIMIT 1", 1)
+		on = len(rows) == 1
+		return err
+	})
+	return on, err
 }
 
 // parseTimeout parses wait_timeout or net_write_timeout in seconds, and clamps it to between one
