@@ -95,8 +95,12 @@ func describeTablets(
 	return out
 }
 
+// reconcilerKey marks the context of the reconciler's calls, for requests that name no requester.
+type reconcilerKey struct{}
+
 // dispatch passes a request of the reconciler to its handler.
 func (s *Server) dispatch(ctx context.Context, request proto.Message) error {
+	ctx = context.WithValue(ctx, reconcilerKey{}, true)
 	switch r := request.(type) {
 	case *controlv1.CreateKeyspaceRequest:
 		return invoke(ctx, keyspaceService{s}.CreateKeyspace, r)

@@ -17,6 +17,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
@@ -198,6 +199,9 @@ func (s *Server) reparent(
 	}
 	if caller := access.Caller(ctx); caller.Role == certs.Tablet {
 		req.By = caller.String()
+	}
+	if ctx.Value(reconcilerKey{}) != nil {
+		req.By = reconcile.Requester
 	}
 	if params.dryRun {
 		list, err := s.Workflows.DryRun(ctx, req)

@@ -375,6 +375,9 @@ func (s *shard) handOver(to *member, reason string) {
 		addTask(s.keyspace.state, taskPrimaries)
 	}
 	s.primariesOn[to.GetProvider()]++
-	req := &controlv1.ReparentPlannedRequest{Keyspace: &s.keyspace.name, Name: &s.name, NewPrimary: to.Instance.Name}
+	req := &controlv1.ReparentPlannedRequest{
+		Keyspace: &s.keyspace.name, Name: &s.name, NewPrimary: to.Instance.Name,
+		OldPrimary: new(s.seen.Record.GetPrimary()), // a failover may come first
+	}
 	s.call(s.path, req, "reparent from %s to %s, %s", s.seen.Record.GetPrimary(), to.name(), reason)
 }
