@@ -278,6 +278,8 @@ func (p *pass) noteStart(m *member) {
 		p.note(failed, m.name(), "%s", failure)
 	case m.isFulfilled() && m.tablet.Responding && m.tablet.Problem != "":
 		p.note(working, m.name(), "catching up: %s", m.tablet.Problem)
+	case m.isFulfilled() && m.tablet.Problem != "":
+		p.note(working, m.name(), "starting on %s: %s", m.GetProvider(), m.tablet.Problem)
 	default:
 		p.note(working, m.name(), "starting on %s", m.GetProvider())
 	}
