@@ -184,7 +184,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		return err
 	}
 	defer lock.Unlock()
-	// A handover needs all of the agent's tasks, so they outlive the request to exit.
+	// A switchover needs all of the agent's tasks, so they outlive the request to exit.
 	exit := ctx
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()

@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	// handOverTimeout bounds the whole handover. The reparent itself gets less, so that the agent
+	// handOverTimeout bounds the whole switchover. The reparent itself gets less, so that the agent
 	// is still there for its rollback.
 	handOverTimeout, handOverReparentTimeout = 45 * time.Second, 30 * time.Second
-	// A refused handover is repeated, because a replica may just be reconnecting. The attempts are
+	// A refused switchover is repeated, because a replica may just be reconnecting. The attempts are
 	// few, because all of them fail when a whole cluster shuts down.
 	handOverAttempts, handOverRetryDelay = 3, 500 * time.Millisecond
 	controlDialTimeout                   = 2 * time.Second
@@ -77,7 +77,7 @@ func (a *Agent) leaveService(ctx context.Context, started <-chan struct{}) {
 		err = a.handOver(ctx)
 	}
 	if err != nil {
-		a.log.Warn("stopping the server without a handover", "primary", a.isPrimary(), "error", err)
+		a.log.Warn("stopping the server without a switchover", "primary", a.isPrimary(), "error", err)
 		drainTime = primaryDrainTime
 	}
 

@@ -101,7 +101,7 @@ func (s shardService) ReparentPlanned(
 	ctx context.Context, req *connect.Request[controlv1.ReparentPlannedRequest],
 ) (*connect.Response[controlv1.ReparentPlannedResponse], error) {
 	m := req.Msg
-	if err := s.checkHandover(ctx, m); err != nil {
+	if err := s.checkSwitchover(ctx, m); err != nil {
 		return nil, err
 	}
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
@@ -122,8 +122,8 @@ func (s shardService) ReparentPlanned(
 	return connect.NewResponse(&controlv1.ReparentPlannedResponse{Shard: rec, Steps: steps}), nil
 }
 
-// checkHandover fails if an agent asks for more than a reparent away from a tablet of its host.
-func (s *Server) checkHandover(ctx context.Context, m *controlv1.ReparentPlannedRequest) error {
+// checkSwitchover fails if an agent asks for more than a reparent away from a tablet of its host.
+func (s *Server) checkSwitchover(ctx context.Context, m *controlv1.ReparentPlannedRequest) error {
 	caller := access.Caller(ctx)
 	if caller.Role != certs.Tablet {
 		return nil

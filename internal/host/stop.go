@@ -28,7 +28,7 @@ func (h Host) Stop(ctx context.Context) error {
 }
 
 func (h Host) stopAll(ctx context.Context) error {
-	// A handover may need this host's control node and etcd member.
+	// A switchover may need this host's control node and etcd member.
 	return errors.Join(
 		h.stopRoles(ctx, certs.Tablet, certs.Gateway), h.stopRoles(ctx, certs.Control), h.stopRoles(ctx, certs.Topo))
 }

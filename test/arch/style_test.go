@@ -101,7 +101,7 @@ var rejectedWords = map[string]string{
 }
 
 // keptNames matches names from other projects that contain a rejected word.
-var keptNames = regexp.MustCompile("MetricFamil|font-family")
+var keptNames = regexp.MustCompile("MetricFamil|font-family|mod tidy")
 
 func TestStandardTerms(t *testing.T) {
 	var patterns []string

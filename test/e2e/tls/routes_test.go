@@ -163,7 +163,7 @@ func TestLocalClusterIsSecured(t *testing.T) {
 	t.Setenv("PELORUS_GATEWAY_PROFILING", "true")
 	c := cluster.Start(t, cluster.Options{Args: []string{"--shards=-", "--replicas=0"}})
 	t.Run("agent SQL", func(t *testing.T) { attach(t, c).checkAgentSQL() })
-	t.Run("handover", func(t *testing.T) { attach(t, c).checkHandover() })
+	t.Run("switchover", func(t *testing.T) { attach(t, c).checkSwitchover() })
 	t.Run("foreign logins", func(t *testing.T) { attach(t, c).checkForeignLogins() })
 	t.Run("command line", func(t *testing.T) { attach(t, c).checkCommandLine() })
 	// This runs last, because it exhausts the rate at which anonymous denials are audited.
@@ -239,8 +239,8 @@ func (fx *fixture) wantLog(process, pattern string) {
 	})
 }
 
-// checkHandover checks that an agent can only move the primary role away from its own host.
-func (fx *fixture) checkHandover() {
+// checkSwitchover checks that an agent can only move the primary role away from its own host.
+func (fx *fixture) checkSwitchover() {
 	own := caller{node: fx.Node(certs.Tablet)}
 	other := caller{node: certstest.Node(fx.t, certstest.Issue(fx.t, fx.ca(), "192.0.2.1"), certs.Tablet)}
 	for _, tt := range []struct {

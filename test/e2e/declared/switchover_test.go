@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestHandoverOnSignal stops tablets that are in service, as the shutdown of their host does.
-func TestHandoverOnSignal(t *testing.T) {
+// TestSwitchoverOnSignal stops tablets that are in service, as the shutdown of their host does.
+func TestSwitchoverOnSignal(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
