@@ -261,8 +261,8 @@ func (s *shop) restore(t *testing.T) {
 	point := time.Now().UTC().Add(time.Second).Format(time.RFC3339)
 	await(t, func() error {
 		out := s.kubectl(t, "exec", "shop-control-0", "--", "sh", "-c",
-			"pelorus backup restore commerce --into copy --dry-run --to-time "+point+" 2>&1 >/dev/null || true")
-		return unless(out == "", "%s", out)
+			"pelorus backup restore commerce --into copy --dry-run --to-time "+point+" 2>&1; echo status $?")
+		return unless(strings.HasSuffix(out, "status 0\n"), "%s", out)
 	})
 	s.edit(t, `{"keyspaces": [{"name": "commerce", "shards": 2},
 		{"name": "copy", "shards": 2, "replicas": 0, "restore": {"keyspace": "commerce", "toTime": "`+point+`"}}]}`)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
@@ -102,7 +103,9 @@ func (p *Provider) List(ctx context.Context, cluster manifest.Cluster) ([]*specv
 		if pod == nil {
 			continue
 		}
-		if problem := Problem(pod); problem != "" {
+		// A new pod is normally unschedulable until its volume is bound, which is no failed step.
+		isNew := time.Since(pod.CreationTimestamp.Time) < time.Minute
+		if problem := Problem(pod); problem != "" && !isNew {
 			entry.Error = &problem
 		}
 		if pod.Spec.NodeName == "" {
