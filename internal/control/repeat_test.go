@@ -365,6 +365,11 @@ func newRig(t *testing.T, setup ...func(*rig)) *rig {
 	running.Go(func() { _ = tracker.Run(t.Context()) }) // it admits this binary
 	t.Cleanup(running.Wait)
 	r.must("CreateKeyspace", `{"name":"shop","shards":["0"]}`)
+	// The first keyspace sets the cluster version, which gated calls read from the tracker.
+	r.check(retry.Poll(t.Context(), time.Millisecond, func() (bool, error) {
+		_, isKnown := tracker.Version().Get()
+		return isKnown, nil
+	}))
 	for _, step := range setup {
 		step(r)
 		r.settle()
@@ -492,6 +497,11 @@ func clearVolatile(m protoreflect.Message) {
 		switch {
 		case isAccountID, isGeneration, isTime, f.Name() == "agent_port":
 			m.Clear(f)
+		case f.IsMap() && f.MapValue().Message() != nil:
+			v.Map().Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
+				clearVolatile(value.Message())
+				return true
+			})
 		case f.Message() == nil, f.IsMap():
 		case f.IsList():
 			for i := range v.List().Len() {
