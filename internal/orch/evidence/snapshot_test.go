@@ -98,6 +98,9 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// These only explain a failure that another field reports.
 		case p.String() == "12.72":
 			// Only doctor reads max_connections. A full server is no reason for a recovery.
+		case p.String() == "12.73" || p.String() == "12.74":
+			// No rule reads these. A stopping server only loses its place as a candidate, and old
+			// system tables are a finding of doctor.
 		case p.String() == "13.31" || p.String() == "13.32" || strings.HasPrefix(p.String(), "110"):
 			// These describe the past, which no rule acts on.
 		case lost == 0:
