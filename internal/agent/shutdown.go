@@ -25,7 +25,7 @@ const (
 	// handOverTimeout bounds the whole switchover. The reparent itself gets less, so that the agent
 	// is still there for its rollback.
 	handOverTimeout, handOverReparentTimeout = 45 * time.Second, 30 * time.Second
-	// A refused switchover is repeated, because a replica may just be reconnecting. The attempts are
+	// A refused reparent is repeated, because a replica may just be reconnecting. The attempts are
 	// few, because all of them fail when a whole cluster shuts down.
 	handOverAttempts, handOverRetryDelay = 3, 500 * time.Millisecond
 	controlDialTimeout                   = 2 * time.Second
