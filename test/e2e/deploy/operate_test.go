@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,7 +46,9 @@ func (j *joined) operate() {
 	j.underLoad("an upgrade", j.upgrade)
 	var recoveries controlv1.ListRecoveriesResponse
 	must(j.t, protojson.Unmarshal([]byte(j.run(j.db2, "pelorus recovery list --json")), &recoveries))
-	if len(recoveries.GetRecoveries()) > 0 {
+	// The list also has the requested reparents, which have no cause.
+	isRepair := func(r *controlv1.Recovery) bool { return r.GetCause() != "" }
+	if slices.ContainsFunc(recoveries.GetRecoveries(), isRepair) {
 		j.t.Errorf("routine work has caused recoveries:\n%s", j.run(j.db2, "pelorus recovery list"))
 	}
 	j.movePrimaryTo(j.db1)
