@@ -71,6 +71,9 @@ func (a *app) gatewayCommand() *cobra.Command {
 				"disconnected")
 		f.DurationVar(&cfg.DrainDelay, "drain-delay", cfg.DrainDelay,
 			"time to keep serving at shutdown while /healthz fails, so that a load balancer can remove the gateway")
+		f.DurationVar(&cfg.DrainLinger, "drain-linger", cfg.DrainLinger,
+			"time before --drain-time in which busy connections keep working, so that their pools can replace "+
+				"them without an error (at least 1m if a successor has the port)")
 		f.BoolVar(&cfg.ReusePort, "reuse-port", cfg.ReusePort,
 			"let a second gateway with this flag open the same ports and take over all new connections")
 		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert,

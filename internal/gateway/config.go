@@ -74,6 +74,9 @@ type Config struct {
 	// DrainDelay is how long the gateway keeps serving at shutdown while /healthz fails, so that a
 	// load balancer can remove it first. DrainTime begins afterward.
 	DrainDelay time.Duration
+	// DrainLinger is how long existing clients can still begin statements after the port has
+	// closed. It precedes DrainTime. With a successor on the same port, it is at least a minute.
+	DrainLinger time.Duration
 	// ReusePort lets a successor open Listen and HTTP while this gateway runs. Both are then opened
 	// only once the gateway is ready.
 	ReusePort bool
@@ -154,7 +157,7 @@ func (c *Config) Validate() error {
 		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary},
 		{"write-timeout", c.WriteTimeout}, {"idle-transaction-timeout", c.IdleTransactionTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
-		{"slow-query-time", c.SlowQueryTime}, {"drain-delay", c.DrainDelay},
+		{"slow-query-time", c.SlowQueryTime}, {"drain-delay", c.DrainDelay}, {"drain-linger", c.DrainLinger},
 	} {
 		if d.v < 0 {
 			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %s, want 0 or more", d.name, d.v))

@@ -248,8 +248,10 @@ func (g *gateway) run(ctx context.Context) error {
 		})
 	})
 	stopAccepting()
+	linger := g.lingerTime(lis)
+	g.shared.LingerUntil.Store(time.Now().Add(linger).UnixNano())
 	defer time.AfterFunc(min(loginGraceTime, g.cfg.DrainTime/4), endSessions).Stop()
-	g.drain(&sessions, cancelWork)
+	g.drain(&sessions, linger+g.cfg.DrainTime, cancelWork)
 	return cmp.Or(g.clusterVersion.Refusal(), err)
 }
 
@@ -257,21 +259,41 @@ func (g *gateway) run(ctx context.Context) error {
 // clients are still logging in then, and no pool checks a new connection before its first use.
 const loginGraceTime = time.Second
 
+// successorLinger is the least time for which a replaced gateway lingers. No client waits for it
+// to exit.
+const successorLinger = time.Minute
+
+// lingerTime returns how long sessions can still begin statements, now that lis has closed.
+func (g *gateway) lingerTime(lis net.Listener) time.Duration {
+	if g.clusterVersion.Refusal() != nil {
+		return 0 // this binary must not serve the cluster any longer
+	}
+	if !g.cfg.ReusePort {
+		return g.cfg.DrainLinger
+	}
+	successor, err := net.DialTimeout(lis.Addr().Network(), lis.Addr().String(), time.Second)
+	if err != nil {
+		return g.cfg.DrainLinger
+	}
+	_ = successor.Close()
+	return max(g.cfg.DrainLinger, successorLinger)
+}
+
 // drain waits for the sessions to finish after shutdown has started. It disconnects those that
-// remain after Config.DrainTime.
-func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
+// remain after timeout.
+func (g *gateway) drain(sessions *sync.WaitGroup, timeout time.Duration, disconnect func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		sessions.Wait()
 	}()
-	limit := time.NewTimer(g.cfg.DrainTime)
+	limit := time.NewTimer(timeout)
 	defer limit.Stop()
 	select {
 	case <-done:
 	case <-limit.C:
 		g.log.Warn("drain time expired; disconnecting remaining clients", "clients", g.conns.Load(),
-			"drain_time", g.cfg.DrainTime)
+			"drain_time", timeout)
 	}
 	// Sessions roll back when they are disconnected, so this waits for them again.
 	disconnect()

@@ -145,6 +145,25 @@ func TestReplacementIsInvisibleToAPool(t *testing.T) {
 	}
 }
 
+// TestLinger checks that a client that does not watch its socket can finish its request during a
+// shutdown, and loses the connection only at its pool's check.
+func TestLinger(t *testing.T) {
+	b := newFixtureWith(t, servers.MariaDB, func(c *Config) { c.DrainLinger = time.Hour })
+	busy, pooled := b.dial(t, "main"), b.dial(t, "main")
+	b.stop()
+	b.waitFor(t, "a refused ping", func() bool {
+		mustExec(t, busy, "DO 1")
+		return pooled.Ping(t.Context()) != nil
+	})
+	for _, statement := range []string{"DO 1", "BEGIN", "SELECT 1", "COMMIT", "DO 1"} {
+		mustExec(t, busy, statement)
+	}
+	if busy.Ping(t.Context()) == nil {
+		t.Error("the ping succeeded, so a pool would keep the connection")
+	}
+	b.waitStopped(t)
+}
+
 // TestDrainDelay checks that a gateway keeps accepting clients while its health check fails.
 func TestDrainDelay(t *testing.T) {
 	testenv.Require(t, testenv.Full)

@@ -148,6 +148,7 @@ func (h Host) command(r *record, c *hostv1.Config) process.Command {
 		add("require-tls", true)
 		add("tcp-only", true) // its account cannot open the servers' sockets
 		add("reuse-port", true)
+		add("drain-linger", "1m")
 		add("drain-time", "2m")
 	}
 

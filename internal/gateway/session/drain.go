@@ -19,11 +19,17 @@ import (
 //     socket in the same TCP segment as a response, so that this check cannot come too early.
 //   - Other pools send a ping. The gateway refuses a ping, but never the statement after one that
 //     it has answered.
+//   - Most pools ping only a connection that has been idle, and many applications connect for each
+//     request. While the gateway lingers, it runs their statements and waits for such a moment.
 //   - Any other client gets an error that says that its statement did not run.
 
 // drainIdleTime is how long a draining session waits for another command. Closing an idle
 // connection can race with its next use, which is the less likely the longer it has been idle.
 const drainIdleTime = time.Second
+
+// lingerIdleTime replaces drainIdleTime while the gateway lingers. It exceeds the idle time after
+// which pools check a connection, and the usual pauses within an application's request.
+const lingerIdleTime = 10 * time.Second
 
 // drainer is a session's state for the gateway's shutdown.
 type drainer struct {
@@ -46,8 +52,18 @@ func (s *Session) Drain() {
 	defer d.deadline.Unlock()
 	d.begun.Store(true)
 	if wasIdle := d.state.Drain(); wasIdle {
-		s.setReadDeadline(time.Now().Add(drainIdleTime))
+		s.setDrainDeadline()
 	}
+}
+
+// lingerLeft returns how long a draining session still runs statements. It may be negative.
+func (s *Session) lingerLeft() time.Duration {
+	return time.Until(time.Unix(0, s.shared.LingerUntil.Load()))
+}
+
+func (s *Session) setDrainDeadline() {
+	idleTime := max(drainIdleTime, min(lingerIdleTime, s.lingerLeft()))
+	s.setReadDeadline(time.Now().Add(idleTime))
 }
 
 func (s *Session) setReadDeadline(t time.Time) {
@@ -91,7 +107,7 @@ func (s *Session) readUnlessDrained() (payload, raw []byte, err error) {
 	s.conn.idleDeadline = time.Time{}
 	active := d.state.MarkIdle()
 	if !active {
-		s.setReadDeadline(time.Now().Add(drainIdleTime))
+		s.setDrainDeadline()
 	}
 	payload, raw, err = s.resp.Conn.ReadCommand()
 	// MarkBusy fails if the shutdown began during the read.
@@ -99,8 +115,9 @@ func (s *Session) readUnlessDrained() (payload, raw []byte, err error) {
 		return payload, raw, err
 	}
 	if err == nil && len(payload) > 0 {
-		followsCheck := d.checkedOut && payload[0] != wire.ComPing
-		if followsCheck || s.clientChecksSocket() {
+		isCheck := payload[0] == wire.ComPing
+		mayContinue := d.checkedOut || s.lingerLeft() > 0
+		if (mayContinue && !isCheck) || s.clientChecksSocket() {
 			d.deadline.Lock()
 			defer d.deadline.Unlock()
 			s.setReadDeadline(time.Time{})

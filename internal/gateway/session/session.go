@@ -104,6 +104,9 @@ type Shared struct {
 
 	FingerprintSeed uint64 // random; see parse.Mode
 
+	// LingerUntil is the time, in Unix nanoseconds, until which draining sessions run statements.
+	LingerUntil atomic.Int64
+
 	parses atomic.Uint64 // calls of the parser, which tests count
 }
 

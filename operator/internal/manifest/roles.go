@@ -115,17 +115,20 @@ func (c Cluster) control() workload {
 	return w
 }
 
+// drainLingerSeconds is how long pools get to replace their busy connections to a gateway.
+const drainLingerSeconds = 60
+
 // gateways run in a StatefulSet although they have no data, because control nodes verify each one
 // by its DNS name.
 func (c Cluster) gateways(cell string, replicas int32) workload {
 	w := c.workload(certs.Gateway, c.Spec.Pods.Gateway, replicas)
 	w.suffix += "-" + cell
 	w.labels[CellLabel] = cell
-	w.graceSeconds += drainDelaySeconds + int64(c.Spec.DrainSeconds)
+	w.graceSeconds += drainDelaySeconds + drainLingerSeconds + int64(c.Spec.DrainSeconds)
 	w.args = append([]string{
 		"gateway", "--cell=" + cell, fmt.Sprint("--listen=0.0.0.0:", gatewayPort),
 		fmt.Sprint("--http=0.0.0.0:", gatewayHTTPPort), fmt.Sprintf("--drain-delay=%ds", drainDelaySeconds),
-		fmt.Sprintf("--drain-time=%ds", c.Spec.DrainSeconds),
+		fmt.Sprintf("--drain-linger=%ds", drainLingerSeconds), fmt.Sprintf("--drain-time=%ds", c.Spec.DrainSeconds),
 	}, c.clientArgs()...)
 	return w
 }
