@@ -37,6 +37,17 @@ func nodes(releases ...string) []doctor.Node {
 	return out
 }
 
+func TestOldSystemTables(t *testing.T) {
+	old, current, olderAgent := tablet(1, "0.4.0"), tablet(2, "0.4.0"), tablet(3, "0.3.0")
+	old.Status.Server = &tabletv1.ServerStatus{OldSystemTables: new("10.6")}
+	current.Status.Server = &tabletv1.ServerStatus{OldSystemTables: new("")}
+	var f doctor.Findings
+	f.CheckServerVersions([]doctor.Tablet{old, current, olderAgent, tablet(4, "")})
+	if len(f.List) != 1 || f.List[0].GetCode() != "system_tables_old" || f.List[0].GetScope() != old.Alias {
+		t.Errorf("want one finding, for %s: %v", old.Alias, f.List)
+	}
+}
+
 func TestUpgradeOrder(t *testing.T) {
 	tests := []struct {
 		name      string

@@ -61,6 +61,11 @@ func (p *pass) updateService(m *member, peers []*member) {
 		return
 	}
 	if changes == "" {
+		// Nothing else shows a stopped gateway, because its registration in etcd simply ends.
+		if isKnown := m.report != nil && m.report.Ready != nil; isKnown && !m.report.GetReady() {
+			p.note(drift, m.name(), "it does not serve on %s: %s", m.GetProvider(),
+				cmp.Or(m.report.GetError(), "it is stopped, or fails its health check"))
+		}
 		return
 	}
 

@@ -164,6 +164,20 @@ func TestUnknownIsNotAbsent(t *testing.T) {
 	}
 }
 
+func TestStoppedGatewayIsReported(t *testing.T) {
+	w := start(t, 3, file("shards: 1"))
+	w.distort = func(c *reconcile.Cluster) {
+		for _, r := range c.Reports {
+			for _, entry := range r.GetInstances() {
+				if entry.GetInstance().GetName() == "gateway-1" {
+					entry.Ready = new(false)
+				}
+			}
+		}
+	}
+	w.staysIdle("it does not serve")
+}
+
 func TestRestoredRecordIsNotActedOn(t *testing.T) {
 	w := start(t, 0, file("shards: 1"))
 	snapshot := proto.CloneOf(w.rec)
