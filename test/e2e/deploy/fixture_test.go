@@ -98,7 +98,7 @@ func (fx *fixture) try(h *lan.Host, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(fx.t.Context(), hangGuard)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euc",
-		"[ ! -e .env ] || . ./.env\n"+fx.localize.Replace(script)+"\nexport -p >~/.env")
+		"[ ! -e .env ] || . ./.env\n"+fx.localize.Replace(script)+"\nunset N; export -p >~/.env")
 	cmd.Env = []string{
 		"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=" + fx.home(h),
 		fmt.Sprint("N=", slices.Index(fx.hosts, h)+1),
