@@ -198,13 +198,17 @@ func (m *Manager) ListHosts(
 	return connect.NewResponse(res), nil
 }
 
+// removalRetries is how often a removal repeats its change of the registry, a second apart.
+const removalRetries = 10
+
 // RemoveHost implements the API.
 func (m *Manager) RemoveHost(
 	ctx context.Context, req *connect.Request[hostv1.RemoveHostRequest],
 ) (*connect.Response[hostv1.RemoveHostResponse], error) {
 	name := req.Msg.GetName()
 	wasRegistered := false
-	_, err := m.Store.update(ctx, func(r *hostv1.Registry) error {
+	isMemberRemoved := false
+	edit := func(r *hostv1.Registry) error {
 		h := Find(r, name)
 		if h == nil {
 			return nil
@@ -222,9 +226,16 @@ func (m *Manager) RemoveHost(
 		if err := removeMember(ctx, h, m.Membership); err != nil {
 			return err
 		}
+		isMemberRemoved = true
 		remove(r, h)
 		return nil
-	})
+	}
+	_, err := m.Store.update(ctx, edit)
+	// The stopping member fails the requests that still reach it, and it may have been the leader.
+	for attempt := 0; err != nil && isMemberRemoved && attempt < removalRetries; attempt++ {
+		_ = retry.Sleep(ctx, time.Second) // update reports the end of ctx
+		_, err = m.Store.update(ctx, edit)
+	}
 	if err != nil {
 		return nil, err
 	}

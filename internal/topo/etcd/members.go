@@ -339,5 +339,7 @@ func isAmbiguous(err error) bool {
 	if errors.As(err, &e) {
 		return e.Code() == codes.Unavailable
 	}
-	return status.Code(err) == codes.Unavailable
+	// A member that is stopping passes on the errors of Raft without a code.
+	s, isFromServer := status.FromError(err)
+	return isFromServer && (s.Code() == codes.Unavailable || s.Code() == codes.Unknown)
 }
