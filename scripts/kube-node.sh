@@ -26,7 +26,8 @@ install_tools() {
   if has_cgroup2; then
     grep -qw memory /sys/fs/cgroup/cgroup.subtree_control || fail "the root cgroup delegates no controllers" 3
   fi
-  [ ! -x "$tools/bin/nft" ] || return 0
+  # The links break when the project is moved.
+  if [ -x "$tools/bin/nft" ] && [ -x "$tools/bin/kubelet" ]; then return 0; fi
   conda=$(command -v micromamba mamba conda | head -n 1 || true)
   [ -n "$conda" ] || fail "Kubernetes comes from conda-forge: install micromamba, mamba or conda" 3
   echo "kube-node.sh: installing Kubernetes into $tools"

@@ -131,7 +131,9 @@ func hostRows(list *hostv1.ListHostsResponse, providers []*controlv1.ProviderSta
 func runningInstances(report *specv1.Report, counts func(specv1.Role) bool) (names []string) {
 	for _, entry := range report.GetInstances() {
 		instance := entry.GetInstance()
-		if instance.GetState() == specv1.InstanceState_INSTANCE_STATE_RUNNING && counts(instance.GetRole()) {
+		// An instance has no state while its provider starts or stops it.
+		mayRun := instance.State == nil || instance.GetState() == specv1.InstanceState_INSTANCE_STATE_RUNNING
+		if mayRun && counts(instance.GetRole()) {
 			names = append(names, instance.GetName())
 		}
 	}

@@ -293,7 +293,7 @@ func TestControlPlane(t *testing.T) {
 	j.db1.PowerOff()
 	j.db3.PowerOff()
 	t.Log(j.run(j.db2, `pelorus host recover --lost db1,db3
-		until pelorus doctor 2>&1 | grep topology_lost; do sleep 1; done
+		until pelorus status 2>&1 | grep topology_lost; do sleep 1; done
 		until pelorus topo resume --force; do sleep 1; done
 		pelorus apply --file cluster.yaml --wait`))
 	j.awaitMembers("db2")
