@@ -198,6 +198,7 @@ func (s *shop) drainGateway(t *testing.T) {
 		result <- err
 	}()
 	must(t, s.Delete(t.Context(), pod))
+	leaving.SetMaxIdleConns(0) // each ping needs a new connection
 	await(t, func() error { return unless(leaving.Ping() != nil, "the gateway accepts connections") })
 	must(t, blocker.Rollback())
 	must(t, <-result)
