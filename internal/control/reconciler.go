@@ -134,6 +134,8 @@ func (s *Server) dispatch(ctx context.Context, request proto.Message) error {
 		return invoke(ctx, s.reshards().CancelReshard, r)
 	case *controlv1.SetBackupScheduleRequest:
 		return invoke(ctx, s.Backups.SetBackupSchedule, r)
+	case *controlv1.ListBackupsRequest:
+		return invoke(ctx, s.Backups.ListBackups, r)
 	case *controlv1.CreateBackupRequest:
 		return invoke(ctx, s.Backups.CreateBackup, r)
 	case *controlv1.RestoreBackupRequest:

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -25,6 +28,9 @@ import (
 
 // maxSyncWait limits how long SyncProvider waits for new assignments.
 const maxSyncWait = 10 * time.Second
+
+// reshardCheckTimeout limits how long ApplySpec reads table definitions.
+const reshardCheckTimeout = 5 * time.Second
 
 var providerNamePattern = regexp.MustCompile(`^\w[\w.-]{0,252}$`)
 
@@ -51,6 +57,12 @@ func (s specService) ApplySpec(
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkNewKeyspaces(ctx, stored, next, cluster); err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	if err := s.checkNewReshards(ctx, stored, next, cluster); err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
 	res := new(controlv1.ApplySpecResponse)
 	apply := func(rec *reconcilev1.Record) error {
 		err := reconcile.Apply(rec, cluster, next, req.Msg)
@@ -68,6 +80,56 @@ func (s specService) ApplySpec(
 	}
 	res.Plan, res.Notes = reconcile.Forecast(stored, cluster, time.Now())
 	return connect.NewResponse(res), nil
+}
+
+// checkNewKeyspaces returns a *spec.Error for a keyspace that next adds and that cannot be created.
+func (s *Server) checkNewKeyspaces(
+	ctx context.Context, stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster,
+) error {
+	previous, _ := spec.Parse(stored.GetDocument())
+	for i, k := range next.Keyspaces {
+		seen := cmp.Or(cluster.Keyspaces[k.Name], &reconcile.Keyspace{})
+		if seen.Record != nil || seen.Restore != nil {
+			continue
+		}
+		path := fmt.Sprintf("keyspaces[%d].", i)
+		if d, err := s.Topo.Database(ctx, k.Name); err == nil && !d.IsFirst() {
+			return next.Errorf(path+"name", "keyspace %s has a database named %s; choose another name",
+				d.Keyspace, d.Name)
+		}
+
+		// This node cannot read a storage that the spec has yet to give it.
+		hasStorage := previous != nil && previous.Backups.URL == next.Backups.URL && stored.GetStatus().GetConverged()
+		if k.Restore.Keyspace == "" || !hasStorage || previous.Keyspace(k.Name) != nil {
+			continue
+		}
+		trial := reconcile.RestoreRequest(&k)
+		trial.DryRun = new(true)
+		if err := s.dispatch(ctx, trial); err != nil {
+			return next.Errorf(path+"restore", "%v", err)
+		}
+	}
+	return nil
+}
+
+// checkNewReshards returns a *spec.Error if a table prevents a reshard that next asks for. A shard
+// that is down or slow rejects no spec, because the workflow repeats these checks.
+func (s *Server) checkNewReshards(
+	ctx context.Context, stored *reconcilev1.Record, next *spec.Spec, cluster *reconcile.Cluster,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, reshardCheckTimeout)
+	defer cancel()
+	for i, k := range next.Keyspaces {
+		wanted := reconcile.NewReshard(stored, cluster, &k)
+		if wanted == nil {
+			continue
+		}
+		err := reshard.CheckSources(ctx, s.movementDeps(), wanted)
+		if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles {
+			return next.Errorf(fmt.Sprintf("keyspaces[%d].shards", i), "%v", err)
+		}
+	}
+	return nil
 }
 
 // parseSpec adds the checks that depend on this node to those of spec.Parse.

@@ -19,8 +19,6 @@ import (
 var (
 	releasePattern = regexp.MustCompile(`^\d{1,4}\.\d{1,4}\.\d{1,4}$`)
 	seriesPattern  = regexp.MustCompile(`^\d{1,2}\.\d{1,2}$`)
-	// An option is one line, and neither a [group] nor an !include.
-	optionPattern = regexp.MustCompile(`^[ \t]*[A-Za-z][\w.-]*[ \t]*(=[^\r\n\x00]*)?$`)
 )
 
 // Validate returns an *Error for the first fault that can be found without the cluster.
@@ -33,12 +31,6 @@ func (s *Spec) Validate() error {
 	}
 	if s.ServerVersion != "" && !seriesPattern.MatchString(s.ServerVersion) {
 		return s.Errorf("server_version", "must be a release series such as 8.4 or 11.8")
-	}
-	for i, line := range s.ServerOptions {
-		if !optionPattern.MatchString(line) {
-			return s.Errorf(fmt.Sprintf("server_options[%d]", i),
-				`must be a single line such as "innodb_buffer_pool_size = 1G"`)
-		}
 	}
 	for i, cell := range s.Cells {
 		path := fmt.Sprintf("cells[%d]", i)
@@ -56,6 +48,7 @@ func (s *Spec) Validate() error {
 		s.checkDuration("revert_within", s.RevertWithin, 0),
 		s.checkDuration("retire_after", s.RetireAfter, 0),
 		s.checkDuration("replace_after", s.ReplaceAfter, time.Second),
+		s.checkServerOptions(),
 		s.checkCutover(),
 		s.checkBackups(),
 	); err != nil {

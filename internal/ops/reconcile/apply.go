@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -35,6 +36,11 @@ func Apply(rec *reconcilev1.Record, c *Cluster, next *spec.Spec, req *controlv1.
 		rec.Document = nil
 	}
 	previous, _ := spec.Parse(rec.GetDocument()) // without one, everything has changed
+	// MariaDB would start with another value, and no longer find the tables with capital letters.
+	nameCase := func(s *spec.Spec) string { return cmp.Or(s.ServerOption("lower_case_table_names"), "off") }
+	if previous != nil && nameCase(previous) != nameCase(next) && c.hasPrimaries() {
+		return next.Errorf("server_options", "lower_case_table_names can be chosen only for a new cluster")
+	}
 	previous = cmp.Or(previous, &spec.Spec{})
 	rec.Document = req.Document
 	rec.Epoch = &c.Epoch
@@ -118,6 +124,24 @@ func checkServers(next *spec.Spec, c *Cluster) error {
 		}
 	}
 	return nil
+}
+
+// NewReshard returns the shards that an edit of a keyspace would replace, and their successors. It
+// returns nil if the edit starts no reshard, as when it reverts one.
+func NewReshard(rec *reconcilev1.Record, c *Cluster, k *spec.Keyspace) *reshardv1.ReshardSpec {
+	previous, _ := spec.Parse(rec.GetDocument())
+	old := cmp.Or(previous, &spec.Spec{}).Keyspace(k.Name)
+	isUnchanged := old != nil && len(without(k.Shards, old.Shards)) == 0
+	if isUnchanged || c.Keyspaces[k.Name] == nil || rec.GetKeyspaces()[k.Name].GetReshard() != nil {
+		return nil
+	}
+	shards := c.Keyspaces[k.Name].Shards
+	current := filter(sortedKeys(shards), func(name string) bool { return shards[name].Record.GetServing() })
+	sources := without(current, k.Shards)
+	if len(sources) == 0 {
+		return nil
+	}
+	return &reshardv1.ReshardSpec{Keyspace: &k.Name, SourceShards: sources, TargetShards: without(k.Shards, current)}
 }
 
 // Approve permits the next cutover of a keyspace's reshard, and returns its workflow's ID.

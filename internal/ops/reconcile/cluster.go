@@ -23,6 +23,9 @@ type Cluster struct {
 	Reports map[string]*specv1.Report
 	// Workflows holds the workflows of the record's reshards by ID, also if they are finished.
 	Workflows map[string]*workflowv1.Workflow
+	// Backlogs says what the streams of such a workflow must still do before a cutover, by its ID.
+	// A workflow is idle while its streams copy, so its state does not show that.
+	Backlogs map[string]string
 	// Calls holds the state of the latest call for each scope. A success appears in one pass.
 	Calls map[string]CallState
 }
@@ -103,11 +106,23 @@ func (k *Keyspace) Shard(name string) *Shard {
 	return k.Shards[name]
 }
 
+// hasPrimaries reports whether any shard has ever taken writes.
+func (c *Cluster) hasPrimaries() bool {
+	for _, k := range c.Keyspaces {
+		for _, s := range k.Shards {
+			if s.Record.GetTerm() > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // NewCluster returns an empty cluster.
 func NewCluster() *Cluster {
 	return &Cluster{
 		Keyspaces: map[string]*Keyspace{}, Reports: map[string]*specv1.Report{},
-		Workflows: map[string]*workflowv1.Workflow{}, Calls: map[string]CallState{},
+		Workflows: map[string]*workflowv1.Workflow{}, Backlogs: map[string]string{}, Calls: map[string]CallState{},
 	}
 }
 

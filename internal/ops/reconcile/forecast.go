@@ -104,6 +104,7 @@ func Forecast(rec *reconcilev1.Record, c *Cluster, now time.Time) (plan []*specv
 // assumeWorkflowsEnd lets the running workflows succeed.
 func (c *Cluster) assumeWorkflowsEnd(rec *reconcilev1.Record, now time.Time) {
 	clear(c.Calls)
+	clear(c.Backlogs)
 	for _, k := range c.Keyspaces {
 		k.Backup = ""
 	}

@@ -214,17 +214,22 @@ func (k *keyspace) create() {
 	if !k.controlsHaveStorage() {
 		return
 	}
+	if k.call(k.name, RestoreRequest(k.want), "restore it from the backups of %s", from.Keyspace) {
+		k.state.RestoreStarted = new(true)
+	}
+}
+
+// RestoreRequest returns the request that creates a keyspace with the key "restore".
+func RestoreRequest(k *spec.Keyspace) *controlv1.RestoreBackupRequest {
+	from := k.Restore
 	restore := &backupv1.RestoreSpec{
-		Keyspaces: []string{from.Keyspace}, Into: &k.name,
+		Keyspaces: []string{from.Keyspace}, Into: &k.Name,
 		Source: &backupv1.Source{Url: &from.URL, Cluster: &from.Cluster},
 	}
 	if at, err := time.Parse(time.RFC3339, from.ToTime); err == nil {
 		restore.ToTime = timestamppb.New(at)
 	}
-	req := &controlv1.RestoreBackupRequest{Spec: restore, By: new(Requester)}
-	if k.call(k.name, req, "restore it from the backups of %s", from.Keyspace) {
-		k.state.RestoreStarted = new(true)
-	}
+	return &controlv1.RestoreBackupRequest{Spec: restore, By: new(Requester)}
 }
 
 // mayCreate reports whether no tablet of an earlier shard with one of the names can still run. Its
@@ -380,8 +385,15 @@ func (k *keyspace) reconcileBackups(isSettled bool) {
 		have.GetKeepFor().AsDuration() == want.GetKeepFor().AsDuration()
 	// A backup that started now would delay the rollout that gives the tablets their storage.
 	canBackUp := k.controlsHaveStorage() && len(k.selectShards((*shard).isRollingOut)) == 0
+	isScheduled := isSet || declared.Schedule == ""
 	switch {
-	case isSet || declared.Schedule == "":
+	case isScheduled && k.has(taskSchedule) && declared.URL != "":
+		// Every process starts with a storage that it cannot use, so the rollout proves nothing.
+		probe := &controlv1.ListBackupsRequest{Keyspace: &k.name}
+		if canBackUp && k.call(k.name+"/backups", probe, "open the backup storage") {
+			k.finish(taskSchedule)
+		}
+	case isScheduled:
 		k.finish(taskSchedule)
 	case !k.has(taskSchedule):
 		k.note(drift, k.name, "its backup schedule differs from the spec")

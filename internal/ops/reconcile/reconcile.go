@@ -151,9 +151,12 @@ func (p *pass) call(scope string, request proto.Message, format string, args ...
 	description := fmt.Sprintf(format, args...)
 	last := p.cluster.Calls[scope]
 	isRepetition := last.Description == description
-	if isRepetition && last.Failures >= toleratedFailures {
-		p.note(failed, scope, "cannot %s: %s", description, last.Error)
-	} else {
+	switch {
+	case isRepetition && last.Failures >= toleratedFailures:
+		p.note(failed, scope, "cannot %s (further attempts follow): %s", description, last.Error)
+	case isRepetition && last.Error != "":
+		p.note(working, scope, "%s; trying again after: %s", description, last.Error)
+	default:
 		p.note(working, scope, "%s", description)
 	}
 	switch {

@@ -182,6 +182,8 @@ func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
 	case !k.has(taskShards):
 		k.note(drift, k.name, "an operator has moved the traffic of workflow %s away from the spec's shards",
 			w.GetId()).Workflow = w.Id
+	case k.cluster.Backlogs[w.GetId()] != "":
+		k.note(working, k.name, "workflow %s: %s", w.GetId(), k.cluster.Backlogs[w.GetId()]).Workflow = w.Id
 	default:
 		k.cutOver(r, w)
 	}
@@ -324,8 +326,8 @@ func (k *keyspace) completeReshard(r *reconcilev1.Reshard, w *workflowv1.Workflo
 		if k.has(taskShards) { // the next reshard needs these shards
 			kind = waiting
 		}
-		k.note(kind, k.name, "the last reshard can be reverted until %s (revert_within), and is then completed",
-			formatDeadline(r.GetSwitchedAt(), period)).Workflow = w.Id
+		k.note(kind, k.name, "the last reshard can be reverted until %s, and is then completed; "+
+			"`revert_within: 0s` completes it now", formatDeadline(r.GetSwitchedAt(), period)).Workflow = w.Id
 		return
 	}
 	if k.mayOperate(r, w) {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
@@ -35,6 +37,11 @@ func (s *shard) advanceMembers() {
 			s.advanceStart(m)
 		case m.GetPhase() == draining || m.GetPhase() == leaving:
 			s.advanceDrain(m)
+		case s.needsCorrection(m):
+			m.ReturnType = &typ
+			corrected := proto.CloneOf(m.settings())
+			corrected.ServerOptions = s.settingsFor(m).GetServerOptions()
+			s.restartWith(m, restarting, corrected)
 		case typ == m.GetType() || m.isPrimary:
 		case s.isEnforced() && m.tablet.Healthy && s.seen.obstacle() == "":
 			s.setType(m, m.GetType(), "return it to service")
@@ -42,6 +49,16 @@ func (s *shard) advanceMembers() {
 			s.note(drift, m.name(), "its type was changed from %s to %s", typeName(m.GetType()), typeName(typ))
 		}
 	}
+}
+
+// needsCorrection reports whether a serving member gets its new options without a rollout. That
+// needs a working primary, which a shard lacks if its servers cannot start with their options.
+// Restarting a server that is down takes nothing away.
+func (s *shard) needsCorrection(m *member) bool {
+	isShardDown := m.tablet.Failing && !s.primary().Responding
+	hasNewOptions := !slices.Equal(m.settings().GetServerOptions(), s.settingsFor(m).GetServerOptions())
+	mayRestart := m.GetPhase() == serving && m.offer != nil && s.seen.Maintenance == ""
+	return isShardDown && hasNewOptions && mayRestart
 }
 
 func (s *shard) setType(m *member, typ topov1.TabletType, description string) {

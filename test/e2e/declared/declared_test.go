@@ -36,6 +36,32 @@ func TestSplit(t *testing.T) {
 	})
 }
 
+// TestLongCopy splits a shard whose rows take a while to copy, after a table has prevented that.
+func TestLongCopy(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const one, two = "shards: 1, replicas: 0", "shards: 2, replicas: 0"
+	forEachFlavor(t, cluster.Options{Config: file(one)}, func(t *testing.T, f *fixture) {
+		f.exec("CREATE DATABASE blog", "CREATE TABLE blog.old (id INT PRIMARY KEY) ENGINE = MyISAM")
+		f.wantRejection(file(two), "line 3", "MyISAM")
+		f.wantRejection(file(one, "  - {name: blog, shards: 1}"), "line 4", "has a database named blog")
+		f.wantRejection(file(one, "server_options: [lower_case_table_names = 1]"), "only for a new cluster")
+		f.wantTablets("zone1-101")
+
+		f.exec("DROP TABLE blog.old", "CREATE TABLE blog.post (id INT PRIMARY KEY, body CHAR(64), KEY (body))",
+			"INSERT INTO blog.post VALUES (0, '')")
+		for doubling := range 19 {
+			f.exec(fmt.Sprintf("INSERT INTO blog.post SELECT id + %d, SHA2(id, 256) FROM blog.post", 1<<doubling))
+		}
+		f.underLoad(func() { f.apply(file(two, "revert_within: 1h")) })
+		res := new(controlv1.ListWorkflowsResponse)
+		f.read(res, "workflow", "list")
+		history := res.GetWorkflows()[0].GetHistory()
+		if len(history) != 2 {
+			t.Errorf("want the start and one cutover, got %v", history)
+		}
+	})
+}
+
 // TestRevertedMerge changes the spec back before and after a cutover, and then lets it finish.
 func TestRevertedMerge(t *testing.T) {
 	testenv.Require(t, testenv.Full)
@@ -153,6 +179,7 @@ func TestBackupsAndRestore(t *testing.T) {
 			_, err := f.Try("backup", "verify", "shop", "--wait")
 			return err
 		})
+		f.wantRejection(file(shop, "  - {name: copy, shards: 1, restore: {keyspace: nope}}", backups), "line 4", "nope")
 		f.apply(file(shop, "  - {name: copy, shards: 1, replicas: 1, restore: {keyspace: shop}}", backups))
 		f.wantText(f.apply(file(shop, backups)), "--delete-keyspace copy")
 		var onReplica int
@@ -164,5 +191,27 @@ func TestBackupsAndRestore(t *testing.T) {
 		}
 		f.apply(file(shop, backups), "--delete-keyspace", "copy")
 		f.wantTablets("zone1-101")
+
+		_, err := f.Try("apply", "--wait", "--file", f.write(file(shop, "backups: {url: 'file:///proc/none'}")))
+		f.wantText(fmt.Sprint(err), "cannot open the backup storage")
+	})
+}
+
+// TestCorrectionEndsAnOutage corrects an option with which no server of the shard can start.
+func TestCorrectionEndsAnOutage(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	const shop = "shards: 1, replicas: 1"
+	forEachFlavor(t, cluster.Options{Config: file(shop)}, func(t *testing.T, f *fixture) {
+		up := func(option string) error {
+			path := f.write(file(shop, "server_options: ["+option+"]"))
+			_, err := f.Try("up", "--detach", "--dir", f.Dir, "--config", path)
+			return err
+		}
+		f.Pelorus("down", "--dir", f.Dir)
+		f.wantText(fmt.Sprint(up("max_conections = 500")), "max_conections")
+		if err := errors.Join(up("max_connections = 500"), f.onAllServers("SELECT @@max_connections", "500")); err != nil {
+			t.Fatal(err)
+		}
+		f.exec("INSERT INTO item VALUES (1)")
 	})
 }

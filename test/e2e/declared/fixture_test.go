@@ -41,10 +41,24 @@ type fixture struct {
 func start(t *testing.T, o cluster.Options) *fixture {
 	f := &fixture{Cluster: cluster.Start(t, o), t: t}
 	f.db = f.DB("shop")
-	if _, err := f.db.Exec("CREATE TABLE item (id INT PRIMARY KEY) SHARD BY (id)"); err != nil {
-		t.Fatal(err)
-	}
+	f.exec("CREATE TABLE item (id INT PRIMARY KEY) SHARD BY (id)")
 	return f
+}
+
+func (f *fixture) exec(statements ...string) {
+	f.t.Helper()
+	for _, statement := range statements {
+		if _, err := f.db.Exec(statement); err != nil {
+			f.t.Fatalf("%s: %v", statement, err)
+		}
+	}
+}
+
+// wantRejection checks that a spec is rejected with a message that has all parts.
+func (f *fixture) wantRejection(document string, parts ...string) {
+	f.t.Helper()
+	_, err := f.Try("apply", "--file", f.write(document))
+	f.wantText(fmt.Sprint(err), parts...)
 }
 
 func (f *fixture) write(document string) string {

@@ -71,6 +71,20 @@ func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
 	}
 }
 
+func TestCutoverWaitsForTheCopy(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	w.distort = func(c *reconcile.Cluster) {
+		for id := range c.Workflows {
+			c.Backlogs[id] = "copying"
+		}
+	}
+	w.apply(file("shards: 2"))
+	w.until("the copy", func() bool { return strings.Contains(w.rec.GetStatus().String(), "copying") })
+	w.staysIdle("copying")
+	w.distort = nil
+	w.settle()
+}
+
 func TestSeparateRangesAreReshardedInTurn(t *testing.T) {
 	w := start(t, 0, file("shards: 4, replicas: 0"))
 	w.apply(file("shards: [-20, 20-40, 40-80, 80-], replicas: 0"))

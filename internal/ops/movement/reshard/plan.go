@@ -96,6 +96,47 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	return m, preflight.Report(append(found, j.checkKeysAcrossDatabases(ctx, m), j.PlanSchema(ctx, m))...)
 }
 
+// CheckSources makes the checks of the tables that need no target, so that nobody provides servers
+// for a reshard that cannot start. A *preflight.ReportError lists the obstacles. Any other error
+// means that the checks could not be made.
+func CheckSources(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec) error {
+	j := kind{d}.newJob(nil, spec)
+	sources, err := j.Primaries(ctx, spec.GetKeyspace(), spec.GetSourceShards(), true)
+	if err != nil {
+		return err
+	}
+	first, err := j.ResolveForReshard(ctx, spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	further, err := j.FurtherDatabases(ctx, &reshardv1.Movement{
+		Sources: first.Ends(spec.GetSourceShards()), Targets: first.Ends(spec.GetTargetShards()),
+	})
+	if err != nil {
+		return err
+	}
+	databases := []*movement.Database{first}
+	for _, name := range slices.Sorted(maps.Keys(further)) {
+		db, err := movement.NewDatabase(further[name])
+		if err != nil {
+			return err
+		}
+		databases = append(databases, db)
+	}
+	var found []error
+	for _, db := range databases {
+		holders := sources // a compact database has no tables on the other shards
+		if db.Spread {
+			holders = sources[:1]
+		}
+		for _, p := range holders {
+			_, err := j.tables(ctx, p, db)
+			found = append(found, preflight.In(db.Name, err))
+		}
+	}
+	return preflight.Report(found...)
+}
+
 // Check verifies that the source and target shards cover the same key range without gaps or
 // overlaps.
 func Check(spec *reshardv1.ReshardSpec) error {

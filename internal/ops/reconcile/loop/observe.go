@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reconcilev1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -131,5 +134,53 @@ func (l *Loop) observeWorkflows(
 			c.Workflows[id] = finished[len(finished)-1].Record
 		}
 	}
+	if err := l.observeBacklogs(ctx, c); err != nil {
+		return nil, err
+	}
 	return claims, condition.Set(ctx, l.Movement, followed...)
+}
+
+// observeBacklogs asks the source agents about the streams of the reshards in c.
+func (l *Loop) observeBacklogs(ctx context.Context, c *reconcile.Cluster) error {
+	if len(c.Workflows) == 0 {
+		return nil
+	}
+	movements, err := l.Topo.Movements(ctx)
+	if err != nil {
+		return err
+	}
+	movements = slices.DeleteFunc(movements, func(m *reshardv1.Movement) bool {
+		return c.Workflows[m.GetWorkflow()].GetState() != workflowv1.State_STATE_IDLE
+	})
+	for i, streams := range condition.SourceStreams(ctx, l.Movement, movements...) {
+		c.Backlogs[movements[i].GetWorkflow()] = describeBacklog(streams)
+	}
+	return nil
+}
+
+// describeBacklog returns "" if every stream reports that it has copied its rows, and none lags.
+// The text is coarse, because each change of it is written to etcd.
+func describeBacklog(streams []*controlv1.ShardStream) string {
+	var rows, total uint64
+	var isCopying, isIndexing, lags bool
+	for _, stream := range streams {
+		s := stream.GetStatus()
+		if s.GetWorkflow() == "" {
+			return "the stream from " + stream.GetShard() + " has yet to report"
+		}
+		rows += s.GetRows()
+		total += max(s.GetTotalRows(), s.GetRows())
+		isCopying = isCopying || !(s.GetCopied() || s.GetIndexing())
+		isIndexing = isIndexing || s.GetIndexing()
+		lags = lags || s.GetLag().AsDuration() > movement.DefaultLag
+	}
+	switch {
+	case isCopying:
+		return fmt.Sprintf("about %d %% of the rows are copied", min(99, 100*rows/max(1, total)))
+	case isIndexing:
+		return "the new shards are building their indexes"
+	case lags:
+		return "the streams are catching up with the writes"
+	}
+	return ""
 }

@@ -1,0 +1,86 @@
+package spec
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// An option is one line, and neither a [group] nor an !include.
+var optionPattern = regexp.MustCompile(`^[ \t]*[A-Za-z][\w.-]*[ \t]*(=[^\r\n\x00]*)?$`)
+
+// reservedOptions lists the server options with which a server starts, but cannot be a tablet. A
+// line is accepted if it has the value that Pelorus sets itself.
+var reservedOptions = []struct{ names, value, reason string }{
+	{
+		names: "datadir socket pid_file port server_id report_host report_port log_error log_bin log_bin_index " +
+			"log_basename relay_log relay_log_index user",
+		reason: "each tablet's agent chooses it",
+	},
+	{names: "read_only super_read_only", reason: "agents decide which server takes writes"},
+	{names: "skip_grant_tables skip_networking", value: "off", reason: "gateways and replicas must log in"},
+	{
+		names: "binlog_do_db binlog_ignore_db replicate_do_db replicate_ignore_db replicate_do_table " +
+			"replicate_ignore_table replicate_wild_do_table replicate_wild_ignore_table replicate_rewrite_db " +
+			"replica_skip_errors slave_skip_errors skip_log_bin disable_log_bin",
+		reason: "replicas would lack rows, which a failover would then lose",
+	},
+	{names: "binlog_format", value: "row", reason: "reshards and restores read the rows in the binlog"},
+	{
+		names: "binlog_row_image binlog_row_metadata", value: "full",
+		reason: "reshards and restores read the rows in the binlog",
+	},
+	{
+		names: "gtid_mode enforce_gtid_consistency gtid_strict_mode log_replica_updates log_slave_updates " +
+			"skip_replica_start skip_slave_start",
+		value: "on", reason: "failovers depend on it",
+	},
+}
+
+// splitOption returns the name and the value of an option line, in lower case. Servers treat "-"
+// like "_" in a name, and a missing value like ON.
+func splitOption(line string) (name, value string) {
+	line, _, _ = strings.Cut(strings.ToLower(line), "#")
+	name, value, hasValue := strings.Cut(line, "=")
+	name = strings.TrimPrefix(strings.ReplaceAll(strings.TrimSpace(name), "-", "_"), "loose_")
+	value = strings.Trim(value, " \t'\"")
+	switch {
+	case !hasValue || value == "1" || value == "true":
+		value = "on"
+	case value == "0" || value == "false":
+		value = "off"
+	}
+	return name, value
+}
+
+// ServerOption returns the value that ServerOptions gives to a variable, or "". It is in lower
+// case, with "on" for 1 and "off" for 0.
+func (s *Spec) ServerOption(variable string) string {
+	for _, line := range slices.Backward(s.ServerOptions) {
+		if name, value := splitOption(line); name == variable {
+			return value
+		}
+	}
+	return ""
+}
+
+func (s *Spec) checkServerOptions() error {
+	for i, line := range s.ServerOptions {
+		path := fmt.Sprintf("server_options[%d]", i)
+		if !optionPattern.MatchString(line) {
+			return s.Errorf(path, `must be a single line such as "innodb_buffer_pool_size = 1G"`)
+		}
+		name, value := splitOption(line)
+		for _, reserved := range reservedOptions {
+			switch {
+			case !slices.Contains(strings.Fields(reserved.names), name):
+			case reserved.value == "":
+				return s.Errorf(path, "remove %s: %s", name, reserved.reason)
+			case reserved.value != value:
+				return s.Errorf(path, "%s must be %s: %s", name, strings.ToUpper(reserved.value), reserved.reason)
+			}
+		}
+	}
+	return nil
+}
