@@ -270,7 +270,9 @@ func (s *shard) nextRemoval() *member {
 
 // disruptionObstacle returns why m cannot leave service now, or "".
 func (s *shard) disruptionObstacle(m *member) string {
-	if id := s.keyspace.seen.Backup; id != "" && m.tablet.Healthy {
+	// A backup cannot finish while tablets and control nodes have different storages.
+	changesStorage := m.settings().GetBackupUrl() != s.settingsFor(m).GetBackupUrl()
+	if id := s.keyspace.seen.Backup; id != "" && m.tablet.Healthy && !changesStorage {
 		return "workflow " + id + " is running"
 	}
 	return cmp.Or(s.seen.obstacle(), s.unhealthyTablet(m))

@@ -85,6 +85,15 @@ func TestCutoverWaitsForTheCopy(t *testing.T) {
 	w.settle()
 }
 
+func TestBackupDelaysRestartsExceptForANewStorage(t *testing.T) {
+	w := start(t, 0, file("shards: 1", "backups: {url: 'file:///old'}"))
+	w.distort = func(c *reconcile.Cluster) { c.Keyspace("shop").Backup = "shop.backup" }
+	w.apply(file("shards: 1", "backups: {url: 'file:///new'}"))
+	w.converge()
+	w.apply(file("shards: 1", "backups: {url: 'file:///new'}", "server_options: [a = 1]"))
+	w.staysIdle("shop.backup is running")
+}
+
 func TestSeparateRangesAreReshardedInTurn(t *testing.T) {
 	w := start(t, 0, file("shards: 4, replicas: 0"))
 	w.apply(file("shards: [-20, 20-40, 40-80, 80-], replicas: 0"))
