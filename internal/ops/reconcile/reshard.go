@@ -71,7 +71,9 @@ func (k *keyspace) reconcileLayout() {
 	r := k.state.GetReshard()
 	isIdle := k.cluster.Workflows[r.GetWorkflow()].GetState() == workflowv1.State_STATE_IDLE && !k.isCalling(k.name)
 	mayLeave := r != nil && (!isIdle || !k.wantsAll(r.GetTargets()))
-	if len(old)+len(missing) == 0 && !mayLeave {
+	// An earlier spec has discarded these empty shards, so they must be created again afterward.
+	isDiscarded := len(without(current, k.state.GetRetiring())) < len(current)
+	if len(old)+len(missing) == 0 && !mayLeave && !isDiscarded {
 		k.finish(taskShards)
 	}
 	if r != nil {

@@ -27,6 +27,9 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestEmptyShardIsDeclaredAgain has a spec return to a shard that is already being deleted.
+func TestEmptyShardIsDeclaredAgain(t *testing.T) { runSeed(t, 7454) }
+
 func pick[T any](w *world, choices ...T) T { return choices[w.rand.IntN(len(choices))] }
 
 func runSeed(t *testing.T, seed uint64) {
