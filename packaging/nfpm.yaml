@@ -12,6 +12,7 @@ contents:
   - {src: pelorus, dst: /usr/bin/pelorus}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
   - {src: prometheus/alerts.yaml, dst: /usr/share/pelorus/prometheus/alerts.yaml}
+  - {src: grafana/*.json, dst: /usr/share/pelorus/grafana/}
   - {src: doc, dst: /usr/share/doc/pelorus, type: tree}
 scripts:
   postinstall: postinstall.sh

@@ -28,7 +28,7 @@ for ARCH in "$@"; do
   else
     CGO_ENABLED=0 GOOS=linux GOARCH=$ARCH go build -trimpath -ldflags=-w -o "$stage/pelorus" ./cmd/pelorus
   fi
-  cp -r packaging/systemd packaging/prometheus packaging/*.sh "$stage"
+  cp -r packaging/systemd packaging/prometheus packaging/grafana packaging/*.sh "$stage"
   cp -r LICENSE ./*.md docs "$stage/doc"
   chmod -R u=rwX,go=rX "$stage"
   tar -C "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"

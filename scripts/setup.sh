@@ -11,6 +11,7 @@
 #   npm      the npm packages of the web console
 #   browser  also Chromium, for its tests
 #   s3       SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
+#   prometheus  a Prometheus server for the tests of the dashboards, unpacked into bin
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -64,7 +65,7 @@ case $what in
 server) { ! has mariadbd && [ -x "${PELORUS_MYSQLD:-/nonexistent}" ]; } || need_server ;;
 bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
-versions) ;;
+versions | prometheus) ;;
 apps) need_apps ;;
 java)
   need default-jdk-headless has javac # a runtime alone cannot run a source file
@@ -73,7 +74,7 @@ java)
 s3) need zstd has zstd ;;
 npm) need nodejs has node; need npm has npm ;;
 browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
-*) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3" >&2; exit 2 ;;
+*) echo "usage: setup.sh server|bench|all|versions|apps|java|npm|browser|s3|prometheus" >&2; exit 2 ;;
 esac
 
 as_root() {
@@ -124,22 +125,27 @@ unpack_apps() (
   mv ../apps.new ../apps
 )
 
-# promtool is unpacked, because the package that has it in Debian 12 also runs a Prometheus server.
-unpack_promtool() (
-  echo "setup: unpacking promtool into bin"
-  rm -rf bin/promtool.new
-  mkdir -p bin/promtool.new
-  cd bin/promtool.new
-  download() { apt-get -qq download promtool 2>/dev/null || apt-get -qq download prometheus; }
+# unpack_prometheus PROGRAM: installing the package would also run a Prometheus server. In Debian 12,
+# promtool has no package of its own.
+unpack_prometheus() (
+  program=$1
+  echo "setup: unpacking $program into bin"
+  rm -rf "bin/$program.new"
+  mkdir -p "bin/$program.new"
+  cd "bin/$program.new"
+  download() { apt-get -qq download "$program" 2>/dev/null || apt-get -qq download prometheus; }
   download 2>/dev/null || { as_root apt-get -qq update && download; }
   dpkg-deb -x ./*.deb .
-  mv usr/bin/promtool ..
+  mv "usr/bin/$program" ..
   rm -rf "$PWD"
 )
 
 [ ${#missing[@]} = 0 ] || install_missing
 if [ "$what" = all ] && [ ! -x bin/promtool ] && ! has promtool; then
-  unpack_promtool
+  unpack_prometheus promtool
+fi
+if [ "$what" = prometheus ] && [ ! -x bin/prometheus ] && ! has prometheus; then
+  unpack_prometheus prometheus
 fi
 if [ "$what" = apps ] && [ ! -d bin/apps ]; then
   unpack_apps wordpress mediawiki mediawiki-classes

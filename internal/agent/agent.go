@@ -374,6 +374,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.events = a.newEvents()
 	a.binlogs = a.newBinlogs()
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
+	a.registerServerMetrics()
 	return a, nil
 }
 

@@ -11,9 +11,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pelorusdb/pelorus/internal/agent/servermetrics"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/support"
 )
 
 // serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
@@ -29,8 +32,17 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))
 	mux.Handle("GET /security", a.node.ReportHandler(a.reportServerTLS))
+	mux.Handle("GET /diagnostics", support.Reporter{Log: a.log, Metrics: a.registry, Extra: a.serverDiagnostics})
 	a.log.Info("agent_listening", "addr", l.Addr().String())
 	return a.node.Serve(ctx, l, access.NewGuard(a.node, access.AgentRules(), nil, a.audit).Wrap(mux), 0)
+}
+
+func (a *Agent) registerServerMetrics() {
+	labels := prometheus.Labels{"tablet": a.cfg.Alias, "keyspace": a.cfg.Keyspace, "shard": a.cfg.Shard}
+	servermetrics.Register(prometheus.WrapRegistererWith(labels, a.registry), a.db, func() *tabletv1.FullStatus {
+		last, _ := a.hub.Last()
+		return last
+	})
 }
 
 // measureCalls registers the metric of the unary RPCs and returns the interceptor that updates it.

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/progress"
+	"github.com/pelorusdb/pelorus/internal/support"
 )
 
 const (
@@ -192,7 +193,7 @@ func (a *app) hostRun() *cobra.Command {
 		Use: "run", Short: "Run this host's daemon, as the service " + hostUnit + " does", Args: noArgs,
 		Example: "  pelorus host run",
 		RunE: onHost(func(ctx context.Context, h host.Host, _ []string) error {
-			log, err := obs.NewLogger(a.Err, obs.DefaultLogConfig())
+			log, err := support.NewLogger(a.Err, obs.DefaultLogConfig())
 			if err != nil {
 				return err
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 )
@@ -48,7 +49,7 @@ func (a *app) roleCommand(
 			if err := validate(); err != nil {
 				return &codedError{Code: exitUsage, Err: err}
 			}
-			log, err := obs.NewLogger(a.Err, logs, slog.String("role", role))
+			log, err := support.NewLogger(a.Err, logs, slog.String("role", role))
 			if err != nil {
 				return &codedError{Code: exitUsage, Err: err}
 			}

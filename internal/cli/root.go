@@ -120,6 +120,6 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.hostCommand(), a.certsCommand(), a.tokenCommand(), a.auditCommand())
-	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand())
+	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand(), a.supportBundleCommand())
 	return root
 }

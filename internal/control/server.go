@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
@@ -109,6 +110,7 @@ type Server struct {
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
 	sizes    sizes.Cache
+	hostLogs support.Inbox
 }
 
 // New creates a Server.
@@ -196,6 +198,9 @@ func (s *Server) Handler() http.Handler {
 	web.Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
+	mount("GET /diagnostics", s.reporter())
+	mount("GET /support-bundle", s.bundleHandler(gateways))
+	mount("POST /host-logs", http.HandlerFunc(s.receiveHostLogs))
 	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
 }
 

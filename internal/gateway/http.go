@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -56,6 +57,8 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 	}
 	g.node.Register(g.reg)
 	mux.Handle("GET /security", g.node.ReportHandler())
+	// The log has the slow queries, so it needs the same key as the statistics.
+	mux.Handle("GET /diagnostics", insight.RequireKey(g.insightKey, support.Reporter{Log: g.log, Metrics: g.reg}))
 	handler := access.NewGuard(g.node, access.GatewayRules(), nil, g.audit).Wrap(mux)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/reload"
+	"github.com/pelorusdb/pelorus/internal/support"
 )
 
 const (
@@ -36,6 +37,8 @@ type daemon struct {
 	settings *reload.Value[Settings]
 	// config is what the files have.
 	config atomic.Pointer[hostv1.Config]
+	// logs is for support bundles.
+	logs support.Outbox
 
 	mu sync.Mutex
 	// These three are keyed by the names of instances.
@@ -115,6 +118,9 @@ func (d *daemon) run(ctx context.Context) error {
 	repeat(scanInterval, "cannot offer all installed software", func(ctx context.Context) error {
 		d.rotateLogs()
 		return d.scan(ctx)
+	})
+	repeat(support.UploadInterval, "cannot send the host's logs", func(ctx context.Context) error {
+		return d.logs.Send(ctx, client, anyControl, d.log)
 	})
 	// A host that has just joined can run nothing until it has its secrets.
 	hasSecrets := func() (bool, error) { return d.config.Load().GetGeneration() > 0, nil }

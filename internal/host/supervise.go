@@ -94,6 +94,7 @@ func (d *daemon) startIfDead(r *record) error {
 	}
 	if last.pid != 0 {
 		d.log.Warn("a process has exited, and will be started again", "process", name, "log", group.Log(name))
+		d.logs.RecordExit(name, group.Log(name))
 		last.pid = 0
 		if !isStable {
 			last.fail(group.ExitError(name))

@@ -47,6 +47,9 @@ func RequireKey(key string, h http.Handler) http.Handler {
 	})
 }
 
+// KeyHeader returns the header that passes a gateway's RequireKey.
+func KeyHeader(g bus.Gateway) http.Header { return http.Header{keyHeader: {g.InsightKey}} }
+
 // Gateway is the source of one gateway's statistics.
 type Gateway struct {
 	Name    string

@@ -22,7 +22,7 @@ var layers = [][]string{
 	{"mysql", "errcode", "upgrade"},
 	{"sql"},
 	{
-		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight",
+		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "support",
 		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec",
 	},
 	{"gateway", "agent", "orch", "ops", "provider"},

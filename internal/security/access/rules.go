@@ -44,7 +44,10 @@ func allow(roles ...certs.Role) Rule { return Rule{Roles: roles} }
 func quiet(roles ...certs.Role) Rule { return Rule{Roles: roles, Quiet: true} }
 
 func common() Rules {
-	return Rules{"/healthz": {Public: true}, "/metrics": {Public: true}, "/security": quiet(certs.Control, certs.Admin)}
+	return Rules{
+		"/healthz": {Public: true}, "/metrics": {Public: true}, "/security": quiet(certs.Control, certs.Admin),
+		"/diagnostics": allow(certs.Control, certs.Admin),
+	}
 }
 
 // ControlRules returns the rules of a control node. A viewer sees state but no row data. An
@@ -53,6 +56,8 @@ func common() Rules {
 func ControlRules() Rules {
 	r := common()
 	r["/audit"] = quiet(certs.Admin)
+	r["/support-bundle"] = allow(certs.Admin) // logs contain the audit entries
+	r["/host-logs"] = quiet(certs.Host)
 	r["/"] = Rule{Public: true}
 	r.add("/console/", Rule{Public: true}, "app.js app.css icon.svg licenses.txt")
 	for _, s := range []struct{ service, viewer, operator, admin string }{{

@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/reload"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/support"
 )
 
 // reopenStagger separates the times at which the members reopen etcd after the CAs have changed.
@@ -133,7 +134,7 @@ func (n *Node) start(ctx context.Context, log *slog.Logger) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	n.serveClients(ln)
+	n.serveClients(ln, log)
 	return nil
 }
 
@@ -201,7 +202,7 @@ func (n *Node) servePeers() error {
 	return nil
 }
 
-func (n *Node) serveClients(ln net.Listener) {
+func (n *Node) serveClients(ln net.Listener, log *slog.Logger) {
 	e := &enforcer{cfg: n.cfg, server: n.etcd.Server, audit: n.audit, holders: map[int64]certs.Identity{}}
 	calls := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "pelorus_topo_call_seconds",
@@ -221,8 +222,9 @@ func (n *Node) serveClients(ln net.Listener) {
 	mux := http.NewServeMux()
 	mux.Handle("/", rpc)
 	etcdhttp.HandleHealth(n.etcd.GetLogger(), mux, n.etcd.Server)
-	mux.Handle("GET /metrics",
-		promhttp.HandlerFor(prometheus.Gatherers{prometheus.DefaultGatherer, own}, promhttp.HandlerOpts{}))
+	metrics := prometheus.Gatherers{prometheus.DefaultGatherer, own}
+	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
+	mux.Handle("GET /diagnostics", support.Reporter{Log: log, Metrics: metrics})
 	mux.Handle("GET /security", n.transport.ReportHandler())
 	handler := access.NewGuard(n.transport, access.TopoRules(), nil, n.audit).Wrap(mux)
 	n.clients = append(n.clients,
