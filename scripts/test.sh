@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 declare -A areas=(
   [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server ./test/sqlfuzz/..."
   [gateway]="./internal/gateway/... ./test/conformance/drivers ./test/conformance/apps
-    ./test/e2e/replicas ./test/e2e/users ./test/e2e/insight ./internal/insight ./internal/support ./examples/..."
+    ./test/e2e/replicas ./test/e2e/users ./test/e2e/insight/... ./internal/insight/... ./internal/support ./examples/..."
   [txn]="./internal/redo ./internal/gateway/txn ./internal/gateway/deadlock ./internal/agent/txresolver ./test/e2e/txn"
   [agent]="./internal/agent/..."
   [failover]="./internal/orch/... ./test/e2e/failover/..."

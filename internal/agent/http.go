@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pelorusdb/pelorus/internal/agent/servermetrics"
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -28,6 +29,7 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
 	mux.Handle(tabletv1connect.NewDefinitionServiceHandler(a.definitions, audited))
+	mux.Handle(activityv1connect.NewAgentActivityServiceHandler(a.newInspector(), audited))
 	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))

@@ -12,13 +12,18 @@ import (
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1"
 	"github.com/pelorusdb/pelorus/internal/audit"
 )
 
 func (a *app) auditCommand() *cobra.Command {
+	var wholeCluster bool
 	list := &cobra.Command{
 		Use: "list", Short: "List the control node's recent audit entries, newest first", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if wholeCluster {
+				return a.printClusterAudit(cmd.Context())
+			}
 			entries, err := a.fetchAudit(cmd.Context())
 			if err != nil {
 				return err
@@ -40,11 +45,29 @@ func (a *app) auditCommand() *cobra.Command {
 		},
 	}
 	a.jsonFlag(list)
+	list.Flags().BoolVar(&wholeCluster, "cluster", false, "include other control nodes, gateways and agents")
 	cmd := &cobra.Command{
 		Use: "audit", Short: "Show who did what through the control API", GroupID: groupCluster, RunE: helpOnly,
 	}
 	cmd.AddCommand(list)
 	return cmd
+}
+
+func (a *app) printClusterAudit(ctx context.Context) error {
+	res, err := call(ctx, a, a.control().Activity.ListAudit, &activityv1.ListAuditRequest{})
+	if err != nil {
+		return err
+	}
+	a.warnOfUnknown(res.GetMissing())
+	if a.JSON {
+		return a.printProto(res)
+	}
+	var rows [][]string
+	for _, e := range res.GetEntries() {
+		rows = append(rows, inertRow(formatTime(e.GetTime()), e.GetProcess(), e.GetActor(), e.GetAction(),
+			e.GetObject(), e.GetResult(), e.GetDetail()))
+	}
+	return a.printTable([]string{"TIME", "PROCESS", "ACTOR", "ACTION", "OBJECT", "RESULT", "DETAIL"}, rows)
 }
 
 func (a *app) fetchAudit(ctx context.Context) (entries []audit.Entry, _ error) {

@@ -3,6 +3,7 @@ package cli
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
@@ -18,6 +19,7 @@ type controlClient struct {
 	Users     controlv1connect.UserServiceClient
 	Workflows controlv1connect.WorkflowServiceClient
 	Queries   controlv1connect.QueryServiceClient
+	Activity  activityv1connect.ActivityServiceClient
 	Advisor   controlv1connect.AdvisorServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	Upgrade   controlv1connect.UpgradeServiceClient
@@ -55,6 +57,7 @@ func (a *app) control() *controlClient {
 		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base, apierr.Typed()),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, apierr.Typed()),
 		Queries:      controlv1connect.NewQueryServiceClient(h, base, apierr.Typed()),
+		Activity:     activityv1connect.NewActivityServiceClient(h, base, apierr.Typed()),
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),
 		Upgrade:      controlv1connect.NewUpgradeServiceClient(h, base, apierr.Typed()),

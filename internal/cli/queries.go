@@ -23,7 +23,7 @@ func (a *app) queriesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "queries", Short: "Find expensive statements, and block or limit them", GroupID: groupSQL, RunE: helpOnly,
 	}
-	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesSlow(), a.queryRuleCommand())
+	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesSlow(), a.queriesExplain(), a.queryRuleCommand())
 	return cmd
 }
 

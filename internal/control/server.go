@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
@@ -177,6 +178,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
+	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))
 	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{s, advisor.Advisor{
 		Client: s.schemas(), Definitions: s.Agents.Definitions, Gateways: gateways,

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -50,6 +51,9 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, apierr.Typed(),
 		rpc.WithReadMaxBytes(1<<20))
 	mux.Handle(path, insight.RequireKey(g.insightKey, service)) // the key is published once g.shared is set
+	path, service = activityv1connect.NewGatewayActivityServiceHandler(activityService{g}, apierr.Typed(),
+		rpc.WithReadMaxBytes(1<<20), rpc.WithInterceptors(access.Interceptor{Audit: g.audit}))
+	mux.Handle(path, insight.RequireKey(g.insightKey, service))
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)

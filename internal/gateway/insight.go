@@ -190,8 +190,16 @@ func (g *gateway) loadSchemasOf(ctx context.Context, text, database string, mode
 	wg.Wait()
 }
 
-// explain plans a statement as for a new session in database. It contacts no server.
-func (g *gateway) explain(text, database string, mode parse.Mode) (*controlv1.QueryPlan, error) {
+// planned is a statement with its plan.
+type planned struct {
+	*plan.Plan
+	sql   []byte
+	slots []parse.Slot
+	stmt  parse.Statement
+}
+
+// planText plans a statement as for a new session in database. It contacts no server.
+func (g *gateway) planText(text, database string, mode parse.Mode) (*planned, error) {
 	sql := []byte(text)
 	slots, ok := parse.Slots(sql, mode)
 	if !ok || text == "" {
@@ -210,11 +218,20 @@ func (g *gateway) explain(text, database string, mode parse.Mode) (*controlv1.Qu
 	if err != nil {
 		return nil, err
 	}
+	return &planned{Plan: p, sql: sql, slots: slots, stmt: stmt}, nil
+}
+
+// explain describes the result of planText.
+func (g *gateway) explain(text, database string, mode parse.Mode) (*controlv1.QueryPlan, error) {
+	p, err := g.planText(text, database, mode)
+	if err != nil {
+		return nil, err
+	}
 	out := &controlv1.QueryPlan{PlanType: new(p.Type().String()), Reason: validText(p.Reason), Root: planNode(p.Tree())}
 	for _, table := range p.Tables {
 		out.Tables = append(out.Tables, *validText(table))
 	}
-	for _, a := range planner.Advise(p, sql, stmt) {
+	for _, a := range planner.Advise(p.Plan, p.sql, p.stmt) {
 		out.Advice = append(out.Advice,
 			&controlv1.VindexAdvice{Table: validText(a.Table), Column: validText(a.Column), Text: validText(a.Text)})
 	}

@@ -18,6 +18,7 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
@@ -54,7 +55,9 @@ func KeyHeader(g bus.Gateway) http.Header { return http.Header{keyHeader: {g.Ins
 type Gateway struct {
 	Name    string
 	Service gatewayv1connect.InsightServiceClient
-	hint    string // added to the reason for a failure
+	// Activity is nil for the caller itself.
+	Activity activityv1connect.GatewayActivityServiceClient
+	hint     string // added to the reason for a failure
 }
 
 // Cluster reads the statistics of all registered gateways. It is safe for concurrent use.
@@ -107,6 +110,16 @@ func (c *Cluster) survey(ctx context.Context) (*survey, error) {
 	return s, nil
 }
 
+// Gateways returns the registered gateways, and those of them that cannot be called. It fails if
+// the topology cannot be read.
+func (c *Cluster) Gateways(ctx context.Context) ([]Gateway, []*controlv1.MissingGateway, error) {
+	s, err := c.survey(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	return s.gateways, s.missing, nil
+}
+
 func (c *Cluster) dial(info bus.Gateway) Gateway {
 	addKey := connect.UnaryInterceptorFunc(func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
@@ -116,6 +129,8 @@ func (c *Cluster) dial(info bus.Gateway) Gateway {
 	})
 	g := Gateway{Name: info.Name, Service: gatewayv1connect.NewInsightServiceClient(c.client, "http://"+info.HTTP,
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))}
+	g.Activity = activityv1connect.NewGatewayActivityServiceClient(c.client, "http://"+info.HTTP,
+		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))
 	if transport.IsLoopback(info.HTTP) {
 		g.hint = "; its --http address " + info.HTTP + " is reachable only from its own host"
 	}

@@ -124,6 +124,56 @@ const scenarios = {
     await page.getByText("Only an admin can see the audit log").waitFor(); // the address was kept
   },
 
+  async blocker() {
+    await page.setViewportSize({ width: 1280, height: 800 });
+    const notice = page.getByRole("link", { name: "2 sessions are waiting for locks" });
+    await notice.waitFor();
+    await screenshot("overview");
+    await notice.click(); // the only click from the overview
+    const rows = card("Lock waits").getByRole("row");
+    await rows
+      .nth(1)
+      .filter({ hasText: /idle.*blocks 2.*'forgotten'.*shop\/80-/ })
+      .waitFor();
+    await rows
+      .nth(3)
+      .filter({ hasText: /'last'.*row lock in shop.customer \(shop\/-80/ })
+      .waitFor();
+    await screenshot("locks");
+    await button("End", rows.nth(1)).click();
+    await dialog.getByText("It blocks 2 sessions").waitFor();
+    await confirm("End session");
+    await page.getByText("No server reports a lock wait").waitFor();
+
+    await page.getByRole("link", { name: "Servers" }).click();
+    await page.getByRole("row", { name: /shop\/80- [\d.]+% \d+ MiB/ }).waitFor();
+    await screenshot("servers");
+
+    await visit("/queries/explain");
+    await page.getByLabel("Statement").fill("SELECT id FROM customer ORDER BY name LIMIT 3");
+    await button("Explain").click();
+    await button("Ask the servers").click();
+    await page.getByRole("row", { name: /^80- .*filesort/ }).scrollIntoViewIfNeeded();
+    await screenshot("plans");
+
+    await section("Audit log");
+    await page.getByRole("row", { name: /control.* EndSession client/ }).waitFor();
+    await page.getByRole("row", { name: /root@% on .* CREATE USER .*reporter/ }).waitFor();
+    await screenshot("audit");
+  },
+
+  async runningReshard() {
+    await page.locator(".stat", { hasText: /Healthy shards\d of 2.*2 more not serving/ }).waitFor();
+    await section("Topology");
+    const row = card("Running workflows").getByRole("row", { name: /shop.split.*shop\/-80.*shop\/40-80.*replicating/ });
+    await row.waitFor();
+    const order = await page.locator(".shard-row a[data-row]").allInnerTexts();
+    assert.deepEqual(order, ["shop/-80", "shop/80-", "shop/-40", "shop/40-80"]);
+    await screenshot("topology");
+    await row.getByRole("link", { name: "shop.split" }).click();
+    await heading("shop.split");
+  },
+
   async backups() {
     const finished = () => page.locator(".title").getByText("done").waitFor();
     await section("Backups");
@@ -158,6 +208,7 @@ const scenarios = {
     await plan("Cut over", "swaps the tables");
     await confirm("Cut over");
     await state("switched");
+    await page.locator(".title").getByText("switched").waitFor();
     await screenshot("switched");
     await plan("Revert", "swaps the tables");
     await confirm("Revert", id);

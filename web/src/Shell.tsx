@@ -20,6 +20,7 @@ import {
   Split,
   Sun,
   Table2,
+  Timer,
   Unplug,
   UserRound,
 } from "lucide-react";
@@ -28,6 +29,7 @@ import { hasToken, setToken } from "./api";
 import { useClusterMap } from "./cluster";
 import { clock, includes } from "./format";
 import icon from "./icon.svg";
+import { ActivityPage } from "./pages/Activity";
 import { Audit } from "./pages/Audit";
 import { Backups } from "./pages/Backups";
 import { ClusterFile } from "./pages/ClusterFile";
@@ -48,6 +50,7 @@ const sections = [
   { path: "", key: "o", label: "Overview", icon: Gauge, page: Overview },
   { path: "topology", key: "t", label: "Topology", icon: Network, page: Topology },
   { path: "cluster-file", key: "c", label: "Cluster file", icon: FileCog, page: ClusterFile },
+  { path: "activity", key: "l", label: "Activity", icon: Timer, page: ActivityPage },
   { path: "queries", key: "q", label: "Queries", icon: Activity, page: Queries },
   { path: "recoveries", key: "r", label: "Recoveries", icon: LifeBuoy, page: Recoveries },
   { path: "workflows", key: "w", label: "Workflows", icon: Split, page: Workflows },

@@ -57,6 +57,11 @@ func ClassOf(method string) Class {
 		return AwaitsWorkflow
 	case "ApplySchema", "StartMaintenance":
 		return RunsOnce
+	// ActivityService.
+	case "ExplainOnServers", "GetActivity", "ListAudit":
+		return Reads
+	case "EndSession":
+		return Deletes
 	// HostService. A repeated CreateJoinToken leaves a token that no client knows.
 	case "GetTrust", "ListHosts", "ReadAccessFile":
 		return Reads

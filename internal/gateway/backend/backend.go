@@ -129,6 +129,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	// The detector kills only the statement. HandleError or AfterStatement then rolls back.
 	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
 	b.waiter.Running = b.awaitedConns
+	b.holder.Client = id
 	b.Fence.Fence = cfg.Fence
 	b.Route.FreshReplica = b.freshReplica
 	b.resetWaitContext()

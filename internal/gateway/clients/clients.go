@@ -47,7 +47,8 @@ type Client struct {
 	mu       sync.Mutex // guards the fields below
 	identity identity
 	command  string // "" when idle
-	text     []byte // of the running statement
+	text     []byte // of the latest command that had one
+	hasText  bool   // the latest command had one
 }
 
 type identity struct{ user, host, database string }
@@ -108,7 +109,11 @@ func (c *Client) Begin(command string, text []byte) {
 	c.since.Store(c.reg.clock.Load())
 	c.mu.Lock()
 	c.command = command
-	c.text = append(c.text[:0], text[:min(len(text), maxText)]...)
+	// A ping, or the closing of a prepared statement, must not erase what LastText returns.
+	c.hasText = len(text) > 0
+	if c.hasText {
+		c.text = append(c.text[:0], text[:min(len(text), maxText)]...)
+	}
 	c.mu.Unlock()
 }
 
@@ -146,13 +151,24 @@ func (c *Client) Info() Info {
 		Time: time.Duration(c.reg.clock.Load() - c.since.Load()),
 	}
 	if c.command != "" {
-		i.Command, i.Text = c.command, string(c.text)
+		i.Command = c.command
+	}
+	if c.command != "" && c.hasText {
+		i.Text = string(c.text)
 		// Other users can read the process list. The text is cut short, so it cannot be parsed.
 		if at := beforePassword.FindIndex(c.text); at != nil {
 			i.Text = i.Text[:at[1]] + " <secret>"
 		}
 	}
 	return i
+}
+
+// LastText returns the first 1,024 bytes of the latest statement, which may have ended. Unlike
+// Info, it does not remove passwords.
+func (c *Client) LastText() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return string(c.text)
 }
 
 func (c *Client) busy() bool {

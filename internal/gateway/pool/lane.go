@@ -33,7 +33,11 @@ func (u Use) String() string { return [...]string{"session", "held", "scratch", 
 
 // Holder counts the connections that a session has checked out, from all pools. The zero value is
 // ready for use.
-type Holder struct{ conns atomic.Int32 }
+type Holder struct {
+	// Client is the session's connection ID. It must be set before the first request.
+	Client uint32
+	conns  atomic.Int32
+}
 
 // Holds reports whether h, which may be nil, has a connection.
 func (h *Holder) Holds() bool { return h != nil && h.conns.Load() > 0 }

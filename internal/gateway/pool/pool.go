@@ -201,6 +201,7 @@ type Conn struct {
 	rank     capacity.Rank
 	share    *share  // set while a user has the connection
 	holder   *Holder // likewise, if the request had one
+	owner    owner
 	openedAt time.Time
 	idleAt   time.Time
 	handles  handles
@@ -301,6 +302,7 @@ func (p *Pool) Acquire(ctx context.Context, r Request) (*Conn, error) {
 		if r.Holder != nil {
 			r.Holder.conns.Add(1)
 			c.holder = r.Holder
+			c.owner.set(r.Holder.Client, time.Now())
 		}
 		return c, nil
 	}
@@ -481,6 +483,7 @@ func (c *Conn) detach() {
 	if c.holder != nil {
 		c.holder.conns.Add(-1)
 		c.holder = nil
+		c.owner.set(0, time.Time{})
 	}
 }
 

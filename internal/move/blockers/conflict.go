@@ -86,6 +86,8 @@ type process struct {
 	trxAge                time.Duration
 	locksRows, awaitsRows bool
 	cloning               bool
+
+	database, trxStarted, requestedLock string
 }
 
 func (p process) isApplier() bool { return p.user == "system user" }
@@ -102,7 +104,8 @@ const processesQuery = "SELECT p.id, p.user, COALESCE(p.host, ''), p.command, CO
 	"COALESCE(LEFT(p.info, 8192), ''), p.time, COALESCE(t.trx_id, ''), " +
 	"COALESCE(TIMESTAMPDIFF(SECOND, t.trx_started, CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM')), 0), " +
 	"COALESCE(t.trx_lock_structs > 0, 0), COALESCE(t.trx_state = 'LOCK WAIT', 0), " +
-	"COALESCE(p.command = 'clone' OR p.info LIKE 'CLONE %', 0) FROM information_schema.processlist p " +
+	"COALESCE(p.command = 'clone' OR p.info LIKE 'CLONE %', 0), COALESCE(p.db, ''), " +
+	"COALESCE(t.trx_started, ''), COALESCE(t.trx_requested_lock_id, '') FROM information_schema.processlist p " +
 	"LEFT JOIN information_schema.innodb_trx t ON p.id = t.trx_mysql_thread_id WHERE p.id <> CONNECTION_ID()"
 
 func (s Search) processes(ctx context.Context) ([]process, error) {
@@ -123,6 +126,7 @@ func (s Search) processes(ctx context.Context) ([]process, error) {
 		out[i] = process{
 			id: id, user: r[1], host: r[2], command: r[3], state: r[4], statement: r[5], age: seconds(r[6]),
 			trx: r[7], trxAge: seconds(r[8]), locksRows: r[9] == "1", awaitsRows: r[10] == "1", cloning: r[11] == "1",
+			database: r[12], trxStarted: r[13], requestedLock: r[14],
 		}
 	}
 	return out, nil

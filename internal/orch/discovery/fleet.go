@@ -24,6 +24,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -98,6 +99,12 @@ func (d *Dialer) Backups(t *topov1.Tablet) tabletv1connect.BackupServiceClient {
 // Definitions returns a client for the schema definitions of a tablet's agent.
 func (d *Dialer) Definitions(t *topov1.Tablet) tabletv1connect.DefinitionServiceClient {
 	return tabletv1connect.NewDefinitionServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(256<<20),
+		apierr.Typed())
+}
+
+// Activity returns a client for the sessions and the load of a tablet's server.
+func (d *Dialer) Activity(t *topov1.Tablet) activityv1connect.AgentActivityServiceClient {
+	return activityv1connect.NewAgentActivityServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(16<<20),
 		apierr.Typed())
 }
 

@@ -15,7 +15,7 @@ type Rule struct {
 	// Public paths need no identity. Other paths need one of Roles.
 	Public bool
 	Roles  []certs.Role
-	// Quiet marks frequent requests that expose no row data. They are audited only if denied.
+	// Quiet marks frequent requests that cannot read tables. They are audited only if denied.
 	Quiet bool
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
 	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
@@ -150,9 +150,14 @@ func ControlRules() Rules {
 	r.add(hosts, quiet(certs.Host), "SyncHost")
 	r.add(hosts, quiet(certs.UserRoles()...), "ListHosts")
 	r.add(hosts, allow(certs.Admin), "CreateJoinToken RemoveHost RotateSecrets ReadAccessFile WriteAccessFile")
+	const activity = "/pelorus.activity.v1.ActivityService/"
+	r.add(activity, quiet(certs.UserRoles()...), "GetActivity") // its handler shows literals only to admins
+	r.add(activity, allow(certs.Operator, certs.Admin), "EndSession")
+	r.add(activity, allow(certs.Admin), "ExplainOnServers") // a plan tells whether a row exists
+	r.add(activity, quiet(certs.Admin, certs.Control), "ListAudit")
 	for path, rule := range r {
-		rule.Console = path == "/audit" ||
-			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
+		isControl := strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
+		rule.Console = path == "/audit" || isControl || strings.HasPrefix(path, activity)
 		r[path] = rule
 	}
 	return r
@@ -175,6 +180,9 @@ func AgentRules() Rules {
 	const backups = "/pelorus.tablet.v1.BackupService/"
 	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob") // it is also the poll of a job
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
+	const activity = "/pelorus.activity.v1.AgentActivityService/"
+	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")
+	r.add(activity, allow(certs.Control), "EndThread")
 	r["/pelorus.tablet.v1.DefinitionService/ReadDefinitions"] = allow(certs.Control, certs.Admin)
 	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
 	return r
@@ -185,6 +193,9 @@ func GatewayRules() Rules {
 	r := common()
 	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control, certs.Gateway),
 		"GetDigests GetTraffic GetDatabaseLoads GetSlowQueries GetRuleCounts Explain")
+	const activity = "/pelorus.activity.v1.GatewayActivityService/"
+	r.add(activity, quiet(certs.Control), "ReadClients ReadGatewayAudit")
+	r.add(activity, allow(certs.Control), "EndClient ExplainRoutes")
 	r["/debug/pprof/"] = allow(certs.Admin)
 	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
 	return r

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"database/sql"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -79,6 +81,50 @@ func TestClusterFile(t *testing.T) {
 	must(t, os.WriteFile(file, fmt.Appendf(nil, document, 2), 0o600))
 	c.Pelorus("apply", "--file", file)
 	runScenario(t, "clusterFile", link, nil)
+}
+
+// TestBlocker has a transaction that holds a row on one shard and waits on the other.
+func TestBlocker(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := cluster.Start(t, cluster.Options{Flavor: servers.MariaDB, Args: []string{"--keyspace=shop", "--replicas=0"}})
+	db := c.DB("shop")
+	for _, statement := range []string{
+		schema + " SHARD BY (id)", "CREATE USER reporter IDENTIFIED BY 'secret'",
+		"INSERT INTO customer (id) VALUES (1), (2), (3), (4), (5), (6), (7), (8)",
+	} {
+		_, err := db.Exec(statement)
+		must(t, err)
+	}
+	var low, high int
+	must(t, c.DB("shop:-80").QueryRow("SELECT MIN(id) FROM customer").Scan(&low))
+	must(t, c.DB("shop:80-").QueryRow("SELECT MIN(id) FROM customer").Scan(&high))
+	begin := func() *sql.Tx {
+		tx, err := db.BeginTx(t.Context(), nil)
+		must(t, err)
+		_, err = tx.Exec("SET innodb_lock_wait_timeout = 600")
+		must(t, err)
+		return tx
+	}
+	rename := func(tx *sql.Tx, id int, name string) error {
+		_, err := tx.ExecContext(t.Context(), fmt.Sprintf("UPDATE customer SET name = '%s' WHERE id = %d", name, id))
+		return err
+	}
+	root, middle, last := begin(), begin(), begin()
+	must(t, rename(root, high, "forgotten"))
+	must(t, rename(middle, low, "middle"))
+	done := make(chan error, 2)
+	go func() { done <- errors.Join(rename(middle, high, "middle"), middle.Commit()) }()
+	go func() { done <- errors.Join(rename(last, low, "last"), last.Commit()) }()
+	link := signInLink(c)
+	runScenario(t, "blocker", link, nil)
+	if t.Failed() {
+		return
+	}
+	must(t, errors.Join(<-done, <-done))
+
+	c.Pelorus("local", "add-shards", "shop", "-40,40-80", "--replicas=0", "--dir", c.Dir)
+	c.Pelorus("reshard", "create", "shop.split", "--source-shards=-80", "--target-shards=-40,40-80", "--wait")
+	runScenario(t, "runningReshard", link, nil)
 }
 
 func signInLink(c *cluster.Cluster) string {

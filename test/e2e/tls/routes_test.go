@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/pelorusdb/pelorus/internal/api/activityv1"
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -94,6 +95,7 @@ func (fx *fixture) withCert(cert, key string) *transport.Node {
 func procedures() map[certs.Role][]string {
 	// The harness links the other descriptors.
 	_, _ = changev1.File_pelorus_change_v1_change_proto, gatewayv1.File_pelorus_gateway_v1_gateway_proto
+	_ = activityv1.File_pelorus_activity_v1_activity_proto
 	_ = hostv1.File_pelorus_host_v1_host_proto
 	all := map[certs.Role][]string{}
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
@@ -106,6 +108,14 @@ func procedures() map[certs.Role][]string {
 			role = certs.Tablet
 		}
 		for i := range f.Services().Len() {
+			switch f.Services().Get(i).Name() { // these share a file
+			case "ActivityService":
+				role = certs.Control
+			case "AgentActivityService":
+				role = certs.Tablet
+			case "GatewayActivityService":
+				role = certs.Gateway
+			}
 			for s, j := f.Services().Get(i), 0; j < s.Methods().Len(); j++ {
 				all[role] = append(all[role], fmt.Sprintf("/%s/%s", s.FullName(), s.Methods().Get(j).Name()))
 			}
@@ -176,7 +186,7 @@ func (fx *fixture) checkRoutes() {
 	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$` +
 		`|HostService/(GetTrust|JoinHost)$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
-	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/ListHosts$`
+	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/(ListHosts|GetActivity)$`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
 	callers := map[string]struct {
 		caller
@@ -195,7 +205,7 @@ func (fx *fixture) checkRoutes() {
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
 		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
 		"plaintext console token": {caller{token: fx.Access().ConsoleToken},
-			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])`},
+			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])|^/pelorus.activity.v1.ActivityService/`},
 	}
 	pages := scan(fx.t, "internal", ".go", `(?:Handle|HandleFunc|mount)\("(?:[A-Z]+ )?(/[^"{]*)`)
 	if !slices.Contains(pages, "/debug/pprof/trace") {

@@ -1,58 +1,37 @@
+import { ActivityService, type AuditEntry as Entry } from "@api/activity/v1/activity_pb";
 import { Checkbox, SegmentedControl } from "@mantine/core";
-import { useQuery } from "@tanstack/react-query";
 import { ScrollText } from "lucide-react";
-import { authHeaders } from "../api";
-import { dateTime, includes } from "../format";
+import { useRead } from "../api";
+import { includes, seconds } from "../format";
 import { useParam } from "../route";
-import { useAllowed, useSession } from "../session";
-import { AdminOnly, Card, Empty, Filter, Loaded, Page, Table, Tag } from "../ui/basics";
+import { useAllowed } from "../session";
+import { AdminOnly, Card, Empty, Filter, Incomplete, Loaded, moment, Page, show, Table, Tag } from "../ui/basics";
 
-/** An entry of GET /audit. */
-interface Entry {
-  time: string;
-  actor: string;
-  peer?: string;
-  action: string;
-  object: string;
-  result: "ok" | "denied" | "failed";
-  detail?: string;
-}
+const { listAudit } = ActivityService.method;
 
 export function Audit() {
-  const { node } = useSession().session;
   return (
     <Page
       title="Audit log"
-      about={`The latest 1,000 entries of ${node}. Other control nodes, agents and gateways keep their own.`}
+      about="The latest entries of all control nodes, gateways and agents, since each of them started."
     >
-      {useAllowed("/audit") ? <Entries /> : <AdminOnly what="the audit log" />}
+      {useAllowed(listAudit) ? <Entries /> : <AdminOnly what="the audit log" />}
     </Page>
   );
 }
 
 const changesNothing = (e: Entry) =>
-  e.result === "ok" && (/^(List|Plan)/.test(e.action) || e.detail?.split(" ").includes("dry_run=true"));
+  e.result === "ok" && (/^(List|Plan|Explain|LOGIN)/.test(e.action) || e.detail.split(" ").includes("dry_run=true"));
 
 function Entries() {
   const [filter, setFilter] = useParam("filter");
   const [result, setResult] = useParam("result", "all");
   const [changes, setChanges] = useParam("changes");
-  const log = useQuery({
-    queryKey: ["audit"],
-    refetchInterval: 5000,
-    async queryFn({ signal }): Promise<Entry[]> {
-      const response = await fetch("/audit", {
-        headers: authHeaders(),
-        signal: AbortSignal.any([signal, AbortSignal.timeout(30_000)]),
-      });
-      if (!response.ok) throw new Error(`The control node answered with status ${response.status}.`);
-      return response.json();
-    },
-  });
+  const log = useRead(listAudit, {}, { every: 10_000 });
   const matches = (e: Entry) =>
     (result === "all" || e.result === result) &&
     !(changes && changesNothing(e)) &&
-    includes(Object.values(e).join(" "), filter);
+    includes([e.process, e.actor, e.peer, e.action, e.object, e.result, e.detail].join(" "), filter);
   return (
     <>
       <div className="row">
@@ -64,21 +43,30 @@ function Entries() {
           onChange={setResult}
           data={["All", "OK", "Failed", "Denied"].map((label) => ({ label, value: label.toLowerCase() }))}
         />
-        <Checkbox label="Hide reads and dry runs" checked={!!changes} onChange={() => setChanges(changes ? "" : "1")} />
+        <Checkbox
+          label="Hide logins, reads and dry runs"
+          checked={!!changes}
+          onChange={() => setChanges(changes ? "" : "1")}
+        />
       </div>
+      <Incomplete missing={log.data?.missing ?? []} />
       <Card flush>
         <Loaded query={log}>
-          {(entries) => (
+          {({ entries }) => (
             <Table
               rows={entries.filter(matches)}
-              empty={
-                entries.length ? undefined : (
-                  <Empty icon={ScrollText} title="Nothing was audited since this node started" />
-                )
-              }
+              empty={entries.length ? undefined : <Empty icon={ScrollText} title="Nothing was audited yet" />}
               columns={[
-                { title: "Time", cell: (e) => <span className="dim">{dateTime(Date.parse(e.time) / 1000)}</span> },
-                { title: "Actor", cell: (e) => <span title={e.peer}>{e.actor}</span> },
+                { title: "Time", cell: (e) => <span className="dim">{show(seconds(e.time), moment)}</span> },
+                {
+                  title: "Actor",
+                  cell: (e) => (
+                    <>
+                      <span title={e.peer}>{e.actor}</span>
+                      <div className="dim small">on {e.process}</div>
+                    </>
+                  ),
+                },
                 { title: "Action", cell: (e) => <b className="clamp short">{e.action}</b> },
                 {
                   title: "Object",

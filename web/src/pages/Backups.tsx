@@ -6,7 +6,7 @@ import { useClusterMap } from "../cluster";
 import { bytes, duration, highest, plural, seconds, span, utc } from "../format";
 import { go, href } from "../route";
 import { Action, Confirm, dryRun } from "../ui/Action";
-import { Card, Empty, Loaded, Notice, Page, show, Stat, Table, Tag, usePaged, When } from "../ui/basics";
+import { Card, Empty, Loaded, moment, Notice, Page, show, Stat, Table, Tag, usePaged, When } from "../ui/basics";
 
 const { listBackups, createBackup, verifyBackup } = BackupService.method;
 const open = ({ workflow }: { workflow?: Workflow }) => go(href("workflows", workflow!.id));
@@ -90,9 +90,9 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
       {more}
       <div className="stats small-values">
         <Stat label="Restorable from">
-          {restorable.length ? show(seconds(restorable[0].from), (s) => utc(Math.ceil(s))) : "–"}
+          {restorable.length ? show(seconds(restorable[0].from), (s) => moment(Math.ceil(s))) : "–"}
         </Stat>
-        <Stat label="Restorable to">{restorable.length ? show(seconds(restorable.at(-1)!.to), utc) : "–"}</Stat>
+        <Stat label="Restorable to">{restorable.length ? show(seconds(restorable.at(-1)!.to), moment) : "–"}</Stat>
         <Stat label="Archive lag">
           {lags.length ? show(lags.includes(undefined) ? undefined : highest(lags), span) : "–"}
         </Stat>
@@ -116,7 +116,7 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
         empty={<Empty icon={Archive} title="No backups yet" />}
         columns={[
           { title: "Backup", cell: (b) => <b>{b.manifest?.id}</b> },
-          { title: "Finished", cell: (b) => show(seconds(b.manifest?.finishedAt), utc) },
+          { title: "Finished", cell: (b) => show(seconds(b.manifest?.finishedAt), moment) },
           { title: "Verification", kind: "wide", cell: (b) => <Verification backup={b} /> },
           { title: "Shards", kind: "number", cell: (b) => b.manifest?.bases.length },
           { title: "Size", kind: "number", cell: (b) => bytes(b.bytes) },
@@ -166,7 +166,9 @@ function Restorable({ state: { keyspace, restorable, backups } }: { state: Keysp
         <span>{span(end - start)} ago</span>
         <span>
           {ranges.length > 1 && <span className="bad">{plural(ranges.length - 1, "gap")} </span>}
-          <code>pelorus backup restore {keyspace} --into NEW --to-time TIME</code>
+          <code>
+            pelorus backup restore {keyspace} --into NEW --to-time {utc(ranges.at(-1)![1])}
+          </code>
         </span>
         <span>now</span>
       </figcaption>

@@ -4,10 +4,24 @@ import { Checkbox, Textarea } from "@mantine/core";
 import { useInputState } from "@mantine/hooks";
 import { ArrowRightLeft, Flag, Pause, Play, Table2, Undo2, X } from "lucide-react";
 import { useRead } from "../api";
-import { capitalize, compact, seconds, utc, words } from "../format";
+import { capitalize, compact, seconds, words } from "../format";
 import { go, href } from "../route";
 import { Action, Confirm, dryRun } from "../ui/Action";
-import { Card, Empty, Loaded, Meter, Notice, Prose, show, Sql, Table, Tag, type Tone, When } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Loaded,
+  Meter,
+  moment,
+  Notice,
+  Prose,
+  show,
+  Sql,
+  Table,
+  Tag,
+  type Tone,
+  When,
+} from "../ui/basics";
 
 const m = MigrationService.method;
 const open = ({ workflow }: { workflow?: Workflow }) => go(href("workflows", workflow!.id));
@@ -95,7 +109,7 @@ export function MigrationProgress({ migration: x }: { migration: Migration }) {
           Migration <State state={x.state} /> {x.method && <Tag>{x.method}</Tag>}
         </>
       }
-      aside={x.endsAt && <span>Can be undone until {show(seconds(x.endsAt), utc)}</span>}
+      aside={x.endsAt && <span>Can be undone until {show(seconds(x.endsAt), moment)}</span>}
     >
       <div className="stack">
         <Sql text={x.spec?.sql ?? ""} block />

@@ -25,6 +25,7 @@ import {
 } from "../ui/basics";
 import { Chart, WindowPicker } from "../ui/Chart";
 import { LagChart } from "../ui/LagChart";
+import { LockWaitNotice } from "./Activity";
 import { ClusterFileNotice } from "./ClusterFile";
 import { Coverage, digestLink, PlanTag } from "./Queries";
 import { RecoveryTimeline } from "./Recoveries";
@@ -39,14 +40,17 @@ export function Overview() {
   );
   const workflows = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
   const shards = map.data?.keyspaces.flatMap((k) => k.shards);
+  const serving = shards?.filter((s) => s.serving);
+  const notServing = shards?.filter((s) => !s.serving).length ?? 0;
   const now = traffic.data?.points.at(-1);
   return (
     <Page title="Overview" actions={<WindowPicker />}>
       <Loaded query={map}>{(data) => <Problems map={data} />}</Loaded>
+      <LockWaitNotice />
       <ClusterFileNotice />
       <div className="card stats">
-        <Stat label="Healthy shards">
-          {show(shards, (all) => (
+        <Stat label="Healthy shards" note={notServing > 0 && `${count(notServing)} more not serving`}>
+          {show(serving, (all) => (
             <>
               {count(all.filter((s) => s.health === Health.OK).length)} <small>of {count(all.length)}</small>
             </>
@@ -184,6 +188,10 @@ function useProblems(map: GetClusterMapResponse) {
 
 function Problems({ map }: { map: GetClusterMapResponse }) {
   const { doctor, links, problems } = useProblems(map);
+  // A message that begins with a name, such as a keyspace or zone1-101, keeps its spelling.
+  const names = ["etcd", "pelorus", "mysqld", ...map.keyspaces.map((k) => k.name)];
+  const sentence = (text: string) =>
+    text.replace(/^[a-z]+(?= )/, (word) => (names.includes(word) ? word : capitalize(word)));
   // A problem that many shards share is listed once.
   const groups = new Map<string, Problem & { scopes: string[] }>();
   for (const p of problems) {
@@ -227,7 +235,7 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
             {p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
           </div>
           <div>
-            <Prose text={p.message.replace(/^(the|there|a|an|no|observe|freeze|maintenance) /, capitalize)} />
+            <Prose text={sentence(p.message)} />
             {p.hint && (
               <div className="dim">
                 <Prose text={capitalize(p.hint)} />

@@ -34,6 +34,7 @@ import {
 } from "../ui/basics";
 import { Chart } from "../ui/Chart";
 import { RuleActions, Rules } from "./QueryRules";
+import { ServerPlans } from "./ServerPlans";
 
 const { listDigests, listSlowQueries, explainQuery } = QueryService.method;
 
@@ -323,6 +324,7 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
       <Card title="Plan" aside={capitalize(plan.data?.plan?.reason ?? "")}>
         <Loaded query={plan}>{(data) => data.plan && <Plan plan={data.plan} />}</Loaded>
       </Card>
+      <ServerPlans query={{ digest: d.digest, keyspace: d.keyspace }} />
       <div className="columns">
         <Card title="Calls" aside="per minute">
           <Chart
@@ -453,6 +455,7 @@ function Explain() {
           </Empty>
         )}
       </Card>
+      {sql && <ServerPlans query={{ sql, keyspace }} />}
     </>
   );
 }

@@ -26,6 +26,7 @@ import {
 import { ReplicationTree } from "../ui/ReplicationTree";
 import { Shard } from "./Shard";
 import { Versions } from "./Versions";
+import { RunningWorkflows } from "./Workflows";
 
 export function Topology({ path }: { path: string[] }) {
   if (path.length === 2) return <Shard keyspace={path[0]} name={path[1]} />;
@@ -55,8 +56,11 @@ interface Row {
 const formats = { size: bytes, load: (n: number) => `${compact(n)} q/s`, lag: span };
 type Measure = keyof typeof formats;
 
+/** Serving shards come first, so that the source of a reshard is not listed between its targets. */
 const rowsOf = (k: KeyspaceSummary, usage: Usage): Row[] =>
-  k.shards.map((shard) => ({ keyspace: k.name, shard, lag: shardLag(shard), ...usage(k.name, shard.name) }));
+  k.shards
+    .toSorted((a, b) => Number(b.serving) - Number(a.serving))
+    .map((shard) => ({ keyspace: k.name, shard, lag: shardLag(shard), ...usage(k.name, shard.name) }));
 
 function Shards() {
   const map = useClusterMap();
@@ -97,6 +101,7 @@ function Shards() {
                 {more}
               </div>
             </Card>
+            <RunningWorkflows />
             <div className="row">
               <Filter label="Filter by shard or tablet" value={filter} set={setFilter} />
               <Checkbox label="Not healthy" checked={!!unhealthy} onChange={() => setUnhealthy(unhealthy ? "" : "1")} />

@@ -7,7 +7,7 @@ import { type Condition, End, State, type Workflow } from "@api/workflow/v1/work
 import { ArrowRight, Split } from "lucide-react";
 import { known, useRead } from "../api";
 import { isFinal } from "../cluster";
-import { capitalize, compact, count, duration, enumWords, includes, seconds, span, words } from "../format";
+import { capitalize, compact, count, duration, enumWords, includes, seconds, span, sum, words } from "../format";
 import { href, useParam } from "../route";
 import {
   Card,
@@ -83,6 +83,7 @@ const conditionTone = (c: Condition): Tone => (c.state === "unknown" ? "unknown"
 
 function Status({ workflow: w }: { workflow: Workflow }) {
   if (w.condition) return <Tag tone={conditionTone(w.condition)}>{w.condition.state}</Tag>;
+  if (w.state === State.IDLE && w.kind === "migration" && w.stage) return <Tag tone="info">{words(w.stage)}</Tag>;
   if (w.state !== State.IDLE || !movesRows(w)) return <StateTag state={w.state} />;
   return <Tag tone="info">{w.stage === "switched" ? "traffic switched" : "streaming"}</Tag>;
 }
@@ -100,6 +101,54 @@ export function WorkflowTable({ workflows }: { workflows: Workflow[] }) {
         { title: "Updated", kind: "number", cell: (w) => <When at={w.updatedAt} /> },
       ]}
     />
+  );
+}
+
+const ends = (list: Movement["sources"]) => (
+  <span className="row">
+    {list.slice(0, 8).map(({ keyspace, shard }) => (
+      <a key={keyspace + shard} className="tag" data-tone="plain" href={href("topology", keyspace, shard)}>
+        {keyspace}/{shard}
+      </a>
+    ))}
+    {list.length > 8 && `and ${count(list.length - 8)} more`}
+  </span>
+);
+
+/** Lists the open workflows for the topology page. Each visible row polls its own progress. */
+export function RunningWorkflows() {
+  const workflows = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
+  if (!workflows.length) return null;
+  return (
+    <Card title="Running workflows" flush>
+      <Table
+        rows={workflows}
+        id={(w) => w.id}
+        link={(w) => href("workflows", w.id)}
+        pageSize={5}
+        columns={[
+          { title: "Workflow", cell: (w) => <b>{w.id}</b> },
+          { title: "Progress", kind: "wide", cell: (w) => <Flow workflow={w} /> },
+          { title: "State", cell: (w) => <Status workflow={w} /> },
+        ]}
+      />
+    </Card>
+  );
+}
+
+function Flow({ workflow: w }: { workflow: Workflow }) {
+  const { movement, streams = [] } =
+    useRead(ReshardService.method.getReshard, { id: w.id }, { enabled: movesRows(w) }).data ?? {};
+  if (!movement) return capitalize(w.title);
+  const reported = streams.length > 0 && streams.every((s) => s.status);
+  const copied = streams.every((s) => s.status?.copied);
+  const rows = sum(streams.map((s) => Number(s.status?.rows)));
+  const progress = !reported ? undefined : copied ? "replicating" : `${compact(rows)} rows copied`;
+  return (
+    <div className="row">
+      {ends(movement.sources)} <ArrowRight size={16} aria-label="to" /> {ends(movement.targets)}
+      <span className="dim">{movement.state === MovementState.STOPPED ? "streams stopped" : show(progress)}</span>
+    </div>
   );
 }
 
@@ -224,16 +273,6 @@ function Progress({ workflow: w, movement, streams }: GetReshardResponse & { wor
     ...(w.kind === "materialize" ? [] : ["Traffic switched", "Complete"]),
   ];
   const phase = w.stage === "switched" ? 2 : copied ? 1 : 0;
-  const ends = (list: Movement["sources"]) => (
-    <span className="row">
-      {list.slice(0, 8).map(({ keyspace, shard }) => (
-        <a key={keyspace + shard} className="tag" data-tone="plain" href={href("topology", keyspace, shard)}>
-          {keyspace}/{shard}
-        </a>
-      ))}
-      {list.length > 8 && `and ${count(list.length - 8)} more`}
-    </span>
-  );
   return (
     <>
       <Card>

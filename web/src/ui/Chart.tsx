@@ -21,6 +21,8 @@ interface Props {
   format: (value: number) => string;
   /** The lowest maximum of the value axis, which keeps noise from filling the chart. */
   floor: number;
+  /** The allowed distances between grid lines, ascending. The default is decimal. */
+  steps?: number[];
   empty: string;
 }
 
@@ -28,7 +30,7 @@ const height = 150;
 const colorOf = (s: Series, i: number) => s.color ?? `--series-${i % 6}`;
 const valid = (v: number | undefined): v is number => v !== undefined && !Number.isNaN(v);
 
-export function Chart({ label, times, series, format, floor, empty }: Props) {
+export function Chart({ label, times, series, format, floor, steps, empty }: Props) {
   const { ref, width } = useElementSize<HTMLDivElement>();
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(null);
@@ -48,7 +50,8 @@ export function Chart({ label, times, series, format, floor, empty }: Props) {
         legend: { show: false },
         cursor: { y: false, drag: { x: false }, points: { size: 7 } },
         scales: {
-          x: { range: (_, min, max) => [Math.min(min, max - 60), max] },
+          // For a single point, uPlot proposes a range of years.
+          x: { range: (u, min, max) => (u.data[0].length === 1 ? [min - 60, min] : [Math.min(min, max - 60), max]) },
           y: { range: (_, __, max) => [0, Math.max(floor, (max ?? 0) * 1.15)] },
         },
         axes: [
@@ -63,6 +66,7 @@ export function Chart({ label, times, series, format, floor, empty }: Props) {
             ...axis,
             size: 54,
             space: 32,
+            ...(steps && { incrs: steps }),
             grid: { stroke: css("--line"), width: 1 },
             values: (_, ticks) => ticks.map(format),
           },

@@ -5,6 +5,18 @@ import { highest, seconds, span } from "../format";
 import { Loaded } from "./basics";
 import { Chart } from "./Chart";
 
+// span shows whole minutes, so a line at 100 s would be labeled "1 min".
+const steps = [
+  0.5,
+  1,
+  2,
+  5,
+  10,
+  20,
+  ...[1, 2, 5, 10, 30].map((m) => m * 60),
+  ...[1, 2, 6, 12, 24, 120, 720, 8760].map((h) => h * 3600),
+];
+
 /** Draws the lag of a shard's replicas, or the highest lag of each keyspace. It shows the six worst. */
 export function LagChart({ keyspace, shard }: { keyspace?: string; shard?: string }) {
   const window = minutes(useWindow()[0]);
@@ -25,6 +37,7 @@ export function LagChart({ keyspace, shard }: { keyspace?: string; shard?: strin
             series={series.filter((s) => worst.includes(s)).map((s) => ({ name: s.name, values: s.seconds }))}
             format={span}
             floor={2}
+            steps={steps}
             empty="No replica has reported its lag"
           />
         );

@@ -20,7 +20,7 @@ import {
 } from "lucide-react";
 import { Fragment, type ReactNode, useRef, useState } from "react";
 import { codeOf, messageOf } from "../api";
-import { ago, count, dateTime, seconds } from "../format";
+import { ago, count, dateTime, seconds, utc } from "../format";
 import { go } from "../route";
 import { useSession } from "../session";
 
@@ -67,6 +67,16 @@ export function When({ at }: { at?: Timestamp }) {
   return show(seconds(at), (s) => <time title={dateTime(s)}>{ago(s)}</time>);
 }
 
+/** Shows Unix seconds as a local time that wraps only after the date. Its tooltip has the CLI's form. */
+export function moment(s: number) {
+  const [date, time] = dateTime(s).split(" ");
+  return (
+    <time className="moment" title={utc(s)}>
+      <span>{date}</span> <span>{time}</span>
+    </time>
+  );
+}
+
 export function Notice({ tone, title, children }: { tone: Tone; title?: ReactNode; children?: ReactNode }) {
   return (
     <div className="notice" data-tone={tone} role={tone === "bad" ? "alert" : "note"}>
@@ -79,10 +89,26 @@ export function Notice({ tone, title, children }: { tone: Tone; title?: ReactNod
   );
 }
 
+/** Names the processes or shards that a response does not cover. */
+export function Incomplete({ missing }: { missing: { name: string; reason: string }[] }) {
+  const [visible, more] = usePaged(missing, 3);
+  if (!missing.length) return null;
+  return (
+    <Notice tone="unknown" title="This list is incomplete">
+      {visible.map((m, i) => (
+        <p key={i}>
+          {m.name}: <Prose text={m.reason} />
+        </p>
+      ))}
+      {more}
+    </Notice>
+  );
+}
+
 /** Shows a message of the API, with its `quoted commands` as code. */
 export function Prose({ text }: { text: string }) {
   return text
-    .split(/(`[^`]+`|"pelorus [^"]+"|(?<=: )pelorus [^;`]+$)/)
+    .split(/(`[^`]+`|"pelorus [^"]+"|(?<=: )pelorus [^;`]+(?=;|$))/)
     .map((part, i) => (i % 2 ? <code key={i}>{part.replace(/^[`"](.*)[`"]$/s, "$1")}</code> : part));
 }
 

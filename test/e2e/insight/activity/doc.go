@@ -1,0 +1,2 @@
+// Package activity tests `pelorus activity` on real clusters.
+package activity
