@@ -11,12 +11,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/archiver"
 	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // archiveFlushTimeout bounds the upload of the last commits before a primary is stopped.
@@ -63,6 +65,12 @@ func (a *Agent) setUpBackups() (err error) {
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, ShardName: a.cfg.Shard, Storage: a.cfg.Backup, Archive: archive,
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
+		PollIdle: func(ctx context.Context, mayIdle bool) *backupv1.Idle {
+			if a.archiver == nil {
+				return nil
+			}
+			return a.archiver.PollIdle(ctx, mayIdle)
+		},
 		WaitingForAck: func() bool {
 			last, _ := a.hub.Last()
 			return last.GetSemiSync().GetWaitingForAck()
@@ -73,8 +81,9 @@ func (a *Agent) setUpBackups() (err error) {
 	}
 	a.archiver = archiver.New(archiver.Config{
 		Archive: archive, Shard: shard, DB: a.db, Acks: a.acks, Log: a.log,
-		Retention: mysqld.BinlogRetention(a.cfg.ServerOptions),
-		Dial:      func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
+		MayCompact: func() bool { return a.clusterVersion.Active(upgrade.CompactArchive) },
+		Retention:  mysqld.BinlogRetention(a.cfg.ServerOptions),
+		Dial:       func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
 	})
 	a.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pelorus_tablet_archive_lag_seconds", Help: "Age of the newest archived commit; 0 on a replica.",

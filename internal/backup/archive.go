@@ -107,6 +107,9 @@ func (a Archive) Manifest(ctx context.Context, keyspace, id string) (*backupv1.M
 
 // PutVerification records the result of a backup's latest verification.
 func (a Archive) PutVerification(ctx context.Context, keyspace, id string, v *backupv1.Verification) error {
+	if err := a.forgetBackup(ctx, keyspace, id); err != nil {
+		return err
+	}
 	return a.Repo.Replace(ctx, a.BackupDir(keyspace, id)+"/verification", v)
 }
 
@@ -137,17 +140,31 @@ func (a Archive) Backups(ctx context.Context, keyspace string) (list []Backup, u
 	if err != nil {
 		return nil, nil, err
 	}
-	list = make([]Backup, len(ids))
-	err = forEach(ctx, len(ids), func(ctx context.Context, i int) (err error) {
-		list[i], err = a.readBackup(ctx, keyspace, ids[i])
-		return err
-	})
+	summary, err := a.readSummary(ctx, a.backupsSummaryKey(keyspace), len(ids))
+	if err != nil {
+		return nil, nil, err
+	}
+	list, err = a.readBackups(ctx, keyspace, ids, summary)
 	for i, b := range list {
 		if b.Manifest == nil {
 			unfinished = append(unfinished, ids[i])
 		}
 	}
 	return slices.DeleteFunc(list, func(b Backup) bool { return b.Manifest == nil }), unfinished, err
+}
+
+// readBackups returns an entry for each ID, without a manifest if the backup is unfinished.
+func (a Archive) readBackups(
+	ctx context.Context, keyspace string, ids []string, summary *backupv1.Summary,
+) ([]Backup, error) {
+	list := make([]Backup, len(ids))
+	return list, forEach(ctx, len(ids), func(ctx context.Context, i int) (err error) {
+		list[i] = Backup{summary.GetManifests()[ids[i]], summary.GetVerifications()[ids[i]]}
+		if list[i].Manifest == nil {
+			list[i], err = a.readBackup(ctx, keyspace, ids[i])
+		}
+		return err
+	})
 }
 
 func (a Archive) readBackup(ctx context.Context, keyspace, id string) (Backup, error) {

@@ -33,7 +33,8 @@ func chains(segments ...Chain) []Chain {
 		names = append(names, s.Name(), s.stem()+".events/STREAM/00000000")
 	}
 	slices.Sort(names)
-	return chainsOf(names)
+	entries, _ := parseListing(names)
+	return chainsOf(entries)
 }
 
 func TestChains(t *testing.T) {
@@ -69,8 +70,8 @@ func TestRestorable(t *testing.T) {
 	log, targetLog := run(Run{ID: 1, Chain: 1}, 0, 9), run(Run{ID: 2, Chain: 2}, 0, 12)
 	targetLog[0].Origin = true
 	c := &Catalog{periods: []period{
-		{Range: Range{0, 800 * second}, serving: map[string][]*topov1.Shard{"k": {old}}},
-		{Range: Range{803 * second, math.MaxInt64}, serving: map[string][]*topov1.Shard{"k": {target}}},
+		{Range: Range{0, 800 * second}, serving: map[string][]*backupv1.ShardRef{"k": {RefOf(old)}}},
+		{Range: Range{803 * second, math.MaxInt64}, serving: map[string][]*backupv1.ShardRef{"k": {RefOf(target)}}},
 	}}
 	damaged := backupOf(old, log[2])
 	damaged.Verification = &backupv1.Verification{Damaged: new(true)}
@@ -123,7 +124,10 @@ func TestRetention(t *testing.T) {
 		shardDir(RefOf(s)): {log}, shardDir(RefOf(gone)): {log[:3]}, shardDir(RefOf(target)): {log},
 	}}
 	var got []string
-	for _, trim := range inv.Trims(backups[1:], func(ref *backupv1.ShardRef) bool { return ref.GetName() != "-" }) {
+	isLive := func(ref *backupv1.ShardRef) bool { return ref.GetName() != "-" }
+	trims, err := Archive{}.Trims(t.Context(), inv, backups[1:], isLive)
+	must(t, err)
+	for _, trim := range trims {
 		got = append(got, fmt.Sprint(trim.Shard.GetName(), " ", trim.Before))
 	}
 	if want := []string{"-80 4", "- 3"}; !slices.Equal(got, want) {
@@ -187,7 +191,12 @@ func FuzzNames(f *testing.F) {
 	f.Add(run(Run{Term: 1, ID: 2, Chain: 1, Parent: 1, Fork: true}, 1, 1)[0].Name()+" "+SnapshotRef{}.Name(), segment)
 	f.Fuzz(func(t *testing.T, text string, data []byte) {
 		names := slices.Sorted(strings.FieldsSeq(text))
-		for _, c := range chainsOf(names) {
+		entries, _ := parseListing(names)
+		planPacks(entries, math.MaxInt64)
+		if pack := new(backupv1.Pack); len(entries) > 0 && proto.Unmarshal(data, pack) == nil {
+			entriesOfPack(entries[0], pack)
+		}
+		for _, c := range chainsOf(entries) {
 			c.Tail().between(0, 1)
 		}
 		for _, name := range names {

@@ -41,9 +41,8 @@ func (c *Catalog) Find(
 		for _, chain := range inv.chains[shardDir(s)] {
 			refs = append(refs, chain.between(during.From, during.To)...)
 		}
-		refs = reversed(slices.DeleteFunc(refs, func(r SegmentRef) bool { return !r.Notable }))
 		enough := len(all) + limit
-		err := c.Log(s).Each(ctx, refs, func(ref SegmentRef, seg *backupv1.Segment) error {
+		err := c.Log(s).eachNotable(ctx, refs, during, func(ref SegmentRef, seg *backupv1.Segment) error {
 			for _, m := range seg.GetMarks() {
 				t := seg.GetTransactions()[m.GetIndex()]
 				if m.Text == nil || !during.contains(t.GetTime()) {
@@ -67,6 +66,33 @@ func (c *Catalog) Find(
 	}
 	slices.SortStableFunc(all, func(a, b Notable) int { return cmp.Compare(a.Time, b.Time) })
 	return all[max(0, len(all)-limit):], nil
+}
+
+// eachNotable visits the notable segments of entries, newest first. It opens only notable packs.
+func (l Log) eachNotable(
+	ctx context.Context, entries Chain, during Range, visit func(SegmentRef, *backupv1.Segment) error,
+) error {
+	var segments Chain
+	for _, e := range slices.Backward(entries) {
+		switch {
+		case !e.Notable:
+		case !e.IsPack():
+			segments = append(segments, e)
+		default:
+			if err := l.Each(ctx, segments, visit); err != nil {
+				return err
+			}
+			segments = nil
+			inner, err := l.open(ctx, e)
+			if err != nil {
+				return err
+			}
+			if err := l.eachNotable(ctx, inner.between(during.From, during.To), during, visit); err != nil {
+				return err
+			}
+		}
+	}
+	return l.Each(ctx, segments, visit)
 }
 
 // omitted is a transaction that a restore must precede.

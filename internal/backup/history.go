@@ -211,9 +211,9 @@ func (p *planner) histories(
 		end := w.cutPoint()
 		h := &cut.History{
 			Statements: work.statementsOf(keyspace, log), From: max(from, p.servingSince(period, s)),
-			Until: w.whole.Last().Time, End: logPosition(end.Ref.Seq, end.Index), Running: w.running,
+			Until: w.whole.Last().Reaches(), End: logPosition(end.Ref.Seq, end.Index), Running: w.running,
 		}
-		if first := w.whole[0]; !first.Origin {
+		if first := w.whole[0]; !first.startsAtOrigin() {
 			h.From = max(h.From, first.Time)
 		}
 		out[Path(s)] = h
@@ -236,6 +236,12 @@ func (c *Catalog) servingSince(period int, s *backupv1.ShardRef) int64 {
 
 // readDDL returns the schema changes in the segments of a shard that cover a time.
 func (p *planner) readDDL(ctx context.Context, w *window, from, to int64) ([]loggedStatement, error) {
+	log := p.Log(w.shard)
+	unpacked, err := log.unpackBetween(ctx, w.whole, from, to)
+	if err != nil {
+		return nil, err
+	}
+	w.whole = unpacked
 	segments := w.whole.between(from, to)
 	found := make([][]loggedStatement, len(segments))
 	key := func(i int) string { return Path(w.shard) + "/" + segments[i].Name() }
@@ -248,7 +254,7 @@ func (p *planner) readDDL(ctx context.Context, w *window, from, to int64) ([]log
 	}
 	if err := forEach(ctx, len(unread), func(ctx context.Context, n int) error {
 		i := unread[n]
-		s, err := p.Log(w.shard).Read(ctx, segments[i])
+		s, err := log.Read(ctx, segments[i])
 		if storage.IsUnavailable(err) {
 			return err
 		}

@@ -23,6 +23,9 @@ const segmentsPerDir = 1000
 // forkSuffix ends the directory name of a run that starts a branch.
 const forkSuffix = "f"
 
+// streamsSuffix ends the name of the directory with the streams of a segment.
+const streamsSuffix = ".events"
+
 // Run is one session of an archiver. Each has its own directory, so no writer ever reuses a key.
 // A run continues its parent and supersedes the parent's segments from its own first number on.
 type Run struct {
@@ -44,7 +47,8 @@ func (r Run) dir() string {
 	return dir
 }
 
-// SegmentRef is what a segment's key says about it.
+// SegmentRef is what the key of a log's entry says about it. An entry is a segment or a pack of
+// consecutive segments. Seq and Time of a pack are those of its last segment.
 type SegmentRef struct {
 	Run Run
 	// Seq numbers the segments of a chain from 0.
@@ -54,7 +58,35 @@ type SegmentRef struct {
 	// Origin is true if the segment starts with the first transaction of an empty server. Notable
 	// is true if it has DDL or bulk changes.
 	Origin, Notable bool
+	// Level is 0 for a segment, and for a pack exceeds that of its entries. Preceding counts the
+	// segments of a pack before its last.
+	Level, Preceding uint64
+
+	// The remaining fields are not in the key. Skipped counts the first segments of a pack that do
+	// not belong to the chain. Block names the object that holds a packed segment.
+	Skipped uint64
+	Block   string
+	// IdleUntil is the time until which only heartbeats are known to have followed, or 0.
+	IdleUntil int64
 }
+
+// IsPack reports whether the entry is a pack.
+func (s SegmentRef) IsPack() bool { return s.Level > 0 }
+
+// Reaches returns the time before which the chain up to here has every acknowledged change.
+func (s SegmentRef) Reaches() int64 { return max(s.Time, s.IdleUntil) }
+
+// first returns the number of the entry's first segment.
+func (s SegmentRef) first() uint64 { return s.Seq - s.Preceding + s.Skipped }
+
+// from returns the entry without the segments before seq, which must not exceed Seq.
+func (s SegmentRef) from(seq uint64) SegmentRef {
+	s.Skipped += max(seq, s.first()) - s.first()
+	return s
+}
+
+// startsAtOrigin reports whether the entry begins with the first transaction of an empty server.
+func (s SegmentRef) startsAtOrigin() bool { return s.Origin && s.Skipped == 0 }
 
 func (s SegmentRef) stem() string {
 	return fmt.Sprintf("%s/%07d/%010d", s.Run.dir(), s.Seq/segmentsPerDir, s.Seq)
@@ -69,24 +101,51 @@ func (s SegmentRef) Name() string {
 	if s.Notable {
 		name += "n"
 	}
+	if s.IsPack() {
+		name += fmt.Sprintf(".%d.%d", s.Level, s.Preceding)
+	}
 	return name
 }
 
-// parseSegment parses a name below a log's directory. ok is false for any other object.
-func parseSegment(name string) (s SegmentRef, ok bool) {
-	f := strings.FieldsFunc(name, func(r rune) bool { return r == '.' || r == '/' })
-	if len(f) != 8 {
+func splitName(name string) []string {
+	return strings.FieldsFunc(name, func(r rune) bool { return r == '.' || r == '/' })
+}
+
+// stemFields is the number of fields in TERM.ID.CHAIN.PARENT/NUMBER/SEQ.
+const stemFields = 6
+
+// parseStem returns Run and Seq from the name of any object of a log or of its packs.
+func parseStem(name string) (s SegmentRef, ok bool) {
+	f := splitName(name)
+	if len(f) < stemFields {
 		return s, false
 	}
-	var n [7]int64
+	var n [stemFields]int64
 	for i := range n {
 		n[i], _ = strconv.ParseInt(strings.TrimSuffix(f[i], forkSuffix), 10, 64) // see the comparison below
 	}
-	s = SegmentRef{
-		Run: Run{Term: uint64(n[0]), ID: n[1], Chain: n[2], Parent: n[3], Fork: strings.HasSuffix(f[3], forkSuffix)},
-		Seq: uint64(n[5]), Time: n[6], Origin: strings.Contains(f[7], "o"), Notable: strings.Contains(f[7], "n"),
+	s.Run = Run{Term: uint64(n[0]), ID: n[1], Chain: n[2], Parent: n[3], Fork: strings.HasSuffix(f[3], forkSuffix)}
+	s.Seq = uint64(n[5])
+	return s, strings.HasPrefix(name, s.stem())
+}
+
+// parseSegment parses the name of an entry. ok is false for any other object.
+func parseSegment(name string) (s SegmentRef, ok bool) {
+	if s, ok = parseStem(name); !ok {
+		return s, false
 	}
-	return s, s.Name() == name
+	f := splitName(name)[stemFields:] // TIME.FLAGS, and for a pack LEVEL.PRECEDING
+	if len(f) < 2 {
+		return s, false
+	}
+	s.Time, _ = strconv.ParseInt(f[0], 10, 64) // the comparison below detects errors
+	s.Origin = strings.Contains(f[1], "o")
+	s.Notable = strings.Contains(f[1], "n")
+	if len(f) == 4 {
+		s.Level, _ = strconv.ParseUint(f[2], 10, 8)
+		s.Preceding, _ = strconv.ParseUint(f[3], 10, 64)
+	}
+	return s, s.Name() == name && s.Preceding <= s.Seq
 }
 
 // Log is the archived binlog of one shard.
@@ -94,11 +153,18 @@ type Log struct {
 	Shard *backupv1.ShardRef
 	repo  *storage.Repository
 	dir   string
+	// packsDir has the contents of the packs.
+	packsDir string
+	cache    *packCache
 }
 
 // Log returns a shard's log.
 func (a Archive) Log(s *backupv1.ShardRef) Log {
-	return Log{Shard: s, repo: a.Repo, dir: a.Cluster + "/logs/" + s.GetKeyspace() + "/" + shardDir(s)}
+	path := s.GetKeyspace() + "/" + shardDir(s)
+	return Log{
+		Shard: s, repo: a.Repo, dir: a.Cluster + "/logs/" + path, packsDir: a.Cluster + "/packs/" + path,
+		cache: new(packCache),
+	}
 }
 
 // NewEventWriter starts the stream for a segment whose events are too long to be inline. Only Run
@@ -107,17 +173,22 @@ func (l Log) NewEventWriter(ctx context.Context, ref SegmentRef) *storage.Writer
 	return l.repo.NewWriter(ctx, l.streamsDir(ref))
 }
 
-func (l Log) streamsDir(ref SegmentRef) string { return l.dir + "/" + ref.stem() + ".events" }
+func (l Log) streamsDir(ref SegmentRef) string { return l.dir + "/" + ref.stem() + streamsSuffix }
+
+func (l Log) packedStreamsDir(ref SegmentRef) string {
+	return l.packsDir + "/" + ref.stem() + streamsSuffix
+}
 
 // Append stores a segment, whose stream must be complete.
 func (l Log) Append(ctx context.Context, ref SegmentRef, s *backupv1.Segment) error {
 	return l.repo.Create(ctx, l.dir+"/"+ref.Name(), s)
 }
 
-// Read returns a segment. It has at least one transaction, and its marks refer to them.
+// Read returns a segment, or the last one of a pack. It has at least one transaction, and its marks
+// refer to them. The caller must not modify it.
 func (l Log) Read(ctx context.Context, ref SegmentRef) (*backupv1.Segment, error) {
-	s := new(backupv1.Segment)
-	if err := storage.Retry(ctx, func() error { return l.repo.Get(ctx, l.dir+"/"+ref.Name(), s) }); err != nil {
+	s, err := l.load(ctx, ref)
+	if err != nil {
 		return nil, err
 	}
 	if n := len(s.GetTransactions()); n == 0 ||
@@ -132,9 +203,24 @@ func (l Log) Damaged(ref SegmentRef, cause error) error {
 	return errcode.Wrap(errcode.BackupDamaged, cause, l.dir+"/"+ref.Name())
 }
 
-// Each reads segments ahead in parallel and visits them in order.
+// Each reads the segments of entries ahead in parallel, and visits them in order.
 func (l Log) Each(ctx context.Context, refs []SegmentRef, visit func(SegmentRef, *backupv1.Segment) error) error {
-	for batch := range slices.Chunk(refs, storage.Parallelism) {
+	for len(refs) > 0 {
+		if refs[0].IsPack() {
+			entries, err := l.open(ctx, refs[0])
+			if err != nil {
+				return err
+			}
+			refs = slices.Concat(entries, refs[1:])
+			continue
+		}
+		// A batch stays within one block, which is then downloaded once.
+		batch := refs[:min(len(refs), storage.Parallelism)]
+		isElsewhere := func(e SegmentRef) bool { return e.IsPack() || e.Block != refs[0].Block }
+		if end := slices.IndexFunc(batch, isElsewhere); end >= 0 {
+			batch = batch[:end]
+		}
+		refs = refs[len(batch):]
 		segments := make([]*backupv1.Segment, len(batch))
 		if err := forEach(ctx, len(batch), func(ctx context.Context, i int) (err error) {
 			segments[i], err = l.Read(ctx, batch[i])
@@ -153,11 +239,24 @@ func (l Log) Each(ctx context.Context, refs []SegmentRef, visit func(SegmentRef,
 
 // CopyEvents writes the binlog events of all transactions in a segment to w.
 func (l Log) CopyEvents(ctx context.Context, w io.Writer, ref SegmentRef, s *backupv1.Segment) error {
-	if s.GetStream() != nil {
-		return l.repo.Copy(ctx, w, l.streamsDir(ref), s.GetStream())
+	switch {
+	case s.GetStream() == nil:
+		_, err := w.Write(s.GetEvents())
+		return err
+	case s.GetPacked():
+		return l.repo.Copy(ctx, w, l.packedStreamsDir(ref), s.GetStream())
 	}
-	_, err := w.Write(s.GetEvents())
-	return err
+	resuming := &resumingWriter{to: w}
+	missing := l.repo.Copy(ctx, resuming, l.streamsDir(ref), s.GetStream())
+	if !errors.Is(missing, storage.ErrNotFound) {
+		return missing
+	}
+	s, err := l.loadRelocated(ctx, ref, missing)
+	if err != nil || !s.GetPacked() {
+		return cmp.Or(err, missing)
+	}
+	resuming.offset = 0
+	return l.CopyEvents(ctx, resuming, ref, s)
 }
 
 // Head returns the newest segment without listing the whole log. ok is false if there is none.
@@ -181,7 +280,7 @@ func (l Log) last(ctx context.Context, dir string) (SegmentRef, bool, error) {
 	return SegmentRef{}, false, nil
 }
 
-// Chain is the stored segments of one history in ascending order. It is not empty. A gap in the
+// Chain is the stored entries of one history in ascending order. It is not empty. A gap in the
 // numbers means that objects are missing.
 type Chain []SegmentRef
 
@@ -191,10 +290,22 @@ func (c Chain) ID() int64 { return c[0].Run.Chain }
 // Last returns the newest segment.
 func (c Chain) Last() SegmentRef { return c[len(c)-1] }
 
-// index returns the position of the segment with a number.
+// index returns the position of the entry that has the segment with a number.
 func (c Chain) index(seq uint64) (int, bool) {
-	return slices.BinarySearchFunc(c, seq, func(s SegmentRef, seq uint64) int { return cmp.Compare(s.Seq, seq) })
+	i, _ := slices.BinarySearchFunc(c, seq, func(s SegmentRef, seq uint64) int { return cmp.Compare(s.Seq, seq) })
+	return i, i < len(c) && c[i].first() <= seq
 }
+
+// Count returns the number of segments.
+func (c Chain) Count() (n int) {
+	for _, e := range c {
+		n += int(e.Seq-e.first()) + 1
+	}
+	return n
+}
+
+// head returns the entries before the first gap.
+func (c Chain) head() Chain { return c.From(c[0].first()) }
 
 // From returns the segments from seq to the next gap. It returns nil if seq itself is missing.
 func (c Chain) From(seq uint64) Chain {
@@ -203,8 +314,11 @@ func (c Chain) From(seq uint64) Chain {
 		return nil
 	}
 	n := 1
-	for i+n < len(c) && c[i+n].Seq == seq+uint64(n) {
+	for i+n < len(c) && c[i+n].first() == c[i+n-1].Seq+1 {
 		n++
+	}
+	if c[i].first() < seq {
+		return append(Chain{c[i].from(seq)}, c[i+1:i+n]...)
 	}
 	return c[i : i+n]
 }
@@ -221,21 +335,20 @@ func (c Chain) between(lo, hi int64) Chain {
 
 // Chains lists the whole log. The newest chain is last.
 func (l Log) Chains(ctx context.Context) ([]Chain, error) {
-	names, err := l.repo.List(ctx, l.dir, true)
-	return chainsOf(names), err
+	entries, err := l.entries(ctx)
+	return chainsOf(entries), err
 }
 
-// chainsOf returns a chain for the newest run of each history and of each abandoned branch. names
-// must be sorted.
-func chainsOf(names []string) (out []Chain) {
+// chainsOf returns a chain for the newest run of each history and of each abandoned branch.
+// entries must be in the order of parseListing.
+func chainsOf(entries []SegmentRef) (out []Chain) {
 	segments := map[int64][]SegmentRef{}
 	var runs []Run
-	for _, name := range names {
-		if s, ok := parseSegment(name); ok {
-			if segments[s.Run.ID] = append(segments[s.Run.ID], s); len(segments[s.Run.ID]) == 1 {
-				runs = append(runs, s.Run)
-			}
+	for _, s := range entries {
+		if len(segments[s.Run.ID]) == 0 {
+			runs = append(runs, s.Run)
 		}
+		segments[s.Run.ID] = append(segments[s.Run.ID], s)
 	}
 	for i, head := range runs {
 		if next := slices.IndexFunc(runs[i+1:], func(r Run) bool { return r.Chain == head.Chain }); next >= 0 &&
@@ -246,7 +359,7 @@ func chainsOf(names []string) (out []Chain) {
 		// A parent is older than its child, so a forged name cannot cause a loop.
 		for id, child := head.ID, int64(math.MaxInt64); id < child && len(segments[id]) > 0; {
 			for _, s := range slices.Backward(segments[id]) {
-				if len(c) == 0 || s.Seq < c.Last().Seq {
+				if len(c) == 0 || s.Seq < c.Last().first() {
 					c = append(c, s)
 				}
 			}
@@ -272,16 +385,10 @@ func (c Chain) Tail() Chain { return c.around(c[len(c)-1:]) }
 // around extends a gap-free part of the chain in both directions to the nearest gaps.
 func (c Chain) around(part Chain) Chain {
 	first, _ := c.index(part[0].Seq)
-	for first > 0 && c[first-1].Seq+1 == c[first].Seq {
+	for first > 0 && c[first-1].Seq+1 == c[first].first() {
 		first--
 	}
-	return c.From(c[first].Seq)
-}
-
-// Through returns the segments up to that of a location, which the chain must have.
-func (c Chain) Through(at *backupv1.Location) Chain {
-	i, _ := c.index(at.GetSeq())
-	return c[:i+1]
+	return c.From(c[first].first())
 }
 
 // ParsePosition parses a GTID position, or a single GTID, of the flavor "mysql" or "mariadb".
@@ -366,6 +473,13 @@ func (l Log) Locate(ctx context.Context, c Chain, target gtid.Position) (f Found
 	}
 	if f.Segment == nil {
 		return f, ErrNotArchived
+	}
+	if f.Ref.IsPack() {
+		entries, err := l.open(ctx, f.Ref)
+		if err != nil {
+			return f, err
+		}
+		return l.Locate(ctx, entries, target)
 	}
 	p, err := PositionAt(f.Segment, 0)
 	for ; err == nil && !Covers(p, target) && f.Index < len(f.Segment.GetTransactions()); f.Index++ {

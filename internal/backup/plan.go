@@ -191,7 +191,7 @@ func (p *planner) outOfRange(t int64) error {
 func (p *planner) missingSegment(inv *Inventory) string {
 	for _, s := range inv.shards {
 		for _, c := range inv.chains[shardDir(s)] {
-			if whole := c.From(c[0].Seq); len(whole) < len(c) {
+			if whole := c.head(); len(whole) < len(c) {
 				return fmt.Sprintf("; segment %d of the archived binlog of %s is missing from the storage",
 					whole.Last().Seq+1, Path(s))
 			}
@@ -311,7 +311,7 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 						path)
 					continue
 				}
-				if last := other.segments.Last().Time; last < w.Txns[m.At].Time-cut.MaxSkew.Microseconds() {
+				if last := other.segments.Last().Reaches(); last < w.Txns[m.At].Time-cut.MaxSkew.Microseconds() {
 					p.notef("the archive of shard %s, which shares transactions with the restored shards, ends at %s",
 						path, FormatTime(time.UnixMicro(last)))
 					end = min(end, last)
@@ -334,11 +334,19 @@ func (c *Catalog) otherShard(ctx context.Context, path string, t int64) (w *wind
 	}
 	for _, s := range inv.shards {
 		for _, chain := range inv.chains[shardDir(s)] {
-			for rest := chain; Path(s) == path && s.GetId() <= t && len(rest) > 0; {
-				part := rest.From(rest[0].Seq)
+			if Path(s) != path || s.GetId() > t {
+				continue
+			}
+			// The name of a pack does not say when its first segment was written.
+			rest, err := c.Log(s).unpackBetween(ctx, chain, t, t)
+			if err != nil {
+				return nil, err
+			}
+			for len(rest) > 0 {
+				part := rest.head()
 				rest = rest[len(part):]
-				startsInTime := part[0].Origin || part[0].Time <= t
-				covered := w != nil && w.segments.Last().Time >= t
+				startsInTime := part[0].startsAtOrigin() || part[0].Time <= t
+				covered := w != nil && w.segments.Last().Reaches() >= t
 				if startsInTime && !covered {
 					w = &window{shard: s, segments: part}
 				}
@@ -350,8 +358,12 @@ func (c *Catalog) otherShard(ctx context.Context, path string, t int64) (w *wind
 
 // read loads the index of the segments from lo to hi.
 func (w *window) read(ctx context.Context, l Log, lo, hi int64) error {
-	w.segments = w.segments.between(lo, hi)
-	err := l.Each(ctx, w.segments, func(ref SegmentRef, s *backupv1.Segment) error {
+	unpacked, err := l.unpackBetween(ctx, w.segments, lo, hi)
+	if err != nil {
+		return err
+	}
+	w.segments = unpacked.between(lo, hi)
+	err = l.Each(ctx, w.segments, func(ref SegmentRef, s *backupv1.Segment) error {
 		// A statement can end between the last transaction of a segment and its sample, so the
 		// sample before it counts too.
 		if ref.Seq+1 >= w.segments.Last().Seq && s.Running != nil {
@@ -403,7 +415,7 @@ func (p *planner) cut(windows map[string]*window, target, slack int64) (point, n
 	complete := true
 	for _, w := range windows {
 		if w.start != nil {
-			point = min(point, w.Point())
+			point = min(point, w.point())
 		}
 		complete = complete && w.segments[0].Seq == 0
 	}
@@ -412,6 +424,14 @@ func (p *planner) cut(windows map[string]*window, target, slack int64) (point, n
 		needed = math.MaxInt64
 	}
 	return point, needed
+}
+
+// point returns a time such that the cut has every change that was acknowledged before it.
+func (w *window) point() int64 {
+	if w.End < len(w.Txns) {
+		return w.Point()
+	}
+	return max(w.Point(), w.segments.Last().IdleUntil)
 }
 
 // cutPoint returns the place of the cut in the segments.
@@ -475,7 +495,9 @@ func (c *Catalog) Decided(
 		end := other.GetEnd()
 		for _, chain := range c.inventories[w.shard.GetKeyspace()].chains[shardDir(w.shard)] {
 			if SameShard(other.GetShard(), w.shard) && chain.Has(end) && chain.ID() == w.segments.ID() {
-				w.segments = chain.Through(end)
+				if w.segments, err = c.Log(w.shard).Through(ctx, chain, end.GetSeq()); err != nil {
+					return false, err
+				}
 				included = func(ref SegmentRef, index uint32, _ int64) bool {
 					return ref.Seq < end.GetSeq() || index < end.GetIndex()
 				}
@@ -483,9 +505,14 @@ func (c *Catalog) Decided(
 		}
 	}
 	decided := false
-	refs := w.segments.between(savedAt.Add(-cut.MaxSkew).UnixMicro(), target+latestSlack)
+	lo, hi := savedAt.Add(-cut.MaxSkew).UnixMicro(), target+latestSlack
+	refs, err := c.Log(w.shard).unpackBetween(ctx, w.segments, lo, hi)
+	if err != nil {
+		return false, err
+	}
+	refs = refs.between(lo, hi)
 	// The decision may be in a missing segment, so a gap must not be read as "not decided".
-	if whole := refs.From(refs[0].Seq); len(whole) < len(refs) {
+	if whole := refs.head(); len(whole) < len(refs) {
 		return false, c.Log(w.shard).Damaged(whole.Last(), errors.New("the next segment is missing"))
 	}
 	err = c.Log(w.shard).Each(ctx, refs, func(ref SegmentRef, s *backupv1.Segment) error {

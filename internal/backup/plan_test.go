@@ -88,6 +88,7 @@ func (s scenario) archive(t *testing.T) Archive {
 			must(t, a.Log(RefOf(shard)).Append(ctx, ref, segment))
 		}
 	}
+	packSmall(t, a.Log(RefOf(shardAt("-80")))) // so that every plan reads both forms of a log
 	for at := range scenarioEnd {
 		list, changed := s.records[at]
 		if !changed && at > 0 {
@@ -389,4 +390,32 @@ func FuzzReadStatement(f *testing.F) {
 			t.Errorf("%q has an empty name", text)
 		}
 	})
+}
+
+func TestUserStatement(t *testing.T) {
+	const alter = "ALTER TABLE t DROP COLUMN c"
+	for logged, want := range map[string]string{
+		alter: alter, swapOf("0123abcd", alter): alter, "DELETE FROM t (150 rows)": "DELETE FROM t (150 rows)",
+		"ALTER TABLE k._plr_0123abcd_new DROP COLUMN c":                             "",
+		move.ChangeComment + "0123abcd */ ALTER TABLE t ADD CONSTRAINT f CHECK (1)": "",
+		"CREATE TABLE _pelorus.redo (id INT)":                                       "",
+	} {
+		if got, ok := UserStatement(logged); ok != (want != "") || (ok && got != want) {
+			t.Errorf("%s: %q, %v, want %q", logged, got, ok, want)
+		}
+	}
+}
+
+// packSmall packs all but the last segments of a log in two levels of three entries.
+func packSmall(t *testing.T, l Log) {
+	for _, count := range []int{18, 6} {
+		entries, err := l.entries(t.Context())
+		must(t, err)
+		for group := range slices.Chunk(entries[:count], 3) {
+			_, err := l.writePack(t.Context(), group)
+			must(t, err)
+		}
+	}
+	_, err := l.Compact(t.Context(), time.Unix(0, 0)) // it only deletes what is packed
+	must(t, err)
 }

@@ -75,9 +75,9 @@ type Start struct {
 // current first comes last.
 func Starts(s *backupv1.ShardRef, chains []Chain, backups []Backup) (out []Start) {
 	for _, c := range slices.Backward(chains) {
-		if c[0].Origin {
-			segments := c.From(c[0].Seq)
-			out = append(out, Start{Segments: segments, chain: c, Range: Range{s.GetId(), segments.Last().Time}})
+		if c[0].startsAtOrigin() {
+			segments := c.head()
+			out = append(out, Start{Segments: segments, chain: c, Range: Range{s.GetId(), segments.Last().Reaches()}})
 		}
 	}
 	for _, b := range backups {
@@ -88,7 +88,7 @@ func Starts(s *backupv1.ShardRef, chains []Chain, backups []Backup) (out []Start
 		for _, c := range slices.Backward(chains) {
 			if segments := c.From(base.GetFirstSeq()); segments.Has(base.GetEnd()) {
 				ready := base.GetReadyAt().AsTime().Add(ReadyMargin).UnixMicro()
-				out = append(out, Start{b.GetId(), base, segments, c, Range{ready, segments.Last().Time}})
+				out = append(out, Start{b.GetId(), base, segments, c, Range{ready, segments.Last().Reaches()}})
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func (a Archive) Current(ctx context.Context, s *backupv1.ShardRef) (*Start, err
 
 func current(s *backupv1.ShardRef, chains []Chain, backups []Backup) *Start {
 	for _, start := range slices.Backward(Starts(s, chains, backups)) {
-		if start.Segments.Last() == chains[len(chains)-1].Last() {
+		if start.Segments.Last().Name() == chains[len(chains)-1].Last().Name() {
 			return &start
 		}
 	}
@@ -164,7 +164,12 @@ func (c *Catalog) Inventory(ctx context.Context, keyspace string) (inv *Inventor
 	}); err != nil {
 		return nil, err
 	}
+	idle, err := c.Idle(ctx)
+	if err != nil {
+		return nil, err
+	}
 	for i, s := range inv.shards {
+		extendIdle(s, chains[i], idle)
 		inv.chains[shardDir(s)] = chains[i]
 	}
 	if inv.horizon, err = c.horizon(ctx, keyspace); err != nil { // last: a prune raises it before it deletes
@@ -199,7 +204,7 @@ func (c *Catalog) exactRanges(inv *Inventory) (out []Range) {
 		}
 		ranges := []Range{{max(p.From, inv.horizon), p.To}}
 		for _, s := range p.serving[inv.Keyspace] {
-			ranges = intersect(ranges, byShard[shardDir(RefOf(s))])
+			ranges = intersect(ranges, byShard[shardDir(s)])
 		}
 		out = append(out, ranges...)
 	}
@@ -259,13 +264,11 @@ func (c *Catalog) servedAt(s *backupv1.ShardRef, t int64) bool {
 	return false
 }
 
-func (c *Catalog) servingIn(period int, keyspace string) (out []*backupv1.ShardRef) {
-	if period < len(c.periods) {
-		for _, s := range c.periods[period].serving[keyspace] {
-			out = append(out, RefOf(s))
-		}
+func (c *Catalog) servingIn(period int, keyspace string) []*backupv1.ShardRef {
+	if period >= len(c.periods) {
+		return nil
 	}
-	return out
+	return c.periods[period].serving[keyspace]
 }
 
 // LogCatalog returns a Catalog without the history of the topology, for Inventory and Decided.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -35,6 +33,9 @@ func Retain(backups []Backup, keep int, since time.Time) (oldest int, ok bool) {
 // DeleteBackup deletes a backup, or the objects of an unfinished one. The manifest goes first, so
 // an interruption leaves an unfinished backup.
 func (a Archive) DeleteBackup(ctx context.Context, keyspace, id string) error {
+	if err := a.forgetBackup(ctx, keyspace, id); err != nil {
+		return err
+	}
 	if err := a.Repo.Delete(ctx, a.manifestKey(keyspace, id)); err != nil {
 		return err
 	}
@@ -66,13 +67,19 @@ type Trim struct {
 
 // Trims returns the logs that no restore from the kept backups needs. kept is sorted oldest first
 // and not empty. live reports whether a shard still exists, and so may extend its log.
-func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (out []Trim) {
+func (a Archive) Trims(
+	ctx context.Context, inv *Inventory, kept []Backup, live func(*backupv1.ShardRef) bool,
+) (out []Trim, _ error) {
 	// A cut reads the logs for some time before its target.
 	needed := kept[0].GetStartedAt().AsTime().Add(-cut.Window).UnixMicro()
 	for _, s := range inv.shards {
 		chains := inv.chains[shardDir(s)]
 		trims := map[int64]Trim{} // the branches of a chain share their first segments
 		for i, c := range chains {
+			c, err := a.Log(s).unpackBetween(ctx, c, needed, needed)
+			if err != nil {
+				return nil, err
+			}
 			before := c.between(needed, needed)[0].Seq
 			// The archiver continues from the last segment of this chain, however old that is.
 			mayGrow := i == len(chains)-1 && live(s)
@@ -93,7 +100,9 @@ func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (
 			keepsMore := planned && before < t.Before && before <= c.Last().Seq
 			if !planned || t.whole || keepsMore {
 				n, _ := c.index(before)
-				trims[c.ID()] = Trim{Shard: s, Chain: c.ID(), Before: before, Segments: n, whole: n == len(c)}
+				trims[c.ID()] = Trim{
+					Shard: s, Chain: c.ID(), Before: before, Segments: c[:n].Count(), whole: n == len(c),
+				}
 			}
 		}
 		for _, id := range slices.Sorted(maps.Keys(trims)) {
@@ -102,28 +111,39 @@ func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (
 			}
 		}
 	}
-	return out
+	return out, nil
 }
 
-// Trim deletes segments, including superseded ones and the events of unfinished ones.
+// Trim deletes segments, including superseded ones and the events of unfinished ones. A pack or a
+// block stays until its last segment goes. The log's floor hides the earlier ones from readers.
 func (a Archive) Trim(ctx context.Context, t Trim) error {
 	l := a.Log(t.Shard)
-	names, err := a.Repo.List(ctx, l.dir, true)
+	floors := map[int64]uint64{}
+	stored, err := l.floors(ctx)
 	if err != nil {
 		return err
 	}
-	var keys []string
-	for _, name := range names {
-		// Every name starts with TERM.ID.CHAIN.PARENT/NUMBER/SEQ.
-		f := strings.FieldsFunc(name, func(r rune) bool { return r == '.' || r == '/' })
-		if len(f) < 7 || f[2] != strconv.FormatInt(t.Chain, 10) {
-			continue
+	maps.Copy(floors, stored)
+	floors[t.Chain] = max(floors[t.Chain], t.Before)
+	if err := a.Repo.Replace(ctx, l.floorsKey(), &backupv1.Floors{FirstSeq: floors}); err != nil {
+		return err
+	}
+	for _, dir := range []string{l.dir, l.packsDir} {
+		names, err := a.Repo.List(ctx, dir, true)
+		if err != nil {
+			return err
 		}
-		if seq, err := strconv.ParseUint(f[5], 10, 64); err == nil && seq < t.Before {
-			keys = append(keys, l.dir+"/"+name)
+		var keys []string
+		for _, name := range names {
+			if s, ok := parseStem(name); ok && s.Run.Chain == t.Chain && s.Seq < t.Before {
+				keys = append(keys, dir+"/"+name)
+			}
+		}
+		if err := a.Repo.Delete(ctx, keys...); err != nil {
+			return err
 		}
 	}
-	return a.Repo.Delete(ctx, keys...)
+	return nil
 }
 
 // DeleteAttempts deletes the streams that failed attempts have left next to a shard's base.

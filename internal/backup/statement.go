@@ -64,6 +64,25 @@ func ChangedDatabase(text, session string) string {
 	return cmp.Or(x.Tables[0].Schema.Name, x.Name.Schema.Name, session)
 }
 
+// UserStatement returns the text of a mark as its user wrote it. For the swap of an online schema
+// change, that is the submitted statement. ok is false for Pelorus' own work, such as that on
+// helper tables: a restore before it would omit all writes during the copy.
+func UserStatement(text string) (_ string, ok bool) {
+	if submitted, _, isSwap := cutComment(text, move.SwapComment); isSwap {
+		decoded, _ := hex.DecodeString(submitted[:len(submitted)&^1]) // see readStatement
+		return strings.ToValidUTF8(string(decoded), "?"), true
+	}
+	if strings.HasPrefix(text, move.ChangeComment) || strings.HasPrefix(text, move.RelatedComment) {
+		return "", false
+	}
+	var s statement
+	s.names, s.tables = objectNames(parseDDL([]byte(text)))
+	return text, !s.changesOnly(IsInternalTable) && ChangedDatabase(text, "") != flavor.Sidecar
+}
+
+// IsInternalTable reports whether a table in an application's database belongs to Pelorus.
+func IsInternalTable(name string) bool { return move.IsHelperTable(name) || catalog.IsIndexTable(name) }
+
 // readStatement interprets the text of a DDL mark. ok is false if it does not change the
 // application's schema.
 func readStatement(text string) (s statement, ok bool) {
@@ -114,8 +133,7 @@ func readStatement(text string) (s statement, ok bool) {
 	createsOrDrops := x.Verb == "CREATE" || x.Verb == "DROP"
 	s.idempotent = s.truncates || createsOrDrops && x.Object == "TABLE"
 	// A restore drops these tables, so their DDL need not be whole.
-	isDropped := func(name string) bool { return move.IsHelperTable(name) || catalog.IsIndexTable(name) }
-	return s, !s.changesOnly(isDropped)
+	return s, !s.changesOnly(IsInternalTable)
 }
 
 // changesOnly reports whether everything that the statement changes satisfies is. A trigger counts

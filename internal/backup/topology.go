@@ -280,7 +280,9 @@ type period struct {
 	// afterCutover is true if a gap precedes the period.
 	afterCutover bool
 	snapshots    []SnapshotRef
-	serving      map[string][]*topov1.Shard
+	// layout is nil if the snapshot is damaged. serving holds its shards by keyspace.
+	layout  *backupv1.Layout
+	serving map[string][]*backupv1.ShardRef
 }
 
 // empty reports whether the margins of two cutovers in quick succession leave no time between them.
@@ -323,16 +325,19 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 		}
 		out[len(out)-1].snapshots = append(out[len(out)-1].snapshots, s)
 	}
-	until := make([]int64, len(out))
-	placements := make([]string, len(out))
-	switching := make([]bool, len(out))
-	if err := forEach(ctx, len(out), func(ctx context.Context, i int) error {
-		t, previousUntil, err := a.readSnapshot(ctx, out[i].snapshots[0].Name())
-		if err == nil {
-			out[i].serving = t.Serving
-			until[i] = previousUntil
-			placements[i] = t.LastPlacement
-			switching[i] = t.isSwitching()
+	summary, err := a.readSummary(ctx, a.layoutsSummaryKey(), len(out))
+	if err != nil {
+		return nil, err
+	}
+	if err := forEach(ctx, len(out), func(ctx context.Context, i int) (err error) {
+		p := &out[i]
+		p.layout = summary.GetLayouts()[p.snapshots[0].Name()]
+		if p.layout == nil {
+			p.layout, err = a.readLayout(ctx, p.snapshots[0].Name())
+		}
+		p.serving = map[string][]*backupv1.ShardRef{}
+		for _, s := range p.layout.GetServing() {
+			p.serving[s.GetKeyspace()] = append(p.serving[s.GetKeyspace()], s)
 		}
 		if e, ok := errcode.Of(err); ok && e.Code() == errcode.BackupDamaged && i < len(out)-1 {
 			return nil // only this period is lost
@@ -345,9 +350,11 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 		previous := &out[i-1]
 		previous.To = out[i].From
 		// A small table can move between two snapshots, neither of which shows a workflow.
-		out[i].afterCutover = out[i].afterCutover || placements[i] != placements[i-1]
+		hasMovedTable := out[i].layout.GetLastPlacement() != previous.layout.GetLastPlacement()
+		out[i].afterCutover = out[i].afterCutover || hasMovedTable
 		if out[i].afterCutover {
-			previous.To = max(until[i], previous.snapshots[len(previous.snapshots)-1].Time) - cutoverMargin
+			until := out[i].layout.GetPreviousUntil()
+			previous.To = max(until, previous.snapshots[len(previous.snapshots)-1].Time) - cutoverMargin
 			out[i].From += cutoverMargin
 		}
 	}
@@ -359,7 +366,7 @@ func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
 		out[len(out)-1].To = max(confirmed, last.Time) - cutoverMargin
 	}
 	for i := range out {
-		if switching[i] { // no time in it has rows that match the vschema
+		if out[i].layout.GetSwitching() { // no time in it has rows that match the vschema
 			out[i].To = min(out[i].To, out[i].From-1)
 		}
 	}

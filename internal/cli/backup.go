@@ -75,11 +75,13 @@ func (a *app) reportBackupWork(
 
 func (a *app) backupCreate() *cobra.Command {
 	var opts operationFlags
-	req := &controlv1.CreateBackupRequest{DryRun: &opts.dryRun}
+	req := &controlv1.CreateBackupRequest{
+		DryRun: &opts.dryRun, Limits: &backupv1.Limits{BytesPerSecond: new(uint64), ParallelShards: new(uint32)},
+	}
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE", Short: "Back up all shards of a keyspace", Args: exactArgs("KEYSPACE"),
 		Example: "  pelorus backup create commerce --wait",
-		Long: "Back up all shards of a keyspace in parallel, without stopping writes.\n\nEach shard is copied from " +
+		Long: "Back up all shards of a keyspace, without stopping writes.\n\nEach shard is copied from " +
 			"a replica if it has a healthy one. MySQL needs free disk\nspace on that host for a temporary second copy.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Keyspace, req.By = &args[0], new(currentUser())
@@ -93,6 +95,10 @@ func (a *app) backupCreate() *cobra.Command {
 	a.jsonFlag(cmd)
 	opts.register(cmd, "wait until the backup is complete, and show its progress")
 	cmd.Flags().StringSliceVar(&req.Tablets, "tablets", nil, "comma-separated tablets to copy for their shards")
+	cmd.Flags().Var(newSizeValue(req.Limits.BytesPerSecond), "bandwidth",
+		"bytes per second to copy from each shard, such as 100MiB (default: the control node's --backup-bandwidth)")
+	cmd.Flags().Uint32Var(req.Limits.ParallelShards, "parallel-shards", 0,
+		"number of shards to copy at once (default: the control node's --backup-parallel-shards)")
 	return cmd
 }
 

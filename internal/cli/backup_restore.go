@@ -158,7 +158,7 @@ func (a *app) backupFind() *cobra.Command {
 		Use: "find KEYSPACE [PATTERN]", Short: "Find a DDL statement or bulk change in the archived binlogs",
 		Example: "  pelorus backup find commerce 'DROP TABLE'\n  pelorus backup find commerce 'DELETE FROM orders'",
 		Long: "Find a DDL statement or bulk change in the archived binlogs.\n\nPATTERN is a regular expression " +
-			"that ignores case. A transaction that updates or\ndeletes at least 100 rows on a shard is listed as " +
+			"that ignores case. A transaction that updates or\ndeletes at least 100 rows in total is listed as " +
 			"UPDATE or DELETE FROM with its\nfirst table. Pass a GTID to `pelorus backup restore --before`, which " +
 			"also omits the\nsame statement on the other shards.",
 		Args: rangeArgs(1, 2, "a KEYSPACE and optionally a PATTERN"),

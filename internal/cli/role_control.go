@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pelorusdb/pelorus/internal/control/node"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
 )
 
 func (a *app) controlCommand() *cobra.Command {
@@ -36,6 +37,10 @@ func (a *app) controlCommand() *cobra.Command {
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
 		backupFlags(f, &cfg.Backup)
+		f.Var(newSizeValue(&cfg.BackupLimits.Bandwidth), "backup-bandwidth",
+			"bytes per second that a backup copies from each shard, such as 100MiB (0 is unlimited)")
+		f.Uint32Var(&cfg.BackupLimits.ParallelShards, "backup-parallel-shards", backups.DefaultParallelShards,
+			"number of shards that a backup copies or verifies at once")
 		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 		return node.Run(ctx, cfg, log)

@@ -77,13 +77,20 @@ var RedoParts = Feature{Name: "a redo record in several parts", Since: Version{0
 // reconcile the spec, and a 0.3 process would accept the key of a removed host.
 var DeclaredClusters = Feature{Name: "declaring a cluster", Since: Version{0, 4}}
 
+// CompactArchive allows packs, idle shards and summaries in the backup storage. Release 0.3 would
+// take packed segments for missing ones, and would not keep the summaries current.
+var CompactArchive = Feature{Name: "compacting the backup archive", Since: Version{0, 4}}
+
+// BackupLimits allows a bandwidth limit for backups, which a 0.3 agent would ignore.
+var BackupLimits = Feature{Name: "limiting a backup", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
-		Databases, Placement, RedoParts, DeclaredClusters,
+		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits,
 	}
 }
 

@@ -56,12 +56,15 @@ type Config struct {
 	DB *dba.DB
 	// Retention is the minimum age of binlogs at a purge; 0 keeps them.
 	Retention time.Duration
-	Log       *slog.Logger
+	// MayCompact reports whether the cluster version allows packs.
+	MayCompact func() bool
+	Log        *slog.Logger
 }
 
 // Archiver archives one server's binlog. It is safe for concurrent use.
 type Archiver struct {
-	cfg Config
+	cfg  Config
+	idle idleState
 
 	mu sync.Mutex
 	// since is when the server became primary, or zero. head is the newest known segment.
@@ -90,7 +93,8 @@ func (a *Archiver) Lag() (lag time.Duration, ok bool) {
 	if a.head.Time == 0 {
 		return time.Since(a.since), !a.since.IsZero()
 	}
-	return max(0, time.Since(time.UnixMicro(a.head.Time))), !a.since.IsZero()
+	reached := max(a.head.Time, a.idle.lastReported())
+	return max(0, time.Since(time.UnixMicro(reached))), !a.since.IsZero()
 }
 
 // Report fills in the status, apart from its URL.
@@ -137,6 +141,7 @@ func (a *Archiver) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { a.purgeLoop(ctx) })
+	wg.Go(func() { a.compactLoop(ctx) })
 	backoff := retry.Backoff{Min: pollInterval, Max: flushInterval}
 	failures := 0
 	// unreadable is a position from which this server cannot continue.
@@ -223,10 +228,16 @@ func (a *Archiver) session(
 	}
 	defer stream.Close()
 	batches := make(chan *batch, 1)
-	r := &reader{stream: stream, out: batches, heartbeat: u.next.Time, urgent: func() (urgent bool) {
+	r := &reader{stream: stream, out: batches, heartbeat: u.next.Time, idle: &a.idle, bulkShare: bulkShare(shard)}
+	r.urgent = func() (urgent bool) {
 		a.update(func() { urgent = a.hurry > 0 })
 		return urgent
-	}}
+	}
+	a.idle.wake()
+	defer a.idle.update(func() {
+		a.idle.unstored = 0
+		a.idle.heldUntil = 0
+	})
 	group.Go(func() error { return r.run(ctx) })
 	group.Go(func() error { return u.run(ctx, batches) })
 	group.Go(func() error {
@@ -309,8 +320,15 @@ func (u *uploader) lastShared(
 	if err != nil || len(chains) == 0 {
 		return last, position, err
 	}
-	tail := chains[len(chains)-1].Tail()
-	if n := sort.Search(len(tail), func(i int) bool { return !end(tail[i]).Known() }); n > 0 {
+	n := 0 // the entries that the server has completely
+	tail, err := u.log.Unpack(ctx, chains[len(chains)-1].Tail(), func(c backup.Chain) backup.Chain {
+		n = sort.Search(len(c), func(i int) bool { return !end(c[i]).Known() })
+		return c[n:min(n+1, len(c))]
+	})
+	if storage.IsUnavailable(err) {
+		return last, position, err
+	}
+	if err == nil && n > 0 {
 		last = tail[n-1]
 		position = end(tail[n-1])
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -17,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 const (
@@ -65,6 +67,9 @@ type reader struct {
 	urgent func() bool
 	// heartbeat is the time of the latest row in _pelorus.heartbeat, in Unix microseconds.
 	heartbeat int64
+	idle      *idleState
+	// bulkShare replaces bulkRows for a part of a cross-shard transaction.
+	bulkShare int
 
 	format []byte
 	batch  batch
@@ -72,6 +77,8 @@ type reader struct {
 	complete int
 	// oldest is when the batch's first transaction arrived.
 	oldest time.Time
+	// hasWork is true if the batch has a transaction other than a heartbeat.
+	hasWork bool
 	// current is the transaction being read, or nil.
 	current *openTxn
 }
@@ -87,6 +94,8 @@ type openTxn struct {
 	inPieces bool
 	// changesData is true if it changes a table outside the sidecar database.
 	changesData bool
+	// beats is true if it writes the heartbeat, and changesSidecar if it writes another table there.
+	beats, changesSidecar bool
 	// deletedRedo describes the redo records that it deletes.
 	deletedRedo []*backupv1.Mark
 	// rows counts the updated and deleted rows. summary describes the first such change.
@@ -116,7 +125,7 @@ func (r *reader) add(ctx context.Context, e *event.Event) error {
 		r.format = bytes.Clone(r.stream.Raw())
 		return err
 	case *event.Heartbeat, *event.Rotate:
-		if len(r.batch.txns) > 0 && (time.Since(r.oldest) >= flushInterval || r.urgent()) {
+		if len(r.batch.txns) > 0 && (r.urgent() || r.isDue()) {
 			return r.flush(ctx)
 		}
 		return nil
@@ -177,7 +186,12 @@ func (r *reader) commit(ctx context.Context, t *openTxn) error {
 	if t.changesData {
 		t.marks = append(t.marks, t.deletedRedo...)
 	}
-	if t.rows >= bulkRows {
+	if isHeartbeat := t.beats && !t.changesSidecar && !t.changesData; !isHeartbeat {
+		r.hasWork = true
+		r.idle.wake()
+	}
+	isCrossShard := slices.ContainsFunc(t.marks, func(m *backupv1.Mark) bool { return m.TxnId != nil })
+	if t.rows >= bulkRows || (isCrossShard && t.rows >= r.bulkShare) {
 		t.marks = append(t.marks, &backupv1.Mark{
 			Kind: backupv1.MarkKind_MARK_KIND_BULK.Enum(), Text: new(fmt.Sprintf("%s (%d rows)", t.summary, t.rows)),
 			Database: new(t.database),
@@ -192,10 +206,34 @@ func (r *reader) commit(ctx context.Context, t *openTxn) error {
 	r.current = nil
 	full := r.complete >= maxBatchBytes || len(r.batch.txns) >= maxBatchTxns
 	// The earlier pieces of a large transaction are already in the next segment's stream.
-	if t.inPieces || full || now.Sub(r.oldest) >= flushInterval {
+	if t.inPieces || full || r.isDue() {
 		return r.flush(ctx)
 	}
 	return nil
+}
+
+// isDue reports whether the batch, which has transactions, has waited long enough.
+func (r *reader) isDue() bool {
+	age := time.Since(r.oldest)
+	mayHold := !r.hasWork && age < idleFlushInterval
+	if mayHold && r.idle.hold(r.batch.txns[len(r.batch.txns)-1].notBefore) {
+		return false
+	}
+	return age >= flushInterval
+}
+
+// bulkShare returns a shard's share of bulkRows, by its key range. A transaction with bulkRows on
+// all shards together has at least that share on one of them. A single row never counts.
+func bulkShare(shard *topov1.Shard) int {
+	keys, _ := vindex.ParseShardName(shard.GetName()) // the topology has validated it
+	start, end := 0, 256
+	if len(keys.Start) > 0 {
+		start = int(keys.Start[0])
+	}
+	if len(keys.End) > 0 {
+		end = int(keys.End[0])
+	}
+	return max(2, bulkRows*(end-start)/256)
 }
 
 // flush sends the complete transactions, if there are any.
@@ -211,6 +249,11 @@ func (r *reader) send(ctx context.Context, n int) error {
 	b := r.batch
 	r.batch = batch{file: b.file, events: append(make([]byte, 0, len(b.events)), b.events[n:]...)}
 	r.complete = 0
+	r.hasWork = false
+	r.idle.update(func() {
+		r.idle.unstored += len(b.txns)
+		r.idle.heldUntil = 0
+	})
 	b.format = r.format
 	b.events = b.events[:n]
 	select {
@@ -232,10 +275,12 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 		return t.addStatement(b.Text, b.Database), nil
 	case *event.Rows:
 		if b.Table.Database == flavor.Sidecar {
+			t.beats = t.beats || b.Table.Name == "heartbeat"
+			t.changesSidecar = t.changesSidecar || b.Table.Name != "heartbeat"
 			return false, r.indexSidecar(t, b)
 		}
 		t.changesData = true
-		if b.Change == event.Insert {
+		if b.Change == event.Insert || backup.IsInternalTable(b.Table.Name) {
 			break
 		}
 		if t.summary == "" {

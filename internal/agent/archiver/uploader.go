@@ -20,7 +20,7 @@ import (
 
 const (
 	// maxInlineBytes is the size up to which a segment's events are stored with its index. It keeps
-	// the index cheap to read and an idle shard at one object per segment.
+	// the index cheap to read and a quiet shard at one object per segment.
 	maxInlineBytes = 256 << 10
 	// maxRunning bounds the running statements that are examined for a segment.
 	maxRunning = 100
@@ -120,14 +120,17 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 	return n, err
 }
 
+// runningDDLQuery returns the age in seconds and the text of statements that may be DDL. The
+// pattern only keeps the result short on a busy server.
+var runningDDLQuery = fmt.Sprintf("SELECT TIME, LEFT(INFO, %d) FROM information_schema.PROCESSLIST "+
+	"WHERE ID <> CONNECTION_ID() AND UPPER(LEFT(INFO, %[1]d)) REGEXP 'ALTER|CREATE|DROP|RENAME|TRUNCATE' "+
+	"ORDER BY TIME DESC LIMIT %d", maxMarkText, maxRunning)
+
 // runningDDL returns the DDL that the server is executing, or nil if it cannot tell. If the archive
 // ends after another shard has finished a statement, a restore learns from this whether the
 // statement was still running here or had failed.
 func (u *uploader) runningDDL(ctx context.Context) *backupv1.RunningDdl {
-	// The pattern only keeps the result short on a busy server.
-	_, rows, err := u.conn.QueryAll(ctx, fmt.Sprintf("SELECT TIME, LEFT(INFO, %d) FROM information_schema.PROCESSLIST "+
-		"WHERE ID <> CONNECTION_ID() AND UPPER(LEFT(INFO, %[1]d)) REGEXP 'ALTER|CREATE|DROP|RENAME|TRUNCATE' "+
-		"ORDER BY TIME DESC LIMIT %d", maxMarkText, maxRunning))
+	_, rows, err := u.conn.QueryAll(ctx, runningDDLQuery)
 	if err != nil {
 		return nil
 	}
@@ -198,5 +201,6 @@ func (u *uploader) publish(ctx context.Context, b batch) error {
 	u.next = backup.SegmentRef{Run: ref.Run, Seq: ref.Seq + 1, Time: ref.Time}
 	u.position = position
 	u.archiver.update(func() { u.archiver.head, u.archiver.archived, u.archiver.err = ref, position, nil })
+	u.archiver.idle.update(func() { u.archiver.idle.unstored -= len(b.txns) })
 	return nil
 }

@@ -47,7 +47,7 @@ type recipe struct {
 }
 
 func (r *recipe) size() uint64 {
-	return r.start.Base.GetStream().GetBytes() + uint64(len(r.start.Segments))*segmentWeight
+	return r.start.Base.GetStream().GetBytes() + uint64(r.start.Segments.Count())*segmentWeight
 }
 
 // startsOf returns the starts of a shard from one backup, or from an empty server if id is "".
@@ -80,8 +80,8 @@ func recipeForCut(ctx context.Context, a backup.Archive, c *backupv1.Cut) (*reci
 	}
 	for _, start := range starts {
 		if start.Segments.Has(c.GetEnd()) {
-			start.Segments = start.Segments.Through(c.GetEnd())
-			return &recipe{archive: a, shard: c.GetShard(), start: start, cut: c}, nil
+			start.Segments, err = a.Log(c.GetShard()).Through(ctx, start.Segments, c.GetEnd().GetSeq())
+			return &recipe{archive: a, shard: c.GetShard(), start: start, cut: c}, err
 		}
 	}
 	return nil, errLogMissing(c.GetShard())

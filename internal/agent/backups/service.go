@@ -54,6 +54,8 @@ type Config struct {
 	DB     *dba.DB
 	// WaitingForAck reports whether a commit on the server waits for a semi-sync ACK.
 	WaitingForAck func() bool
+	// PollIdle is archiver.Archiver.PollIdle.
+	PollIdle func(ctx context.Context, mayIdle bool) *backupv1.Idle
 	// Reconcile requests an immediate reconcile pass.
 	Reconcile func()
 	// CommitRestored is txresolver.Resolver.CommitRestored.
@@ -74,6 +76,8 @@ type Service struct {
 // job is a backup or verification in the background.
 type job struct {
 	cancel context.CancelFunc
+	// bandwidth limits a copy, in bytes per second. 0 is unlimited.
+	bandwidth uint64
 	// abandon cancels and forgets the job unless a poll resets it.
 	abandon *time.Timer
 	done    chan struct{}
@@ -135,6 +139,13 @@ func (s *Service) checkManaged() error {
 	return nil
 }
 
+// PollIdle implements the API.
+func (s *Service) PollIdle(
+	ctx context.Context, req *connect.Request[tabletv1.PollIdleRequest],
+) (*connect.Response[tabletv1.PollIdleResponse], error) {
+	return connect.NewResponse(&tabletv1.PollIdleResponse{Idle: s.cfg.PollIdle(ctx, req.Msg.GetMayIdle())}), nil
+}
+
 // RunJob implements the API.
 func (s *Service) RunJob(
 	ctx context.Context, req *connect.Request[tabletv1.RunJobRequest],
@@ -179,7 +190,7 @@ func (s *Service) RunJob(
 // start registers and starts a job. The caller must hold mu.
 func (s *Service) start(ctx context.Context, archive backup.Archive, req *tabletv1.RunJobRequest) *job {
 	ctx, cancel := context.WithCancel(ctx)
-	j := &job{cancel: cancel, done: make(chan struct{})}
+	j := &job{cancel: cancel, bandwidth: req.GetBytesPerSecond(), done: make(chan struct{})}
 	j.abandon = time.AfterFunc(abandonTimeout, func() { s.forget(req.GetId()) })
 	s.jobs[req.GetId()] = j
 	go func() {

@@ -240,7 +240,9 @@ type Segment struct {
 	Stream *Stream `protobuf:"bytes,9,opt,name=stream" json:"stream,omitempty"`
 	// running is the DDL that the primary was executing when the segment was stored. If it is absent,
 	// that is unknown.
-	Running       *RunningDdl `protobuf:"bytes,10,opt,name=running" json:"running,omitempty"`
+	Running *RunningDdl `protobuf:"bytes,10,opt,name=running" json:"running,omitempty"`
+	// packed is true in a Block. The stream is then among the packs too.
+	Packed        *bool `protobuf:"varint,11,opt,name=packed" json:"packed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -345,6 +347,398 @@ func (x *Segment) GetRunning() *RunningDdl {
 	return nil
 }
 
+func (x *Segment) GetPacked() bool {
+	if x != nil && x.Packed != nil {
+		return *x.Packed
+	}
+	return false
+}
+
+// Pack lists consecutive entries of one run's log: either segments or smaller packs.
+type Pack struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// entries holds their names, oldest first. For segments, blocks names the Block of each.
+	Entries       []string `protobuf:"bytes,1,rep,name=entries" json:"entries,omitempty"`
+	Blocks        []string `protobuf:"bytes,2,rep,name=blocks" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pack) Reset() {
+	*x = Pack{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pack) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pack) ProtoMessage() {}
+
+func (x *Pack) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pack.ProtoReflect.Descriptor instead.
+func (*Pack) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Pack) GetEntries() []string {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *Pack) GetBlocks() []string {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+// Block holds consecutive segments, of which the first has the number first_seq.
+type Block struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FirstSeq      *uint64                `protobuf:"varint,1,opt,name=first_seq,json=firstSeq" json:"first_seq,omitempty"`
+	Segments      []*Segment             `protobuf:"bytes,2,rep,name=segments" json:"segments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Block) Reset() {
+	*x = Block{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Block) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Block) ProtoMessage() {}
+
+func (x *Block) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Block.ProtoReflect.Descriptor instead.
+func (*Block) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Block) GetFirstSeq() uint64 {
+	if x != nil && x.FirstSeq != nil {
+		return *x.FirstSeq
+	}
+	return 0
+}
+
+func (x *Block) GetSegments() []*Segment {
+	if x != nil {
+		return x.Segments
+	}
+	return nil
+}
+
+// Floors maps each pruned chain of a log to the number of the first segment that it has left.
+type Floors struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FirstSeq      map[int64]uint64       `protobuf:"bytes,1,rep,name=first_seq,json=firstSeq" json:"first_seq,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Floors) Reset() {
+	*x = Floors{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Floors) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Floors) ProtoMessage() {}
+
+func (x *Floors) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Floors.ProtoReflect.Descriptor instead.
+func (*Floors) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Floors) GetFirstSeq() map[int64]uint64 {
+	if x != nil {
+		return x.FirstSeq
+	}
+	return nil
+}
+
+// Idle states that a shard has committed only heartbeats after a segment.
+type Idle struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// segment is its key below the directory of all logs. until is in Unix microseconds.
+	Segment       *string `protobuf:"bytes,1,opt,name=segment" json:"segment,omitempty"`
+	Until         *int64  `protobuf:"varint,2,opt,name=until" json:"until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Idle) Reset() {
+	*x = Idle{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Idle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Idle) ProtoMessage() {}
+
+func (x *Idle) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Idle.ProtoReflect.Descriptor instead.
+func (*Idle) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Idle) GetSegment() string {
+	if x != nil && x.Segment != nil {
+		return *x.Segment
+	}
+	return ""
+}
+
+func (x *Idle) GetUntil() int64 {
+	if x != nil && x.Until != nil {
+		return *x.Until
+	}
+	return 0
+}
+
+// IdleShards holds the latest Idle of each idle shard, by KEYSPACE/SHARD.
+type IdleShards struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        map[string]*Idle       `protobuf:"bytes,1,rep,name=shards" json:"shards,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdleShards) Reset() {
+	*x = IdleShards{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdleShards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdleShards) ProtoMessage() {}
+
+func (x *IdleShards) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdleShards.ProtoReflect.Descriptor instead.
+func (*IdleShards) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *IdleShards) GetShards() map[string]*Idle {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+// Summary repeats the contents of many old objects, so that a reader needs only one. It is a cache:
+// it may be missing or incomplete.
+type Summary struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// manifests and verifications are keyed by the backup's ID, and layouts by the snapshot's name.
+	Manifests     map[string]*Manifest     `protobuf:"bytes,1,rep,name=manifests" json:"manifests,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Verifications map[string]*Verification `protobuf:"bytes,2,rep,name=verifications" json:"verifications,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Layouts       map[string]*Layout       `protobuf:"bytes,3,rep,name=layouts" json:"layouts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Summary) Reset() {
+	*x = Summary{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Summary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Summary) ProtoMessage() {}
+
+func (x *Summary) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Summary.ProtoReflect.Descriptor instead.
+func (*Summary) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Summary) GetManifests() map[string]*Manifest {
+	if x != nil {
+		return x.Manifests
+	}
+	return nil
+}
+
+func (x *Summary) GetVerifications() map[string]*Verification {
+	if x != nil {
+		return x.Verifications
+	}
+	return nil
+}
+
+func (x *Summary) GetLayouts() map[string]*Layout {
+	if x != nil {
+		return x.Layouts
+	}
+	return nil
+}
+
+// Layout is the part of a topology snapshot that determines the restorable times.
+type Layout struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Serving []*ShardRef            `protobuf:"bytes,1,rep,name=serving" json:"serving,omitempty"`
+	// previous_until is that of the Snapshot, in Unix microseconds.
+	PreviousUntil *int64 `protobuf:"varint,2,opt,name=previous_until,json=previousUntil" json:"previous_until,omitempty"`
+	// last_placement identifies the latest SHARD BY, and switching is true during its cutover.
+	LastPlacement *string `protobuf:"bytes,3,opt,name=last_placement,json=lastPlacement" json:"last_placement,omitempty"`
+	Switching     *bool   `protobuf:"varint,4,opt,name=switching" json:"switching,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Layout) Reset() {
+	*x = Layout{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Layout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Layout) ProtoMessage() {}
+
+func (x *Layout) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Layout.ProtoReflect.Descriptor instead.
+func (*Layout) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Layout) GetServing() []*ShardRef {
+	if x != nil {
+		return x.Serving
+	}
+	return nil
+}
+
+func (x *Layout) GetPreviousUntil() int64 {
+	if x != nil && x.PreviousUntil != nil {
+		return *x.PreviousUntil
+	}
+	return 0
+}
+
+func (x *Layout) GetLastPlacement() string {
+	if x != nil && x.LastPlacement != nil {
+		return *x.LastPlacement
+	}
+	return ""
+}
+
+func (x *Layout) GetSwitching() bool {
+	if x != nil && x.Switching != nil {
+		return *x.Switching
+	}
+	return false
+}
+
 // RunningDdl lists the objects that unfinished DDL statements name.
 type RunningDdl struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -356,7 +750,7 @@ type RunningDdl struct {
 
 func (x *RunningDdl) Reset() {
 	*x = RunningDdl{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +762,7 @@ func (x *RunningDdl) String() string {
 func (*RunningDdl) ProtoMessage() {}
 
 func (x *RunningDdl) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +775,7 @@ func (x *RunningDdl) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunningDdl.ProtoReflect.Descriptor instead.
 func (*RunningDdl) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RunningDdl) GetSince() map[string]int64 {
@@ -406,7 +800,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -418,7 +812,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -431,7 +825,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Transaction) GetGtid() string {
@@ -485,7 +879,7 @@ type Mark struct {
 
 func (x *Mark) Reset() {
 	*x = Mark{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -497,7 +891,7 @@ func (x *Mark) String() string {
 func (*Mark) ProtoMessage() {}
 
 func (x *Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -510,7 +904,7 @@ func (x *Mark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mark.ProtoReflect.Descriptor instead.
 func (*Mark) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Mark) GetIndex() uint32 {
@@ -576,7 +970,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -588,7 +982,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -601,7 +995,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Location) GetSeq() uint64 {
@@ -647,7 +1041,7 @@ type Base struct {
 
 func (x *Base) Reset() {
 	*x = Base{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +1053,7 @@ func (x *Base) String() string {
 func (*Base) ProtoMessage() {}
 
 func (x *Base) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +1066,7 @@ func (x *Base) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Base.ProtoReflect.Descriptor instead.
 func (*Base) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Base) GetShard() *ShardRef {
@@ -752,7 +1146,7 @@ type Manifest struct {
 
 func (x *Manifest) Reset() {
 	*x = Manifest{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +1158,7 @@ func (x *Manifest) String() string {
 func (*Manifest) ProtoMessage() {}
 
 func (x *Manifest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +1171,7 @@ func (x *Manifest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Manifest.ProtoReflect.Descriptor instead.
 func (*Manifest) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Manifest) GetId() string {
@@ -830,7 +1224,7 @@ type Verification struct {
 
 func (x *Verification) Reset() {
 	*x = Verification{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +1236,7 @@ func (x *Verification) String() string {
 func (*Verification) ProtoMessage() {}
 
 func (x *Verification) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +1249,7 @@ func (x *Verification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verification.ProtoReflect.Descriptor instead.
 func (*Verification) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Verification) GetAt() *timestamppb.Timestamp {
@@ -906,7 +1300,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +1312,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1325,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Snapshot) GetArchive() []byte {
@@ -966,7 +1360,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -978,7 +1372,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -991,7 +1385,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Cut) GetShard() *ShardRef {
@@ -1065,7 +1459,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1471,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1484,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Plan) GetCluster() string {
@@ -1186,7 +1580,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1592,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1605,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Orphan) GetWorkflow() string {
@@ -1288,7 +1682,7 @@ type OrphanObject struct {
 
 func (x *OrphanObject) Reset() {
 	*x = OrphanObject{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1694,7 @@ func (x *OrphanObject) String() string {
 func (*OrphanObject) ProtoMessage() {}
 
 func (x *OrphanObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1707,7 @@ func (x *OrphanObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanObject.ProtoReflect.Descriptor instead.
 func (*OrphanObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OrphanObject) GetKind() string {
@@ -1341,7 +1735,7 @@ type Source struct {
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1747,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1760,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Source) GetUrl() string {
@@ -1390,13 +1784,14 @@ type BackupSpec struct {
 	Id       *string                `protobuf:"bytes,2,opt,name=id" json:"id,omitempty"`
 	// tablets lists the tablets to copy in preference to others.
 	Tablets       []string `protobuf:"bytes,3,rep,name=tablets" json:"tablets,omitempty"`
+	Limits        *Limits  `protobuf:"bytes,4,opt,name=limits" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackupSpec) Reset() {
 	*x = BackupSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1408,7 +1803,7 @@ func (x *BackupSpec) String() string {
 func (*BackupSpec) ProtoMessage() {}
 
 func (x *BackupSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1421,7 +1816,7 @@ func (x *BackupSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSpec.ProtoReflect.Descriptor instead.
 func (*BackupSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BackupSpec) GetKeyspace() string {
@@ -1443,6 +1838,67 @@ func (x *BackupSpec) GetTablets() []string {
 		return x.Tablets
 	}
 	return nil
+}
+
+func (x *BackupSpec) GetLimits() *Limits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// Limits bounds the load of a backup. A field that is absent or 0 has the control node's default.
+type Limits struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// bytes_per_second limits how fast each server's files are read.
+	BytesPerSecond *uint64 `protobuf:"varint,1,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
+	ParallelShards *uint32 `protobuf:"varint,2,opt,name=parallel_shards,json=parallelShards" json:"parallel_shards,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Limits) Reset() {
+	*x = Limits{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Limits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Limits) ProtoMessage() {}
+
+func (x *Limits) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Limits.ProtoReflect.Descriptor instead.
+func (*Limits) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Limits) GetBytesPerSecond() uint64 {
+	if x != nil && x.BytesPerSecond != nil {
+		return *x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Limits) GetParallelShards() uint32 {
+	if x != nil && x.ParallelShards != nil {
+		return *x.ParallelShards
+	}
+	return 0
 }
 
 // RestoreSpec is the spec of a workflow that restores keyspaces.
@@ -1467,7 +1923,7 @@ type RestoreSpec struct {
 
 func (x *RestoreSpec) Reset() {
 	*x = RestoreSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1935,7 @@ func (x *RestoreSpec) String() string {
 func (*RestoreSpec) ProtoMessage() {}
 
 func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1948,7 @@ func (x *RestoreSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSpec.ProtoReflect.Descriptor instead.
 func (*RestoreSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestoreSpec) GetSource() *Source {
@@ -1557,7 +2013,7 @@ type VerifySpec struct {
 
 func (x *VerifySpec) Reset() {
 	*x = VerifySpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +2025,7 @@ func (x *VerifySpec) String() string {
 func (*VerifySpec) ProtoMessage() {}
 
 func (x *VerifySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +2038,7 @@ func (x *VerifySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifySpec.ProtoReflect.Descriptor instead.
 func (*VerifySpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *VerifySpec) GetKeyspace() string {
@@ -1623,7 +2079,7 @@ type PruneSpec struct {
 
 func (x *PruneSpec) Reset() {
 	*x = PruneSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +2091,7 @@ func (x *PruneSpec) String() string {
 func (*PruneSpec) ProtoMessage() {}
 
 func (x *PruneSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[19]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +2104,7 @@ func (x *PruneSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneSpec.ProtoReflect.Descriptor instead.
 func (*PruneSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PruneSpec) GetKeyspace() string {
@@ -1699,7 +2155,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06chunks\x18\x02 \x01(\x04R\x06chunks\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12!\n" +
-	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\"\xe8\x02\n" +
+	"\fstored_bytes\x18\x04 \x01(\x04R\vstoredBytes\"\x80\x03\n" +
 	"\aSegment\x12\x16\n" +
 	"\x06flavor\x18\x01 \x01(\tR\x06flavor\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
@@ -1711,7 +2167,46 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x06events\x18\b \x01(\fR\x06events\x121\n" +
 	"\x06stream\x18\t \x01(\v2\x19.pelorus.backup.v1.StreamR\x06stream\x127\n" +
 	"\arunning\x18\n" +
-	" \x01(\v2\x1d.pelorus.backup.v1.RunningDdlR\arunning\"\x86\x01\n" +
+	" \x01(\v2\x1d.pelorus.backup.v1.RunningDdlR\arunning\x12\x16\n" +
+	"\x06packed\x18\v \x01(\bR\x06packed\"8\n" +
+	"\x04Pack\x12\x18\n" +
+	"\aentries\x18\x01 \x03(\tR\aentries\x12\x16\n" +
+	"\x06blocks\x18\x02 \x03(\tR\x06blocks\"\\\n" +
+	"\x05Block\x12\x1b\n" +
+	"\tfirst_seq\x18\x01 \x01(\x04R\bfirstSeq\x126\n" +
+	"\bsegments\x18\x02 \x03(\v2\x1a.pelorus.backup.v1.SegmentR\bsegments\"\x8b\x01\n" +
+	"\x06Floors\x12D\n" +
+	"\tfirst_seq\x18\x01 \x03(\v2'.pelorus.backup.v1.Floors.FirstSeqEntryR\bfirstSeq\x1a;\n" +
+	"\rFirstSeqEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"6\n" +
+	"\x04Idle\x12\x18\n" +
+	"\asegment\x18\x01 \x01(\tR\asegment\x12\x14\n" +
+	"\x05until\x18\x02 \x01(\x03R\x05until\"\xa3\x01\n" +
+	"\n" +
+	"IdleShards\x12A\n" +
+	"\x06shards\x18\x01 \x03(\v2).pelorus.backup.v1.IdleShards.ShardsEntryR\x06shards\x1aR\n" +
+	"\vShardsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.pelorus.backup.v1.IdleR\x05value:\x028\x01\"\xff\x03\n" +
+	"\aSummary\x12G\n" +
+	"\tmanifests\x18\x01 \x03(\v2).pelorus.backup.v1.Summary.ManifestsEntryR\tmanifests\x12S\n" +
+	"\rverifications\x18\x02 \x03(\v2-.pelorus.backup.v1.Summary.VerificationsEntryR\rverifications\x12A\n" +
+	"\alayouts\x18\x03 \x03(\v2'.pelorus.backup.v1.Summary.LayoutsEntryR\alayouts\x1aY\n" +
+	"\x0eManifestsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.pelorus.backup.v1.ManifestR\x05value:\x028\x01\x1aa\n" +
+	"\x12VerificationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x125\n" +
+	"\x05value\x18\x02 \x01(\v2\x1f.pelorus.backup.v1.VerificationR\x05value:\x028\x01\x1aU\n" +
+	"\fLayoutsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.pelorus.backup.v1.LayoutR\x05value:\x028\x01\"\xab\x01\n" +
+	"\x06Layout\x125\n" +
+	"\aserving\x18\x01 \x03(\v2\x1b.pelorus.backup.v1.ShardRefR\aserving\x12%\n" +
+	"\x0eprevious_until\x18\x02 \x01(\x03R\rpreviousUntil\x12%\n" +
+	"\x0elast_placement\x18\x03 \x01(\tR\rlastPlacement\x12\x1c\n" +
+	"\tswitching\x18\x04 \x01(\bR\tswitching\"\x86\x01\n" +
 	"\n" +
 	"RunningDdl\x12>\n" +
 	"\x05since\x18\x01 \x03(\v2(.pelorus.backup.v1.RunningDdl.SinceEntryR\x05since\x1a8\n" +
@@ -1803,12 +2298,16 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"4\n" +
 	"\x06Source\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x18\n" +
-	"\acluster\x18\x02 \x01(\tR\acluster\"R\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\"\x85\x01\n" +
 	"\n" +
 	"BackupSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
-	"\atablets\x18\x03 \x03(\tR\atablets\"\xf8\x01\n" +
+	"\atablets\x18\x03 \x03(\tR\atablets\x121\n" +
+	"\x06limits\x18\x04 \x01(\v2\x19.pelorus.backup.v1.LimitsR\x06limits\"[\n" +
+	"\x06Limits\x12(\n" +
+	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12'\n" +
+	"\x0fparallel_shards\x18\x02 \x01(\rR\x0eparallelShards\"\xf8\x01\n" +
 	"\vRestoreSpec\x121\n" +
 	"\x06source\x18\x01 \x01(\v2\x19.pelorus.backup.v1.SourceR\x06source\x12\x1c\n" +
 	"\tkeyspaces\x18\x02 \x03(\tR\tkeyspaces\x12\x12\n" +
@@ -1850,67 +2349,92 @@ func file_pelorus_backup_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_backup_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(MarkKind)(0),                 // 0: pelorus.backup.v1.MarkKind
 	(*ShardRef)(nil),              // 1: pelorus.backup.v1.ShardRef
 	(*Stream)(nil),                // 2: pelorus.backup.v1.Stream
 	(*Segment)(nil),               // 3: pelorus.backup.v1.Segment
-	(*RunningDdl)(nil),            // 4: pelorus.backup.v1.RunningDdl
-	(*Transaction)(nil),           // 5: pelorus.backup.v1.Transaction
-	(*Mark)(nil),                  // 6: pelorus.backup.v1.Mark
-	(*Location)(nil),              // 7: pelorus.backup.v1.Location
-	(*Base)(nil),                  // 8: pelorus.backup.v1.Base
-	(*Manifest)(nil),              // 9: pelorus.backup.v1.Manifest
-	(*Verification)(nil),          // 10: pelorus.backup.v1.Verification
-	(*Snapshot)(nil),              // 11: pelorus.backup.v1.Snapshot
-	(*Cut)(nil),                   // 12: pelorus.backup.v1.Cut
-	(*Plan)(nil),                  // 13: pelorus.backup.v1.Plan
-	(*Orphan)(nil),                // 14: pelorus.backup.v1.Orphan
-	(*OrphanObject)(nil),          // 15: pelorus.backup.v1.OrphanObject
-	(*Source)(nil),                // 16: pelorus.backup.v1.Source
-	(*BackupSpec)(nil),            // 17: pelorus.backup.v1.BackupSpec
-	(*RestoreSpec)(nil),           // 18: pelorus.backup.v1.RestoreSpec
-	(*VerifySpec)(nil),            // 19: pelorus.backup.v1.VerifySpec
-	(*PruneSpec)(nil),             // 20: pelorus.backup.v1.PruneSpec
-	nil,                           // 21: pelorus.backup.v1.RunningDdl.SinceEntry
-	nil,                           // 22: pelorus.backup.v1.Plan.PartialDdlEntry
-	(*timestamppb.Timestamp)(nil), // 23: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
+	(*Pack)(nil),                  // 4: pelorus.backup.v1.Pack
+	(*Block)(nil),                 // 5: pelorus.backup.v1.Block
+	(*Floors)(nil),                // 6: pelorus.backup.v1.Floors
+	(*Idle)(nil),                  // 7: pelorus.backup.v1.Idle
+	(*IdleShards)(nil),            // 8: pelorus.backup.v1.IdleShards
+	(*Summary)(nil),               // 9: pelorus.backup.v1.Summary
+	(*Layout)(nil),                // 10: pelorus.backup.v1.Layout
+	(*RunningDdl)(nil),            // 11: pelorus.backup.v1.RunningDdl
+	(*Transaction)(nil),           // 12: pelorus.backup.v1.Transaction
+	(*Mark)(nil),                  // 13: pelorus.backup.v1.Mark
+	(*Location)(nil),              // 14: pelorus.backup.v1.Location
+	(*Base)(nil),                  // 15: pelorus.backup.v1.Base
+	(*Manifest)(nil),              // 16: pelorus.backup.v1.Manifest
+	(*Verification)(nil),          // 17: pelorus.backup.v1.Verification
+	(*Snapshot)(nil),              // 18: pelorus.backup.v1.Snapshot
+	(*Cut)(nil),                   // 19: pelorus.backup.v1.Cut
+	(*Plan)(nil),                  // 20: pelorus.backup.v1.Plan
+	(*Orphan)(nil),                // 21: pelorus.backup.v1.Orphan
+	(*OrphanObject)(nil),          // 22: pelorus.backup.v1.OrphanObject
+	(*Source)(nil),                // 23: pelorus.backup.v1.Source
+	(*BackupSpec)(nil),            // 24: pelorus.backup.v1.BackupSpec
+	(*Limits)(nil),                // 25: pelorus.backup.v1.Limits
+	(*RestoreSpec)(nil),           // 26: pelorus.backup.v1.RestoreSpec
+	(*VerifySpec)(nil),            // 27: pelorus.backup.v1.VerifySpec
+	(*PruneSpec)(nil),             // 28: pelorus.backup.v1.PruneSpec
+	nil,                           // 29: pelorus.backup.v1.Floors.FirstSeqEntry
+	nil,                           // 30: pelorus.backup.v1.IdleShards.ShardsEntry
+	nil,                           // 31: pelorus.backup.v1.Summary.ManifestsEntry
+	nil,                           // 32: pelorus.backup.v1.Summary.VerificationsEntry
+	nil,                           // 33: pelorus.backup.v1.Summary.LayoutsEntry
+	nil,                           // 34: pelorus.backup.v1.RunningDdl.SinceEntry
+	nil,                           // 35: pelorus.backup.v1.Plan.PartialDdlEntry
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 37: google.protobuf.Duration
 }
 var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
-	5,  // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
-	6,  // 1: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
+	12, // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
+	13, // 1: pelorus.backup.v1.Segment.marks:type_name -> pelorus.backup.v1.Mark
 	2,  // 2: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
-	4,  // 3: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
-	21, // 4: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
-	0,  // 5: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
-	1,  // 6: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
-	2,  // 7: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
-	7,  // 8: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
-	23, // 9: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
-	23, // 10: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
-	23, // 11: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
-	8,  // 12: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
-	23, // 13: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
-	23, // 14: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
-	1,  // 15: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
-	7,  // 16: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
-	23, // 17: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
-	23, // 18: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
-	12, // 19: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
-	14, // 20: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
-	22, // 21: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
-	23, // 22: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
-	15, // 23: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
-	16, // 24: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
-	23, // 25: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
-	24, // 26: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	11, // 3: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
+	3,  // 4: pelorus.backup.v1.Block.segments:type_name -> pelorus.backup.v1.Segment
+	29, // 5: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
+	30, // 6: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
+	31, // 7: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
+	32, // 8: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
+	33, // 9: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
+	1,  // 10: pelorus.backup.v1.Layout.serving:type_name -> pelorus.backup.v1.ShardRef
+	34, // 11: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
+	0,  // 12: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
+	1,  // 13: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
+	2,  // 14: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
+	14, // 15: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
+	36, // 16: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
+	36, // 17: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
+	36, // 18: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
+	15, // 19: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
+	36, // 20: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
+	36, // 21: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
+	1,  // 22: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
+	14, // 23: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
+	36, // 24: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
+	36, // 25: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
+	19, // 26: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
+	21, // 27: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
+	35, // 28: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
+	36, // 29: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
+	22, // 30: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
+	25, // 31: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
+	23, // 32: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
+	36, // 33: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
+	37, // 34: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
+	7,  // 35: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
+	16, // 36: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
+	17, // 37: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
+	10, // 38: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_backup_v1_backup_proto_init() }
@@ -1924,7 +2448,7 @@ func file_pelorus_backup_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_backup_v1_backup_proto_rawDesc), len(file_pelorus_backup_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

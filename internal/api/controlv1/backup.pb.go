@@ -483,9 +483,10 @@ type CreateBackupRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	// tablets lists the tablets to copy in preference to others.
-	Tablets       []string `protobuf:"bytes,2,rep,name=tablets" json:"tablets,omitempty"`
-	DryRun        *bool    `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	By            *string  `protobuf:"bytes,4,opt,name=by" json:"by,omitempty"`
+	Tablets       []string         `protobuf:"bytes,2,rep,name=tablets" json:"tablets,omitempty"`
+	DryRun        *bool            `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	By            *string          `protobuf:"bytes,4,opt,name=by" json:"by,omitempty"`
+	Limits        *backupv1.Limits `protobuf:"bytes,5,opt,name=limits" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -546,6 +547,13 @@ func (x *CreateBackupRequest) GetBy() string {
 		return *x.By
 	}
 	return ""
+}
+
+func (x *CreateBackupRequest) GetLimits() *backupv1.Limits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
 }
 
 type CreateBackupResponse struct {
@@ -1297,12 +1305,13 @@ const file_pelorus_control_v1_backup_proto_rawDesc = "" +
 	"\fShardArchive\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12+\n" +
 	"\x03lag\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"t\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\xa7\x01\n" +
 	"\x13CreateBackupRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x18\n" +
 	"\atablets\x18\x02 \x03(\tR\atablets\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\"\x91\x01\n" +
+	"\x02by\x18\x04 \x01(\tR\x02by\x121\n" +
+	"\x06limits\x18\x05 \x01(\v2\x19.pelorus.backup.v1.LimitsR\x06limits\"\x91\x01\n" +
 	"\x14CreateBackupResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\x12\x0e\n" +
@@ -1397,12 +1406,13 @@ var file_pelorus_control_v1_backup_proto_goTypes = []any{
 	(*backupv1.Manifest)(nil),         // 22: pelorus.backup.v1.Manifest
 	(*backupv1.Verification)(nil),     // 23: pelorus.backup.v1.Verification
 	(*durationpb.Duration)(nil),       // 24: google.protobuf.Duration
-	(*workflowv1.Workflow)(nil),       // 25: pelorus.workflow.v1.Workflow
-	(*Step)(nil),                      // 26: pelorus.control.v1.Step
-	(*backupv1.VerifySpec)(nil),       // 27: pelorus.backup.v1.VerifySpec
-	(*backupv1.PruneSpec)(nil),        // 28: pelorus.backup.v1.PruneSpec
-	(*backupv1.RestoreSpec)(nil),      // 29: pelorus.backup.v1.RestoreSpec
-	(*backupv1.Plan)(nil),             // 30: pelorus.backup.v1.Plan
+	(*backupv1.Limits)(nil),           // 25: pelorus.backup.v1.Limits
+	(*workflowv1.Workflow)(nil),       // 26: pelorus.workflow.v1.Workflow
+	(*Step)(nil),                      // 27: pelorus.control.v1.Step
+	(*backupv1.VerifySpec)(nil),       // 28: pelorus.backup.v1.VerifySpec
+	(*backupv1.PruneSpec)(nil),        // 29: pelorus.backup.v1.PruneSpec
+	(*backupv1.RestoreSpec)(nil),      // 30: pelorus.backup.v1.RestoreSpec
+	(*backupv1.Plan)(nil),             // 31: pelorus.backup.v1.Plan
 }
 var file_pelorus_control_v1_backup_proto_depIdxs = []int32{
 	3,  // 0: pelorus.control.v1.ListBackupsResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceBackups
@@ -1418,43 +1428,44 @@ var file_pelorus_control_v1_backup_proto_depIdxs = []int32{
 	21, // 10: pelorus.control.v1.TimeRange.from:type_name -> google.protobuf.Timestamp
 	21, // 11: pelorus.control.v1.TimeRange.to:type_name -> google.protobuf.Timestamp
 	24, // 12: pelorus.control.v1.ShardArchive.lag:type_name -> google.protobuf.Duration
-	25, // 13: pelorus.control.v1.CreateBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	26, // 14: pelorus.control.v1.CreateBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	27, // 15: pelorus.control.v1.VerifyBackupRequest.spec:type_name -> pelorus.backup.v1.VerifySpec
-	25, // 16: pelorus.control.v1.VerifyBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	26, // 17: pelorus.control.v1.VerifyBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	28, // 18: pelorus.control.v1.PruneBackupsRequest.spec:type_name -> pelorus.backup.v1.PruneSpec
-	25, // 19: pelorus.control.v1.PruneBackupsResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	26, // 20: pelorus.control.v1.PruneBackupsResponse.steps:type_name -> pelorus.control.v1.Step
-	29, // 21: pelorus.control.v1.RestoreBackupRequest.spec:type_name -> pelorus.backup.v1.RestoreSpec
-	25, // 22: pelorus.control.v1.RestoreBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	26, // 23: pelorus.control.v1.RestoreBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	30, // 24: pelorus.control.v1.RestoreBackupResponse.plan:type_name -> pelorus.backup.v1.Plan
-	20, // 25: pelorus.control.v1.SetBackupScheduleRequest.schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	21, // 26: pelorus.control.v1.SetBackupScheduleResponse.next_backup_at:type_name -> google.protobuf.Timestamp
-	21, // 27: pelorus.control.v1.FindTransactionsRequest.since:type_name -> google.protobuf.Timestamp
-	21, // 28: pelorus.control.v1.FindTransactionsRequest.until:type_name -> google.protobuf.Timestamp
-	19, // 29: pelorus.control.v1.FindTransactionsResponse.transactions:type_name -> pelorus.control.v1.FoundTransaction
-	21, // 30: pelorus.control.v1.FoundTransaction.time:type_name -> google.protobuf.Timestamp
-	0,  // 31: pelorus.control.v1.BackupService.ListBackups:input_type -> pelorus.control.v1.ListBackupsRequest
-	7,  // 32: pelorus.control.v1.BackupService.CreateBackup:input_type -> pelorus.control.v1.CreateBackupRequest
-	9,  // 33: pelorus.control.v1.BackupService.VerifyBackup:input_type -> pelorus.control.v1.VerifyBackupRequest
-	11, // 34: pelorus.control.v1.BackupService.PruneBackups:input_type -> pelorus.control.v1.PruneBackupsRequest
-	13, // 35: pelorus.control.v1.BackupService.RestoreBackup:input_type -> pelorus.control.v1.RestoreBackupRequest
-	15, // 36: pelorus.control.v1.BackupService.SetBackupSchedule:input_type -> pelorus.control.v1.SetBackupScheduleRequest
-	17, // 37: pelorus.control.v1.BackupService.FindTransactions:input_type -> pelorus.control.v1.FindTransactionsRequest
-	1,  // 38: pelorus.control.v1.BackupService.ListBackups:output_type -> pelorus.control.v1.ListBackupsResponse
-	8,  // 39: pelorus.control.v1.BackupService.CreateBackup:output_type -> pelorus.control.v1.CreateBackupResponse
-	10, // 40: pelorus.control.v1.BackupService.VerifyBackup:output_type -> pelorus.control.v1.VerifyBackupResponse
-	12, // 41: pelorus.control.v1.BackupService.PruneBackups:output_type -> pelorus.control.v1.PruneBackupsResponse
-	14, // 42: pelorus.control.v1.BackupService.RestoreBackup:output_type -> pelorus.control.v1.RestoreBackupResponse
-	16, // 43: pelorus.control.v1.BackupService.SetBackupSchedule:output_type -> pelorus.control.v1.SetBackupScheduleResponse
-	18, // 44: pelorus.control.v1.BackupService.FindTransactions:output_type -> pelorus.control.v1.FindTransactionsResponse
-	38, // [38:45] is the sub-list for method output_type
-	31, // [31:38] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	25, // 13: pelorus.control.v1.CreateBackupRequest.limits:type_name -> pelorus.backup.v1.Limits
+	26, // 14: pelorus.control.v1.CreateBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	27, // 15: pelorus.control.v1.CreateBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	28, // 16: pelorus.control.v1.VerifyBackupRequest.spec:type_name -> pelorus.backup.v1.VerifySpec
+	26, // 17: pelorus.control.v1.VerifyBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	27, // 18: pelorus.control.v1.VerifyBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	29, // 19: pelorus.control.v1.PruneBackupsRequest.spec:type_name -> pelorus.backup.v1.PruneSpec
+	26, // 20: pelorus.control.v1.PruneBackupsResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	27, // 21: pelorus.control.v1.PruneBackupsResponse.steps:type_name -> pelorus.control.v1.Step
+	30, // 22: pelorus.control.v1.RestoreBackupRequest.spec:type_name -> pelorus.backup.v1.RestoreSpec
+	26, // 23: pelorus.control.v1.RestoreBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	27, // 24: pelorus.control.v1.RestoreBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	31, // 25: pelorus.control.v1.RestoreBackupResponse.plan:type_name -> pelorus.backup.v1.Plan
+	20, // 26: pelorus.control.v1.SetBackupScheduleRequest.schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	21, // 27: pelorus.control.v1.SetBackupScheduleResponse.next_backup_at:type_name -> google.protobuf.Timestamp
+	21, // 28: pelorus.control.v1.FindTransactionsRequest.since:type_name -> google.protobuf.Timestamp
+	21, // 29: pelorus.control.v1.FindTransactionsRequest.until:type_name -> google.protobuf.Timestamp
+	19, // 30: pelorus.control.v1.FindTransactionsResponse.transactions:type_name -> pelorus.control.v1.FoundTransaction
+	21, // 31: pelorus.control.v1.FoundTransaction.time:type_name -> google.protobuf.Timestamp
+	0,  // 32: pelorus.control.v1.BackupService.ListBackups:input_type -> pelorus.control.v1.ListBackupsRequest
+	7,  // 33: pelorus.control.v1.BackupService.CreateBackup:input_type -> pelorus.control.v1.CreateBackupRequest
+	9,  // 34: pelorus.control.v1.BackupService.VerifyBackup:input_type -> pelorus.control.v1.VerifyBackupRequest
+	11, // 35: pelorus.control.v1.BackupService.PruneBackups:input_type -> pelorus.control.v1.PruneBackupsRequest
+	13, // 36: pelorus.control.v1.BackupService.RestoreBackup:input_type -> pelorus.control.v1.RestoreBackupRequest
+	15, // 37: pelorus.control.v1.BackupService.SetBackupSchedule:input_type -> pelorus.control.v1.SetBackupScheduleRequest
+	17, // 38: pelorus.control.v1.BackupService.FindTransactions:input_type -> pelorus.control.v1.FindTransactionsRequest
+	1,  // 39: pelorus.control.v1.BackupService.ListBackups:output_type -> pelorus.control.v1.ListBackupsResponse
+	8,  // 40: pelorus.control.v1.BackupService.CreateBackup:output_type -> pelorus.control.v1.CreateBackupResponse
+	10, // 41: pelorus.control.v1.BackupService.VerifyBackup:output_type -> pelorus.control.v1.VerifyBackupResponse
+	12, // 42: pelorus.control.v1.BackupService.PruneBackups:output_type -> pelorus.control.v1.PruneBackupsResponse
+	14, // 43: pelorus.control.v1.BackupService.RestoreBackup:output_type -> pelorus.control.v1.RestoreBackupResponse
+	16, // 44: pelorus.control.v1.BackupService.SetBackupSchedule:output_type -> pelorus.control.v1.SetBackupScheduleResponse
+	18, // 45: pelorus.control.v1.BackupService.FindTransactions:output_type -> pelorus.control.v1.FindTransactionsResponse
+	39, // [39:46] is the sub-list for method output_type
+	32, // [32:39] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_backup_proto_init() }

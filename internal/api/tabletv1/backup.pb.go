@@ -25,6 +25,96 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type PollIdleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// may_idle allows holding back heartbeats for ten more seconds. Otherwise they are uploaded now.
+	MayIdle       *bool `protobuf:"varint,1,opt,name=may_idle,json=mayIdle" json:"may_idle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PollIdleRequest) Reset() {
+	*x = PollIdleRequest{}
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PollIdleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PollIdleRequest) ProtoMessage() {}
+
+func (x *PollIdleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PollIdleRequest.ProtoReflect.Descriptor instead.
+func (*PollIdleRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *PollIdleRequest) GetMayIdle() bool {
+	if x != nil && x.MayIdle != nil {
+		return *x.MayIdle
+	}
+	return false
+}
+
+type PollIdleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// idle is absent unless the shard is known to be idle.
+	Idle          *backupv1.Idle `protobuf:"bytes,1,opt,name=idle" json:"idle,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PollIdleResponse) Reset() {
+	*x = PollIdleResponse{}
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PollIdleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PollIdleResponse) ProtoMessage() {}
+
+func (x *PollIdleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PollIdleResponse.ProtoReflect.Descriptor instead.
+func (*PollIdleResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PollIdleResponse) GetIdle() *backupv1.Idle {
+	if x != nil {
+		return x.Idle
+	}
+	return nil
+}
+
 type RunJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is the caller's identifier for the job.
@@ -32,14 +122,16 @@ type RunJobRequest struct {
 	// backup is the ID of the backup to write or verify.
 	Backup *string `protobuf:"bytes,2,opt,name=backup" json:"backup,omitempty"`
 	// verify names the shard whose backup is to be verified. If absent, the job backs up this server.
-	Verify        *backupv1.ShardRef `protobuf:"bytes,3,opt,name=verify" json:"verify,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Verify *backupv1.ShardRef `protobuf:"bytes,3,opt,name=verify" json:"verify,omitempty"`
+	// bytes_per_second limits the copy of a backup. 0 is unlimited.
+	BytesPerSecond *uint64 `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RunJobRequest) Reset() {
 	*x = RunJobRequest{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[0]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -51,7 +143,7 @@ func (x *RunJobRequest) String() string {
 func (*RunJobRequest) ProtoMessage() {}
 
 func (x *RunJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[0]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -64,7 +156,7 @@ func (x *RunJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunJobRequest.ProtoReflect.Descriptor instead.
 func (*RunJobRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{0}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RunJobRequest) GetId() string {
@@ -88,6 +180,13 @@ func (x *RunJobRequest) GetVerify() *backupv1.ShardRef {
 	return nil
 }
 
+func (x *RunJobRequest) GetBytesPerSecond() uint64 {
+	if x != nil && x.BytesPerSecond != nil {
+		return *x.BytesPerSecond
+	}
+	return 0
+}
+
 type RunJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Done  *bool                  `protobuf:"varint,1,opt,name=done" json:"done,omitempty"`
@@ -108,7 +207,7 @@ type RunJobResponse struct {
 
 func (x *RunJobResponse) Reset() {
 	*x = RunJobResponse{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[1]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -120,7 +219,7 @@ func (x *RunJobResponse) String() string {
 func (*RunJobResponse) ProtoMessage() {}
 
 func (x *RunJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[1]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -133,7 +232,7 @@ func (x *RunJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunJobResponse.ProtoReflect.Descriptor instead.
 func (*RunJobResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RunJobResponse) GetDone() bool {
@@ -194,7 +293,7 @@ type CancelJobRequest struct {
 
 func (x *CancelJobRequest) Reset() {
 	*x = CancelJobRequest{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -206,7 +305,7 @@ func (x *CancelJobRequest) String() string {
 func (*CancelJobRequest) ProtoMessage() {}
 
 func (x *CancelJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -219,7 +318,7 @@ func (x *CancelJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelJobRequest.ProtoReflect.Descriptor instead.
 func (*CancelJobRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CancelJobRequest) GetId() string {
@@ -237,7 +336,7 @@ type CancelJobResponse struct {
 
 func (x *CancelJobResponse) Reset() {
 	*x = CancelJobResponse{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +348,7 @@ func (x *CancelJobResponse) String() string {
 func (*CancelJobResponse) ProtoMessage() {}
 
 func (x *CancelJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +361,7 @@ func (x *CancelJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelJobResponse.ProtoReflect.Descriptor instead.
 func (*CancelJobResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 type StageRestoreRequest struct {
@@ -279,7 +378,7 @@ type StageRestoreRequest struct {
 
 func (x *StageRestoreRequest) Reset() {
 	*x = StageRestoreRequest{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +390,7 @@ func (x *StageRestoreRequest) String() string {
 func (*StageRestoreRequest) ProtoMessage() {}
 
 func (x *StageRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +403,7 @@ func (x *StageRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageRestoreRequest.ProtoReflect.Descriptor instead.
 func (*StageRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *StageRestoreRequest) GetId() string {
@@ -343,7 +442,7 @@ type StageRestoreResponse struct {
 
 func (x *StageRestoreResponse) Reset() {
 	*x = StageRestoreResponse{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -355,7 +454,7 @@ func (x *StageRestoreResponse) String() string {
 func (*StageRestoreResponse) ProtoMessage() {}
 
 func (x *StageRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -368,7 +467,7 @@ func (x *StageRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StageRestoreResponse.ProtoReflect.Descriptor instead.
 func (*StageRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 type InstallRestoreRequest struct {
@@ -380,7 +479,7 @@ type InstallRestoreRequest struct {
 
 func (x *InstallRestoreRequest) Reset() {
 	*x = InstallRestoreRequest{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -392,7 +491,7 @@ func (x *InstallRestoreRequest) String() string {
 func (*InstallRestoreRequest) ProtoMessage() {}
 
 func (x *InstallRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -405,7 +504,7 @@ func (x *InstallRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallRestoreRequest.ProtoReflect.Descriptor instead.
 func (*InstallRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InstallRestoreRequest) GetId() string {
@@ -423,7 +522,7 @@ type InstallRestoreResponse struct {
 
 func (x *InstallRestoreResponse) Reset() {
 	*x = InstallRestoreResponse{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -435,7 +534,7 @@ func (x *InstallRestoreResponse) String() string {
 func (*InstallRestoreResponse) ProtoMessage() {}
 
 func (x *InstallRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -448,7 +547,7 @@ func (x *InstallRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallRestoreResponse.ProtoReflect.Descriptor instead.
 func (*InstallRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 type FinishRestoreRequest struct {
@@ -459,7 +558,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +570,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +583,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 type FinishRestoreResponse struct {
@@ -496,7 +595,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -508,7 +607,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_tablet_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -521,7 +620,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_tablet_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FinishRestoreResponse) GetCommitted() uint32 {
@@ -535,11 +634,16 @@ var File_pelorus_tablet_v1_backup_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\x1a\x1cpelorus/error/v1/error.proto\"l\n" +
+	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\x1a\x1cpelorus/error/v1/error.proto\",\n" +
+	"\x0fPollIdleRequest\x12\x19\n" +
+	"\bmay_idle\x18\x01 \x01(\bR\amayIdle\"?\n" +
+	"\x10PollIdleResponse\x12+\n" +
+	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\x96\x01\n" +
 	"\rRunJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x123\n" +
-	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\"\xdd\x01\n" +
+	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\x12(\n" +
+	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\"\xdd\x01\n" +
 	"\x0eRunJobResponse\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12-\n" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x12%\n" +
@@ -563,13 +667,14 @@ const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\x16InstallRestoreResponse\"\x16\n" +
 	"\x14FinishRestoreRequest\"5\n" +
 	"\x15FinishRestoreResponse\x12\x1c\n" +
-	"\tcommitted\x18\x01 \x01(\rR\tcommitted2\xe2\x03\n" +
+	"\tcommitted\x18\x01 \x01(\rR\tcommitted2\xb7\x04\n" +
 	"\rBackupService\x12M\n" +
 	"\x06RunJob\x12 .pelorus.tablet.v1.RunJobRequest\x1a!.pelorus.tablet.v1.RunJobResponse\x12V\n" +
 	"\tCancelJob\x12#.pelorus.tablet.v1.CancelJobRequest\x1a$.pelorus.tablet.v1.CancelJobResponse\x12_\n" +
 	"\fStageRestore\x12&.pelorus.tablet.v1.StageRestoreRequest\x1a'.pelorus.tablet.v1.StageRestoreResponse\x12e\n" +
 	"\x0eInstallRestore\x12(.pelorus.tablet.v1.InstallRestoreRequest\x1a).pelorus.tablet.v1.InstallRestoreResponse\x12b\n" +
-	"\rFinishRestore\x12'.pelorus.tablet.v1.FinishRestoreRequest\x1a(.pelorus.tablet.v1.FinishRestoreResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
+	"\rFinishRestore\x12'.pelorus.tablet.v1.FinishRestoreRequest\x1a(.pelorus.tablet.v1.FinishRestoreResponse\x12S\n" +
+	"\bPollIdle\x12\".pelorus.tablet.v1.PollIdleRequest\x1a#.pelorus.tablet.v1.PollIdleResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_tablet_v1_backup_proto_rawDescOnce sync.Once
@@ -583,41 +688,47 @@ func file_pelorus_tablet_v1_backup_proto_rawDescGZIP() []byte {
 	return file_pelorus_tablet_v1_backup_proto_rawDescData
 }
 
-var file_pelorus_tablet_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_pelorus_tablet_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_pelorus_tablet_v1_backup_proto_goTypes = []any{
-	(*RunJobRequest)(nil),          // 0: pelorus.tablet.v1.RunJobRequest
-	(*RunJobResponse)(nil),         // 1: pelorus.tablet.v1.RunJobResponse
-	(*CancelJobRequest)(nil),       // 2: pelorus.tablet.v1.CancelJobRequest
-	(*CancelJobResponse)(nil),      // 3: pelorus.tablet.v1.CancelJobResponse
-	(*StageRestoreRequest)(nil),    // 4: pelorus.tablet.v1.StageRestoreRequest
-	(*StageRestoreResponse)(nil),   // 5: pelorus.tablet.v1.StageRestoreResponse
-	(*InstallRestoreRequest)(nil),  // 6: pelorus.tablet.v1.InstallRestoreRequest
-	(*InstallRestoreResponse)(nil), // 7: pelorus.tablet.v1.InstallRestoreResponse
-	(*FinishRestoreRequest)(nil),   // 8: pelorus.tablet.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),  // 9: pelorus.tablet.v1.FinishRestoreResponse
-	(*backupv1.ShardRef)(nil),      // 10: pelorus.backup.v1.ShardRef
-	(*errorv1.Error)(nil),          // 11: pelorus.error.v1.Error
-	(*backupv1.Plan)(nil),          // 12: pelorus.backup.v1.Plan
+	(*PollIdleRequest)(nil),        // 0: pelorus.tablet.v1.PollIdleRequest
+	(*PollIdleResponse)(nil),       // 1: pelorus.tablet.v1.PollIdleResponse
+	(*RunJobRequest)(nil),          // 2: pelorus.tablet.v1.RunJobRequest
+	(*RunJobResponse)(nil),         // 3: pelorus.tablet.v1.RunJobResponse
+	(*CancelJobRequest)(nil),       // 4: pelorus.tablet.v1.CancelJobRequest
+	(*CancelJobResponse)(nil),      // 5: pelorus.tablet.v1.CancelJobResponse
+	(*StageRestoreRequest)(nil),    // 6: pelorus.tablet.v1.StageRestoreRequest
+	(*StageRestoreResponse)(nil),   // 7: pelorus.tablet.v1.StageRestoreResponse
+	(*InstallRestoreRequest)(nil),  // 8: pelorus.tablet.v1.InstallRestoreRequest
+	(*InstallRestoreResponse)(nil), // 9: pelorus.tablet.v1.InstallRestoreResponse
+	(*FinishRestoreRequest)(nil),   // 10: pelorus.tablet.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),  // 11: pelorus.tablet.v1.FinishRestoreResponse
+	(*backupv1.Idle)(nil),          // 12: pelorus.backup.v1.Idle
+	(*backupv1.ShardRef)(nil),      // 13: pelorus.backup.v1.ShardRef
+	(*errorv1.Error)(nil),          // 14: pelorus.error.v1.Error
+	(*backupv1.Plan)(nil),          // 15: pelorus.backup.v1.Plan
 }
 var file_pelorus_tablet_v1_backup_proto_depIdxs = []int32{
-	10, // 0: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
-	11, // 1: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
-	12, // 2: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
-	0,  // 3: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
-	2,  // 4: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
-	4,  // 5: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
-	6,  // 6: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
-	8,  // 7: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
-	1,  // 8: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
-	3,  // 9: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
-	5,  // 10: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
-	7,  // 11: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
-	9,  // 12: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
-	8,  // [8:13] is the sub-list for method output_type
-	3,  // [3:8] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	12, // 0: pelorus.tablet.v1.PollIdleResponse.idle:type_name -> pelorus.backup.v1.Idle
+	13, // 1: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
+	14, // 2: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
+	15, // 3: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
+	2,  // 4: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
+	4,  // 5: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
+	6,  // 6: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
+	8,  // 7: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
+	10, // 8: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
+	0,  // 9: pelorus.tablet.v1.BackupService.PollIdle:input_type -> pelorus.tablet.v1.PollIdleRequest
+	3,  // 10: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
+	5,  // 11: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
+	7,  // 12: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
+	9,  // 13: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
+	11, // 14: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
+	1,  // 15: pelorus.tablet.v1.BackupService.PollIdle:output_type -> pelorus.tablet.v1.PollIdleResponse
+	10, // [10:16] is the sub-list for method output_type
+	4,  // [4:10] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_backup_proto_init() }
@@ -631,7 +742,7 @@ func file_pelorus_tablet_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_backup_proto_rawDesc), len(file_pelorus_tablet_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

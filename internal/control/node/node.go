@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -65,6 +66,8 @@ type Config struct {
 	RegistryFile, RegistryKeyFile string
 	// Backup locates the backup storage.
 	Backup storage.Config
+	// BackupLimits applies to scheduled backups, and is the default for others.
+	BackupLimits backups.Limits
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
 	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in

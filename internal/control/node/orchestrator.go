@@ -87,7 +87,7 @@ func newOrchestrator(
 	var err error
 	if o.backups, err = backups.New(backups.Deps{
 		Storage: cfg.Backup, Cluster: n.cluster, Topo: tp, Agents: dialer, Fleet: o.fleet, Owns: o.member.Owns,
-		Log: log,
+		Limits: cfg.BackupLimits, Require: n.clusterVersion.Require, Log: log,
 	}); err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}

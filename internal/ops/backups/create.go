@@ -13,11 +13,13 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -30,11 +32,14 @@ const (
 )
 
 // backupRequest returns the request for a backup of a keyspace. Its workflow ID is the backup's ID.
-func backupRequest(keyspace string, tablets []string, by string) run.Request {
+// options may be nil.
+func backupRequest(keyspace string, options *controlv1.CreateBackupRequest, by string) run.Request {
 	id := run.NewID(keyspace, "backup", time.Now())
 	return run.Request{
 		ID: id, Kind: KindBackup, Title: "back up " + keyspace, By: by,
-		Spec: &backupv1.BackupSpec{Keyspace: &keyspace, Id: &id, Tablets: tablets},
+		Spec: &backupv1.BackupSpec{
+			Keyspace: &keyspace, Id: &id, Tablets: options.GetTablets(), Limits: options.GetLimits(),
+		},
 	}
 }
 
@@ -127,15 +132,17 @@ func (m *Manager) copyShards(ctx context.Context, w *run.Work, spec *backupv1.Ba
 		return err
 	}
 	p := newProgress(w)
+	limits := m.Limits.with(spec.GetLimits())
 	failedNow := make(chan string, len(sources))
 	err = w.Each(ctx, slices.Sorted(maps.Keys(sources)), run.Quorum{}, "copy to the storage",
-		func(ctx context.Context, shard string) error {
-			_, err := m.runJob(ctx, sources[shard], &tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id}, p)
+		limits.bound(func(ctx context.Context, shard string) error {
+			job := &tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, BytesPerSecond: &limits.Bandwidth}
+			_, err := m.runJob(ctx, sources[shard], job, p)
 			if err != nil && ctx.Err() == nil && codeOf(err) == 0 {
 				failedNow <- sources[shard].GetAlias()
 			}
 			return err
-		})
+		}))
 	for len(failedNow) > 0 {
 		failed = append(failed, <-failedNow)
 	}
@@ -182,6 +189,11 @@ func (m *Manager) publish(ctx context.Context, w *run.Work, spec *backupv1.Backu
 	manifest.FinishedAt = timestamppb.Now()
 	if err := a.Publish(ctx, manifest); err != nil {
 		return err
+	}
+	if m.Require(upgrade.CompactArchive) == nil {
+		if err := a.Summarize(ctx, spec.GetKeyspace()); err != nil {
+			w.Note(spec.GetKeyspace(), "listings are slower until the next backup: "+err.Error())
+		}
 	}
 	m.invalidate(spec.GetKeyspace())
 	return setBackupResult(w, manifest)

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -29,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -81,6 +83,9 @@ type Fleet interface {
 // Deps holds the dependencies of a Manager.
 type Deps struct {
 	Storage storage.Config
+	Limits  Limits
+	// Require returns an error unless the cluster version allows a feature.
+	Require func(upgrade.Feature) error
 	// Cluster returns the cluster's ID, or "" until it is known.
 	Cluster func() string
 	Topo    *topo.Topo
@@ -107,6 +112,8 @@ type Manager struct {
 	Control
 	// repo is nil without a storage URL.
 	repo *storage.Repository
+	// idleDemandedAt is the time of the last demandIdleReports, in Unix nanoseconds.
+	idleDemandedAt atomic.Int64
 
 	mu     sync.Mutex
 	states map[string]*keyspaceState
@@ -120,7 +127,7 @@ func New(d Deps) (m *Manager, err error) {
 	if d.Storage.URL != "" {
 		m.repo, err = storage.Open(d.Storage)
 	}
-	return m, err
+	return m, errors.Join(err, d.Limits.validate())
 }
 
 // Run archives the topology and starts scheduled work until ctx is done.
@@ -131,6 +138,7 @@ func (m *Manager) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { (&recorder{Manager: m}).run(ctx) })
+	wg.Go(func() { m.recordIdle(ctx) })
 	m.schedule(ctx)
 }
 

@@ -188,10 +188,13 @@ func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSp
 		if err != nil {
 			return err
 		}
-		trims = inv.Trims(inv.Backups[i:], func(ref *backupv1.ShardRef) bool {
+		trims, err = a.Trims(ctx, inv, inv.Backups[i:], func(ref *backupv1.ShardRef) bool {
 			return slices.ContainsFunc(live,
 				func(s *topov1.Shard) bool { return backup.SameShard(backup.RefOf(s), ref) })
 		})
+		if err != nil {
+			return err
+		}
 		if err := w.Act(ctx, spec.GetKeyspace(), "times before "+oldest+" stop being restorable",
 			func(ctx context.Context) error { return a.RaiseHorizon(ctx, inv.Backups[i].Manifest) }); err != nil {
 			return err

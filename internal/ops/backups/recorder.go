@@ -139,6 +139,7 @@ func (r *recorder) observe(ctx context.Context) error {
 		if n := len(r.pending); n >= maxPendingSnapshots { // the dropped one counts as part of a cutover
 			snapshot.PreviousUntil, r.pending = r.pending[n-1].snapshot.GetPreviousUntil(), r.pending[:n-1]
 		}
+		r.demandIdleReports() // a restore to the latest point must include this change
 		r.last = ref
 		r.pending = append(r.pending, pendingSnapshot{ref, snapshot})
 	}

@@ -121,7 +121,7 @@ func (m *Manager) state(ctx context.Context, view *topo.KeyspaceView, maxAge tim
 	for _, b := range s.backups {
 		key += fmt.Sprintln(b.GetId(), b.Usable())
 	}
-	// An inventory lists every archived segment, so it is repeated only when its inputs change.
+	// An inventory lists every shard's log, so it is repeated only when its inputs change.
 	outdated := key != s.key || time.Since(s.inventoried) >= inventoryInterval
 	if err == nil && s.err == nil && outdated {
 		var inv *backup.Inventory

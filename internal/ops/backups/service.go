@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -24,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -104,6 +106,7 @@ func (m *Manager) ListBackups(
 	if err != nil {
 		return nil, err
 	}
+	m.demandIdleReports()
 	views := m.Fleet.Keyspaces()
 	res, err := List(ctx, a, req.Msg.GetKeyspace(), slices.Collect(maps.Keys(views))...)
 	if err != nil {
@@ -161,7 +164,15 @@ func (m *Manager) CreateBackup(
 	if err := m.checkKeyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	r := backupRequest(req.Msg.GetKeyspace(), req.Msg.GetTablets(), req.Msg.GetBy())
+	if own := (Limits{}).with(req.Msg.GetLimits()); own != (Limits{}) {
+		if err := own.validate(); err != nil {
+			return nil, invalid(err)
+		}
+		if err := m.Require(upgrade.BackupLimits); err != nil {
+			return nil, err
+		}
+	}
+	r := backupRequest(req.Msg.GetKeyspace(), req.Msg, req.Msg.GetBy())
 	w, steps, err := m.begin(ctx, r, req.Msg.GetDryRun())
 	if err != nil {
 		return nil, err
@@ -276,6 +287,11 @@ func (m *Manager) SetBackupSchedule(
 func (m *Manager) awaitArchived(ctx context.Context, a backup.Archive, keyspace string, t time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
+	var wakes sync.WaitGroup
+	for _, s := range servingShards(m.Fleet.Keyspaces()[keyspace]) {
+		wakes.Go(func() { m.pollShard(ctx, s, false) })
+	}
+	wakes.Wait()
 	_ = retry.Poll(ctx, pollInterval, func() (bool, error) {
 		for _, s := range servingShards(m.Fleet.Keyspaces()[keyspace]) {
 			if head, _, err := a.Log(backup.RefOf(s)).Head(ctx); err != nil || head.Time < t.UnixMicro() {
@@ -321,10 +337,15 @@ func Find(
 	if err != nil {
 		return nil, err
 	}
+	matches := func(logged string) bool {
+		text, isUsers := backup.UserStatement(logged)
+		return isUsers && pattern.MatchString(text)
+	}
 	found, err := catalog.Find(ctx, req.GetKeyspace(), during,
-		int(min(cmp.Or(req.GetLimit(), defaultFindLimit), maxFindLimit)), pattern.MatchString)
+		int(min(cmp.Or(req.GetLimit(), defaultFindLimit), maxFindLimit)), matches)
 	res := new(controlv1.FindTransactionsResponse)
 	for _, n := range found {
+		n.Text, _ = backup.UserStatement(n.Text)
 		res.Transactions = append(res.Transactions, &controlv1.FoundTransaction{
 			Time: timestamppb.New(time.UnixMicro(n.Time)), Shard: new(n.Shard.GetName()), Gtid: &n.GTID, Text: &n.Text,
 			Database: &n.Database,

@@ -105,7 +105,7 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 	var damaged atomic.Bool
 	p := newProgress(w)
 	err = w.Each(ctx, slices.Sorted(maps.Keys(shards)), run.Quorum{}, "restore and check",
-		func(ctx context.Context, shard string) error {
+		m.Limits.bound(func(ctx context.Context, shard string) error {
 			res, err := m.runJob(ctx, tablets[shard],
 				&tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, Verify: shards[shard]}, p)
 			if res.GetBackupDamaged() {
@@ -117,7 +117,7 @@ func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.Verify
 			tables.Add(res.GetTables())
 			rows.Add(res.GetRows())
 			return nil
-		})
+		}))
 	if ctx.Err() != nil || codeOf(err) == errcode.BackupUnavailable {
 		return errors.Join(err, ctx.Err())
 	}

@@ -178,7 +178,7 @@ func AgentRules() Rules {
 	r.add(service, quiet(certs.Control, certs.Admin), "ReadObjects")
 	r.add(service, allow(certs.Control), "ApplyObjects") // it can name root as a definer
 	const backups = "/pelorus.tablet.v1.BackupService/"
-	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob") // it is also the poll of a job
+	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob PollIdle") // RunJob is also the poll of a job
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
 	const activity = "/pelorus.activity.v1.AgentActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")

@@ -40,6 +40,24 @@ func segments(t *testing.T, dir, keyspace string) (out []segment) {
 	return out
 }
 
+// lastLogged returns the GTID of the bank's newest statement with a text. Unlike `backup find`, it
+// includes Pelorus' own statements.
+func lastLogged(t *testing.T, dir, text string) string {
+	var last *backupv1.Transaction
+	for _, s := range segments(t, dir, "bank") {
+		for _, m := range s.GetMarks() {
+			txn := s.GetTransactions()[m.GetIndex()]
+			if strings.Contains(m.GetText(), text) && txn.GetTime() > last.GetTime() {
+				last = txn
+			}
+		}
+	}
+	if last == nil {
+		t.Fatalf("the archive has no statement with %q", text)
+	}
+	return last.GetGtid()
+}
+
 // path returns the segment's file.
 func (s segment) path(t *testing.T) string {
 	t.Helper()

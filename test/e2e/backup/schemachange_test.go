@@ -30,9 +30,9 @@ func TestRestoreAroundSchemaChange(t *testing.T) {
 		}
 		load.Stop()
 
-		renames := f.find(bank.Keyspace, "rename table")
+		renames := f.find(bank.Keyspace, "MODIFY balance")
 		if len(renames) != len(bank.Shards()) {
-			t.Fatalf("found %v, want one RENAME TABLE on each shard", renames)
+			t.Fatalf("found %v, want only the cutover of each shard", renames)
 		}
 		for i, x := range []struct {
 			at   time.Time

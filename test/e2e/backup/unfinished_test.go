@@ -109,8 +109,9 @@ func expectText(t *testing.T, got string, want ...string) {
 func TestRestoreInsideSchemaChanges(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	eachFlavor(t, func(t *testing.T, flavor string) {
+		store := servers.TempDir(t)
 		f := on(t, bank.StartCluster(t, bank.Options{
-			Flavor: flavor, Args: []string{"--backup-url", "file://" + servers.TempDir(t)},
+			Flavor: flavor, Args: []string{"--backup-url", "file://" + store},
 			Tables: map[string]string{"parent": "id int PRIMARY KEY, n int"},
 		}))
 		const (
@@ -170,8 +171,8 @@ func TestRestoreInsideSchemaChanges(t *testing.T) {
 		})
 		f.outlast(bank.Keyspace)
 		check("online", f.restore(bank.Keyspace, "online", "--to-time", rfc3339(between)), swapped, "id")
-		added := f.find(bank.Keyspace, "ALTER TABLE `bank`.`card` ADD CONSTRAINT")
-		expectText(t, planned("--before", added[len(added)-1].GetGtid()), movedBack)
+		added := lastLogged(t, store, "ALTER TABLE `bank`.`card` ADD CONSTRAINT")
+		expectText(t, planned("--before", added), movedBack)
 		f.run("migration complete --wait " + migration)
 
 		// A reader keeps a direct statement waiting on 80-, until the end of the archive.

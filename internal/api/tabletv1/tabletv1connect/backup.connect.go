@@ -48,6 +48,8 @@ const (
 	// BackupServiceFinishRestoreProcedure is the fully-qualified name of the BackupService's
 	// FinishRestore RPC.
 	BackupServiceFinishRestoreProcedure = "/pelorus.tablet.v1.BackupService/FinishRestore"
+	// BackupServicePollIdleProcedure is the fully-qualified name of the BackupService's PollIdle RPC.
+	BackupServicePollIdleProcedure = "/pelorus.tablet.v1.BackupService/PollIdle"
 )
 
 // BackupServiceClient is a client for the pelorus.tablet.v1.BackupService service.
@@ -67,6 +69,9 @@ type BackupServiceClient interface {
 	// FinishRestore commits the cross-shard transactions that were decided but unfinished at the restore
 	// point. The tablet must be the primary of a restored shard that does not serve yet.
 	FinishRestore(context.Context, *connect.Request[tabletv1.FinishRestoreRequest]) (*connect.Response[tabletv1.FinishRestoreResponse], error)
+	// PollIdle reports whether a primary holds back its heartbeats from the archive. The caller must
+	// store that report, because it takes the place of the segments.
+	PollIdle(context.Context, *connect.Request[tabletv1.PollIdleRequest]) (*connect.Response[tabletv1.PollIdleResponse], error)
 }
 
 // NewBackupServiceClient constructs a client for the pelorus.tablet.v1.BackupService service. By
@@ -110,6 +115,12 @@ func NewBackupServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(backupServiceMethods.ByName("FinishRestore")),
 			connect.WithClientOptions(opts...),
 		),
+		pollIdle: connect.NewClient[tabletv1.PollIdleRequest, tabletv1.PollIdleResponse](
+			httpClient,
+			baseURL+BackupServicePollIdleProcedure,
+			connect.WithSchema(backupServiceMethods.ByName("PollIdle")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -120,6 +131,7 @@ type backupServiceClient struct {
 	stageRestore   *connect.Client[tabletv1.StageRestoreRequest, tabletv1.StageRestoreResponse]
 	installRestore *connect.Client[tabletv1.InstallRestoreRequest, tabletv1.InstallRestoreResponse]
 	finishRestore  *connect.Client[tabletv1.FinishRestoreRequest, tabletv1.FinishRestoreResponse]
+	pollIdle       *connect.Client[tabletv1.PollIdleRequest, tabletv1.PollIdleResponse]
 }
 
 // RunJob calls pelorus.tablet.v1.BackupService.RunJob.
@@ -147,6 +159,11 @@ func (c *backupServiceClient) FinishRestore(ctx context.Context, req *connect.Re
 	return c.finishRestore.CallUnary(ctx, req)
 }
 
+// PollIdle calls pelorus.tablet.v1.BackupService.PollIdle.
+func (c *backupServiceClient) PollIdle(ctx context.Context, req *connect.Request[tabletv1.PollIdleRequest]) (*connect.Response[tabletv1.PollIdleResponse], error) {
+	return c.pollIdle.CallUnary(ctx, req)
+}
+
 // BackupServiceHandler is an implementation of the pelorus.tablet.v1.BackupService service.
 type BackupServiceHandler interface {
 	// RunJob starts a job unless it exists, and returns its status. The agent cancels a job that is not
@@ -164,6 +181,9 @@ type BackupServiceHandler interface {
 	// FinishRestore commits the cross-shard transactions that were decided but unfinished at the restore
 	// point. The tablet must be the primary of a restored shard that does not serve yet.
 	FinishRestore(context.Context, *connect.Request[tabletv1.FinishRestoreRequest]) (*connect.Response[tabletv1.FinishRestoreResponse], error)
+	// PollIdle reports whether a primary holds back its heartbeats from the archive. The caller must
+	// store that report, because it takes the place of the segments.
+	PollIdle(context.Context, *connect.Request[tabletv1.PollIdleRequest]) (*connect.Response[tabletv1.PollIdleResponse], error)
 }
 
 // NewBackupServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -203,6 +223,12 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(backupServiceMethods.ByName("FinishRestore")),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupServicePollIdleHandler := connect.NewUnaryHandler(
+		BackupServicePollIdleProcedure,
+		svc.PollIdle,
+		connect.WithSchema(backupServiceMethods.ByName("PollIdle")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.tablet.v1.BackupService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case BackupServiceRunJobProcedure:
@@ -215,6 +241,8 @@ func NewBackupServiceHandler(svc BackupServiceHandler, opts ...connect.HandlerOp
 			backupServiceInstallRestoreHandler.ServeHTTP(w, r)
 		case BackupServiceFinishRestoreProcedure:
 			backupServiceFinishRestoreHandler.ServeHTTP(w, r)
+		case BackupServicePollIdleProcedure:
+			backupServicePollIdleHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -242,4 +270,8 @@ func (UnimplementedBackupServiceHandler) InstallRestore(context.Context, *connec
 
 func (UnimplementedBackupServiceHandler) FinishRestore(context.Context, *connect.Request[tabletv1.FinishRestoreRequest]) (*connect.Response[tabletv1.FinishRestoreResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.BackupService.FinishRestore is not implemented"))
+}
+
+func (UnimplementedBackupServiceHandler) PollIdle(context.Context, *connect.Request[tabletv1.PollIdleRequest]) (*connect.Response[tabletv1.PollIdleResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.BackupService.PollIdle is not implemented"))
 }

@@ -1,0 +1,18 @@
+package backups
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestThrottle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		n, err := throttle(t.Context(), io.Discard, 1<<20).Write(make([]byte, 3<<20+throttleBurst))
+		if took := time.Since(began); err != nil || took != 3*time.Second {
+			t.Errorf("%d bytes took %v of simulated time: %v", n, took, err)
+		}
+	})
+}
