@@ -284,7 +284,11 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 			if err != nil {
 				return nil, 0, err
 			}
-			whole := start.chain.around(start.Segments)
+			// The cut and the search for DDL then share these packs.
+			whole, err := p.Log(s).unpackBetween(ctx, start.chain.around(start.Segments), lo, target+slack)
+			if err != nil {
+				return nil, 0, err
+			}
 			windows[Path(s)] = &window{shard: s, start: start, whole: whole, segments: whole}
 			queue = append(queue, windows[Path(s)])
 		}

@@ -1,7 +1,10 @@
 package backup
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -87,6 +91,25 @@ func TestIdleClusterCanBeBackedUp(t *testing.T) {
 	s.awaitFile(s.store, "/idle")
 	s.backUp("shop")
 	s.restore("shop", "copy")
+	s.expect("copy", "SELECT note FROM item", "first")
+}
+
+// TestAgentPacksItsLog waits until segments are old enough for the agent, and restores from them.
+func TestAgentPacksItsLog(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	s := startShop(t, servers.MariaDB, servers.TempDir(t), 0, "")
+	early := s.awaitRestorable("shop")
+	s.run("local restart tablet-zone1-101 --dir " + s.Dir) // its run ends, and needs no full pack
+	first := segments(t, s.store, "shop")[0].path(t)
+	db := s.DB("shop")
+	ctx, cancel := context.WithTimeout(t.Context(), 3*backup.PackAge)
+	defer cancel()
+	must(t, retry.Poll(ctx, 5*time.Second, func() (bool, error) {
+		s.exec(db, "UPDATE item SET note = CONCAT(note, '.')")
+		_, err := os.Stat(first)
+		return errors.Is(err, os.ErrNotExist), nil
+	}))
+	s.restore("shop", "copy", "--to-time", rfc3339(early))
 	s.expect("copy", "SELECT note FROM item", "first")
 }
 

@@ -165,7 +165,7 @@ func TestArchiveOfAYear(t *testing.T) {
 			requests := counted.Requests.Swap(0)
 			t.Logf("day %d, %s: %d requests in %v", day+1, name, requests, time.Since(began))
 			young[name] = cmp.Or(young[name], requests)
-			// An old time lies two more levels deep, for the cut and for the DDL around it.
+			// An old time lies deeper in the packs, by one request for each level.
 			if requests > young[name]+4 {
 				t.Errorf("%s takes %d requests after a year, and %d after two weeks", name, requests, young[name])
 			}
