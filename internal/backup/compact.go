@@ -56,7 +56,8 @@ func (l Log) Compact(ctx context.Context, before time.Time) (packs int, _ error)
 		case hasCode && e.Code() == errcode.BackupDamaged:
 			// The damaged segment stays, and must not keep the others from being packed.
 			damage = err
-			if middle := min(max(read, 1), len(group)-1); len(group) > 1 {
+			if len(group) > 1 {
+				middle := min(max(read, 1), len(group)-1)
 				queue = append(queue, group[:middle], group[middle:])
 			}
 		default:
@@ -81,7 +82,8 @@ func (l Log) deleteReplaced(ctx context.Context, names []string, entries, covere
 	for _, name := range names {
 		stem, _, isStream := strings.Cut(name, streamsSuffix+"/")
 		owner, ok := parseStem(stem)
-		if _, isPacked := packs[owner.Run].index(owner.Seq); isStream && ok && isPacked {
+		_, isPacked := packs[owner.Run].index(owner.Seq)
+		if isStream && ok && isPacked {
 			keys = append(keys, l.dir+"/"+name)
 		}
 	}
@@ -96,7 +98,8 @@ func planPacks(entries []SegmentRef, before int64) (groups []Chain) {
 		// An earlier run gets no more segments, so its packs of all levels can be merged.
 		isRunFinished := first.Run != entries[len(entries)-1].Run
 		isLikeFirst := func(e SegmentRef) bool {
-			return e.Level == first.Level || (isRunFinished && e.IsPack() && first.IsPack())
+			arePacks := e.IsPack() && first.IsPack()
+			return e.Level == first.Level || (isRunFinished && arePacks)
 		}
 		limit := segmentsPerPack
 		if first.IsPack() {

@@ -61,7 +61,7 @@ func newNamespace(t *testing.T, name string) *namespace {
 			run(t, "cp", "-rT", "/var/log/pods", "/var/log/failed-"+name)
 		}
 		if !*keep {
-			// The namespace itself would take half of the pods' grace period, however soon they end.
+			// The namespace would take half of the pods' grace period, however soon they end.
 			n.kubectl(t, "delete", "namespace", name, "--wait=false")
 			n.kubectl(t, "delete", "pods", "--all")
 		}

@@ -63,8 +63,8 @@ func (s *idleState) until() int64 {
 	return s.heldUntil
 }
 
-// lastReported returns the last time that PollIdle has reported. It outlasts the idle period, so that
-// the archive does not seem to lag by minutes while the held heartbeats are uploaded.
+// lastReported returns the last time that PollIdle has reported. It outlasts the idle period,
+// so that the archive does not seem to lag by minutes while the held heartbeats are uploaded.
 func (s *idleState) lastReported() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -94,7 +94,7 @@ type openTxn struct {
 	inPieces bool
 	// changesData is true if it changes a table outside the sidecar database.
 	changesData bool
-	// beats is true if it writes the heartbeat, and changesSidecar if it writes another table there.
+	// beats is true if it writes the heartbeat, and changesSidecar for any other table there.
 	beats, changesSidecar bool
 	// deletedRedo describes the redo records that it deletes.
 	deletedRedo []*backupv1.Mark

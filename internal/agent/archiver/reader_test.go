@@ -32,7 +32,8 @@ func (s *script) Coordinates() event.Coordinates { return event.Coordinates{File
 // batchesOf describes each batch as EVENTS/TRANSACTIONS, followed by the texts of its marks.
 func batchesOf(t *testing.T, eventBytes int, bodies ...event.Body) (string, error) {
 	out := make(chan *batch, len(bodies))
-	r := &reader{stream: &script{bodies, eventBytes}, out: out, idle: new(idleState), urgent: func() bool { return true }}
+	r := &reader{stream: &script{bodies, eventBytes}, out: out, idle: new(idleState)}
+	r.urgent = func() bool { return true }
 	err := r.run(t.Context())
 	close(out)
 	var words []string

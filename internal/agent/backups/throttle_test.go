@@ -3,12 +3,13 @@ package backups
 import (
 	"io"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestThrottle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		began := time.Now()
 		n, err := throttle(t.Context(), io.Discard, 1<<20).Write(make([]byte, 3<<20+throttleBurst))
 		if took := time.Since(began); err != nil || took != 3*time.Second {

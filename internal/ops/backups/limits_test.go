@@ -7,10 +7,11 @@ import (
 	"testing/synctest"
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestParallelShards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var started atomic.Int32
 		limits := Limits{ParallelShards: 5}.with(&backupv1.Limits{ParallelShards: new(uint32(2))})
 		finish := make(chan struct{})

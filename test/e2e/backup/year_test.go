@@ -43,7 +43,8 @@ func (g *generator) addDay(day int) {
 	t, ctx := g.t, g.t.Context()
 	log := g.Log(backup.RefOf(g.shard))
 	began := generatedStart.AddDate(0, 0, day)
-	if r := g.next.Run; day%30 == 0 {
+	if day%30 == 0 {
+		r := g.next.Run
 		g.next.Run = backup.Run{Term: r.Term + 1, ID: r.ID + 1, Chain: 1, Parent: r.ID}
 	}
 	base := &backupv1.Base{

@@ -209,7 +209,8 @@ func TestCorrectionEndsAnOutage(t *testing.T) {
 		}
 		f.Pelorus("down", "--dir", f.Dir)
 		f.wantText(fmt.Sprint(up("max_conections = 500")), "max_conections")
-		if err := errors.Join(up("max_connections = 500"), f.onAllServers("SELECT @@max_connections", "500")); err != nil {
+		err := errors.Join(up("max_connections = 500"), f.onAllServers("SELECT @@max_connections", "500"))
+		if err != nil {
 			t.Fatal(err)
 		}
 		f.exec("INSERT INTO item VALUES (1)")

@@ -96,8 +96,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	return m, preflight.Report(append(found, j.checkKeysAcrossDatabases(ctx, m), j.PlanSchema(ctx, m))...)
 }
 
-// CheckSources makes the checks of the tables that need no target, so that nobody provides servers
-// for a reshard that cannot start. A *preflight.ReportError lists the obstacles. Any other error
+// CheckSources makes the checks of the tables that need no target, so that no servers are started
+// for a reshard that cannot run. A *preflight.ReportError lists the obstacles. Any other error
 // means that the checks could not be made.
 func CheckSources(ctx context.Context, d movement.Deps, spec *reshardv1.ReshardSpec) error {
 	j := kind{d}.newJob(nil, spec)
