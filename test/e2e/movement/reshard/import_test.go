@@ -34,7 +34,7 @@ func TestImport(t *testing.T) {
 			name = from + "_to_" + flavor
 		}
 		t.Run(name, func(t *testing.T) {
-			if from != flavor {
+			if name != servers.MariaDB {
 				testenv.Require(t, testenv.Full)
 			}
 			runImport(t, servers.Start(t, from).Addr, flavor, nil)
