@@ -101,7 +101,11 @@ func procedureDefinition() string {
 		"IF ROW_COUNT() = 1 THEN",
 		"SELECT CONCAT_WS(' ', 1, LAST_INSERT_ID(), holder, stored_text) LIMIT 1;",
 		"ELSEIF stored_text IS NULL THEN",
-		"DELETE FROM " + cacheTable + " WHERE name = counter;",
+		// Another session may create and claim the counter meanwhile, and deleting its row would
+		// skip all values up to the mark. A row is left over only if it predates the record's absence.
+		"SELECT MAX(owner) INTO holder FROM " + cacheTable + " WHERE name = counter LIMIT 1;",
+		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter LIMIT 1;",
+		"DELETE FROM " + cacheTable + " WHERE name = counter AND owner = holder AND stored_text IS NULL;",
 		"SELECT '" + noRecord + "' LIMIT 1;",
 		"ELSE",
 		// Prepare a row that the caller can make the owner. It starts at the mark, because the
