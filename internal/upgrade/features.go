@@ -84,13 +84,17 @@ var CompactArchive = Feature{Name: "compacting the backup archive", Since: Versi
 // BackupLimits allows a bandwidth limit for backups, which a 0.3 agent would ignore.
 var BackupLimits = Feature{Name: "limiting a backup", Since: Version{0, 4}}
 
+// Undo labels writes in the binlog, and records the rows that foreign keys change. A 0.3 agent has
+// no table for those, and a 0.3 gateway could not reverse a transaction.
+var Undo = Feature{Name: "undoing a transaction", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
-		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits,
+		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits, Undo,
 	}
 }
 

@@ -203,16 +203,14 @@ func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, e
 	if err != nil {
 		return nil, err
 	}
-	if err := define(t, current); err != nil {
+	columns, positions, err := LoggedColumns(t, current)
+	if err != nil {
 		return nil, err
 	}
-	v, key := &tableView{}, loggedKey(t, current)
-	for at, c := range t.Columns {
-		if current.IsInternalColumn(c.Name) {
-			continue
-		}
-		if selects(spec, c.Name) {
-			v.positions, v.columns = append(v.positions, at), append(v.columns, loggedColumn(&c, key))
+	v := &tableView{}
+	for i, c := range columns {
+		if selects(spec, c.GetName()) {
+			v.positions, v.columns = append(v.positions, positions[i]), append(v.columns, c)
 		}
 	}
 	if spec.GetPlacement() != nil && !f.keyRange.IsComplete() {
@@ -225,6 +223,23 @@ func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, e
 	}
 	f.views[t] = v
 	return v, nil
+}
+
+// LoggedColumns describes the columns of a table as the binlog has them, without those that a
+// server keeps for itself. positions has the index of each in a binlog row. current is the table's
+// present definition, or nil if it was dropped. The error wraps ErrFilter.
+func LoggedColumns(t *event.Table, current *move.Table) (columns []*changev1.Column, positions []int, _ error) {
+	if err := define(t, current); err != nil {
+		return nil, nil, err
+	}
+	key := loggedKey(t, current)
+	for at, c := range t.Columns {
+		if !current.IsInternalColumn(c.Name) {
+			columns = append(columns, loggedColumn(&c, key))
+			positions = append(positions, at)
+		}
+	}
+	return columns, positions, nil
 }
 
 // define adds column metadata to t from the current table definition, if that still matches.

@@ -155,6 +155,9 @@ type Config[T any] struct {
 	// call. Decode must leave its first argument intact, because a rollback to a savepoint restores
 	// an earlier value. Appending to a slice is safe.
 	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
+	// Annotate, if not nil, receives the text of each statement before its rows, if the server has
+	// logged it. The rules of Decode apply.
+	Annotate func(decoded T, statement []byte) T
 	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means
 	// 32 MB. A larger transaction is delivered in parts of about this size.
 	ReadAhead int
@@ -488,6 +491,10 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 				ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone,
 				prepared: b.Prepared,
 			})
+		case *event.Annotation:
+			if tl.cfg.Annotate != nil {
+				txn.Rows = tl.cfg.Annotate(txn.Rows, b.Text)
+			}
 		case *event.Rows:
 			if err := tl.addRows(&txn, b); err != nil {
 				return err
