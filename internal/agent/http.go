@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/support"
 )
@@ -30,6 +31,7 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
 	mux.Handle(tabletv1connect.NewDefinitionServiceHandler(a.definitions, audited))
 	mux.Handle(activityv1connect.NewAgentActivityServiceHandler(a.newInspector(), audited))
+	mux.Handle(undov1connect.NewAgentUndoServiceHandler(a.newUndoLog(), audited))
 	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 )
 
 // controlClient bundles the service clients of the control API.
@@ -20,6 +21,7 @@ type controlClient struct {
 	Workflows controlv1connect.WorkflowServiceClient
 	Queries   controlv1connect.QueryServiceClient
 	Activity  activityv1connect.ActivityServiceClient
+	Undo      undov1connect.UndoServiceClient
 	Advisor   controlv1connect.AdvisorServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	Upgrade   controlv1connect.UpgradeServiceClient
@@ -58,6 +60,7 @@ func (a *app) control() *controlClient {
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, apierr.Typed()),
 		Queries:      controlv1connect.NewQueryServiceClient(h, base, apierr.Typed()),
 		Activity:     activityv1connect.NewActivityServiceClient(h, base, apierr.Typed()),
+		Undo:         undov1connect.NewUndoServiceClient(h, base, apierr.Typed()),
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),
 		Upgrade:      controlv1connect.NewUpgradeServiceClient(h, base, apierr.Typed()),

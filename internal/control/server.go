@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
@@ -33,6 +34,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/ops/undo"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -179,6 +181,9 @@ func (s *Server) Handler() http.Handler {
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
 	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
+	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{
+		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways, ClusterVersion: s.ClusterVersion,
+	}), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))
 	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{s, advisor.Advisor{
 		Client: s.schemas(), Definitions: s.Agents.Definitions, Gateways: gateways,
@@ -315,7 +320,7 @@ func readsOnlyTopology(procedure string) bool {
 // no fixed limit suits it. Such a call ends when the agent's does, or when the client leaves.
 func followsData(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
-	case "ApplySchema", "StartTablet", "StopTablet":
+	case "ApplySchema", "ListUndoable", "StartTablet", "StopTablet", "Undo":
 		return true
 	}
 	return false

@@ -142,6 +142,7 @@ type gateway struct {
 	clusterVersion *clusterversion.Tracker
 	started        time.Time
 	insightKey     string // see package insight
+	undoSessions   undoSessions
 	digests        *digests.Recorder
 	rules          rules.Set
 	rulesMu        sync.Mutex // serializes reloadRules
@@ -162,6 +163,7 @@ func (g *gateway) run(ctx context.Context) error {
 		return err
 	}
 	defer g.audit.Close()
+	g.undoSessions = undoSessions{g: g, ctx: workCtx, open: map[string]*undoSession{}}
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
 		NewPool: g.newPool, Cell: g.cfg.Cell, Log: g.log,
 	})

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
@@ -29,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/support"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 // serveHTTP starts the server for metrics, health checks and query statistics. The returned
@@ -53,6 +55,9 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 	mux.Handle(path, insight.RequireKey(g.insightKey, service)) // the key is published once g.shared is set
 	path, service = activityv1connect.NewGatewayActivityServiceHandler(activityService{g}, apierr.Typed(),
 		rpc.WithReadMaxBytes(1<<20), rpc.WithInterceptors(access.Interceptor{Audit: g.audit}))
+	mux.Handle(path, insight.RequireKey(g.insightKey, service))
+	path, service = undov1connect.NewGatewayUndoServiceHandler(&g.undoSessions, apierr.Typed(),
+		rpc.WithReadMaxBytes(undo.MaxMessageBytes), rpc.WithInterceptors(access.Interceptor{Audit: g.audit}))
 	mux.Handle(path, insight.RequireKey(g.insightKey, service))
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)

@@ -22,10 +22,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/undo"
 )
 
 const (
@@ -57,7 +59,9 @@ type Gateway struct {
 	Service gatewayv1connect.InsightServiceClient
 	// Activity is nil for the caller itself.
 	Activity activityv1connect.GatewayActivityServiceClient
-	hint     string // added to the reason for a failure
+	// Undo is nil for the caller itself too.
+	Undo undov1connect.GatewayUndoServiceClient
+	hint string // added to the reason for a failure
 }
 
 // Cluster reads the statistics of all registered gateways. It is safe for concurrent use.
@@ -131,6 +135,9 @@ func (c *Cluster) dial(info bus.Gateway) Gateway {
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))}
 	g.Activity = activityv1connect.NewGatewayActivityServiceClient(c.client, "http://"+info.HTTP,
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))
+	g.Undo = undov1connect.NewGatewayUndoServiceClient(c.client, "http://"+info.HTTP,
+		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(undo.MaxMessageBytes),
+		connect.WithAcceptCompression("gzip", nil, nil))
 	if transport.IsLoopback(info.HTTP) {
 		g.hint = "; its --http address " + info.HTTP + " is reachable only from its own host"
 	}

@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "support",
-		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec",
+		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "undo",
 	},
 	{"gateway", "agent", "orch", "ops", "provider"},
 	{"control", "cli", "web", "devcluster", "host"},
@@ -48,7 +48,7 @@ var pure = []string{
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/agent/suspend",
 	"internal/control/doctor", "internal/spec", "internal/ops/reconcile",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
-	"internal/orch/policy",
+	"internal/orch/policy", "internal/undo",
 }
 
 // impureBelow lists packages below a pure one that are not pure themselves.

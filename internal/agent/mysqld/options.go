@@ -84,6 +84,10 @@ func (s *Server) optionLines(uid int) []string {
 	}
 	l = append(l, performanceSchemaOptions(f, c.PerformanceSchema)...)
 	l = append(l, f.ReplicationOptions(applierThreads)...)
+	// "pelorus undo list" shows the statements of a transaction. MariaDB logs them by default.
+	if !f.IsMariaDB() {
+		l = append(l, "binlog_rows_query_log_events = ON")
+	}
 	if c.MaxBinlogBytes > 0 {
 		l = append(l, fmt.Sprintf("max-binlog-size = %d", c.MaxBinlogBytes))
 	}

@@ -81,7 +81,7 @@ func (m *Streamer) readChanges(
 		return err
 	}
 	filter, err := cdc.NewFilter(req, func(database, table string) (*move.Table, error) {
-		return m.describeTable(ctx, database, table)
+		return m.DescribeTable(ctx, database, table)
 	})
 	if err != nil {
 		return err
@@ -162,8 +162,8 @@ func (m *Streamer) checkAcknowledged(ctx context.Context, conn *client.Conn) err
 	return err
 }
 
-// describeTable returns the current definition of a table, or nil if the table does not exist.
-func (m *Streamer) describeTable(ctx context.Context, database, table string) (*move.Table, error) {
+// DescribeTable returns the current definition of a table, or nil if the table does not exist.
+func (m *Streamer) DescribeTable(ctx context.Context, database, table string) (*move.Table, error) {
 	conn, err := m.dialSource(ctx)
 	if err != nil {
 		return nil, err

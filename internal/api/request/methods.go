@@ -62,6 +62,11 @@ func ClassOf(method string) Class {
 		return Reads
 	case "EndSession":
 		return Deletes
+	// UndoService.
+	case "ListUndoable":
+		return Reads
+	case "Undo":
+		return Converges
 	// HostService. A repeated CreateJoinToken leaves a token that no client knows.
 	case "GetTrust", "ListHosts", "ReadAccessFile":
 		return Reads

@@ -944,8 +944,8 @@ func (x *Part) GetPeers() []string {
 // Statement is the start of a client's statement.
 type Statement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// sequence orders the statements of a session. It is absent if no gateway has labeled this one.
-	Sequence      *uint64 `protobuf:"varint,1,opt,name=sequence" json:"sequence,omitempty"`
+	// labeled is false if the statement ran in stored code, in a replay or past the gateways.
+	Labeled       *bool   `protobuf:"varint,1,opt,name=labeled" json:"labeled,omitempty"`
 	Text          *string `protobuf:"bytes,2,opt,name=text" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -981,11 +981,11 @@ func (*Statement) Descriptor() ([]byte, []int) {
 	return file_pelorus_undo_v1_undo_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *Statement) GetSequence() uint64 {
-	if x != nil && x.Sequence != nil {
-		return *x.Sequence
+func (x *Statement) GetLabeled() bool {
+	if x != nil && x.Labeled != nil {
+		return *x.Labeled
 	}
-	return 0
+	return false
 }
 
 func (x *Statement) GetText() string {
@@ -1060,7 +1060,9 @@ type ReadPartResponse struct {
 	Images []*Images              `protobuf:"bytes,1,rep,name=images" json:"images,omitempty"`
 	// unrecorded names the tables, as "database.table" on the server, in which a foreign key may have
 	// changed rows whose images are not available.
-	Unrecorded    []string `protobuf:"bytes,2,rep,name=unrecorded" json:"unrecorded,omitempty"`
+	Unrecorded []string `protobuf:"bytes,2,rep,name=unrecorded" json:"unrecorded,omitempty"`
+	// restart withdraws the earlier messages, because the transaction rolled back some of their rows.
+	Restart       *bool `protobuf:"varint,3,opt,name=restart" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1107,6 +1109,13 @@ func (x *ReadPartResponse) GetUnrecorded() []string {
 		return x.Unrecorded
 	}
 	return nil
+}
+
+func (x *ReadPartResponse) GetRestart() bool {
+	if x != nil && x.Restart != nil {
+		return *x.Restart
+	}
+	return false
 }
 
 // Images holds changed rows of one table, in the order of their changes.
@@ -1602,9 +1611,9 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"statements\x18\x06 \x03(\v2\x1a.pelorus.undo.v1.StatementR\n" +
 	"statements\x123\n" +
 	"\x06tables\x18\a \x03(\v2\x1b.pelorus.undo.v1.TableCountR\x06tables\x12\x14\n" +
-	"\x05peers\x18\b \x03(\tR\x05peers\";\n" +
-	"\tStatement\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
+	"\x05peers\x18\b \x03(\tR\x05peers\"9\n" +
+	"\tStatement\x12\x18\n" +
+	"\alabeled\x18\x01 \x01(\bR\alabeled\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"\xce\x01\n" +
 	"\x0fReadPartRequest\x12M\n" +
 	"\tdatabases\x18\x01 \x03(\v2/.pelorus.undo.v1.ReadPartRequest.DatabasesEntryR\tdatabases\x12\x12\n" +
@@ -1612,12 +1621,13 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x1a<\n" +
 	"\x0eDatabasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"c\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
 	"\x10ReadPartResponse\x12/\n" +
 	"\x06images\x18\x01 \x03(\v2\x17.pelorus.undo.v1.ImagesR\x06images\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
-	"unrecorded\"\x9f\x01\n" +
+	"unrecorded\x12\x18\n" +
+	"\arestart\x18\x03 \x01(\bR\arestart\"\x9f\x01\n" +
 	"\x06Images\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x123\n" +

@@ -72,6 +72,7 @@ type Config struct {
 // except for Kill and Abandon. The session owns the exported fields and changes them between
 // statements.
 type Backend struct {
+	User         string // the name with which the client logged in
 	Route        route.Router
 	Class        pool.Class
 	Settings     *pool.Settings

@@ -30,7 +30,11 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard,
 	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
 	if p.err == nil && !r.preparesQuery(q) {
-		p.Pending = c.Send(ctx, r.b.textFor(c, sh, q))
+		sql := r.b.textFor(c, sh, q)
+		if q.Write && q.Lookup == nil {
+			sql = r.Labeled(r.plan, sql)
+		}
+		p.Pending = c.Send(ctx, sql)
 	}
 	return p
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -20,11 +21,34 @@ type Login struct {
 	table   *table  // the version in which entry was last valid
 	entry   *entry
 	wire    *wire.Login // set once the connection counts against the limit
+	// internal is set if the gateway itself has opened the connection.
+	internal *InternalAddr
+}
+
+// InternalAddr is the remote address of a session that a gateway opens within its own process. It
+// logs in as Account without a password. No socket has an address of this type.
+type InternalAddr struct{ Account grant.Name }
+
+// Network implements net.Addr.
+func (*InternalAddr) Network() string { return "internal" }
+
+// String implements net.Addr.
+func (*InternalAddr) String() string { return "internal" }
+
+// IsInternal reports whether the connection has an InternalAddr.
+func (l *Login) IsInternal() bool { return l.internal != nil }
+
+func (l *Login) match(user string) *entry {
+	if l.IsInternal() {
+		return l.table.find(l.internal.Account)
+	}
+	return l.table.match(user, l.addr)
 }
 
 // Begin starts a login from a client address. The caller must call Close.
 func (d *Directory) Begin(remote net.Addr) *Login {
 	l := &Login{dir: d}
+	l.internal, _ = remote.(*InternalAddr)
 	if tcp, ok := remote.(*net.TCPAddr); ok {
 		l.addr = tcp.AddrPort().Addr().Unmap()
 	}
@@ -34,7 +58,10 @@ func (d *Directory) Begin(remote net.Addr) *Login {
 // Account implements wire.Accounts.
 func (l *Login) Account(user string) (wire.Account, bool) {
 	l.claimed, l.table = &user, l.dir.current.Load()
-	l.entry = l.table.match(user, l.addr)
+	l.entry = l.match(user)
+	if l.IsInternal() {
+		return wire.Account{}, true
+	}
 	return cmp.Or(l.entry, l.dir.decoy).verifier(), true
 }
 
@@ -56,11 +83,11 @@ func (l *Login) Throttle(ctx context.Context, check func() bool) (bool, error) {
 func (l *Login) Admit(w *wire.Login) error {
 	// The client can delay its response, so the password that it proved may be outdated.
 	l.table = l.dir.current.Load()
-	e := l.table.match(w.User, l.addr)
+	e := l.match(w.User)
 	if e == nil || l.entry == nil || e.cached != l.entry.cached {
 		return errcode.New(errcode.AccountDenied, "'"+w.User+"'", "the account changed during the login")
 	}
-	if err := e.admits(w); err != nil {
+	if err := l.admits(e, w); err != nil {
 		return err
 	}
 	limit := cmp.Or(int(e.MaxConnections), l.dir.maxConnections)
@@ -72,10 +99,12 @@ func (l *Login) Admit(w *wire.Login) error {
 	return nil
 }
 
-func (e *entry) admits(w *wire.Login) error {
+func (l *Login) admits(e *entry, w *wire.Login) error {
 	switch {
 	case e.Locked:
 		return errcode.New(errcode.AccountLocked, e.Name)
+	case l.IsInternal(): // it crosses no network
+		return nil
 	case e.Require == "", e.Require == "SSL" && w.TLS, e.Require == "X509" && w.ClientCert:
 		return nil
 	}
@@ -93,7 +122,7 @@ func (l *Login) Current() (*users.Account, error) {
 		if e == nil || e.connections != l.entry.connections {
 			return nil, errcode.New(errcode.AccountDenied, l.entry.Name, "the account was dropped or renamed")
 		}
-		if err := e.admits(l.wire); err != nil {
+		if err := l.admits(e, l.wire); err != nil {
 			return nil, err
 		}
 		l.table, l.entry = t, e

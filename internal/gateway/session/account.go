@@ -21,6 +21,7 @@ func (sh *Shared) loginConfig(ctx context.Context, auth *logins.Login) *wire.Ser
 	// The callbacks belong to this login, so it gets a copy.
 	cfg := *sh.Server
 	cfg.Auth = auth
+	cfg.RequireTLS = cfg.RequireTLS && !auth.IsInternal()
 	cfg.Throttle = func(check func() bool) (bool, error) {
 		ok, err := auth.Throttle(ctx, check)
 		return ok, sh.accountError(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // fencedError means that a server rejected a write because it is read-only. The write had no
@@ -52,8 +53,9 @@ func (s *Session) runForwarded(st *statement) error {
 	return err
 }
 
-// request is the COM_QUERY for a shard. If packet is not nil, it is the complete command.
-type request struct{ sql, packet []byte }
+// request is the COM_QUERY for a shard. If packet is not nil, it is the complete command. If
+// labeled is not nil, it is sent instead of sql.
+type request struct{ sql, packet, labeled []byte }
 
 // requestFor returns the COM_QUERY for the shard of st. It reuses the client's packet if it can.
 func (s *Session) requestFor(st *statement) (request, error) {
@@ -73,6 +75,16 @@ func (s *Session) requestFor(st *statement) (request, error) {
 	return request{sql: sql}, err
 }
 
+// labeled returns sql with its label. The result is valid until the next call.
+func (s *Session) labeled(sql, original []byte) []byte {
+	const maxRetainedBytes = 8 << 10 // an idle session must not keep a large statement
+	out := label.Append(s.buf.labeled[:0], sql, s.user.login.User, original)
+	if cap(out) <= maxRetainedBytes {
+		s.buf.labeled = out
+	}
+	return out
+}
+
 // forwardToShard runs st on st.shard, inside or outside a transaction.
 func (s *Session) forwardToShard(st *statement) (err error) {
 	sh, p := st.shard, st.plan
@@ -81,6 +93,9 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 	if st.prepared == nil {
 		if req, err = s.requestFor(st); err != nil {
 			return s.fail(err)
+		}
+		if s.back.Labels(p) {
+			req = request{sql: req.sql, labeled: s.labeled(req.sql, st.sql)}
 		}
 	}
 	// This can reserve a connection for stored code, which makes the transaction active.
@@ -219,6 +234,9 @@ func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write
 func (s *Session) send(c *pool.Conn, req request) error {
 	const maxPayload = 0xffffff // longer commands take several packets
 	w := c.Wire()
+	if req.labeled != nil {
+		req.sql = req.labeled
+	}
 	var err error
 	switch n := len(req.sql) + 1; {
 	case req.packet != nil:

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
@@ -112,6 +113,9 @@ func (s *Session) prepareOnce(t *text) error {
 		st.Plan = nil
 	}
 	// Sessions that prepare the same text share its handles on the pooled connections.
+	if st.Plan != nil && s.back.Labels(p) {
+		d.sql = label.Append(nil, d.sql, s.user.login.User, d.sql)
+	}
 	st.Text = s.shared.Prepared.Table.Retain(string(d.sql))
 	params, cols, err := s.back.Describe(d.to, st.Text)
 	if err != nil {

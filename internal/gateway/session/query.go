@@ -239,6 +239,7 @@ func (s *Session) respond(st *statement, res result, err error) error {
 // runClientPlan is runPlan for a statement sent by the client.
 func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) (wire.OK, error) {
 	p := q.plan
+	r.Original = q.sql
 	if p.Fast == nil {
 		r.CheckTables = func() error { return s.checkSwaps(&s.stmt) }
 	}
@@ -261,7 +262,7 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 	autocommit := !s.back.Tx.Active()
 	write := func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 		s.last.setWarnings()
-		ok, err := s.queryPinned(ctx, c, p, sql, out)
+		ok, err := s.queryPinned(ctx, c, p, r.Labeled(p, sql), out)
 		r.Warnings = s.last.warnings
 		my, fromServer := errors.AsType[*wire.MySQLError](err)
 		connLost := err != nil && (!fromServer || route.IsDisconnect(my))

@@ -185,6 +185,7 @@ type buffers struct {
 	execute   wire.Execute // the parameters of COM_STMT_EXECUTE
 	slots     []parse.Slot // of the running statement's source
 	rewritten []byte       // the text for a shard, if it differs from the client's
+	labeled   []byte       // that text with its label
 	out       []byte       // a command for a server
 	head      [5]byte      // the packet header and command byte of a COM_QUERY
 	scan      wire.Scanner // of the forwarded response
@@ -266,6 +267,7 @@ var errQuit = errors.New("client quit")
 // applyLogin initializes the session state after login or COM_CHANGE_USER.
 func (s *Session) applyLogin(login *wire.Login) error {
 	s.user.login = login
+	s.back.User = login.User
 	s.resp.Caps = login.Caps
 	// Responses are forwarded unchanged, so a pooled connection must have negotiated the same
 	// capabilities as the client wherever they change the format or the counts.

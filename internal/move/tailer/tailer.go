@@ -155,6 +155,8 @@ type Config[T any] struct {
 	// call. Decode must leave its first argument intact, because a rollback to a savepoint restores
 	// an earlier value. Appending to a slice is safe.
 	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
+	// Wanted, if not nil, selects the transactions for which Decode is called.
+	Wanted func(ID) bool
 	// Annotate, if not nil, receives the text of each statement before its rows, if the server has
 	// logged it. The rules of Decode apply.
 	Annotate func(decoded T, statement []byte) T
@@ -552,6 +554,10 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 
 // addRows adds a row event to a transaction.
 func (tl *Tailer[T]) addRows(t *Txn[T], rows *event.Rows) error {
+	if tl.cfg.Wanted != nil && !tl.cfg.Wanted(t.ID) {
+		t.events++
+		return nil
+	}
 	all, size, err := tl.cfg.Decode(t.Rows, rows)
 	if err != nil {
 		return err

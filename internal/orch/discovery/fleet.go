@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -106,6 +107,12 @@ func (d *Dialer) Definitions(t *topov1.Tablet) tabletv1connect.DefinitionService
 func (d *Dialer) Activity(t *topov1.Tablet) activityv1connect.AgentActivityServiceClient {
 	return activityv1connect.NewAgentActivityServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(16<<20),
 		apierr.Typed())
+}
+
+// Undo returns a client for the transactions in a tablet's binlog.
+func (d *Dialer) Undo(t *topov1.Tablet) undov1connect.AgentUndoServiceClient {
+	return undov1connect.NewAgentUndoServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),
+		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed())
 }
 
 // Changes returns a change feed client for a tablet's agent.

@@ -155,9 +155,12 @@ func ControlRules() Rules {
 	r.add(activity, allow(certs.Operator, certs.Admin), "EndSession")
 	r.add(activity, allow(certs.Admin), "ExplainOnServers") // a plan tells whether a row exists
 	r.add(activity, quiet(certs.Admin, certs.Control), "ListAudit")
+	const undo = "/pelorus.undo.v1.UndoService/"
+	r.add(undo, allow(certs.Admin), "ListUndoable Undo")
 	for path, rule := range r {
 		isControl := strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
-		rule.Console = path == "/audit" || isControl || strings.HasPrefix(path, activity)
+		hasOwnPage := strings.HasPrefix(path, activity) || strings.HasPrefix(path, undo)
+		rule.Console = path == "/audit" || isControl || hasOwnPage
 		r[path] = rule
 	}
 	return r
@@ -183,6 +186,7 @@ func AgentRules() Rules {
 	const activity = "/pelorus.activity.v1.AgentActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")
 	r.add(activity, allow(certs.Control), "EndThread")
+	r.add("/pelorus.undo.v1.AgentUndoService/", allow(certs.Control), "FindParts ReadPart")
 	r["/pelorus.tablet.v1.DefinitionService/ReadDefinitions"] = allow(certs.Control, certs.Admin)
 	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
 	return r
@@ -196,6 +200,9 @@ func GatewayRules() Rules {
 	const activity = "/pelorus.activity.v1.GatewayActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadClients ReadGatewayAudit")
 	r.add(activity, allow(certs.Control), "EndClient ExplainRoutes")
+	const undo = "/pelorus.undo.v1.GatewayUndoService/"
+	r.add(undo, allow(certs.Control), "OpenSession")
+	r.add(undo, quiet(certs.Control), "RunStatement CloseSession") // they need an audited session
 	r["/debug/pprof/"] = allow(certs.Admin)
 	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
 	return r

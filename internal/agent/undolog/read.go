@@ -1,0 +1,144 @@
+package undolog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/agent/cascades"
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/move/cdc"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
+)
+
+// pairBytes estimates the memory of a pair without its images.
+const pairBytes = 100
+
+// ReadPart implements the API.
+func (s *Service) ReadPart(
+	ctx context.Context, request *connect.Request[undov1.ReadPartRequest],
+	out *connect.ServerStream[undov1.ReadPartResponse],
+) error {
+	release, err := s.admit(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	conn, err := s.cfg.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	req := request.Msg
+	kind := gtid.MySQL
+	if conn.IsMariaDB() {
+		kind = gtid.MariaDB
+	}
+	from, err := gtid.Parse(kind, req.GetPosition())
+	if err != nil {
+		return connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	end, err := dump.End(ctx, conn)
+	if err != nil {
+		return err
+	}
+
+	r := &partReader{Service: s, ctx: ctx, req: req, views: map[*event.Table]view{}}
+	cfg := tailer.Config[[]*undov1.Images]{From: from, Decode: r.decode, Wanted: r.isWanted}
+	var id tailer.ID
+	sent := false
+	visit := func(txn *tailer.Txn[[]*undov1.Images]) error {
+		if !r.isWanted(txn.ID) {
+			return nil
+		}
+		sent = true
+		if err := out.Send(&undov1.ReadPartResponse{Images: txn.Rows}); err != nil || txn.More {
+			return err
+		}
+		id = txn.ID
+		return errEnough
+	}
+	restart := func() error {
+		if !sent {
+			return nil
+		}
+		return out.Send(&undov1.ReadPartResponse{Restart: new(true)})
+	}
+	if err := scan(ctx, s, cfg, end, visit, restart); err != nil {
+		return err
+	}
+	if id == (tailer.ID{}) {
+		return connect.NewError(connect.CodeNotFound, errors.New("the binlog lacks transaction "+req.GetGtid()))
+	}
+	// The tailer's goroutine, which has written r.triggers, has ended.
+	unrecorded, err := s.cfg.Cascades.Read(ctx, id, r.triggers, func(images *undov1.Images) error {
+		return out.Send(&undov1.ReadPartResponse{Images: []*undov1.Images{images}})
+	})
+	if err != nil {
+		return fmt.Errorf("read the rows that foreign keys changed: %w", err)
+	}
+	return out.Send(&undov1.ReadPartResponse{Unrecorded: unrecorded})
+}
+
+// partReader decodes the rows of one transaction.
+type partReader struct {
+	*Service
+	ctx      context.Context
+	req      *undov1.ReadPartRequest
+	views    map[*event.Table]view
+	triggers cascades.Triggers
+}
+
+// view is the result of cdc.LoggedColumns.
+type view struct {
+	columns   []*changev1.Column
+	positions []int
+}
+
+func (r *partReader) isWanted(id tailer.ID) bool { return id.String() == r.req.GetGtid() }
+
+func (r *partReader) viewOf(t *event.Table) (view, error) {
+	if v, known := r.views[t]; known {
+		return v, nil
+	}
+	current, err := r.cfg.Describe(r.ctx, t.Database, t.Name)
+	if err != nil {
+		return view{}, err
+	}
+	var v view
+	if v.columns, v.positions, err = cdc.LoggedColumns(t, current); err != nil {
+		return view{}, err
+	}
+	r.views[t] = v
+	return v, nil
+}
+
+func (r *partReader) decode(all []*undov1.Images, rows *event.Rows) (_ []*undov1.Images, size int, _ error) {
+	t := rows.Table
+	if !isUserTable(t, r.req.GetDatabases()) {
+		return all, 0, nil
+	}
+	r.triggers.Add(rows)
+	v, err := r.viewOf(t)
+	if err != nil {
+		return all, 0, err
+	}
+	images := &undov1.Images{Database: &t.Database, Table: &t.Name, Columns: v.columns}
+	for rows.Next() {
+		before, beforeErr := rowimage.FromEvent(rows.Before(), v.columns, v.positions)
+		after, afterErr := rowimage.FromEvent(rows.After(), v.columns, v.positions)
+		if err := errors.Join(beforeErr, afterErr); err != nil {
+			return all, 0, fmt.Errorf("read a row of %s.%s: %w", t.Database, t.Name, err)
+		}
+		images.Rows = append(images.Rows, &undov1.ImagePair{Before: before, After: after})
+		size += pairBytes + len(before) + len(after)
+	}
+	return append(all, images), size, rows.Err()
+}

@@ -1,0 +1,280 @@
+// Package undo serves "pelorus undo". It finds a transaction's parts in the primaries' binlogs, and
+// writes the rows back in one transaction of a gateway. That is atomic and can be repeated, so it
+// needs no workflow. See docs/design/undo.md.
+package undo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
+	"github.com/pelorusdb/pelorus/internal/undo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
+)
+
+const (
+	// maxImageBytes limits the memory of one undo.
+	maxImageBytes = 1 << 30
+	// changeBytes estimates the memory of a row beside its images.
+	changeBytes                = 250
+	defaultShown, maxShownRows = 10, 10_000
+	// maxAttempts applies if clients make the undo lose a deadlock.
+	maxAttempts = 4
+)
+
+// Deps holds what a Service needs.
+type Deps struct {
+	Movement       movement.Deps
+	Agent          func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
+	Gateways       *insight.Cluster
+	ClusterVersion *clusterversion.Tracker
+}
+
+// Service implements UndoService.
+type Service struct {
+	Deps
+	// turn admits one undo at a time, which bounds the memory.
+	turn chan struct{}
+}
+
+// NewService creates a Service.
+func NewService(d Deps) *Service { return &Service{Deps: d, turn: make(chan struct{}, 1)} }
+
+// refusal is a reason why a transaction cannot be undone as requested.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+
+func refusef(format string, args ...any) error { return refusal(fmt.Sprintf(format, args...)) }
+
+// Undo implements the API.
+func (s *Service) Undo(
+	ctx context.Context, request *connect.Request[undov1.UndoRequest],
+) (*connect.Response[undov1.UndoResponse], error) {
+	req := request.Msg
+	if err := s.ClusterVersion.Require(upgrade.Undo); err != nil {
+		return nil, err
+	}
+	id, err := undo.ParseID(req.GetId())
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	c := s.newCluster()
+	parts, err := c.locate(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	res := &undov1.UndoResponse{Transaction: c.describe(id.Database, parts)}
+	err = s.reverse(ctx, c, parts, req, res)
+	if reason, refused := errors.AsType[refusal](err); refused {
+		res.Refusal = new(strings.ToValidUTF8(string(reason), "?"))
+	} else if err != nil {
+		return nil, fmt.Errorf("undo transaction %s: %w; it is safe to repeat the command", id, err)
+	}
+	return connect.NewResponse(res), nil
+}
+
+// reverse fills res, and unless req is a dry run, restores the rows.
+func (s *Service) reverse(
+	ctx context.Context, c *cluster, parts undo.Parts, req *undov1.UndoRequest, res *undov1.UndoResponse,
+) error {
+	tables, unrecorded, err := c.readImages(ctx, parts)
+	if err != nil {
+		return err
+	}
+	var notes []string
+	var incomplete error
+	if len(unrecorded) > 0 {
+		lost := "a foreign key may have changed rows of " + prose.List(unrecorded, 5) + " that were not recorded"
+		if req.GetWithoutCascades() {
+			notes = append(notes, lost)
+		} else {
+			incomplete = refusef("%s; restore those tables from a backup, and add --without-cascades", lost)
+		}
+	}
+	for attempt := 1; ; attempt++ {
+		r := &reversal{
+			tables: tables, onConflict: req.GetOnConflict(), dryRun: req.GetDryRun() || incomplete != nil,
+			shown: min(cmp.Or(int(req.GetShownRows()), defaultShown), maxShownRows),
+		}
+		if r.session, err = openSession(ctx, s.Gateways, req.GetId()); err != nil {
+			return err
+		}
+		err = r.run(ctx)
+		r.session.close(ctx)
+		if errno.Is(err, errno.Deadlock) && attempt < maxAttempts {
+			continue
+		}
+		res.Tables = r.reports
+		res.Notes = slices.Concat(notes, r.notes)
+		return cmp.Or(incomplete, err)
+	}
+}
+
+// cluster caches the topology for one request.
+type cluster struct {
+	Deps
+	// names maps a keyspace to its databases, by their names on the servers.
+	names map[string]map[string]string
+	docs  map[string]*vschema.Document
+}
+
+func (s *Service) newCluster() *cluster {
+	return &cluster{Deps: s.Deps, names: map[string]map[string]string{}, docs: map[string]*vschema.Document{}}
+}
+
+// load reads the databases of the keyspace of a shard, which is "keyspace/shard".
+func (c *cluster) load(ctx context.Context, shard string) error {
+	keyspace, _, _ := strings.Cut(shard, "/")
+	if c.names[keyspace] != nil {
+		return nil
+	}
+	databases, err := c.Movement.Topo.ResolveDatabases(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	names := map[string]string{}
+	for _, resolved := range databases {
+		db, err := movement.NewDatabase(resolved)
+		if err != nil {
+			return err
+		}
+		names[db.DBName] = db.Name
+		c.docs[db.Name] = db.Doc
+	}
+	c.names[keyspace] = names
+	return nil
+}
+
+// agentOf returns the agent of a shard's primary, and the databases that load has read for it.
+func (c *cluster) agentOf(
+	ctx context.Context, shard string,
+) (undov1connect.AgentUndoServiceClient, map[string]string, error) {
+	keyspace, name, _ := strings.Cut(shard, "/")
+	p, err := movement.FindPrimary(ctx, c.Movement.Topo, keyspace, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	return c.Agent(p.Tablet), c.names[keyspace], nil
+}
+
+// shardsOf returns the serving shards of a database.
+func (c *cluster) shardsOf(ctx context.Context, database string) (shards []string, _ error) {
+	db, err := c.Movement.Topo.ResolveDatabase(ctx, database)
+	if errors.Is(err, topo.ErrNotFound) {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, shard := range db.Shards {
+		shards = append(shards, db.Keyspace+"/"+shard.GetName())
+	}
+	return shards, c.load(ctx, db.Keyspace)
+}
+
+func (c *cluster) roleOf(database, table string) undo.Role {
+	entry := vschema.TableDoc{}
+	if doc := c.docs[database]; doc != nil {
+		entry = doc.Tables[table]
+	}
+	switch {
+	case entry.Type == vschema.TypeSequence, entry.Source != "", c.isOwnedLookup(database, table):
+		return undo.Derived
+	case entry.Type == vschema.TypeReference:
+		return undo.Replicated
+	}
+	return undo.Ordinary
+}
+
+func (c *cluster) isOwnedLookup(database, table string) bool {
+	for owner, doc := range c.docs {
+		for _, v := range doc.Vindexes {
+			named := strings.ReplaceAll(v.Params["table"], "`", "")
+			isThis := named == database+"."+table || owner == database && named == table
+			if isThis && v.Owner != "" {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (c *cluster) describe(database string, parts undo.Parts) *undov1.Transaction {
+	out := parts.Describe(c.roleOf)
+	id := undo.ID{Database: database, Time: parts.Committed(), Key: parts[out.Shards[0]].GetKey()}
+	out.Id = new(id.String())
+	out.Committed = timestamppb.New(id.Time)
+	return out
+}
+
+// readImages returns the net changes of each table, and the tables that may lack cascaded rows.
+func (c *cluster) readImages(ctx context.Context, parts undo.Parts) (tables []*table, unrecorded []string, _ error) {
+	shards := parts.Shards()
+	budget := newImageBudget()
+	read := make([]*undov1.ReadPartResponse, len(shards))
+	errs := movement.ForEach(ctx, len(shards), func(i int) (err error) {
+		read[i], err = c.readPart(ctx, shards[i], parts[shards[i]], budget)
+		return err
+	})
+	byName := map[[2]string]*table{}
+	for i, shard := range shards {
+		if errs[i] != nil {
+			return nil, nil, fmt.Errorf("read the rows of %s: %w", shard, errs[i])
+		}
+		keyspace, _, _ := strings.Cut(shard, "/")
+		unrecorded = append(unrecorded, read[i].GetUnrecorded()...)
+		for _, images := range read[i].GetImages() {
+			database := c.names[keyspace][images.GetDatabase()]
+			role := c.roleOf(database, images.GetTable())
+			if database == "" || role == undo.Derived {
+				continue
+			}
+			name := [2]string{database, images.GetTable()}
+			t := byName[name]
+			if t == nil {
+				sharding := movement.PrimaryVindex(c.docs[database], images.GetTable()).GetColumns()
+				t = &table{
+					Table: undo.NewTable(images.GetColumns(), sharding), database: database, name: images.GetTable(),
+					firstShard: shard,
+				}
+				byName[name] = t
+				tables = append(tables, t)
+			}
+			if role == undo.Replicated && shard != t.firstShard {
+				continue
+			}
+			if err := t.Add(images); err != nil {
+				return nil, nil, refusef("table %s: %v", t, err)
+			}
+		}
+		for _, t := range tables {
+			t.EndPart()
+		}
+	}
+	slices.Sort(unrecorded)
+	return tables, slices.Compact(unrecorded), nil
+}
