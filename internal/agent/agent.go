@@ -211,6 +211,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	defer a.redo.Close()
 	a.acks = &tailer.AckCheck{IsReplicated: a.isReplicated}
 	a.streamer = a.newStreamer()
+	a.cascades = a.newCascades()
 	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
 	a.sizes = sizes.New(a.db, a.log)
 	if err := a.setUpBackups(); err != nil {

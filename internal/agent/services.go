@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/archiver"
 	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
+	"github.com/pelorusdb/pelorus/internal/agent/cascades"
 	"github.com/pelorusdb/pelorus/internal/agent/definitions"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
@@ -28,6 +29,8 @@ type services struct {
 	rejoin   *rejoin.Rejoin
 	redo     *txresolver.Resolver
 	streamer *streamer.Streamer
+	// cascades records the rows that foreign keys change, for `pelorus undo`.
+	cascades *cascades.Service
 	// definitions serves `schema diff`.
 	definitions *definitions.Service
 	sizes       *sizes.Meter
@@ -55,7 +58,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
-		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run,
+		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run, a.cascades.Run,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

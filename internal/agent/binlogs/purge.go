@@ -40,6 +40,9 @@ func missingSpace(server *tabletv1.ServerStatus) int64 {
 	return int64(reserve - min(reserve, server.GetDiskFreeBytes()))
 }
 
+// IsDiskShort reports whether a server's disk is known to have less free space than it should.
+func IsDiskShort(server *tabletv1.ServerStatus) bool { return server != nil && missingSpace(server) > 0 }
+
 // FreeSpace purges the oldest binlogs until their sizes add up to missing bytes. It purges only
 // what every position of Config.Copies contains, and returns an error if that is not enough.
 func (m *Manager) FreeSpace(ctx context.Context, missing int64) error {

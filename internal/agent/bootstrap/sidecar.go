@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 1
+const SidecarVersion = 2
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -98,6 +98,15 @@ func SidecarTables() []Table {
 				{"stream", "varbinary(190) NOT NULL"}, {"id", "binary(32) NOT NULL"},
 				{"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"},
 			},
+		},
+		{ // images of the rows that foreign keys changed; package cascades defines the contents
+			Name: "cascaded", Primary: []string{"position"},
+			Columns: []Column{
+				{"position", "bigint unsigned NOT NULL"}, {"gtid", "varbinary(128) NOT NULL"},
+				{"part", "int unsigned NOT NULL"}, {"parts", "int unsigned NOT NULL"},
+				{"images", "longblob NOT NULL"}, {"created_at", created},
+			},
+			Indexes: []Index{{"gtid", []string{"gtid", "part"}}},
 		},
 	}
 }

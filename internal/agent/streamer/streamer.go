@@ -126,6 +126,9 @@ func (m *Streamer) dialSource(ctx context.Context) (*client.Conn, error) {
 // nextReaderID returns a server_id for a new binlog reader.
 func (m *Streamer) nextReaderID() uint32 { return firstReaderID + m.readerSeq.Add(1)%readerIDCount }
 
+// ReaderID returns a server_id for a binlog reader outside this package.
+func (m *Streamer) ReaderID() uint32 { return m.nextReaderID() }
+
 // Run runs streams and background cleanup until ctx is done.
 func (m *Streamer) Run(ctx context.Context) {
 	updates := m.cfg.Topo.WatchMovements(ctx)

@@ -1113,10 +1113,14 @@ func (x *ReadPartResponse) GetUnrecorded() []string {
 type Images struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// database is the name on the server.
-	Database      *string            `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
-	Table         *string            `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
-	Columns       []*changev1.Column `protobuf:"bytes,3,rep,name=columns" json:"columns,omitempty"`
-	Rows          []*ImagePair       `protobuf:"bytes,4,rep,name=rows" json:"rows,omitempty"`
+	Database *string            `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Table    *string            `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	Columns  []*changev1.Column `protobuf:"bytes,3,rep,name=columns" json:"columns,omitempty"`
+	Rows     []*ImagePair       `protobuf:"bytes,4,rep,name=rows" json:"rows,omitempty"`
+	// net is true if each pair has the images of one key from before and after the whole transaction.
+	// Such a pair replaces what the logged events say about that key. If both images are absent, key
+	// identifies the row.
+	Net           *bool `protobuf:"varint,5,opt,name=net" json:"net,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1179,11 +1183,20 @@ func (x *Images) GetRows() []*ImagePair {
 	return nil
 }
 
+func (x *Images) GetNet() bool {
+	if x != nil && x.Net != nil {
+		return *x.Net
+	}
+	return false
+}
+
 // ImagePair holds a row in the encoding of internal/undo/rowimage. An absent row is empty.
 type ImagePair struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Before        []byte                 `protobuf:"bytes,1,opt,name=before" json:"before,omitempty"`
-	After         []byte                 `protobuf:"bytes,2,opt,name=after" json:"after,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Before []byte                 `protobuf:"bytes,1,opt,name=before" json:"before,omitempty"`
+	After  []byte                 `protobuf:"bytes,2,opt,name=after" json:"after,omitempty"`
+	// key is an image that the row had during the transaction. It is set only if the others are absent.
+	Key           []byte `protobuf:"bytes,3,opt,name=key" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1228,6 +1241,13 @@ func (x *ImagePair) GetBefore() []byte {
 func (x *ImagePair) GetAfter() []byte {
 	if x != nil {
 		return x.After
+	}
+	return nil
+}
+
+func (x *ImagePair) GetKey() []byte {
+	if x != nil {
+		return x.Key
 	}
 	return nil
 }
@@ -1617,15 +1637,17 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x06images\x18\x01 \x03(\v2\x17.pelorus.undo.v1.ImagesR\x06images\x12\x1e\n" +
 	"\n" +
 	"unrecorded\x18\x02 \x03(\tR\n" +
-	"unrecorded\"\x9f\x01\n" +
+	"unrecorded\"\xb1\x01\n" +
 	"\x06Images\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x123\n" +
 	"\acolumns\x18\x03 \x03(\v2\x19.pelorus.change.v1.ColumnR\acolumns\x12.\n" +
-	"\x04rows\x18\x04 \x03(\v2\x1a.pelorus.undo.v1.ImagePairR\x04rows\"9\n" +
+	"\x04rows\x18\x04 \x03(\v2\x1a.pelorus.undo.v1.ImagePairR\x04rows\x12\x10\n" +
+	"\x03net\x18\x05 \x01(\bR\x03net\"K\n" +
 	"\tImagePair\x12\x16\n" +
 	"\x06before\x18\x01 \x01(\fR\x06before\x12\x14\n" +
-	"\x05after\x18\x02 \x01(\fR\x05after\"\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"\x14\n" +
 	"\x12OpenSessionRequest\"C\n" +
 	"\x13OpenSessionResponse\x12\x18\n" +
 	"\asession\x18\x01 \x01(\tR\asession\x12\x12\n" +

@@ -82,6 +82,15 @@ func definedColumn(c *move.Column, key []string) *changev1.Column {
 	return columnType{c.Kind, c.Charset, c.Length, c.Base == "timestamp", c.Nullable}.column(c.Name, key)
 }
 
+// DefinedColumns describes the columns of a table as LoggedColumns does for its current rows.
+func DefinedColumns(t *move.Table) []*changev1.Column {
+	columns := make([]*changev1.Column, len(t.Columns))
+	for i := range t.Columns {
+		columns[i] = definedColumn(&t.Columns[i], t.KeyColumns())
+	}
+	return columns
+}
+
 // loggedKey returns the columns that identify the rows of t. It uses the current key, like a
 // snapshot, unless the table has since been dropped or has got a key on new columns.
 func loggedKey(t *event.Table, current *move.Table) (names []string) {

@@ -11,6 +11,7 @@
 package tailer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -97,6 +98,9 @@ type Txn[T any] struct {
 	prepared       bool
 }
 
+// End returns the place in the server's binlog after the transaction, or after this part of it.
+func (t *Txn[T]) End() event.Coordinates { return t.end }
+
 // savepoint is the state of a transaction at a SAVEPOINT statement.
 type savepoint[T any] struct {
 	name       string
@@ -147,6 +151,9 @@ type Config[T any] struct {
 	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on
 	// its own.
 	Hub *dump.Hub
+	// Heartbeat, if not zero, replaces the default of 10 ms for a tailer without a Hub. A longer
+	// one lets an idle server rest, but can delay More by as much.
+	Heartbeat time.Duration
 	// Acks holds back visible commits that a failover would lose. It is nil for a consumer that
 	// writes to the same server, and so shares their fate.
 	Acks *AckCheck
@@ -216,7 +223,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := dump.Open(ctx, conn, dump.Config{
-		From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeatInterval, Hub: cfg.Hub,
+		From: cfg.From, ServerID: cfg.ServerID, Heartbeat: cmp.Or(cfg.Heartbeat, heartbeatInterval), Hub: cfg.Hub,
 	})
 	if err != nil {
 		cancel()
