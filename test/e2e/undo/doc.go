@@ -1,0 +1,2 @@
+// Package undo tests "pelorus undo" on real clusters.
+package undo

@@ -1,0 +1,357 @@
+package undo
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+func TestUndo(t *testing.T) {
+	for _, flavor := range servers.FlavorsOr("mariadb") {
+		t.Run(flavor, func(t *testing.T) {
+			fx := start(t, flavor, 0)
+			fx.run("delete under writes", fixture.deleteUnderWrites)
+			for _, m := range mistakes(flavor == "mariadb") {
+				fx.run(m.name, func(fx fixture) {
+					testenv.Require(fx.t, testenv.Full)
+					fx.reverse(m)
+				})
+			}
+			for name, test := range map[string]func(fixture){
+				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
+				"definitions": fixture.definitions, "large": fixture.large,
+			} {
+				fx.run(name, func(fx fixture) {
+					testenv.Require(fx.t, testenv.Full)
+					test(fx)
+				})
+			}
+		})
+	}
+}
+
+func (fx fixture) deleteUnderWrites() {
+	fx.exec("CREATE TABLE orders (id INT PRIMARY KEY, note VARCHAR(20)) SHARD BY (id)")
+	fx.fill("orders", 150, "#, 'order #'")
+	const old = "SELECT * FROM orders WHERE id <= 150"
+	want := fx.rows(old)
+	fx.exec("DELETE FROM orders")
+
+	ctx, stop := context.WithCancel(fx.t.Context())
+	var writers sync.WaitGroup
+	var last atomic.Int64
+	last.Store(150)
+	for range 2 {
+		writers.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := fx.db.Exec("INSERT INTO orders VALUES (?, 'new')", last.Add(1)); err != nil {
+					fx.t.Errorf("a client failed during the undo: %v", err)
+					return
+				}
+			}
+		})
+	}
+	defer writers.Wait()
+	defer stop()
+
+	// Neither shard has deleted 150 rows by itself.
+	found := fx.list("--min-rows", "150")
+	if len(found) != 1 || found[0].GetUser() != "root" || len(found[0].GetShards()) != 2 {
+		fx.t.Fatalf("listed: %v", found)
+	}
+	id := found[0].GetId()
+	if out := fx.Pelorus("undo", id, "--dry-run"); !strings.Contains(out, "shop.orders: 150 to insert") {
+		fx.t.Fatalf("dry run: %s", out)
+	}
+	fx.wantRows(nil, old)
+	fx.Pelorus("undo", id, "--wait")
+	if out := fx.Pelorus("undo", id); !strings.Contains(out, "shop.orders: 150 already as before") {
+		fx.t.Fatalf("repetition: %s", out)
+	}
+	stop()
+	writers.Wait()
+	fx.wantRows(want, old)
+	if got := len(fx.rows("SELECT id FROM orders")); got != int(last.Load()) {
+		fx.t.Errorf("%d rows remain of %d", got, last.Load())
+	}
+}
+
+// mistake is a transaction whose undo must restore the results of some queries.
+type mistake struct {
+	name, table       string
+	setup, statements []string
+	// queries defaults to all rows of table.
+	queries []string
+}
+
+func mistakes(mariaDB bool) []mistake {
+	const eight = " VALUES (1,1), (2,2), (3,3), (4,4), (5,5), (6,6), (7,7), (8,8)"
+	const types = "f FLOAT, d DOUBLE, n DECIMAL(30,10), z INT(6) ZEROFILL, b BIT(10), y YEAR, t TIME(3), day DATE, " +
+		"dt DATETIME(6), ts TIMESTAMP(3) NULL ON UPDATE CURRENT_TIMESTAMP(3), e ENUM('a','1','é'), s SET('x','y'), " +
+		"l VARCHAR(9) CHARSET latin1, u CHAR(9) CHARSET utf16, m TEXT CHARSET utf8mb4, bin BINARY(4), bl BLOB, " +
+		"j JSON, g GEOMETRY, big BIGINT UNSIGNED, hidden INT INVISIBLE DEFAULT 7, twice INT AS (z * 2)"
+	const values = "1.2345678, 1e-300, -12345678901234567890.0123456789, 42, b'1000000001', 2001, '-838:59:58.5', " +
+		"'0000-00-00', '2020-02-30 01:02:03.000004', '2021-03-28 02:30:00.5', '1', 'x,y', 'é\\\\''', 'ü', '😀\\0?', " +
+		"x'0001', x'ff005c27', JSON_OBJECT('a', 1.10, 'b', DATE '2020-01-02'), ST_GeomFromText('POINT(1 2)'), " +
+		"18446744073709551615"
+	const names = "(id, f, d, n, z, b, y, t, day, dt, ts, e, s, l, u, m, bin, bl, j, g, big)"
+	typed := func(table, key, statement string) mistake {
+		return mistake{
+			name: table, table: table, statements: []string{statement},
+			setup: []string{
+				"CREATE TABLE " + table + " (id INT " + key + ", " + types + ") SHARD BY (id)",
+				"SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'",
+				"INSERT INTO " + table + " " + names + " VALUES (0, " + values + "), (4, " + values + ")",
+				"INSERT INTO " + table + " (id, hidden, m, bl) VALUES (1, 9, '', '')", "SET sql_mode = DEFAULT",
+			},
+			queries: []string{"SELECT *, hidden, f + 0e0, JSON_TYPE(JSON_EXTRACT(j, '$.b')) FROM " + table},
+		}
+	}
+	all := []mistake{
+		typed("types_deleted", "AUTO_INCREMENT PRIMARY KEY", "DELETE FROM types_deleted"),
+		typed("types_updated", "PRIMARY KEY", "UPDATE types_updated SET f = 1.2345679, l = 'É', j = '[]', b = 1, e = 'a'"),
+		typed("types_keyless", "", "UPDATE types_keyless SET m = 'lost'"),
+		{name: "several statements with a savepoint", table: "mixed",
+			setup: []string{"CREATE TABLE mixed (id INT PRIMARY KEY, v INT) SHARD BY (id)", "INSERT INTO mixed" + eight},
+			statements: []string{
+				"UPDATE mixed SET v = 0 WHERE id < 5", "INSERT INTO mixed VALUES (20, 1), (21, 1)", "SAVEPOINT a",
+				"DELETE FROM mixed WHERE id = 8", "ROLLBACK TO a", "DELETE FROM mixed WHERE id IN (1, 20)",
+				"REPLACE INTO mixed VALUES (7, 70)",
+			}},
+		{name: "rows that change shards", table: "moved",
+			setup:      []string{"CREATE TABLE moved (id INT PRIMARY KEY, k INT) SHARD BY (k)", "INSERT INTO moved" + eight},
+			statements: []string{"UPDATE moved SET k = k + 3 ORDER BY id LIMIT 6"},
+			queries:    []string{"SELECT * FROM moved", "SELECT * FROM moved WHERE id = 2"}},
+		{name: "exchanged unique values", table: "ranked",
+			setup: []string{
+				"CREATE TABLE ranked (id INT PRIMARY KEY, place INT UNIQUE) SHARD BY (id)", "INSERT INTO ranked" + eight,
+			},
+			statements: []string{"UPDATE ranked SET place = -place", "UPDATE ranked SET place = 9 + place"},
+			queries:    []string{"SELECT * FROM ranked", "SELECT * FROM ranked WHERE place = 2"}},
+		{name: "reference table", table: "country",
+			setup: []string{
+				"CREATE TABLE country (id INT PRIMARY KEY, v INT) SHARD BY REFERENCE", "INSERT INTO country" + eight,
+			},
+			statements: []string{"DELETE FROM country WHERE id > 2"}},
+		{name: "identical rows", table: "log",
+			setup: []string{
+				"CREATE TABLE log (line VARCHAR(9))", "INSERT INTO log VALUES ('a'), ('a'), ('A'), (NULL), ('b')",
+			},
+			statements: []string{"DELETE FROM log WHERE line = 'a' OR line IS NULL", "INSERT INTO log VALUES ('B'), ('b')"}},
+		{name: "triggers", table: "item",
+			setup: []string{
+				"CREATE TABLE item (id INT PRIMARY KEY, v INT, made CHAR(36))", "CREATE TABLE total (id INT PRIMARY KEY, n INT)",
+				"INSERT INTO total VALUES (1, 0)",
+				"CREATE TRIGGER stamps BEFORE INSERT ON item FOR EACH ROW SET NEW.made = UUID()",
+				"CREATE TRIGGER adds AFTER INSERT ON item FOR EACH ROW UPDATE total SET n = n + NEW.v",
+				"CREATE TRIGGER takes AFTER DELETE ON item FOR EACH ROW UPDATE total SET n = n - OLD.v",
+				"INSERT INTO item (id, v)" + eight,
+			},
+			statements: []string{"DELETE FROM item WHERE id > 2"},
+			queries:    []string{"SELECT * FROM item", "SELECT * FROM total"}},
+		{name: "cascades", table: "customer",
+			setup: []string{
+				"CREATE TABLE customer (id INT PRIMARY KEY, v INT) SHARD BY (id)",
+				"CREATE TABLE visit (id INT, customer INT, PRIMARY KEY (customer, id), " +
+					"FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE CASCADE) SHARD BY (customer)",
+				"CREATE TABLE review (id INT PRIMARY KEY, customer INT, " +
+					"FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE SET NULL) SHARD BY (id)",
+				"INSERT INTO customer" + eight, "INSERT INTO visit" + eight,
+				"INSERT INTO review VALUES (1,4), (2,4), (4,1), (6,2)",
+			},
+			statements: []string{"DELETE FROM customer"},
+			queries:    []string{"SELECT * FROM customer", "SELECT * FROM visit", "SELECT * FROM review"}},
+		{name: "cascades in an unsharded tree", table: "node",
+			setup: []string{
+				"CREATE TABLE node (id INT PRIMARY KEY, parent INT, " +
+					"FOREIGN KEY (parent) REFERENCES node (id) ON DELETE CASCADE)",
+				"INSERT INTO node VALUES (1,NULL), (2,1), (3,2), (4,2), (5,NULL)",
+			},
+			statements: []string{"INSERT INTO node VALUES (6, 3)", "DELETE FROM node WHERE id = 1"}},
+	}
+	if mariaDB {
+		all = append(all, mistake{name: "UUID key", table: "device",
+			setup: []string{
+				"CREATE TABLE device (id UUID PRIMARY KEY, address INET6, name TEXT, UNIQUE (name))",
+				"INSERT INTO device VALUES (UUID(), '::1', 'a'), (UUID(), '::ffff:1.2.3.4', 'b')",
+			},
+			statements: []string{"UPDATE device SET address = NULL", "DELETE FROM device WHERE name = 'b'"}})
+	}
+	return all
+}
+
+func (fx fixture) reverse(m mistake) {
+	if m.queries == nil {
+		m.queries = []string{"SELECT * FROM " + m.table}
+	}
+	fx.exec(m.setup...)
+	want := fx.rows(m.queries...)
+	fx.exec(slices.Concat([]string{"BEGIN"}, m.statements, []string{"COMMIT"})...)
+	if slices.Equal(fx.rows(m.queries...), want) {
+		fx.t.Fatal("the statements have changed nothing")
+	}
+	fx.t.Log(fx.Pelorus("undo", fx.find(m.table, m.statements[0]).GetId(), "--show", "2"))
+	fx.wantRows(want, m.queries...)
+}
+
+func (fx fixture) listing() {
+	fx.exec("CREATE TABLE listed (id INT PRIMARY KEY, v INT) SHARD BY (id)", "CREATE USER 'a* n'",
+		"GRANT SELECT, UPDATE, DELETE ON shop.* TO 'a* n'")
+	fx.fill("listed", 20, "#, 0")
+	port := 0
+	for _, p := range fx.Processes() {
+		if p.Role == "gateway" {
+			port = p.Port
+		}
+	}
+	other, err := sql.Open("mysql", fmt.Sprintf("a* n@tcp(127.0.0.1:%d)/shop?tls=preferred", port))
+	fx.must(err)
+	defer other.Close()
+	for statement, args := range map[string][]any{
+		"UPDATE listed SET v = ? WHERE id = ?":                     {5, 1},
+		"UPDATE listed SET v = 6 WHERE id = 2 -- open comment":     nil,
+		"UPDATE listed SET v = 7 WHERE id = 3;":                    nil,
+		"DELETE FROM listed ORDER BY id DESC LIMIT 9":              nil,
+		"UPDATE listed SET v = 8 WHERE id = 4\n/* pelorus root */": nil,
+	} {
+		_, err := other.Exec(statement, args...)
+		fx.must(err)
+	}
+	fx.exec("UPDATE listed SET v = 9")
+
+	var statements []string
+	for _, t := range fx.list("--table", "listed", "--user", "a* n") {
+		statements = append(statements, t.GetStatements()...)
+	}
+	slices.Sort(statements)
+	want := []string{
+		"DELETE FROM listed ORDER BY id DESC LIMIT 9", "UPDATE listed SET v = 5 WHERE id = 1",
+		"UPDATE listed SET v = 6 WHERE id = 2 -- open comment", "UPDATE listed SET v = 7 WHERE id = 3",
+		"UPDATE listed SET v = 8 WHERE id = 4\n/* pelorus root */",
+	}
+	if !slices.Equal(statements, want) {
+		fx.t.Errorf("the user's statements are %q", statements)
+	}
+	for flags, want := range map[string]int{
+		"--min-rows 9": 2, "--min-rows 10": 1, "--min-rows 12": 0, "--min-rows 12 --inserts": 1, "--limit 3": 3,
+		"--until 1h": 0, "--user nobody": 0,
+	} {
+		if got := fx.list(strings.Fields("--table listed " + flags)...); len(got) != want {
+			fx.t.Errorf("%s lists %v", flags, got)
+		}
+	}
+	fx.t.Log(fx.Pelorus("undo", "list", "shop", "--table", "listed"))
+	fx.wantRefusal("PLR2480", "shop.t6a1xk-000000000000")
+	fx.wantRefusal("is not the ID", "shop")
+}
+
+func (fx fixture) conflicts() {
+	fx.exec("CREATE TABLE price (id INT PRIMARY KEY, v INT) SHARD BY (id)")
+	fx.fill("price", 300, "#, #")
+	const all = "SELECT * FROM price"
+	original := fx.rows(all)
+	fx.exec("UPDATE price SET v = 0", "UPDATE price SET v = 77 WHERE id = 3", "DELETE FROM price WHERE id = 4")
+	damaged := fx.rows(all)
+	id := fx.find("price", "UPDATE price SET v = 0").GetId()
+	if out := fx.wantRefusal("2 rows changed again", id); !strings.Contains(out, "77") {
+		fx.t.Errorf("the changed row is not shown: %s", out)
+	}
+	fx.wantRows(damaged, all)
+	fx.Pelorus("undo", id, "--on-conflict", "skip")
+	fx.wantRows(fx.rows("SELECT 3, 77"), "SELECT * FROM price WHERE v <> id OR id = 4")
+	fx.Pelorus("undo", id, "--on-conflict", "overwrite")
+	fx.wantRows(original, all)
+
+	fx.exec("CREATE TABLE login (id INT PRIMARY KEY, name VARCHAR(9) UNIQUE) SHARD BY (id)")
+	fx.fill("login", 8, "#, 'user#'")
+	fx.exec("DELETE FROM login", "INSERT INTO login VALUES (9, 'USER8')")
+	fx.wantRefusal("has taken a unique value", fx.find("login", "DELETE FROM login").GetId())
+	fx.wantRows(fx.rows("SELECT 9"), "SELECT id FROM login")
+}
+
+func (fx fixture) foreignKeys() {
+	for _, placement := range []string{"SHARD BY (id)", "SHARD BY NONE"} {
+		fx.exec("CREATE TABLE team (id VARCHAR(9) PRIMARY KEY) "+placement,
+			"CREATE TABLE player (id INT PRIMARY KEY, team VARCHAR(9), "+
+				"FOREIGN KEY (team) REFERENCES team (id) ON DELETE CASCADE) "+placement)
+		// The names differ in each round, so that the statements are found by their text.
+		name := fmt.Sprint("t", len(placement))
+		addTeam := "INSERT INTO team VALUES ('" + name + "')"
+		dropPlayers := "DELETE FROM player WHERE team = '" + name + "'"
+		dropTeam := "DELETE FROM team WHERE id = '" + name + "'"
+		fx.exec(addTeam, "INSERT INTO player VALUES (1, '"+strings.ToUpper(name)+"'), (4, '"+name+"')")
+		want := fx.rows("SELECT * FROM player")
+		fx.wantRefusal("has since got children", fx.find("team", addTeam).GetId())
+		fx.exec(dropPlayers, dropTeam)
+		fx.wantRefusal("which is gone", fx.find("player", dropPlayers).GetId())
+		fx.Pelorus("undo", fx.find("team", dropTeam).GetId())
+		fx.Pelorus("undo", fx.find("player", dropPlayers).GetId())
+		fx.wantRows(want, "SELECT * FROM player")
+		fx.exec("DROP TABLE player, team")
+	}
+}
+
+func (fx fixture) definitions() {
+	fx.exec("CREATE TABLE altered (id INT PRIMARY KEY, v VARCHAR(20))")
+	fx.fill("altered", 8, "#, 'a long value #'")
+	want := fx.rows("SELECT *, 5 FROM altered")
+	fx.exec("DELETE FROM altered")
+	id := fx.find("altered", "DELETE FROM altered").GetId()
+	fx.exec("ALTER TABLE altered CHANGE v w VARCHAR(20)")
+	fx.wantRefusal("no longer has column v", id)
+	fx.exec("ALTER TABLE altered CHANGE w v VARCHAR(3)")
+	fx.wantRefusal("cannot hold the earlier values", id)
+	fx.wantRows(nil, "SELECT * FROM altered")
+	fx.exec("ALTER TABLE altered MODIFY v TEXT, ADD added INT DEFAULT 5", "ALTER TABLE altered SHARD BY (id)")
+	fx.Pelorus("undo", id)
+	fx.wantRows(want, "SELECT * FROM altered")
+}
+
+// large spans binlog files and messages. It logs the times, which decide nothing.
+func (fx fixture) large() {
+	fx.exec("CREATE TABLE large (id INT PRIMARY KEY, k INT, c CHAR(120), pad CHAR(60), KEY (k)) SHARD BY (id)")
+	fx.fill("large", 100_000, "#, # * 7919 % 100000, '"+strings.Repeat("c", 110)+"#', '"+strings.Repeat("p", 50)+"#'")
+	const sum = "SELECT COUNT(*), SUM(CRC32(CONCAT_WS(',', id, k, c, pad))) FROM large"
+	want := fx.rows(sum)
+	for _, statement := range []string{"DELETE FROM large", "UPDATE large SET k = -1"} {
+		began := time.Now()
+		fx.exec(statement)
+		took := time.Since(began)
+		id := fx.find("large", statement).GetId()
+		began = time.Now()
+		fx.PelorusWithin(10*time.Minute, "undo", id)
+		fx.t.Logf("%s took %v, and its undo %v", statement, took, time.Since(began))
+		fx.wantRows(want, sum)
+	}
+}
+
+// TestAfterFailover undoes a transaction from the binlog of a former replica.
+func TestAfterFailover(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := start(t, flavor, 1)
+			fx.exec("CREATE TABLE t (id INT PRIMARY KEY) SHARD BY (id)")
+			fx.fill("t", 20, "#")
+			want := fx.rows("SELECT * FROM t")
+			fx.exec("DELETE FROM t")
+			id := fx.find("t", "DELETE FROM t").GetId()
+			fx.Pelorus("reparent", "planned", "shop/-80")
+			fx.Pelorus("reparent", "planned", "shop/80-")
+			if again := fx.find("t", "DELETE FROM t"); again.GetUser() != "root" {
+				t.Errorf("listed: %v", again)
+			}
+			fx.Pelorus("undo", id)
+			fx.wantRows(want, "SELECT * FROM t")
+		})
+	}
+}
