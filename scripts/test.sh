@@ -24,6 +24,7 @@ declare -A areas=(
     ./test/e2e/manyshards ./test/e2e/databases"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
+  [undo]="./internal/undo/... ./internal/agent/cascades ./test/e2e/undo"
   [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"
   [console]="./internal/web ./test/e2e/console"

@@ -102,7 +102,7 @@ func procedureDefinition() string {
 		"SELECT CONCAT_WS(' ', 1, LAST_INSERT_ID(), holder, stored_text) LIMIT 1;",
 		"ELSEIF stored_text IS NULL THEN",
 		// Another session may create and claim the counter meanwhile, and deleting its row would
-		// skip all values up to the mark. A row is left over only if it predates the record's absence.
+		// skip all values up to the mark. Only a row from before the second look is left over.
 		"SELECT MAX(owner) INTO holder FROM " + cacheTable + " WHERE name = counter LIMIT 1;",
 		"SELECT MAX(value) INTO stored_text FROM " + store + " WHERE name = counter LIMIT 1;",
 		"DELETE FROM " + cacheTable + " WHERE name = counter AND owner = holder AND stored_text IS NULL;",

@@ -117,7 +117,8 @@ func (a *app) root() *cobra.Command {
 		a.topCommand(), a.verifyCommand(), a.indexCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
 		a.backfillCommand(), a.changesCommand(), a.backupCommand())
-	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.activityCommand(), a.undoCommand(), a.vindexCommand())
+	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.activityCommand(), a.undoCommand(),
+		a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.hostCommand(), a.certsCommand(), a.tokenCommand(), a.auditCommand())
 	root.AddCommand(a.credentialsCommand(), a.versionCommand(), a.upgradeCommand(), a.supportBundleCommand())

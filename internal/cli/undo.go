@@ -72,7 +72,8 @@ func (a *app) runUndo(ctx context.Context, req *undov1.UndoRequest, asks bool) e
 			err = a.printUndo(res, showsRows || res.Refusal != nil, !req.GetDryRun() && res.Refusal == nil)
 		}
 		if err == nil && res.Refusal != nil {
-			return &codedError{Code: exitRefused, Err: errcode.New(errcode.CannotUndo, req.GetId(), inert(res.GetRefusal()))}
+			refusal := errcode.New(errcode.CannotUndo, req.GetId(), inert(res.GetRefusal()))
+			return &codedError{Code: exitRefused, Err: refusal}
 		}
 		return err
 	}
@@ -94,7 +95,8 @@ func (a *app) runUndo(ctx context.Context, req *undov1.UndoRequest, asks bool) e
 }
 
 func (a *app) printUndo(res *undov1.UndoResponse, showsRows, done bool) error {
-	if t := res.GetTransaction(); showsRows {
+	if showsRows {
+		t := res.GetTransaction()
 		fmt.Fprintf(a.Out, "committed %s by %s on %s\n", formatTime(t.GetCommitted()),
 			inert(cmp.Or(t.GetUser(), "an unknown user")), prose.List(t.GetShards(), 4))
 		for _, statement := range t.GetStatements() {
@@ -106,7 +108,8 @@ func (a *app) printUndo(res *undov1.UndoResponse, showsRows, done bool) error {
 			continue
 		}
 		fmt.Fprintf(a.Out, "\n%s:\n", inert(t.GetCount().GetDatabase()+"."+t.GetCount().GetTable()))
-		if err := a.printTable(inertRow(slices.Concat([]string{"ROW"}, t.GetColumns())...), exampleRows(t)); err != nil {
+		header := inertRow(slices.Concat([]string{"ROW"}, t.GetColumns())...)
+		if err := a.printTable(header, exampleRows(t)); err != nil {
 			return err
 		}
 	}
@@ -206,7 +209,8 @@ func (a *app) undoList() *cobra.Command {
 	}
 	req.Table = cmd.Flags().String("table", "", "list only transactions that changed this table")
 	req.User = cmd.Flags().String("user", "", "list only transactions of this user")
-	cmd.Flags().StringVar(&since, "since", "", "earliest commit, as a time or a duration ago (default: an hour before --until)")
+	cmd.Flags().StringVar(&since, "since", "",
+		"earliest commit, as a time or a duration ago (default: an hour before --until)")
 	cmd.Flags().StringVar(&until, "until", "", "latest commit, as a time or a duration ago (default: now)")
 	req.MinRows = cmd.Flags().Uint64("min-rows", 0, "least number of changed rows, counted over all shards")
 	req.Inserts = cmd.Flags().Bool("inserts", false, "also list transactions that only inserted rows")

@@ -55,7 +55,7 @@ type internalConn struct {
 
 func (c internalConn) RemoteAddr() net.Addr { return c.addr }
 
-// undoAccount returns the account that an undo runs as, or nil. It prefers root to an application's.
+// undoAccount returns the account that an undo runs as, or nil. It prefers root.
 func undoAccount(all []*users.Account) (chosen *users.Account) {
 	for _, a := range all {
 		suits := !a.Locked && a.Grants.Global().Has(grant.DatabaseLevel)
@@ -141,7 +141,8 @@ func collectResult(ctx context.Context, conn *client.Conn, sql []byte, res *undo
 		for _, text := range rows.Values() {
 			image = rowimage.Append(image, rowimage.Value{Text: text})
 		}
-		if size += len(image); size > undo.MaxMessageBytes/2 {
+		size += len(image)
+		if size > undo.MaxMessageBytes/2 {
 			return fmt.Errorf("a result exceeds %d MiB", undo.MaxMessageBytes/2>>20)
 		}
 		res.Rows = append(res.Rows, image)
@@ -155,6 +156,14 @@ func collectResult(ctx context.Context, conn *client.Conn, sql []byte, res *undo
 func (u *undoSessions) CloseSession(
 	_ context.Context, req *rpc.Request[undov1.CloseSessionRequest],
 ) (*rpc.Response[undov1.CloseSessionResponse], error) {
+	u.mu.Lock()
+	s := u.open[req.Msg.GetSession()]
+	u.mu.Unlock()
+	// An idle session says goodbye, so that the log does not report a broken connection.
+	if s != nil && s.mu.TryLock() {
+		_ = s.conn.Close() // the pipe is closed in any case
+		s.mu.Unlock()
+	}
 	u.close(req.Msg.GetSession())
 	return rpc.NewResponse(&undov1.CloseSessionResponse{}), nil
 }

@@ -162,6 +162,28 @@ const scenarios = {
     await screenshot("audit");
   },
 
+  async undo() {
+    await page.setViewportSize({ width: 1280, height: 800 });
+    await section("Undo");
+    await page.getByLabel("At least this many rows").fill("150");
+    const deletion = page.getByRole("row", { name: /root DELETE FROM customer customer \d+ deleted 2/ });
+    const dropped = page.getByRole("row", { name: /DROP TABLE coupon/ });
+    await dropped.waitFor();
+    await deletion.waitFor();
+    await screenshot("list");
+    await button("Undo", deletion).click();
+    await dialog.getByRole("row", { name: /changed since 7 someone else customer 7/ }).waitFor();
+    await button("Undo transaction", dialog).click();
+    await dialog.getByText("Nothing was changed: 1 row changed again").waitFor();
+    await dialog.getByLabel("If a row has changed since").selectOption({ index: 1 });
+    await confirm("Undo transaction");
+
+    await button("Restore", dropped).click();
+    await button("Dry run", dialog).click();
+    await confirm("Restore");
+    await page.getByText("The trash is empty").waitFor();
+  },
+
   async runningReshard() {
     await page.locator(".stat", { hasText: /Healthy shards\d of 2.*2 more not serving/ }).waitFor();
     await section("Topology");

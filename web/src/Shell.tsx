@@ -21,6 +21,7 @@ import {
   Sun,
   Table2,
   Timer,
+  Undo2,
   Unplug,
   UserRound,
 } from "lucide-react";
@@ -39,6 +40,7 @@ import { Queries } from "./pages/Queries";
 import { Recoveries } from "./pages/Recoveries";
 import { Schema } from "./pages/Schema";
 import { Topology } from "./pages/Topology";
+import { Undo } from "./pages/Undo";
 import { Users } from "./pages/Users";
 import { Workflows } from "./pages/Workflows";
 import { go, href, usePath } from "./route";
@@ -56,6 +58,7 @@ const sections = [
   { path: "workflows", key: "w", label: "Workflows", icon: Split, page: Workflows },
   { path: "databases", key: "d", label: "Databases", icon: Database, page: Databases },
   { path: "schema", key: "s", label: "Schema", icon: Table2, page: Schema },
+  { path: "undo", key: "z", label: "Undo", icon: Undo2, page: Undo },
   { path: "backups", key: "b", label: "Backups", icon: Archive, page: Backups },
   { path: "users", key: "u", label: "Users", icon: UserRound, page: Users },
   { path: "audit", key: "a", label: "Audit log", icon: ScrollText, page: Audit },

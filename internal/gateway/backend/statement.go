@@ -32,7 +32,7 @@ type Statement struct {
 	b    *Backend
 	snap *discovery.Snapshot
 	plan *plan.Plan
-	// Original is the client's text, for the labels of the writes that derive from it. It may be nil.
+	// Original is the client's text, for the labels of derived writes. It may be nil.
 	Original []byte
 	// binary is true if the client gets the rows in the binary protocol.
 	binary bool

@@ -22,7 +22,7 @@ const (
 	maxBatchRows, maxBatchBytes = 999, 1 << 20
 	// maxKeylessBatchRows is lower, because each value is a condition of its own.
 	maxKeylessBatchRows = 100
-	// maxSingleUpdates is the most rows of a table that are updated one by one if there is a choice.
+	// maxSingleUpdates is the most rows of a table that are updated one by one by choice.
 	maxSingleUpdates = 100
 )
 
@@ -178,7 +178,8 @@ func (r *reversal) read(ctx context.Context, t *table) error {
 			if !t.isKeyless() {
 				continue
 			}
-			if claimed[key]++; claimed[key] > copies[key] {
+			claimed[key]++
+			if claimed[key] > copies[key] {
 				one.current = nil
 			}
 		}

@@ -163,7 +163,8 @@ func (t *table) appendIn(sql []byte, names []string, columns []int, rows [][]row
 		if n > 0 {
 			sql = append(sql, ',')
 		}
-		if i := columns[0]; len(columns) == 1 {
+		if len(columns) == 1 {
+			i := columns[0]
 			sql = rowimage.AppendLiteral(sql, t.Columns[i], values[i])
 		} else {
 			sql = t.appendTuple(sql, values, columns)

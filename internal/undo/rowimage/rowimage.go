@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
@@ -190,7 +191,7 @@ func Display(c *changev1.Column, v Value) string {
 	if v.Text == nil {
 		return "NULL"
 	}
-	isControl := func(r rune) bool { return r < ' ' && r != '\n' && r != '\t' || r == 0x7f }
+	isControl := func(r rune) bool { return unicode.IsControl(r) && !unicode.IsSpace(r) }
 	isText := c.GetCharset() != "binary" && utf8.Valid(v.Text) && !bytes.ContainsFunc(v.Text, isControl)
 	shown := v.Text[:min(len(v.Text), maxShownBytes)]
 	suffix := ""

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -19,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -127,6 +130,54 @@ func TestBlocker(t *testing.T) {
 	runScenario(t, "runningReshard", link, nil)
 }
 
+// TestUndo reverses a DELETE on two shards while a client writes, and brings a table back.
+func TestUndo(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--keyspace=shop", "--replicas=0"}})
+			db := c.DB("shop")
+			for _, statement := range []string{
+				schema + " SHARD BY (id)", insertCustomers(), "DELETE FROM customer",
+				"INSERT INTO customer VALUES (7, 'someone else')",
+				"CREATE TABLE coupon (id INT PRIMARY KEY)", "INSERT INTO coupon VALUES (1)", "DROP TABLE coupon",
+			} {
+				_, err := db.Exec(statement)
+				must(t, err)
+			}
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			added := 0
+			written := make(chan error, 1)
+			go func() {
+				var err error
+				for ; err == nil && retry.Sleep(ctx, 20*time.Millisecond) == nil; added++ {
+					_, err = db.Exec("INSERT INTO customer VALUES (?, 'new')", 1000+added)
+				}
+				written <- err
+			}()
+			runScenario(t, "undo", signInLink(c), nil)
+			stop()
+			must(t, <-written)
+			var customers, coupons int
+			var seventh string
+			must(t, db.QueryRow("SELECT COUNT(*), MAX(IF(id = 7, name, '')) FROM customer").Scan(&customers, &seventh))
+			must(t, db.QueryRow("SELECT COUNT(*) FROM coupon").Scan(&coupons))
+			if customers != 200+added || seventh != "someone else" || coupons != 1 {
+				t.Errorf("%d of %d customers, %d coupons, and customer 7 is %q", customers, 200+added, coupons, seventh)
+			}
+		})
+	}
+}
+
+func insertCustomers() string {
+	var rows []string
+	for id := range 200 {
+		rows = append(rows, fmt.Sprintf("(%d, 'customer %[1]d')", id))
+	}
+	return "INSERT INTO customer (id, name) VALUES " + strings.Join(rows, ", ")
+}
+
 func signInLink(c *cluster.Cluster) string {
 	return regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
 }
@@ -140,11 +191,7 @@ func startShop(t *testing.T, flavor string) *cluster.Cluster {
 		"--keyspace=shop", "--shards=-", "--schema", filepath.Join(dir, "schema"),
 		"--vschema", filepath.Join(dir, "vschema"),
 	}})
-	var rows []string
-	for id := range 200 {
-		rows = append(rows, fmt.Sprintf("(%d, 'customer %[1]d')", id))
-	}
-	_, err := c.DB("shop").Exec("INSERT INTO customer (id, name) VALUES " + strings.Join(rows, ", "))
+	_, err := c.DB("shop").Exec(insertCustomers())
 	must(t, err)
 	return c
 }

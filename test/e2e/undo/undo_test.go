@@ -118,22 +118,28 @@ func mistakes(mariaDB bool) []mistake {
 	}
 	all := []mistake{
 		typed("types_deleted", "AUTO_INCREMENT PRIMARY KEY", "DELETE FROM types_deleted"),
-		typed("types_updated", "PRIMARY KEY", "UPDATE types_updated SET f = 1.2345679, l = 'É', j = '[]', b = 1, e = 'a'"),
+		typed("types_updated", "PRIMARY KEY",
+			"UPDATE types_updated SET f = 1.2345679, l = 'É', j = '[]', b = 1, e = 'a'"),
 		typed("types_keyless", "", "UPDATE types_keyless SET m = 'lost'"),
 		{name: "several statements with a savepoint", table: "mixed",
-			setup: []string{"CREATE TABLE mixed (id INT PRIMARY KEY, v INT) SHARD BY (id)", "INSERT INTO mixed" + eight},
+			setup: []string{
+				"CREATE TABLE mixed (id INT PRIMARY KEY, v INT) SHARD BY (id)", "INSERT INTO mixed" + eight,
+			},
 			statements: []string{
 				"UPDATE mixed SET v = 0 WHERE id < 5", "INSERT INTO mixed VALUES (20, 1), (21, 1)", "SAVEPOINT a",
 				"DELETE FROM mixed WHERE id = 8", "ROLLBACK TO a", "DELETE FROM mixed WHERE id IN (1, 20)",
 				"REPLACE INTO mixed VALUES (7, 70)",
 			}},
 		{name: "rows that change shards", table: "moved",
-			setup:      []string{"CREATE TABLE moved (id INT PRIMARY KEY, k INT) SHARD BY (k)", "INSERT INTO moved" + eight},
+			setup: []string{
+				"CREATE TABLE moved (id INT PRIMARY KEY, k INT) SHARD BY (k)", "INSERT INTO moved" + eight,
+			},
 			statements: []string{"UPDATE moved SET k = k + 3 ORDER BY id LIMIT 6"},
 			queries:    []string{"SELECT * FROM moved", "SELECT * FROM moved WHERE id = 2"}},
 		{name: "exchanged unique values", table: "ranked",
 			setup: []string{
-				"CREATE TABLE ranked (id INT PRIMARY KEY, place INT UNIQUE) SHARD BY (id)", "INSERT INTO ranked" + eight,
+				"CREATE TABLE ranked (id INT PRIMARY KEY, place INT UNIQUE) SHARD BY (id)",
+				"INSERT INTO ranked" + eight,
 			},
 			statements: []string{"UPDATE ranked SET place = -place", "UPDATE ranked SET place = 9 + place"},
 			queries:    []string{"SELECT * FROM ranked", "SELECT * FROM ranked WHERE place = 2"}},
@@ -146,10 +152,13 @@ func mistakes(mariaDB bool) []mistake {
 			setup: []string{
 				"CREATE TABLE log (line VARCHAR(9))", "INSERT INTO log VALUES ('a'), ('a'), ('A'), (NULL), ('b')",
 			},
-			statements: []string{"DELETE FROM log WHERE line = 'a' OR line IS NULL", "INSERT INTO log VALUES ('B'), ('b')"}},
+			statements: []string{
+				"DELETE FROM log WHERE line = 'a' OR line IS NULL", "INSERT INTO log VALUES ('B'), ('b')",
+			}},
 		{name: "triggers", table: "item",
 			setup: []string{
-				"CREATE TABLE item (id INT PRIMARY KEY, v INT, made CHAR(36))", "CREATE TABLE total (id INT PRIMARY KEY, n INT)",
+				"CREATE TABLE item (id INT PRIMARY KEY, v INT, made CHAR(36))",
+				"CREATE TABLE total (id INT PRIMARY KEY, n INT)",
 				"INSERT INTO total VALUES (1, 0)",
 				"CREATE TRIGGER stamps BEFORE INSERT ON item FOR EACH ROW SET NEW.made = UUID()",
 				"CREATE TRIGGER adds AFTER INSERT ON item FOR EACH ROW UPDATE total SET n = n + NEW.v",
@@ -243,7 +252,7 @@ func (fx fixture) listing() {
 	}
 	for flags, want := range map[string]int{
 		"--min-rows 9": 2, "--min-rows 10": 1, "--min-rows 12": 0, "--min-rows 12 --inserts": 1, "--limit 3": 3,
-		"--until 1h": 0, "--user nobody": 0,
+		"--until 1h": 0, "--user absent": 0,
 	} {
 		if got := fx.list(strings.Fields("--table listed " + flags)...); len(got) != want {
 			fx.t.Errorf("%s lists %v", flags, got)
