@@ -175,6 +175,9 @@ func (s *Service) ReadServer(
 	res := &activityv1.ReadServerResponse{Load: last.load}
 	for _, t := range last.threads {
 		active := t.Client && (!t.Idle || t.TrxStarted != "")
+		if blockers.IsAgentSnapshot(t.Database, t.Idle) && s.protection(t) != "" {
+			active = false
+		}
 		switch {
 		case blocks[t.ID]:
 		case !active && t.Lock == "":

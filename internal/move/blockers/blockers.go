@@ -41,6 +41,10 @@ type Session struct {
 
 func (s Session) isBlocker() bool { return len(s.tables) > 0 }
 
+// IsAgentSnapshot reports whether a session with this default database is the one in which an agent
+// keeps a snapshot to record cascades. It is always in a transaction, but holds no lock while idle.
+func IsAgentSnapshot(database string, idle bool) bool { return idle && database == flavor.Sidecar }
+
 // Find returns the known blockers of the tables and the other old transactions. It omits sessions
 // that wait for a table, because the cutover itself blocks them.
 func Find(ctx context.Context, query Query, database string, tables []string) (out []Session, _ error) {
@@ -74,7 +78,7 @@ func Find(ctx context.Context, query Query, database string, tables []string) (o
 				s.tables = append(s.tables, name)
 			}
 		}
-		if s.inTransaction || s.isBlocker() {
+		if s.inTransaction && !IsAgentSnapshot(s.database, s.idle) || s.isBlocker() {
 			out = append(out, s)
 		}
 	}
