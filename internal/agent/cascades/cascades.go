@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
@@ -31,6 +32,10 @@ const (
 	// settlePollInterval is how often Read looks at the recorder's progress.
 	settlePollInterval = 10 * time.Millisecond
 )
+
+// useSidecar marks a session, so that Pelorus takes neither a snapshot for a client's transaction
+// nor the binlog reader for a replica.
+const useSidecar = "USE " + flavor.Sidecar
 
 // Server is what the agent knows about its server without a statement.
 type Server struct {
@@ -111,7 +116,7 @@ func (s *Service) update(change func(*progress)) progress {
 func (s *Service) Recording() bool { return s.update(nil).exact }
 
 func (s *Service) dialReader(ctx context.Context) (*client.Conn, error) {
-	return s.cfg.DialReader(ctx, move.SessionSQL())
+	return s.cfg.DialReader(ctx, append(move.SessionSQL(), useSidecar))
 }
 
 func (s *Service) mayRecord() bool {

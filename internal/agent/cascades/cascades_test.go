@@ -1,9 +1,12 @@
 package cascades
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/activity"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -64,6 +68,9 @@ func TestService(t *testing.T) {
 		}
 
 		run("ordinary writes", nil, func(t *testing.T) {
+			if sample, err := activity.Read(t.Context(), f.admin); err != nil || sample.Replicas != 0 {
+				t.Errorf("the recorder counts as %d replicas: %v", sample.Replicas, err)
+			}
 			f.expectRows(t, 0, "UPDATE customer SET name = 'other'", "DELETE FROM item WHERE id = 1")
 			f.expectRows(t, 0, "SET foreign_key_checks = 0", "DELETE FROM customer WHERE id = 9",
 				"SET foreign_key_checks = 1")
@@ -275,17 +282,18 @@ func TestMillionChildren(t *testing.T) {
 	})
 }
 
-// TestWriteCost logs the throughput of a server with and without a recorder. Each session inserts
+// TestWriteCost logs the cost of a write with and without a recorder. Each session inserts
 // and updates orders, and deletes their customer at the end of each period.
 func TestWriteCost(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	const sessions, writes = 4, 3000
 	forEachFlavor(t, servers.Flavors(), func(t *testing.T, f *fixture) {
 		f.createShop(t)
+		f.start(t, nil)
 		from := 1000
-		measure := func(period int) time.Duration {
+		measure := func(period int) cost {
 			var group errgroup.Group
-			began := time.Now()
+			before := f.cost(t)
 			for range sessions {
 				conn := f.connect(t, "USE shop")
 				first := from
@@ -309,25 +317,55 @@ func TestWriteCost(t *testing.T) {
 				})
 			}
 			check(t, group.Wait())
-			return time.Since(began)
+			check(t, f.settle(t.Context()))
+			after := f.cost(t)
+			for i := range after {
+				after[i] = (after[i] - before[i]) / (sessions * writes)
+			}
+			return after
 		}
 		for _, period := range []int{100, 10, 3} {
-			var without, with []time.Duration
+			var without, with []cost
 			for range 5 {
 				f.stop()
 				without = append(without, measure(period))
 				f.exec(t, "TRUNCATE "+recordTable)
 				f.start(t, nil)
 				with = append(with, measure(period))
-				check(t, f.settle(t.Context()))
 				if n := f.number(t, countRecords); n != uint64(sessions*writes/period) {
 					t.Errorf("%d of %d deletes were recorded", n, sessions*writes/period)
 				}
 			}
-			slices.Sort(without)
-			slices.Sort(with)
-			t.Logf("one delete in %d: %d writes took %v without the recorder, and %v with it", period,
-				sessions*writes, without, with)
+			for i, what := range []string{"elapsed", "CPU of the server", "CPU of the clients and the recorder"} {
+				median := func(all []cost) time.Duration {
+					slices.SortFunc(all, func(a, b cost) int { return cmp.Compare(a[i], b[i]) })
+					return all[len(all)/2][i]
+				}
+				t.Logf("one delete in %d, %s per write: %v without the recorder, %v with it", period, what,
+					median(without), median(with))
+			}
 		}
 	})
+}
+
+// cost has the time of day, and the CPU times of the server and of this process.
+type cost [3]time.Duration
+
+func (f *fixture) cost(t *testing.T) cost {
+	t.Helper()
+	_, rows, err := f.admin.QueryAll(t.Context(), "SELECT @@pid_file")
+	check(t, err)
+	pid, err := os.ReadFile(rows[0][0].String())
+	check(t, err)
+	out := cost{time.Duration(time.Now().UnixNano())}
+	for i, process := range []string{strings.TrimSpace(string(pid)), "self"} {
+		stat, err := os.ReadFile("/proc/" + process + "/stat")
+		check(t, err)
+		for _, field := range strings.Fields(string(stat))[13:15] { // user and system time
+			ticks, err := strconv.Atoi(field)
+			check(t, err)
+			out[1+i] += time.Duration(ticks) * 10 * time.Millisecond
+		}
+	}
+	return out
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
@@ -30,8 +29,7 @@ func snapshotSQL() []string {
 		"SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
 		// MariaDB would log the savepoint. A server's own sql_select_limit would hide children.
 		"SET sql_log_bin = 0, lock_wait_timeout = 5, sql_select_limit = 18446744073709551615",
-		// By this database, package blockers tells the session from those of clients.
-		"USE " + value.Ident(flavor.Sidecar),
+		useSidecar,
 	}
 }
 

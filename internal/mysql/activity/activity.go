@@ -41,7 +41,8 @@ type Sample struct {
 	Position string
 	// Statements holds the running statements by connection ID.
 	Statements map[uint32]Wait
-	// Replicas is the number of binlog dump threads.
+	// Replicas is the number of binlog dump threads, without the one by which the agent records
+	// cascades. That one is always there, and has the sidecar database as its default.
 	Replicas int
 	// CommitWait is the highest wait of any pending commit, or Running if there is none. CommitAge
 	// is the age of the oldest such statement in whole seconds, including its execution time.
@@ -97,7 +98,9 @@ func (s *Sample) add(fl *flavor.Flavor, row map[string]string) {
 		return
 	}
 	if strings.HasPrefix(row["Command"], "Binlog Dump") {
-		s.Replicas++
+		if row["db"] != flavor.Sidecar {
+			s.Replicas++
+		}
 		return
 	}
 	wait := classify(fl, row["State"], row["Info"])
