@@ -41,7 +41,9 @@ func missingSpace(server *tabletv1.ServerStatus) int64 {
 }
 
 // IsDiskShort reports whether a server's disk is known to have less free space than it should.
-func IsDiskShort(server *tabletv1.ServerStatus) bool { return server != nil && missingSpace(server) > 0 }
+func IsDiskShort(server *tabletv1.ServerStatus) bool {
+	return server != nil && missingSpace(server) > 0
+}
 
 // FreeSpace purges the oldest binlogs until their sizes add up to missing bytes. It purges only
 // what every position of Config.Copies contains, and returns an error if that is not enough.

@@ -153,8 +153,8 @@ func (d *deriver) updated(ctx context.Context, t *table, before, after []byte, d
 		if err := errors.Join(fromErr, toErr); err != nil {
 			return err
 		}
-		// InnoDB passes on only the columns whose bytes have changed. A child keeps its own spelling
-		// of the others.
+		// InnoDB passes on only the columns whose bytes have changed. A child keeps its own
+		// spelling of the others.
 		a := action{set: map[int]rowimage.Value{}, obstacle: l.noUpdate}
 		for i, at := range l.referring {
 			if !from[i].Equal(to[i]) {

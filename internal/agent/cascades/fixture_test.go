@@ -216,7 +216,8 @@ func (f *fixture) transactions(t *testing.T, from gtid.Position) (out []logged) 
 	check(t, tail.CatchUp(t.Context(), func(ctx context.Context) error {
 		batch, err := tail.Next(ctx)
 		for _, txn := range batch {
-			if txn.Rows.id = txn.ID; len(txn.Rows.images) > 0 {
+			txn.Rows.id = txn.ID
+			if len(txn.Rows.images) > 0 {
 				out = append(out, txn.Rows)
 			}
 		}
@@ -258,7 +259,8 @@ func (d difference) add(table string, values []rowimage.Value, n int) {
 			row += " " + strconv.Quote(string(v.Text))
 		}
 	}
-	if d[row] += n; d[row] == 0 {
+	d[row] += n
+	if d[row] == 0 {
 		delete(d, row)
 	}
 }
@@ -309,7 +311,8 @@ func netDifference(t *testing.T, all []*undov1.Images) difference {
 				if side == 0 && !isKnown {
 					row[0] = values
 				}
-				if row[1] = nil; side == 1 {
+				row[1] = nil
+				if side == 1 {
 					row[1] = values
 				}
 				net[key] = row
@@ -350,7 +353,8 @@ func contents(ctx context.Context, conn *client.Conn, tables []*move.Table) (dif
 func (d difference) minus(other difference) difference {
 	out := maps.Clone(d)
 	for row, n := range other {
-		if out[row] -= n; out[row] == 0 {
+		out[row] -= n
+		if out[row] == 0 {
 			delete(out, row)
 		}
 	}

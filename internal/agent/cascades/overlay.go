@@ -252,7 +252,8 @@ func hasKey(layers []*layer, t *table, key digest) bool {
 // keeps both images.
 func (o *overlay) change(t *table, before, after []byte, isCascaded bool) (refs [2]ref, err error) {
 	top := o.top()
-	if top.room--; top.room < 0 {
+	top.room--
+	if top.room < 0 {
 		return refs, errTooLarge
 	}
 	var keys [2]digest

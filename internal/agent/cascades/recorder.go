@@ -19,16 +19,16 @@ import (
 )
 
 const (
-	// A round ends with a new snapshot. It lasts restingRound, or storingRound if records wait to
+	// A round ends with a new snapshot. It lasts idleRound, or storingRound if records wait to
 	// be stored, or recoveringRound if there is no usable snapshot.
-	restingRound    = 2 * time.Second
+	idleRound       = 2 * time.Second
 	storingRound    = 200 * time.Millisecond
 	recoveringRound = 20 * time.Millisecond
 	// maxRoundTime is how long a large transaction or a backlog may keep a snapshot, and thus hold
 	// back purge. The recorder then starts over at the end of the binlog.
 	maxRoundTime = 2 * time.Minute
 	// batchPause lets transactions accumulate, because each batch costs the server statements.
-	batchPause = 20 * time.Millisecond
+	batchPause = 50 * time.Millisecond
 	// readAhead limits the memory of transactions that wait for the recorder, in bytes.
 	readAhead = 8 << 20
 	// changeOverhead is the memory of a change in addition to its images.
@@ -190,12 +190,12 @@ func (r *recorder) round(ctx context.Context) error {
 
 // timeLeft returns how long the round still waits for transactions.
 func (r *recorder) timeLeft() time.Duration {
-	length := restingRound
+	length := idleRound
 	switch p := r.update(nil); {
 	case r.sawDDL, p.wanted.After(p.settled):
 		return 0
 	case r.base == nil:
-		length = retry.Backoff{Min: recoveringRound, Max: restingRound}.Delay(r.failures + 1)
+		length = retry.Backoff{Min: recoveringRound, Max: idleRound}.Delay(r.failures + 1)
 	case len(r.pending) > 0:
 		length = storingRound
 	}
@@ -218,9 +218,9 @@ func (r *recorder) takeSnapshot(ctx context.Context) (err error) {
 	return nil
 }
 
-// beginNextLayer starts the layer of the next snapshot, unless it has one. The snapshot must contain
-// all transactions so far. That is true of those delivered before it was taken, because the tailer
-// delivers only visible ones.
+// beginNextLayer starts the layer of the next snapshot, unless it has one. The snapshot must
+// contain all transactions so far. That is true of those delivered before it was taken, because the
+// tailer delivers only visible ones.
 func (r *recorder) beginNextLayer() {
 	if !r.nextHasLayer {
 		r.nextHasLayer = true
@@ -357,8 +357,8 @@ func (r *recorder) finish(ctx context.Context, id tailer.ID) error {
 // decoder runs in the tailer's goroutine.
 type decoder struct {
 	graph *graph
-	// positions has the index of each column in a logged row, or nil if the table map does not match
-	// the definition.
+	// positions has the index of each column in a logged row, or nil if the table map does not
+	// match the definition.
 	positions map[*event.Table][]int
 }
 

@@ -253,8 +253,9 @@ func (l *link) obstacle(rule string, isUpdate bool) string {
 	// Whether another key still finds the row then depends on the order in which the server visits
 	// the keys and the parents.
 	isShared := slices.ContainsFunc(child.above, func(o *link) bool {
-		isDuplicate := o.from == l.from && o.OnDelete == l.OnDelete && o.OnUpdate == l.OnUpdate &&
-			slices.Equal(slices.Concat(o.referenced, o.referring), slices.Concat(l.referenced, l.referring))
+		sameRules := o.OnDelete == l.OnDelete && o.OnUpdate == l.OnUpdate
+		sameColumns := slices.Equal(o.referenced, l.referenced) && slices.Equal(o.referring, l.referring)
+		isDuplicate := o.from == l.from && sameRules && sameColumns
 		return !isDuplicate && overlap(o.referring, l.referring)
 	})
 	if isShared || slices.ContainsFunc(child.below, func(o *link) bool { return overlap(o.referenced, l.referring) }) {

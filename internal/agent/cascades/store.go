@@ -183,7 +183,8 @@ func (s *store) insert(ctx context.Context, parts []part) (err error) {
 		for separator := ""; len(parts) > 0 && len(sql) < partBytes; separator = ", " {
 			p := parts[0]
 			parts = parts[1:]
-			sql = fmt.Appendf(sql, "%s(%d, %s, %d, %d, ", separator, s.position, value.String(p.gtid), p.number, p.parts)
+			sql = fmt.Appendf(sql, "%s(%d, %s, %d, %d, ", separator, s.position, value.String(p.gtid),
+				p.number, p.parts)
 			sql = append(value.AppendBinary(sql, p.images), ')')
 			s.position += uint64(p.size())
 			s.written.Add(uint64(p.size()))
@@ -227,7 +228,7 @@ func readRecord(
 	ctx context.Context, conn *client.Conn, id tailer.ID, parts uint64, emit func(*undov1.Images) error,
 ) (isComplete bool, _ error) {
 	for i := range parts + 1 {
-		// Part 1 expires first and the head last. In this order, an incomplete record emits nothing.
+		// Part 1 expires first and the head last. An incomplete record thus emits nothing.
 		_, rows, err := conn.QueryAll(ctx, partSQL("images", id, (i+1)%(parts+1)))
 		if err != nil || len(rows) == 0 {
 			return false, err

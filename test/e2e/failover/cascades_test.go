@@ -50,7 +50,8 @@ func TestCascadeRecordsFollowThePrimary(t *testing.T) {
 		awaitNewRecord()
 
 		before, _ := records(fx.primary())
-		cost := fx.Tally().Count(fx.t, func() {
+		meter := fx.Tally()
+		cost := meter.Count(fx.t, func() {
 			exec("DELETE FROM parent WHERE id = 1")
 			fx.WaitFor("the record", func() error {
 				if n, err := records(fx.primary()); err != nil || n <= before {
@@ -60,6 +61,9 @@ func TestCascadeRecordsFollowThePrimary(t *testing.T) {
 			})
 		})
 		cost.Expect(fx.t, tally.Counts{Statements: 1, Commits: 1, Servers: 1})
+		if err := meter.Close(); err != nil { // before a server dies
+			fx.t.Fatal(err)
+		}
 		// The recorder's sessions are listed only at the moments when they run a statement.
 		fx.WaitFor("a list of activity without the snapshot", func() error {
 			if out := fx.Pelorus("activity", "list", "--json"); strings.Contains(out, `"_pelorus"`) {
