@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 // maxQueryColumn is the number of characters of a statement that a table shows.
@@ -23,22 +24,29 @@ func (a *app) queriesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "queries", Short: "Find expensive statements, and block or limit them", GroupID: groupSQL, RunE: helpOnly,
 	}
-	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesSlow(), a.queriesExplain(), a.queryRuleCommand())
+	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesHot(), a.queriesSlow(), a.queriesExplain(),
+		a.queryRuleCommand())
 	return cmd
 }
 
 func (a *app) queriesTop() *cobra.Command {
 	req := &controlv1.ListDigestsRequest{}
 	var order string
+	var period periodFlags
 	cmd := &cobra.Command{
 		Use: "top", Short: "List the statements that took the most time, merged over all gateways", Args: noArgs,
-		Example: "  pelorus queries top --sort p99 --database shop\n  pelorus queries top --plan-type scatter",
+		Example: `  pelorus queries top --since 15m
+  pelorus queries top --since 2026-11-21T14:00:00Z --until 2026-11-21T15:00:00Z --sort p99 --database shop
+  pelorus queries top --plan-type scatter`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := controlv1.DigestOrder_value["DIGEST_ORDER_"+strings.ToUpper(strings.ReplaceAll(order, "-", "_"))]
 			if n == 0 {
 				return usagef("invalid --sort %q: use total-time, calls, errors, p99, rows, shards or last-seen", order)
 			}
 			req.Order = new(controlv1.DigestOrder(n))
+			if err := period.apply(req, time.Now()); err != nil {
+				return err
+			}
 			res, err := call(cmd.Context(), a, a.control().Queries.ListDigests, req)
 			if err != nil {
 				return err
@@ -47,10 +55,12 @@ func (a *app) queriesTop() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
+			a.notePeriod(res.GetPeriod())
 			return a.printDigests(res.GetDigests(), true)
 		},
 	}
 	a.jsonFlag(cmd)
+	period.register(cmd)
 	f := cmd.Flags()
 	f.StringVar(&order, "sort", "total-time", "sort by total-time, calls, errors, p99, rows, shards or last-seen")
 	req.Limit = f.Uint32("limit", 20, "number of digests to list, at most 1000")
@@ -61,6 +71,42 @@ func (a *app) queriesTop() *cobra.Command {
 		"list only this type of plan: single-shard, multi-shard, scatter, join, gather, local or none")
 	req.Search = f.String("search", "", "list only statements that contain this text")
 	return cmd
+}
+
+// periodFlags select a period of the history.
+type periodFlags struct{ since, until string }
+
+func (p *periodFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&p.since, "since", "",
+		"start of the period: an RFC 3339 time, or an age such as 15m or 2d (default: the start of each gateway)")
+	cmd.Flags().StringVar(&p.until, "until", "", "end of the period, in the same form (default: now); needs --since")
+}
+
+func (p *periodFlags) apply(req *controlv1.ListDigestsRequest, now time.Time) (err error) {
+	if p.since == "" && p.until != "" {
+		return usagef("--until needs --since")
+	}
+	if req.Since, err = parseSince(p.since, now); err != nil {
+		return err
+	}
+	req.Until, err = parseSince(p.until, now)
+	return err
+}
+
+// notePeriod says what the figures of a period cover. It leaves standard output to the table.
+func (a *app) notePeriod(p *controlv1.DigestPeriod) {
+	if p == nil {
+		return
+	}
+	fmt.Fprintf(a.Err, "From %s to %s.\n", formatTime(p.GetSince()), formatTime(p.GetUntil()))
+	if p.GetOmittedCalls() > 0 {
+		fmt.Fprintf(a.Err, "The history omits minor digests with %s and a total time of %s.\n",
+			prose.Count(p.GetOmittedCalls(), "call"), formatLatency(p.GetOmittedTime()))
+	}
+	if !p.GetStored() {
+		fmt.Fprintln(a.Err,
+			"warning: until `pelorus upgrade finalize`, the history has only the last hour of the running gateways")
+	}
 }
 
 func (a *app) warnOfMissing(c *controlv1.GatewayCoverage) {
@@ -116,15 +162,24 @@ func shortQuery(text string) string {
 }
 
 func (a *app) queriesShow() *cobra.Command {
+	var period periodFlags
 	cmd := &cobra.Command{
-		Use: "show DIGEST", Short: "Show a digest's text, statistics, recent history, plan and advice",
-		Args: exactArgs("DIGEST"), Example: "  pelorus queries show 5f0c2a9e41b7d3c8",
+		Use: "show DIGEST", Short: "Show a digest's text, statistics, history, plan and advice",
+		Args: exactArgs("DIGEST"), Example: "  pelorus queries show 5f0c2a9e41b7d3c8 --since 2d",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, err := insight.ParseDigest(args[0]); err != nil {
 				return usagef("%v", err)
 			}
-			res, err := call(cmd.Context(), a, a.control().Queries.ListDigests,
-				&controlv1.ListDigestsRequest{Digest: &args[0], History: new(true)})
+			req := &controlv1.ListDigestsRequest{Digest: &args[0], History: new(true)}
+			if err := period.apply(req, time.Now()); err != nil {
+				return err
+			}
+			res, err := call(cmd.Context(), a, a.control().Queries.ListDigests, req)
+			// The digest may come from the history, or from a log that is older than the gateways.
+			if err == nil && len(res.GetDigests()) == 0 && period == (periodFlags{}) {
+				req.Window = durationpb.New(insight.Retention)
+				res, err = call(cmd.Context(), a, a.control().Queries.ListDigests, req)
+			}
 			if err != nil {
 				return err
 			}
@@ -135,12 +190,13 @@ func (a *app) queriesShow() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
+			a.notePeriod(res.GetPeriod())
 			first := res.GetDigests()[0]
 			fmt.Fprintf(a.Out, "%s\n\n", inert(first.GetText()))
 			if err := a.printDigests(res.GetDigests(), false); err != nil {
 				return err
 			}
-			a.printHistory(res.GetDigests())
+			a.printHistory(res)
 			explained, err := call(cmd.Context(), a, a.control().Queries.ExplainQuery,
 				&controlv1.ExplainQueryRequest{Digest: &args[0], Keyspace: first.Keyspace})
 			if err != nil {
@@ -157,17 +213,23 @@ func (a *app) queriesShow() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
+	period.register(cmd)
 	return cmd
 }
 
-func (a *app) printHistory(list []*controlv1.QueryDigest) {
-	var calls [insight.HistoryMinutes]uint64
-	for _, d := range list {
+// printHistory needs at least one digest.
+func (a *app) printHistory(res *controlv1.ListDigestsResponse) {
+	unit := "minute"
+	if step := res.GetPeriod().GetStep().AsDuration(); step > time.Minute {
+		unit = fmt.Sprintf("%.0f minutes", step.Minutes())
+	}
+	calls := make([]uint64, max(len(res.GetDigests()[0].GetHistory()), 1))
+	for _, d := range res.GetDigests() {
 		for i, p := range d.GetHistory() {
 			calls[min(i, len(calls)-1)] += p.GetCalls()
 		}
 	}
-	fmt.Fprintf(a.Out, "\nCalls per minute, oldest first: %s\n", strings.Trim(fmt.Sprint(calls), "[]"))
+	fmt.Fprintf(a.Out, "\nCalls per %s, oldest first: %s\n", unit, strings.Trim(fmt.Sprint(calls), "[]"))
 }
 
 func (a *app) printPlanNode(n *controlv1.PlanNode, indent string) {

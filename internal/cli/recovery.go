@@ -218,6 +218,9 @@ func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	if ago, err := time.ParseDuration(text); err == nil {
 		return timestamppb.New(now.Add(-ago.Abs())), nil
 	}
+	if ago, err := parseDays("since", text); err == nil {
+		return timestamppb.New(now.Add(-ago)), nil
+	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
 		return nil, usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h",

@@ -13,8 +13,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // queryService implements QueryService.
@@ -38,7 +40,28 @@ func (s queryService) ListDigests(
 	if err != nil {
 		return nil, err
 	}
-	return respond(s.cluster.Digests(ctx, req.Msg, rules))
+	res, err := s.cluster.Digests(ctx, req.Msg, rules)
+	if period := res.GetPeriod(); period != nil {
+		period.Stored = new(s.ClusterVersion.Active(upgrade.DigestHistory))
+	}
+	return respond(res, err)
+}
+
+// KeepDigestHistory extends the history of query digests while isResponsible returns true, until
+// ctx is done.
+func (s *Server) KeepDigestHistory(ctx context.Context, isResponsible func() bool) {
+	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
+	defer gateways.Close()
+	gateways.KeepHistory(ctx, func() bool {
+		return s.ClusterVersion.Active(upgrade.DigestHistory) && isResponsible()
+	}, s.Log)
+}
+
+// GetHotSpots implements the API.
+func (s queryService) GetHotSpots(
+	ctx context.Context, req *connect.Request[controlv1.GetHotSpotsRequest],
+) (*connect.Response[controlv1.GetHotSpotsResponse], error) {
+	return respond(s.cluster.HotSpots(ctx, req.Msg, access.MayReadRows(ctx)))
 }
 
 // GetTraffic implements the API.

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
@@ -110,6 +111,7 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 		cfg: cfg, log: log, creds: creds, topo: t, reg: reg,
 		id: rand.Text(), started: time.Now(), insightKey: rand.Text(),
 		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
+		hotKeys:  hotkeys.New(),
 		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
 		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
@@ -143,6 +145,7 @@ type gateway struct {
 	started        time.Time
 	insightKey     string // see package insight
 	digests        *digests.Recorder
+	hotKeys        *hotkeys.Tracker
 	rules          rules.Set
 	rulesMu        sync.Mutex // serializes reloadRules
 }
@@ -197,6 +200,7 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	wg.Go(func() { g.watchRules(workCtx) })
 	wg.Go(func() { g.digests.Run(workCtx) })
+	wg.Go(func() { g.hotKeys.Run(workCtx) })
 	wg.Go(func() { g.shared.Clients.Run(workCtx) })
 	wg.Go(func() { g.shared.Backend.Deadlocks.Run(workCtx) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
@@ -252,6 +256,7 @@ func (g *gateway) run(ctx context.Context) error {
 	g.shared.LingerUntil.Store(time.Now().Add(linger).UnixNano())
 	defer time.AfterFunc(min(loginGraceTime, g.cfg.DrainTime/4), endSessions).Stop()
 	g.drain(&sessions, linger+g.cfg.DrainTime, cancelWork)
+	g.leaveBacklog(context.WithoutCancel(ctx))
 	return cmp.Or(g.clusterVersion.Refusal(), err)
 }
 
@@ -395,7 +400,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
 			}, g.reg),
-			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
+			HotKeys: g.hotKeys,
+			Memory:  g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Schemas: g.schemas, Cutovers: &g.schemas.Cutovers, Plans: plans, Scopes: route.NewScopes(),
 		Prepared: &prepared.Config{

@@ -16,14 +16,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
 	rulesTimeout = 3 * time.Second
+	// backlogTimeout limits how long an unreachable etcd delays the exit of the gateway.
+	backlogTimeout = 3 * time.Second
 	// explainTimeout limits the wait for the schemas of a statement that is to be explained.
 	explainTimeout = 2 * time.Second
 )
@@ -85,6 +90,60 @@ func (s insightService) GetDigests(
 		p, _ := s.g.explain(sample.Sample, sample.Database, sample.Mode) // without a plan, there is no advice
 		return p.GetAdvice()
 	})), nil
+}
+
+// GetBacklog implements the API.
+func (s insightService) GetBacklog(
+	_ context.Context, req *rpc.Request[gatewayv1.GetBacklogRequest],
+) (*rpc.Response[gatewayv1.GetBacklogResponse], error) {
+	backlog := &gatewayv1.Backlog{Gateway: &s.g.id, Batches: s.g.digests.Backlog(req.Msg)}
+	return rpc.NewResponse(&gatewayv1.GetBacklogResponse{Backlog: backlog}), nil
+}
+
+// leaveBacklog hands the digests that no control node has collected to the history. It runs after
+// the last session has ended, when the HTTP port may already belong to a successor.
+func (g *gateway) leaveBacklog(ctx context.Context) {
+	if !g.clusterVersion.Active(upgrade.DigestHistory) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, backlogTimeout)
+	defer cancel()
+	g.digests.CompleteBatch(time.Now())
+	backlog := &gatewayv1.Backlog{Gateway: &g.id, Batches: g.digests.Unconfirmed()}
+	if err := insight.LeaveBacklog(ctx, g.topo, backlog); err != nil {
+		g.log.Warn("the history of query digests will lack this gateway's last statements", "error", err)
+	}
+}
+
+// GetKeyCounts implements the API.
+func (s insightService) GetKeyCounts(
+	_ context.Context, req *rpc.Request[gatewayv1.GetKeyCountsRequest],
+) (*rpc.Response[gatewayv1.GetKeyCountsResponse], error) {
+	res := s.g.digests.HotDatabases(req.Msg)
+	keys, uses := s.g.hotKeys.Hottest(time.Unix(req.Msg.GetSince(), 0))
+	res.Uses = &uses
+	databases := s.g.targets.Current().Databases
+	for _, key := range keys {
+		if len(res.Keys) == insight.MaxHotSpots {
+			break
+		}
+		if only := req.Msg.GetDatabase(); only != "" && only != key.Database {
+			continue
+		}
+		hot := &controlv1.HotKey{
+			Database: validText(key.Database), Table: validText(key.Table), Columns: key.Columns, Uses: &key.Uses,
+			Value: validText(vindex.Format(key.Values).Quote(rowdata.Show)),
+		}
+		// The shard is looked up now, because a reshard may have moved the key.
+		if db := databases[key.Database]; db != nil {
+			if sh := db.Find(key.KeyspaceID); sh != nil {
+				hot.Keyspace = &sh.Keyspace.Name
+				hot.Shard = &sh.Name
+			}
+		}
+		res.Keys = append(res.Keys, &gatewayv1.KeyCount{Key: hot, KeyspaceId: key.KeyspaceID})
+	}
+	return rpc.NewResponse(res), nil
 }
 
 // GetTraffic implements the API.

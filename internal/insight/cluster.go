@@ -1,9 +1,12 @@
 // Package insight merges the query statistics of all gateways, and validates query rules.
 //
 // Statistics stay in the gateways' memory. A control node, or a gateway that runs SHOW PELORUS
-// DIGESTS, fetches them from each gateway's HTTP port when it needs them. etcd holds only a
-// gateway's address and a random key, which callers must present. The key keeps the statistics from
-// callers that cannot read the topology, even in a cluster without certificates.
+// DIGESTS, fetches them from each gateway's HTTP port when it needs them. etcd holds a gateway's
+// address and a random key, which callers must present. The key keeps the statistics from callers
+// that cannot read the topology, even in a cluster without certificates.
+//
+// One control node also collects the digests of each minute into a history of a week, which is in
+// etcd and has a fixed maximum size. See docs/design/statistics.md.
 package insight
 
 import (
@@ -57,20 +60,25 @@ type Gateway struct {
 	Service gatewayv1connect.InsightServiceClient
 	// Activity is nil for the caller itself.
 	Activity activityv1connect.GatewayActivityServiceClient
+	id       string // see bus.Gateway.ID; empty for the caller itself
 	hint     string // added to the reason for a failure
 }
 
 // Cluster reads the statistics of all registered gateways. It is safe for concurrent use.
 type Cluster struct {
-	topo   *topo.Topo
-	client *http.Client
-	self   *Gateway
+	topo    *topo.Topo
+	client  *http.Client
+	self    *Gateway
+	history history
 }
 
 // NewCluster creates a Cluster. A gateway passes itself as self, and then needs neither etcd nor
 // the network for its own statistics. Other callers pass nil.
 func NewCluster(t *topo.Topo, node *transport.Node, self *Gateway) *Cluster {
-	return &Cluster{topo: t, self: self, client: transport.Dialer{Node: node, Role: certs.Gateway}.Client()}
+	return &Cluster{
+		topo: t, self: self, client: transport.Dialer{Node: node, Role: certs.Gateway}.Client(),
+		history: history{topo: t, cached: map[string][]byte{}},
+	}
 }
 
 // Close closes the idle connections to gateways.
@@ -129,6 +137,7 @@ func (c *Cluster) dial(info bus.Gateway) Gateway {
 	})
 	g := Gateway{Name: info.Name, Service: gatewayv1connect.NewInsightServiceClient(c.client, "http://"+info.HTTP,
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))}
+	g.id = info.ID
 	g.Activity = activityv1connect.NewGatewayActivityServiceClient(c.client, "http://"+info.HTTP,
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))
 	if transport.IsLoopback(info.HTTP) {
@@ -157,6 +166,11 @@ type method[Req, Res any] func(
 
 // ask calls all gateways. The responses correspond to the elements of s.gateways afterwards.
 func ask[Req, Res any](ctx context.Context, s *survey, call method[Req, Res], req *Req) []*Res {
+	return askEach(ctx, s, call, func(Gateway) *Req { return req })
+}
+
+// askEach is like ask, with a request for each gateway.
+func askEach[Req, Res any](ctx context.Context, s *survey, call method[Req, Res], request func(Gateway) *Req) []*Res {
 	responses, errs := make([]*connect.Response[Res], len(s.gateways)), make([]error, len(s.gateways))
 	var group errgroup.Group
 	group.SetLimit(maxParallelCalls)
@@ -164,7 +178,7 @@ func ask[Req, Res any](ctx context.Context, s *survey, call method[Req, Res], re
 		group.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			defer cancel()
-			responses[i], errs[i] = call(g.Service, ctx, connect.NewRequest(req))
+			responses[i], errs[i] = call(g.Service, ctx, connect.NewRequest(request(g)))
 			return nil
 		})
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -17,7 +18,7 @@ import (
 )
 
 const (
-	// HistoryMinutes is the length of a digest's history.
+	// HistoryMinutes is the length of a digest's history if no period is given.
 	HistoryMinutes = 30
 	// MaxListed limits the digests or slow queries in one response.
 	MaxListed = 1000
@@ -34,126 +35,152 @@ func (c *Cluster) Digests(
 			return nil, err
 		}
 	}
+	now := time.Now()
 	s, err := c.survey(ctx)
 	if err != nil {
 		return nil, err
 	}
 	get := gatewayv1connect.InsightServiceClient.GetDigests
-	all := mergedDigests{}
-	evicted := uint64(0)
-	total := time.Duration(0)
-	for _, res := range ask(ctx, s, get, &gatewayv1.GetDigestsRequest{Filter: req}) {
-		evicted += res.GetEvicted()
-		for _, d := range res.GetDigests() {
-			all.addTotals(d)
-			total += d.GetTotals().GetTotalTime().AsDuration()
+	out := &controlv1.ListDigestsResponse{Evicted: new(uint64(0))}
+	all := new(mergedDigests)
+	nextMinute := bucketSpan(now.Unix(), now).end
+	step := seconds(time.Minute)
+	period := span{nextMinute - HistoryMinutes*step, nextMinute}
+	if hasPeriod(req) {
+		if period, err = periodOf(req, now); err != nil {
+			return nil, err
 		}
-	}
-	top := all.ranked(req.GetOrder())
-	top = top[:min(len(top), int(min(cmp.Or(req.GetLimit(), defaultDigests), MaxListed)))]
-	details := &gatewayv1.GetDigestsRequest{Filter: req}
-	for _, m := range top {
-		details.Details = append(details.Details, m.out.GetDigest())
-	}
-	if len(top) > 0 {
-		for _, res := range ask(ctx, s, get, details) {
+		if all, err = c.readPeriod(ctx, s, req, period, now); err != nil {
+			return nil, err
+		}
+		step = stepOf(period, now)
+		out.Period = all.describe(period, step, now)
+	} else {
+		for _, res := range ask(ctx, s, get, &gatewayv1.GetDigestsRequest{Filter: req}) {
+			*out.Evicted += res.GetEvicted()
 			for _, d := range res.GetDigests() {
-				all.addDetails(d)
+				all.AddRow(rowOf(d))
 			}
 		}
 	}
-	out := &controlv1.ListDigestsResponse{
-		Matched: new(uint32(len(all))), TotalTime: durationpb.New(total), Evicted: &evicted, Gateways: s.coverage(),
+
+	top := all.ranked(req.GetOrder())
+	total := time.Duration(0)
+	for _, d := range top {
+		total += d.GetTotalTime().AsDuration()
 	}
-	now := time.Now()
-	for _, m := range top {
+	out.Matched = new(uint32(len(top)))
+	out.TotalTime = durationpb.New(total)
+	out.Digests = top[:min(len(top), int(min(cmp.Or(req.GetLimit(), defaultDigests), MaxListed)))]
+
+	// A period has its own texts and points, but only a running gateway can give advice.
+	details := &gatewayv1.GetDigestsRequest{Filter: proto.CloneOf(req)}
+	details.Filter.History = new(req.GetHistory() && !hasPeriod(req))
+	listed := map[rowKey]*controlv1.QueryDigest{}
+	for _, d := range out.Digests {
+		details.Details = append(details.Details, d.GetDigest())
+		listed[keyOfDigest(d)] = d
+	}
+	if len(listed) > 0 {
+		for _, res := range ask(ctx, s, get, details) {
+			for _, in := range res.GetDigests() {
+				if d := listed[keyOfDigest(in.GetTotals())]; d != nil {
+					all.addDetails(d, in)
+				}
+			}
+		}
+	}
+	for key, d := range listed {
 		for _, r := range rules {
-			if Matches(r, m.out.GetDigest(), m.out.GetUser(), m.out.GetKeyspace()) {
-				m.out.Rules = append(m.out.Rules, r.GetName())
+			if Matches(r, d.GetDigest(), d.GetUser(), d.GetKeyspace()) {
+				d.Rules = append(d.Rules, r.GetName())
 			}
 		}
 		if req.GetHistory() {
-			m.out.History = m.history(now)
+			d.History = historyOf(all.points[key], period, step)
 		}
-		out.Digests = append(out.Digests, m.out)
 	}
+	out.Gateways = s.coverage()
 	return out, nil
 }
 
-type digestKey struct{ digest, user, keyspace string }
-
-func keyOf(d *controlv1.QueryDigest) digestKey {
-	return digestKey{d.GetDigest(), d.GetUser(), d.GetKeyspace()}
+func keyOfDigest(d *controlv1.QueryDigest) rowKey {
+	id, _ := ParseDigest(d.GetDigest()) // gateways send only valid digests
+	return rowKey{id, d.GetUser(), d.GetKeyspace()}
 }
 
-type mergedDigest struct {
-	out     *controlv1.QueryDigest
-	latency Histogram
-	minutes []*gatewayv1.Minute
-}
-
-type mergedDigests map[digestKey]*mergedDigest
-
-// addTotals takes ownership of d.
-func (all mergedDigests) addTotals(d *gatewayv1.Digest) {
-	in := d.GetTotals()
-	if in == nil {
-		return
-	}
-	m := all[keyOf(in)]
-	if m == nil {
-		m = &mergedDigest{out: in}
-		all[keyOf(in)] = m
-		m.latency.Merge(d.GetLatency())
-		return
-	}
-	m.latency.Merge(d.GetLatency())
-	out := m.out
-	out.Calls, out.Errors = new(out.GetCalls()+in.GetCalls()), new(out.GetErrors()+in.GetErrors())
-	out.RowsReturned = new(out.GetRowsReturned() + in.GetRowsReturned())
-	out.RowsAffected = new(out.GetRowsAffected() + in.GetRowsAffected())
-	out.Shards = new(out.GetShards() + in.GetShards())
-	out.TotalTime = durationpb.New(out.GetTotalTime().AsDuration() + in.GetTotalTime().AsDuration())
-	out.Max = durationpb.New(max(out.GetMax().AsDuration(), in.GetMax().AsDuration()))
-	if in.GetFirstSeen().AsTime().Before(out.GetFirstSeen().AsTime()) {
-		out.FirstSeen = in.GetFirstSeen()
-	}
-	later := in.GetLastSeen().AsTime().After(out.GetLastSeen().AsTime())
-	if later {
-		out.LastSeen = in.GetLastSeen()
-	}
-	if in.LastErrno != nil && (later || out.LastErrno == nil) {
-		out.LastErrno = in.LastErrno
-	}
-	const unplanned = "none" // such as a blocked statement
-	if in.GetPlanType() != unplanned && (later || out.GetPlanType() == unplanned) {
-		out.PlanType = in.PlanType
+// rowOf converts a gateway's totals since its start.
+func rowOf(d *gatewayv1.Digest) *gatewayv1.SummaryRow {
+	in := cmp.Or(d.GetTotals(), new(controlv1.QueryDigest))
+	return &gatewayv1.SummaryRow{
+		Digest: new(keyOfDigest(in).digest), User: in.User, Database: in.Keyspace, PlanType: in.PlanType,
+		Calls: in.Calls, Errors: in.Errors, LastErrno: in.LastErrno, Latency: d.GetLatency(),
+		RowsReturned: in.RowsReturned, RowsAffected: in.RowsAffected, Shards: in.Shards,
+		TotalNanos: new(int64(in.GetTotalTime().AsDuration())), MaxNanos: new(int64(in.GetMax().AsDuration())),
+		FirstSeen: new(in.GetFirstSeen().AsTime().UnixNano()), LastSeen: new(in.GetLastSeen().AsTime().UnixNano()),
 	}
 }
 
-func (all mergedDigests) addDetails(d *gatewayv1.Digest) {
-	in := d.GetTotals()
-	if m := all[keyOf(in)]; m != nil && in != nil {
-		m.out.Text = cmp.Or(m.out.Text, in.Text)
-		m.minutes = append(m.minutes, d.GetMinutes()...)
-		if m.out.Advice == nil {
-			m.out.Advice = in.GetAdvice()
-		}
+// digestOf converts a row, and estimates its percentiles.
+func digestOf(row *gatewayv1.SummaryRow) *controlv1.QueryDigest {
+	var latency Histogram
+	latency.Merge(row.GetLatency())
+	longest := time.Duration(row.GetMaxNanos())
+	return &controlv1.QueryDigest{
+		Digest: new(FormatDigest(row.GetDigest())), User: row.User, Keyspace: new(row.GetDatabase()), Text: row.Text,
+		PlanType: row.PlanType, Calls: row.Calls, Errors: row.Errors, LastErrno: row.LastErrno,
+		RowsReturned: row.RowsReturned, RowsAffected: row.RowsAffected, Shards: row.Shards,
+		TotalTime: durationpb.New(time.Duration(row.GetTotalNanos())), Max: durationpb.New(longest),
+		P50:       durationpb.New(min(latency.Quantile(0.5), longest)),
+		P99:       durationpb.New(min(latency.Quantile(0.99), longest)),
+		FirstSeen: timestamppb.New(time.Unix(0, row.GetFirstSeen())),
+		LastSeen:  timestamppb.New(time.Unix(0, row.GetLastSeen())),
 	}
 }
 
-// ranked sets the percentiles and returns the digests in the given order.
-func (all mergedDigests) ranked(order controlv1.DigestOrder) []*mergedDigest {
-	list := slices.Collect(maps.Values(all))
-	for _, m := range list {
-		longest := m.out.GetMax().AsDuration()
-		m.out.P50 = durationpb.New(min(m.latency.Quantile(0.5), longest))
-		m.out.P99 = durationpb.New(min(m.latency.Quantile(0.99), longest))
+// mergedDigests is a Sum that also keeps when the statements ran.
+type mergedDigests struct {
+	Sum
+	points map[rowKey][]point
+}
+
+// point sums statements from a time in seconds since 1970.
+type point struct {
+	start                int64
+	calls, errors        uint64
+	totalNanos, maxNanos int64
+}
+
+func (all *mergedDigests) addPoint(key rowKey, p point) {
+	if all.points == nil {
+		all.points = map[rowKey][]point{}
 	}
-	slices.SortFunc(list, func(a, b *mergedDigest) int {
-		x, y := a.out, b.out
-		return cmp.Or(cmp.Compare(sortValue(y, order), sortValue(x, order)), cmp.Compare(x.GetDigest(), y.GetDigest()),
-			cmp.Compare(x.GetUser(), y.GetUser()), cmp.Compare(x.GetKeyspace(), y.GetKeyspace()))
+	all.points[key] = append(all.points[key], p)
+}
+
+// addDetails completes d with one gateway's text, advice and minutes.
+func (all *mergedDigests) addDetails(d *controlv1.QueryDigest, in *gatewayv1.Digest) {
+	if d.Text == nil {
+		d.Text = new(in.GetTotals().GetText())
+	}
+	if d.Advice == nil {
+		d.Advice = in.GetTotals().GetAdvice()
+	}
+	for _, m := range in.GetMinutes() {
+		all.addPoint(keyOfDigest(d), point{
+			start: m.GetNumber() * seconds(time.Minute), calls: m.GetCalls(), errors: m.GetErrors(),
+			totalNanos: m.GetTotalNanos(), maxNanos: m.GetMaxNanos(),
+		})
+	}
+}
+
+// ranked returns the digests in the given order.
+func (all *mergedDigests) ranked(order controlv1.DigestOrder) (list []*controlv1.QueryDigest) {
+	for _, row := range slices.SortedFunc(maps.Values(all.rows), compareKeys) {
+		list = append(list, digestOf(row))
+	}
+	slices.SortStableFunc(list, func(a, b *controlv1.QueryDigest) int {
+		return cmp.Compare(sortValue(b, order), sortValue(a, order))
 	})
 	return list
 }
@@ -181,25 +208,27 @@ func ShardsPerCall(d *controlv1.QueryDigest) float64 {
 	return float64(d.GetShards()) / float64(max(d.GetCalls(), 1))
 }
 
-func (m *mergedDigest) history(now time.Time) []*controlv1.DigestPoint {
-	points := make([]*controlv1.DigestPoint, HistoryMinutes)
-	for i := range points {
-		number := now.Unix()/60 - HistoryMinutes + 1 + int64(i)
-		var calls, errs uint64
-		var total, longest int64
-		for _, in := range m.minutes {
-			if in.GetNumber() == number {
-				calls = calls + in.GetCalls()
-				errs = errs + in.GetErrors()
-				total = total + in.GetTotalNanos()
-				longest = max(longest, in.GetMaxNanos())
-			}
+// historyOf sums the points of a period in steps of the given seconds.
+func historyOf(points []point, period span, step int64) (history []*controlv1.DigestPoint) {
+	sums := make([]point, (period.length()+step-1)/step)
+	for _, p := range points {
+		if p.start < period.start || p.start >= period.end {
+			continue
 		}
-		p := &controlv1.DigestPoint{Time: timestamppb.New(time.Unix(60*number, 0)), Calls: &calls, Errors: &errs}
-		if calls > 0 {
-			p.Mean, p.Max = durationpb.New(time.Duration(uint64(total)/calls)), durationpb.New(time.Duration(longest))
-		}
-		points[i] = p
+		sum := &sums[(p.start-period.start)/step]
+		sum.calls += p.calls
+		sum.errors += p.errors
+		sum.totalNanos += p.totalNanos
+		sum.maxNanos = max(sum.maxNanos, p.maxNanos)
 	}
-	return points
+	for i, sum := range sums {
+		start := time.Unix(period.start+int64(i)*step, 0)
+		p := &controlv1.DigestPoint{Time: timestamppb.New(start), Calls: &sum.calls, Errors: &sum.errors}
+		if sum.calls > 0 {
+			p.Mean = durationpb.New(time.Duration(uint64(sum.totalNanos) / sum.calls))
+			p.Max = durationpb.New(time.Duration(sum.maxNanos))
+		}
+		history = append(history, p)
+	}
+	return history
 }

@@ -30,16 +30,16 @@ func TestMergedPercentiles(t *testing.T) {
 		for range calls {
 			h.Add(latency)
 		}
-		totals := &controlv1.QueryDigest{Digest: new("a"), Calls: &calls, Max: durationpb.New(latency)}
-		all.addTotals(&gatewayv1.Digest{Totals: totals, Latency: h.Counts()})
+		totals := &controlv1.QueryDigest{Digest: new(FormatDigest(0xa)), Calls: &calls, Max: durationpb.New(latency)}
+		all.AddRow(rowOf(&gatewayv1.Digest{Totals: totals, Latency: h.Counts()}))
 	}
-	all.addTotals(&gatewayv1.Digest{Totals: &controlv1.QueryDigest{Digest: new("b"), Calls: new(uint64(500))}})
+	all.AddRow(&gatewayv1.SummaryRow{Digest: new(uint64(0xb)), Calls: new(uint64(500))})
 	list := all.ranked(controlv1.DigestOrder_DIGEST_ORDER_P99)
-	if d := list[0].out; d.GetCalls() != 100 || d.GetP50().AsDuration().Round(time.Millisecond) != time.Millisecond ||
+	if d := list[0]; d.GetCalls() != 100 || d.GetP50().AsDuration().Round(time.Millisecond) != time.Millisecond ||
 		d.GetP99().AsDuration().Round(time.Second/4) != time.Second {
 		t.Errorf("first by p99: %v", d)
 	}
-	if d := all.ranked(controlv1.DigestOrder_DIGEST_ORDER_CALLS)[0].out; d.GetDigest() != "b" {
+	if d := all.ranked(controlv1.DigestOrder_DIGEST_ORDER_CALLS)[0]; d.GetDigest() != FormatDigest(0xb) {
 		t.Errorf("first by calls: %v", d)
 	}
 }

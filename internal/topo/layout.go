@@ -20,6 +20,14 @@ const BusPrefix = "bus/"
 // and then /PAGE in all but one key of an agent.
 const SchemaVersionsRange = BusPrefix + "schemas/"
 
+// DigestHistoryRange holds the history of query digests, which only control nodes write. Nothing
+// watches or copies it.
+const DigestHistoryRange = "digest_history/"
+
+// DigestBacklogsRange holds the digests that stopped gateways have left for the history. It is part
+// of the bus, where gateways may write keys that expire.
+const DigestBacklogsRange = BusPrefix + "digests/"
+
 // ClusterVersionKey holds the cluster version; see package clusterversion.
 const ClusterVersionKey = "cluster_version"
 
@@ -54,7 +62,7 @@ var classPrefixes = []struct {
 }{
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
-	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient},
+	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},

@@ -162,6 +162,50 @@ const scenarios = {
     await screenshot("audit");
   },
 
+  // The gateway has run "SELECT name ... id = 3" 40 times before a restart, and 5 times since.
+  async history() {
+    const calls = (n) => page.getByRole("row", { name: new RegExp(`SELECT name FROM customer WHERE.* ${n} 0 `) });
+    await card("Slowest queries").getByText("last 15 min").waitFor();
+    await card("Slowest queries").getByText(/SLEEP/).click(); // it ran only before the restart
+    await page.getByText("No running gateway has seen this statement").waitFor();
+    await screenshot("stored-digest");
+
+    await section("Queries");
+    await calls(45).waitFor();
+    await page.getByLabel("Period").selectOption("Since the gateways started");
+    await calls(5).waitFor();
+    await page.getByLabel("Period").selectOption("Last 7 days");
+    await calls(45).waitFor();
+    await screenshot("week");
+    await calls(45).getByRole("link").click();
+    await page.locator(".stat", { hasText: /^Calls45$/ }).waitFor();
+    await card("Calls").getByText("per 2 h").waitFor();
+    await screenshot("week-digest");
+
+    await section("Queries");
+    await page.getByLabel("Period").selectOption("custom");
+    await calls(45).waitFor();
+    await screenshot("custom");
+    const daysAgo = (n) => new Date(Date.now() - n * 86400_000).toISOString().slice(0, 16);
+    await page.getByLabel("From", { exact: true }).fill(daysAgo(3));
+    await page.getByLabel("To", { exact: true }).fill(daysAgo(2));
+    await page.getByText("No queries in this period").waitFor();
+  },
+
+  async hotSpots() {
+    const shard = await ask("hot-shard");
+    await section("Queries");
+    await page.getByRole("link", { name: "Hot spots" }).click();
+    const hottest = card("Hottest sharding keys").getByRole("row").nth(1);
+    await hottest.filter({ hasText: new RegExp(`^shop.customerid = 3shop/${shard}5[\\d.]+%$`) }).waitFor();
+    await card("Hottest databases").getByRole("link", { name: "shop" }).waitFor();
+    await screenshot("admin");
+    await visit(`/queries/hot?token=${await ask("token viewer")}`);
+    await hottest.filter({ hasText: "id = hidden" }).waitFor();
+    await hottest.getByRole("link").click();
+    await heading(shard);
+  },
+
   async runningReshard() {
     await page.locator(".stat", { hasText: /Healthy shards\d of 2.*2 more not serving/ }).waitFor();
     await section("Topology");

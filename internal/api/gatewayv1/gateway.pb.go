@@ -273,6 +273,283 @@ func (x *Minute) GetMaxNanos() int64 {
 	return 0
 }
 
+type GetBacklogRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// after is the number of the last batch that the history has.
+	After *uint64 `protobuf:"varint,1,opt,name=after" json:"after,omitempty"`
+	// filter is set by a reader, who gets the matching rows, also of the current minute. Without it,
+	// the caller is the collector: it gets only complete batches, and the gateway forgets those up to
+	// after.
+	Filter        *controlv1.ListDigestsRequest `protobuf:"bytes,2,opt,name=filter" json:"filter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetBacklogRequest) Reset() {
+	*x = GetBacklogRequest{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetBacklogRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetBacklogRequest) ProtoMessage() {}
+
+func (x *GetBacklogRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetBacklogRequest.ProtoReflect.Descriptor instead.
+func (*GetBacklogRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetBacklogRequest) GetAfter() uint64 {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return 0
+}
+
+func (x *GetBacklogRequest) GetFilter() *controlv1.ListDigestsRequest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+type GetBacklogResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Backlog       *Backlog               `protobuf:"bytes,1,opt,name=backlog" json:"backlog,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetBacklogResponse) Reset() {
+	*x = GetBacklogResponse{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetBacklogResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetBacklogResponse) ProtoMessage() {}
+
+func (x *GetBacklogResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetBacklogResponse.ProtoReflect.Descriptor instead.
+func (*GetBacklogResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GetBacklogResponse) GetBacklog() *Backlog {
+	if x != nil {
+		return x.Backlog
+	}
+	return nil
+}
+
+type GetKeyCountsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// since is in seconds since 1970. It is a multiple of 60.
+	Since *int64 `protobuf:"varint,1,opt,name=since" json:"since,omitempty"`
+	// database, if set, selects the keys and statements of one database.
+	Database      *string `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeyCountsRequest) Reset() {
+	*x = GetKeyCountsRequest{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyCountsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyCountsRequest) ProtoMessage() {}
+
+func (x *GetKeyCountsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyCountsRequest.ProtoReflect.Descriptor instead.
+func (*GetKeyCountsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetKeyCountsRequest) GetSince() int64 {
+	if x != nil && x.Since != nil {
+		return *x.Since
+	}
+	return 0
+}
+
+func (x *GetKeyCountsRequest) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+type GetKeyCountsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Keys  []*KeyCount            `protobuf:"bytes,1,rep,name=keys" json:"keys,omitempty"`
+	// uses counts the uses of all keys, including those that are not listed.
+	Uses      *uint64                  `protobuf:"varint,2,opt,name=uses" json:"uses,omitempty"`
+	Databases []*controlv1.HotDatabase `protobuf:"bytes,3,rep,name=databases" json:"databases,omitempty"`
+	// total_nanos sums the statements of all databases.
+	TotalNanos    *int64 `protobuf:"varint,4,opt,name=total_nanos,json=totalNanos" json:"total_nanos,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeyCountsResponse) Reset() {
+	*x = GetKeyCountsResponse{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyCountsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyCountsResponse) ProtoMessage() {}
+
+func (x *GetKeyCountsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyCountsResponse.ProtoReflect.Descriptor instead.
+func (*GetKeyCountsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *GetKeyCountsResponse) GetKeys() []*KeyCount {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *GetKeyCountsResponse) GetUses() uint64 {
+	if x != nil && x.Uses != nil {
+		return *x.Uses
+	}
+	return 0
+}
+
+func (x *GetKeyCountsResponse) GetDatabases() []*controlv1.HotDatabase {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
+func (x *GetKeyCountsResponse) GetTotalNanos() int64 {
+	if x != nil && x.TotalNanos != nil {
+		return *x.TotalNanos
+	}
+	return 0
+}
+
+// KeyCount is a HotKey in a form that can be merged. It contains row data.
+type KeyCount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           *controlv1.HotKey      `protobuf:"bytes,1,opt,name=key" json:"key,omitempty"`
+	KeyspaceId    []byte                 `protobuf:"bytes,2,opt,name=keyspace_id,json=keyspaceId" json:"keyspace_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyCount) Reset() {
+	*x = KeyCount{}
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyCount) ProtoMessage() {}
+
+func (x *KeyCount) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyCount.ProtoReflect.Descriptor instead.
+func (*KeyCount) Descriptor() ([]byte, []int) {
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KeyCount) GetKey() *controlv1.HotKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyCount) GetKeyspaceId() []byte {
+	if x != nil {
+		return x.KeyspaceId
+	}
+	return nil
+}
+
 type GetTrafficRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// intervals is the number of recent intervals to return.
@@ -283,7 +560,7 @@ type GetTrafficRequest struct {
 
 func (x *GetTrafficRequest) Reset() {
 	*x = GetTrafficRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[4]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -295,7 +572,7 @@ func (x *GetTrafficRequest) String() string {
 func (*GetTrafficRequest) ProtoMessage() {}
 
 func (x *GetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[4]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -308,7 +585,7 @@ func (x *GetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*GetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetTrafficRequest) GetIntervals() uint32 {
@@ -328,7 +605,7 @@ type GetTrafficResponse struct {
 
 func (x *GetTrafficResponse) Reset() {
 	*x = GetTrafficResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[5]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -340,7 +617,7 @@ func (x *GetTrafficResponse) String() string {
 func (*GetTrafficResponse) ProtoMessage() {}
 
 func (x *GetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[5]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -353,7 +630,7 @@ func (x *GetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*GetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetTrafficResponse) GetIntervals() []*Interval {
@@ -384,7 +661,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[6]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -396,7 +673,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[6]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -409,7 +686,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Interval) GetStart() int64 {
@@ -441,7 +718,7 @@ type GetDatabaseLoadsRequest struct {
 
 func (x *GetDatabaseLoadsRequest) Reset() {
 	*x = GetDatabaseLoadsRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -453,7 +730,7 @@ func (x *GetDatabaseLoadsRequest) String() string {
 func (*GetDatabaseLoadsRequest) ProtoMessage() {}
 
 func (x *GetDatabaseLoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[7]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -466,7 +743,7 @@ func (x *GetDatabaseLoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDatabaseLoadsRequest.ProtoReflect.Descriptor instead.
 func (*GetDatabaseLoadsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{12}
 }
 
 type GetDatabaseLoadsResponse struct {
@@ -479,7 +756,7 @@ type GetDatabaseLoadsResponse struct {
 
 func (x *GetDatabaseLoadsResponse) Reset() {
 	*x = GetDatabaseLoadsResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -491,7 +768,7 @@ func (x *GetDatabaseLoadsResponse) String() string {
 func (*GetDatabaseLoadsResponse) ProtoMessage() {}
 
 func (x *GetDatabaseLoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[8]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -504,7 +781,7 @@ func (x *GetDatabaseLoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDatabaseLoadsResponse.ProtoReflect.Descriptor instead.
 func (*GetDatabaseLoadsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetDatabaseLoadsResponse) GetDatabases() []*controlv1.DatabaseLoad {
@@ -522,7 +799,7 @@ type GetSlowQueriesRequest struct {
 
 func (x *GetSlowQueriesRequest) Reset() {
 	*x = GetSlowQueriesRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +811,7 @@ func (x *GetSlowQueriesRequest) String() string {
 func (*GetSlowQueriesRequest) ProtoMessage() {}
 
 func (x *GetSlowQueriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[9]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +824,7 @@ func (x *GetSlowQueriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSlowQueriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSlowQueriesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{14}
 }
 
 type GetSlowQueriesResponse struct {
@@ -559,7 +836,7 @@ type GetSlowQueriesResponse struct {
 
 func (x *GetSlowQueriesResponse) Reset() {
 	*x = GetSlowQueriesResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -571,7 +848,7 @@ func (x *GetSlowQueriesResponse) String() string {
 func (*GetSlowQueriesResponse) ProtoMessage() {}
 
 func (x *GetSlowQueriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[10]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -584,7 +861,7 @@ func (x *GetSlowQueriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSlowQueriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSlowQueriesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetSlowQueriesResponse) GetQueries() []*controlv1.SlowQuery {
@@ -602,7 +879,7 @@ type GetRuleCountsRequest struct {
 
 func (x *GetRuleCountsRequest) Reset() {
 	*x = GetRuleCountsRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +891,7 @@ func (x *GetRuleCountsRequest) String() string {
 func (*GetRuleCountsRequest) ProtoMessage() {}
 
 func (x *GetRuleCountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[11]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +904,7 @@ func (x *GetRuleCountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRuleCountsRequest.ProtoReflect.Descriptor instead.
 func (*GetRuleCountsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{16}
 }
 
 type GetRuleCountsResponse struct {
@@ -640,7 +917,7 @@ type GetRuleCountsResponse struct {
 
 func (x *GetRuleCountsResponse) Reset() {
 	*x = GetRuleCountsResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -652,7 +929,7 @@ func (x *GetRuleCountsResponse) String() string {
 func (*GetRuleCountsResponse) ProtoMessage() {}
 
 func (x *GetRuleCountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[12]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -665,7 +942,7 @@ func (x *GetRuleCountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRuleCountsResponse.ProtoReflect.Descriptor instead.
 func (*GetRuleCountsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetRuleCountsResponse) GetRules() []*controlv1.QueryRuleStatus {
@@ -684,7 +961,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +973,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[13]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +986,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExplainRequest) GetQuery() *controlv1.ExplainQueryRequest {
@@ -731,7 +1008,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +1020,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[14]
+	mi := &file_pelorus_gateway_v1_gateway_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +1033,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_gateway_v1_gateway_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ExplainResponse) GetPlan() *controlv1.QueryPlan {
@@ -777,7 +1054,7 @@ var File_pelorus_gateway_v1_gateway_proto protoreflect.FileDescriptor
 
 const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/gateway/v1/gateway.proto\x12\x12pelorus.gateway.v1\x1a\x1epelorus/control/v1/query.proto\"m\n" +
+	" pelorus/gateway/v1/gateway.proto\x12\x12pelorus.gateway.v1\x1a\x1epelorus/control/v1/query.proto\x1a pelorus/gateway/v1/history.proto\"m\n" +
 	"\x11GetDigestsRequest\x12>\n" +
 	"\x06filter\x18\x01 \x01(\v2&.pelorus.control.v1.ListDigestsRequestR\x06filter\x12\x18\n" +
 	"\adetails\x18\x02 \x03(\tR\adetails\"d\n" +
@@ -794,7 +1071,25 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\x06errors\x18\x03 \x01(\x04R\x06errors\x12\x1f\n" +
 	"\vtotal_nanos\x18\x04 \x01(\x03R\n" +
 	"totalNanos\x12\x1b\n" +
-	"\tmax_nanos\x18\x05 \x01(\x03R\bmaxNanos\"1\n" +
+	"\tmax_nanos\x18\x05 \x01(\x03R\bmaxNanos\"i\n" +
+	"\x11GetBacklogRequest\x12\x14\n" +
+	"\x05after\x18\x01 \x01(\x04R\x05after\x12>\n" +
+	"\x06filter\x18\x02 \x01(\v2&.pelorus.control.v1.ListDigestsRequestR\x06filter\"K\n" +
+	"\x12GetBacklogResponse\x125\n" +
+	"\abacklog\x18\x01 \x01(\v2\x1b.pelorus.gateway.v1.BacklogR\abacklog\"G\n" +
+	"\x13GetKeyCountsRequest\x12\x14\n" +
+	"\x05since\x18\x01 \x01(\x03R\x05since\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"\xbc\x01\n" +
+	"\x14GetKeyCountsResponse\x120\n" +
+	"\x04keys\x18\x01 \x03(\v2\x1c.pelorus.gateway.v1.KeyCountR\x04keys\x12\x12\n" +
+	"\x04uses\x18\x02 \x01(\x04R\x04uses\x12=\n" +
+	"\tdatabases\x18\x03 \x03(\v2\x1f.pelorus.control.v1.HotDatabaseR\tdatabases\x12\x1f\n" +
+	"\vtotal_nanos\x18\x04 \x01(\x03R\n" +
+	"totalNanos\"Y\n" +
+	"\bKeyCount\x12,\n" +
+	"\x03key\x18\x01 \x01(\v2\x1a.pelorus.control.v1.HotKeyR\x03key\x12\x1f\n" +
+	"\vkeyspace_id\x18\x02 \x01(\fR\n" +
+	"keyspaceId\"1\n" +
 	"\x11GetTrafficRequest\x12\x1c\n" +
 	"\tintervals\x18\x01 \x01(\rR\tintervals\"\x87\x01\n" +
 	"\x12GetTrafficResponse\x12:\n" +
@@ -817,10 +1112,13 @@ const file_pelorus_gateway_v1_gateway_proto_rawDesc = "" +
 	"\x05query\x18\x01 \x01(\v2'.pelorus.control.v1.ExplainQueryRequestR\x05query\"^\n" +
 	"\x0fExplainResponse\x121\n" +
 	"\x04plan\x18\x01 \x01(\v2\x1d.pelorus.control.v1.QueryPlanR\x04plan\x12\x18\n" +
-	"\aproblem\x18\x02 \x01(\tR\aproblem2\xdc\x04\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem2\x9c\x06\n" +
 	"\x0eInsightService\x12[\n" +
 	"\n" +
 	"GetDigests\x12%.pelorus.gateway.v1.GetDigestsRequest\x1a&.pelorus.gateway.v1.GetDigestsResponse\x12[\n" +
+	"\n" +
+	"GetBacklog\x12%.pelorus.gateway.v1.GetBacklogRequest\x1a&.pelorus.gateway.v1.GetBacklogResponse\x12a\n" +
+	"\fGetKeyCounts\x12'.pelorus.gateway.v1.GetKeyCountsRequest\x1a(.pelorus.gateway.v1.GetKeyCountsResponse\x12[\n" +
 	"\n" +
 	"GetTraffic\x12%.pelorus.gateway.v1.GetTrafficRequest\x1a&.pelorus.gateway.v1.GetTrafficResponse\x12m\n" +
 	"\x10GetDatabaseLoads\x12+.pelorus.gateway.v1.GetDatabaseLoadsRequest\x1a,.pelorus.gateway.v1.GetDatabaseLoadsResponse\x12g\n" +
@@ -840,61 +1138,78 @@ func file_pelorus_gateway_v1_gateway_proto_rawDescGZIP() []byte {
 	return file_pelorus_gateway_v1_gateway_proto_rawDescData
 }
 
-var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_pelorus_gateway_v1_gateway_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_pelorus_gateway_v1_gateway_proto_goTypes = []any{
 	(*GetDigestsRequest)(nil),             // 0: pelorus.gateway.v1.GetDigestsRequest
 	(*GetDigestsResponse)(nil),            // 1: pelorus.gateway.v1.GetDigestsResponse
 	(*Digest)(nil),                        // 2: pelorus.gateway.v1.Digest
 	(*Minute)(nil),                        // 3: pelorus.gateway.v1.Minute
-	(*GetTrafficRequest)(nil),             // 4: pelorus.gateway.v1.GetTrafficRequest
-	(*GetTrafficResponse)(nil),            // 5: pelorus.gateway.v1.GetTrafficResponse
-	(*Interval)(nil),                      // 6: pelorus.gateway.v1.Interval
-	(*GetDatabaseLoadsRequest)(nil),       // 7: pelorus.gateway.v1.GetDatabaseLoadsRequest
-	(*GetDatabaseLoadsResponse)(nil),      // 8: pelorus.gateway.v1.GetDatabaseLoadsResponse
-	(*GetSlowQueriesRequest)(nil),         // 9: pelorus.gateway.v1.GetSlowQueriesRequest
-	(*GetSlowQueriesResponse)(nil),        // 10: pelorus.gateway.v1.GetSlowQueriesResponse
-	(*GetRuleCountsRequest)(nil),          // 11: pelorus.gateway.v1.GetRuleCountsRequest
-	(*GetRuleCountsResponse)(nil),         // 12: pelorus.gateway.v1.GetRuleCountsResponse
-	(*ExplainRequest)(nil),                // 13: pelorus.gateway.v1.ExplainRequest
-	(*ExplainResponse)(nil),               // 14: pelorus.gateway.v1.ExplainResponse
-	(*controlv1.ListDigestsRequest)(nil),  // 15: pelorus.control.v1.ListDigestsRequest
-	(*controlv1.QueryDigest)(nil),         // 16: pelorus.control.v1.QueryDigest
-	(*controlv1.ShardLoad)(nil),           // 17: pelorus.control.v1.ShardLoad
-	(*controlv1.DatabaseLoad)(nil),        // 18: pelorus.control.v1.DatabaseLoad
-	(*controlv1.SlowQuery)(nil),           // 19: pelorus.control.v1.SlowQuery
-	(*controlv1.QueryRuleStatus)(nil),     // 20: pelorus.control.v1.QueryRuleStatus
-	(*controlv1.ExplainQueryRequest)(nil), // 21: pelorus.control.v1.ExplainQueryRequest
-	(*controlv1.QueryPlan)(nil),           // 22: pelorus.control.v1.QueryPlan
+	(*GetBacklogRequest)(nil),             // 4: pelorus.gateway.v1.GetBacklogRequest
+	(*GetBacklogResponse)(nil),            // 5: pelorus.gateway.v1.GetBacklogResponse
+	(*GetKeyCountsRequest)(nil),           // 6: pelorus.gateway.v1.GetKeyCountsRequest
+	(*GetKeyCountsResponse)(nil),          // 7: pelorus.gateway.v1.GetKeyCountsResponse
+	(*KeyCount)(nil),                      // 8: pelorus.gateway.v1.KeyCount
+	(*GetTrafficRequest)(nil),             // 9: pelorus.gateway.v1.GetTrafficRequest
+	(*GetTrafficResponse)(nil),            // 10: pelorus.gateway.v1.GetTrafficResponse
+	(*Interval)(nil),                      // 11: pelorus.gateway.v1.Interval
+	(*GetDatabaseLoadsRequest)(nil),       // 12: pelorus.gateway.v1.GetDatabaseLoadsRequest
+	(*GetDatabaseLoadsResponse)(nil),      // 13: pelorus.gateway.v1.GetDatabaseLoadsResponse
+	(*GetSlowQueriesRequest)(nil),         // 14: pelorus.gateway.v1.GetSlowQueriesRequest
+	(*GetSlowQueriesResponse)(nil),        // 15: pelorus.gateway.v1.GetSlowQueriesResponse
+	(*GetRuleCountsRequest)(nil),          // 16: pelorus.gateway.v1.GetRuleCountsRequest
+	(*GetRuleCountsResponse)(nil),         // 17: pelorus.gateway.v1.GetRuleCountsResponse
+	(*ExplainRequest)(nil),                // 18: pelorus.gateway.v1.ExplainRequest
+	(*ExplainResponse)(nil),               // 19: pelorus.gateway.v1.ExplainResponse
+	(*controlv1.ListDigestsRequest)(nil),  // 20: pelorus.control.v1.ListDigestsRequest
+	(*controlv1.QueryDigest)(nil),         // 21: pelorus.control.v1.QueryDigest
+	(*Backlog)(nil),                       // 22: pelorus.gateway.v1.Backlog
+	(*controlv1.HotDatabase)(nil),         // 23: pelorus.control.v1.HotDatabase
+	(*controlv1.HotKey)(nil),              // 24: pelorus.control.v1.HotKey
+	(*controlv1.ShardLoad)(nil),           // 25: pelorus.control.v1.ShardLoad
+	(*controlv1.DatabaseLoad)(nil),        // 26: pelorus.control.v1.DatabaseLoad
+	(*controlv1.SlowQuery)(nil),           // 27: pelorus.control.v1.SlowQuery
+	(*controlv1.QueryRuleStatus)(nil),     // 28: pelorus.control.v1.QueryRuleStatus
+	(*controlv1.ExplainQueryRequest)(nil), // 29: pelorus.control.v1.ExplainQueryRequest
+	(*controlv1.QueryPlan)(nil),           // 30: pelorus.control.v1.QueryPlan
 }
 var file_pelorus_gateway_v1_gateway_proto_depIdxs = []int32{
-	15, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
+	20, // 0: pelorus.gateway.v1.GetDigestsRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
 	2,  // 1: pelorus.gateway.v1.GetDigestsResponse.digests:type_name -> pelorus.gateway.v1.Digest
-	16, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
+	21, // 2: pelorus.gateway.v1.Digest.totals:type_name -> pelorus.control.v1.QueryDigest
 	3,  // 3: pelorus.gateway.v1.Digest.minutes:type_name -> pelorus.gateway.v1.Minute
-	6,  // 4: pelorus.gateway.v1.GetTrafficResponse.intervals:type_name -> pelorus.gateway.v1.Interval
-	17, // 5: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
-	18, // 6: pelorus.gateway.v1.GetDatabaseLoadsResponse.databases:type_name -> pelorus.control.v1.DatabaseLoad
-	19, // 7: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
-	20, // 8: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
-	21, // 9: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
-	22, // 10: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
-	0,  // 11: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
-	4,  // 12: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
-	7,  // 13: pelorus.gateway.v1.InsightService.GetDatabaseLoads:input_type -> pelorus.gateway.v1.GetDatabaseLoadsRequest
-	9,  // 14: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
-	11, // 15: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
-	13, // 16: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
-	1,  // 17: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
-	5,  // 18: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
-	8,  // 19: pelorus.gateway.v1.InsightService.GetDatabaseLoads:output_type -> pelorus.gateway.v1.GetDatabaseLoadsResponse
-	10, // 20: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
-	12, // 21: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
-	14, // 22: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
-	17, // [17:23] is the sub-list for method output_type
-	11, // [11:17] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	20, // 4: pelorus.gateway.v1.GetBacklogRequest.filter:type_name -> pelorus.control.v1.ListDigestsRequest
+	22, // 5: pelorus.gateway.v1.GetBacklogResponse.backlog:type_name -> pelorus.gateway.v1.Backlog
+	8,  // 6: pelorus.gateway.v1.GetKeyCountsResponse.keys:type_name -> pelorus.gateway.v1.KeyCount
+	23, // 7: pelorus.gateway.v1.GetKeyCountsResponse.databases:type_name -> pelorus.control.v1.HotDatabase
+	24, // 8: pelorus.gateway.v1.KeyCount.key:type_name -> pelorus.control.v1.HotKey
+	11, // 9: pelorus.gateway.v1.GetTrafficResponse.intervals:type_name -> pelorus.gateway.v1.Interval
+	25, // 10: pelorus.gateway.v1.GetTrafficResponse.shards:type_name -> pelorus.control.v1.ShardLoad
+	26, // 11: pelorus.gateway.v1.GetDatabaseLoadsResponse.databases:type_name -> pelorus.control.v1.DatabaseLoad
+	27, // 12: pelorus.gateway.v1.GetSlowQueriesResponse.queries:type_name -> pelorus.control.v1.SlowQuery
+	28, // 13: pelorus.gateway.v1.GetRuleCountsResponse.rules:type_name -> pelorus.control.v1.QueryRuleStatus
+	29, // 14: pelorus.gateway.v1.ExplainRequest.query:type_name -> pelorus.control.v1.ExplainQueryRequest
+	30, // 15: pelorus.gateway.v1.ExplainResponse.plan:type_name -> pelorus.control.v1.QueryPlan
+	0,  // 16: pelorus.gateway.v1.InsightService.GetDigests:input_type -> pelorus.gateway.v1.GetDigestsRequest
+	4,  // 17: pelorus.gateway.v1.InsightService.GetBacklog:input_type -> pelorus.gateway.v1.GetBacklogRequest
+	6,  // 18: pelorus.gateway.v1.InsightService.GetKeyCounts:input_type -> pelorus.gateway.v1.GetKeyCountsRequest
+	9,  // 19: pelorus.gateway.v1.InsightService.GetTraffic:input_type -> pelorus.gateway.v1.GetTrafficRequest
+	12, // 20: pelorus.gateway.v1.InsightService.GetDatabaseLoads:input_type -> pelorus.gateway.v1.GetDatabaseLoadsRequest
+	14, // 21: pelorus.gateway.v1.InsightService.GetSlowQueries:input_type -> pelorus.gateway.v1.GetSlowQueriesRequest
+	16, // 22: pelorus.gateway.v1.InsightService.GetRuleCounts:input_type -> pelorus.gateway.v1.GetRuleCountsRequest
+	18, // 23: pelorus.gateway.v1.InsightService.Explain:input_type -> pelorus.gateway.v1.ExplainRequest
+	1,  // 24: pelorus.gateway.v1.InsightService.GetDigests:output_type -> pelorus.gateway.v1.GetDigestsResponse
+	5,  // 25: pelorus.gateway.v1.InsightService.GetBacklog:output_type -> pelorus.gateway.v1.GetBacklogResponse
+	7,  // 26: pelorus.gateway.v1.InsightService.GetKeyCounts:output_type -> pelorus.gateway.v1.GetKeyCountsResponse
+	10, // 27: pelorus.gateway.v1.InsightService.GetTraffic:output_type -> pelorus.gateway.v1.GetTrafficResponse
+	13, // 28: pelorus.gateway.v1.InsightService.GetDatabaseLoads:output_type -> pelorus.gateway.v1.GetDatabaseLoadsResponse
+	15, // 29: pelorus.gateway.v1.InsightService.GetSlowQueries:output_type -> pelorus.gateway.v1.GetSlowQueriesResponse
+	17, // 30: pelorus.gateway.v1.InsightService.GetRuleCounts:output_type -> pelorus.gateway.v1.GetRuleCountsResponse
+	19, // 31: pelorus.gateway.v1.InsightService.Explain:output_type -> pelorus.gateway.v1.ExplainResponse
+	24, // [24:32] is the sub-list for method output_type
+	16, // [16:24] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_gateway_v1_gateway_proto_init() }
@@ -902,13 +1217,14 @@ func file_pelorus_gateway_v1_gateway_proto_init() {
 	if File_pelorus_gateway_v1_gateway_proto != nil {
 		return
 	}
+	file_pelorus_gateway_v1_history_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_gateway_v1_gateway_proto_rawDesc), len(file_pelorus_gateway_v1_gateway_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -57,6 +57,8 @@ func ClassOf(method string) Class {
 		return AwaitsWorkflow
 	case "ApplySchema", "StartMaintenance":
 		return RunsOnce
+	case "GetHotSpots":
+		return Reads
 	// ActivityService.
 	case "ExplainOnServers", "GetActivity", "ListAudit":
 		return Reads

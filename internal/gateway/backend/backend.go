@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
@@ -48,6 +49,7 @@ type Config struct {
 	MaxRedoBytes  int // memory for one transaction's redo statements; more go to a file
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
+	HotKeys       *hotkeys.Tracker     // may be nil
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary
 	MariaDB       bool                 // the servers' flavor
 	Log           *slog.Logger
@@ -122,7 +124,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 	b := &Backend{
 		cfg: cfg, id: id, ctx: ctx, Route: route.Router{
 			Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope,
-			Limiter: cfg.BufferLimiter,
+			Limiter: cfg.BufferLimiter, Keys: cfg.HotKeys,
 		},
 		Memory: cfg.Memory.Account(),
 	}

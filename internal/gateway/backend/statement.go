@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -531,3 +532,6 @@ func (r *shardRows) Close() error {
 	r.span.End(err != nil)
 	return err
 }
+
+// HotKeys implements exec.Session.
+func (r *Statement) HotKeys() *hotkeys.Tracker { return r.b.cfg.HotKeys }

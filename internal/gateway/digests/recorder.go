@@ -79,6 +79,7 @@ type Recorder struct {
 	shapes  shapeCache
 	stripes [stripes]stripe
 	traffic traffic
+	backlog backlog
 	slow    slowLog
 
 	durations     *prometheus.HistogramVec
@@ -91,9 +92,11 @@ type stripe struct {
 	mu      sync.Mutex
 	entries map[key]*entry
 	evicted uint64
-	latency insight.Histogram
-	errors  uint64
-	shards  map[*discovery.Shard]uint64
+	// evictedLoad sums what the evicted entries had contributed to the open batch.
+	evictedLoad databaseLoad
+	latency     insight.Histogram
+	errors      uint64
+	shards      map[*discovery.Shard]uint64
 	// databases is keyed by the sessions' default databases.
 	databases map[string]databaseLoad
 }
@@ -103,19 +106,47 @@ type key struct {
 	user, database string
 }
 
-// entry holds the statistics of one key, in about 2.3 KB.
+// entry holds the statistics of one key, in about 3.5 KB.
 type entry struct {
-	shape                                     *Shape // of the latest statement
-	mode                                      parse.Mode
+	shape    *Shape // of the latest statement
+	mode     parse.Mode
+	typ      plan.Type // of the latest statement that had a plan
+	last     int64     // Unix nanoseconds
+	observer prometheus.Observer
+	observed plan.Type // the label of observer
+	// A statement updates only recent, which belongs to the open batch. Completing the batch moves
+	// it to earlier.
+	recent, earlier totals
+	minutes         [insight.HistoryMinutes]minute
+}
+
+// totals sums statements.
+type totals struct {
 	typ                                       plan.Type
 	errno                                     uint16
 	calls, errors, returned, affected, shards uint64
 	total, longest                            time.Duration
 	first, last                               int64 // Unix nanoseconds
-	observer                                  prometheus.Observer
-	observed                                  plan.Type // the label of observer
 	latency                                   insight.Histogram
-	minutes                                   [insight.HistoryMinutes]minute
+}
+
+// merge adds the totals of later statements.
+func (t *totals) merge(later *totals) {
+	if later.calls == 0 {
+		return
+	}
+	t.typ = later.typ
+	t.errno = cmp.Or(later.errno, t.errno)
+	t.calls += later.calls
+	t.errors += later.errors
+	t.returned += later.returned
+	t.affected += later.affected
+	t.shards += later.shards
+	t.total += later.total
+	t.longest = max(t.longest, later.longest)
+	t.first = cmp.Or(t.first, later.first)
+	t.last = later.last
+	t.latency.Merge(later.latency[:])
 }
 
 type minute struct {
@@ -124,7 +155,8 @@ type minute struct {
 	total, longest time.Duration
 }
 
-// New creates a Recorder and registers its metrics. The traffic advances only while Run runs.
+// New creates a Recorder and registers its metrics. The traffic and the batches advance only
+// while Run runs.
 func New(cfg Config, reg prometheus.Registerer) *Recorder {
 	r := &Recorder{
 		cfg: cfg, started: time.Now(), slow: newSlowLog(),
@@ -145,6 +177,7 @@ func New(cfg Config, reg prometheus.Registerer) *Recorder {
 		}, []string{"keyspace", "shard"}),
 	}
 	r.epoch.Store(r.started.UnixNano())
+	r.backlog.start = r.started.Truncate(time.Minute)
 	for i := range r.stripes {
 		r.stripes[i].entries, r.stripes[i].shards = map[key]*entry{}, map[*discovery.Shard]uint64{}
 		r.stripes[i].databases = map[string]databaseLoad{}
@@ -200,7 +233,8 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 		lowest, seen := 0.0, 0
 		for candidate, e := range st.entries { // in random order
 			idle := time.Duration(max(at-e.last, 0))
-			if weight := e.total.Seconds() / (1 + idle.Minutes()); seen == 0 || weight < lowest {
+			total := e.earlier.total + e.recent.total
+			if weight := total.Seconds() / (1 + idle.Minutes()); seen == 0 || weight < lowest {
 				victim, lowest = candidate, weight
 			}
 			seen++
@@ -208,10 +242,12 @@ func (r *Recorder) insert(st *stripe, k key, at int64) *entry {
 				break
 			}
 		}
+		lost := &st.entries[victim].recent
+		st.evictedLoad = st.evictedLoad.plus(databaseLoad{calls: lost.calls, total: lost.total})
 		delete(st.entries, victim)
 		st.evicted++
 	}
-	e := &entry{first: at}
+	e := new(entry)
 	st.entries[k] = e
 	return e
 }
@@ -221,12 +257,20 @@ func (e *entry) add(s *Statement, took time.Duration, at int64) {
 	if s.Type != plan.NoPlan {
 		e.typ = s.Type
 	}
-	e.calls++
-	e.returned += s.Returned
-	e.affected += s.Affected
-	e.shards += uint64(len(s.Shards))
-	e.total, e.longest, e.last = e.total+took, max(e.longest, took), at
-	e.latency.Add(took)
+	e.last = at
+	t := &e.recent
+	if t.calls == 0 {
+		t.first = at
+	}
+	t.typ = e.typ
+	t.last = at
+	t.calls++
+	t.returned += s.Returned
+	t.affected += s.Affected
+	t.shards += uint64(len(s.Shards))
+	t.total += took
+	t.longest = max(t.longest, took)
+	t.latency.Add(took)
 	number := at / int64(time.Minute)
 	m := &e.minutes[uint64(number)%insight.HistoryMinutes]
 	// The history is a ring, and this slot still has an earlier minute.
@@ -236,7 +280,9 @@ func (e *entry) add(s *Statement, took time.Duration, at int64) {
 	m.calls++
 	m.total, m.longest = m.total+took, max(m.longest, took)
 	if s.Errno != 0 {
-		e.errors, m.errors, e.errno = e.errors+1, m.errors+1, s.Errno
+		t.errors++
+		m.errors++
+		t.errno = s.Errno
 	}
 }
 

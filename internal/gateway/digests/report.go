@@ -98,17 +98,19 @@ func (st *stripe) copyEntry(k key, to *entry) bool {
 }
 
 func (e *entry) report(k key) *gatewayv1.Digest {
+	t := e.earlier
+	t.merge(&e.recent)
 	totals := &controlv1.QueryDigest{
 		Digest: new(insight.FormatDigest(k.id)), User: new(validText(k.user)), Keyspace: new(validText(k.database)),
-		PlanType: new(e.typ.String()), Calls: new(e.calls), Errors: new(e.errors),
-		TotalTime: durationpb.New(e.total), Max: durationpb.New(e.longest),
-		RowsReturned: new(e.returned), RowsAffected: new(e.affected), Shards: new(e.shards),
-		FirstSeen: timestamppb.New(time.Unix(0, e.first)), LastSeen: timestamppb.New(time.Unix(0, e.last)),
+		PlanType: new(t.typ.String()), Calls: new(t.calls), Errors: new(t.errors),
+		TotalTime: durationpb.New(t.total), Max: durationpb.New(t.longest),
+		RowsReturned: new(t.returned), RowsAffected: new(t.affected), Shards: new(t.shards),
+		FirstSeen: timestamppb.New(time.Unix(0, t.first)), LastSeen: timestamppb.New(time.Unix(0, t.last)),
 	}
-	if e.errno != 0 {
-		totals.LastErrno = new(uint32(e.errno))
+	if t.errno != 0 {
+		totals.LastErrno = new(uint32(t.errno))
 	}
-	return &gatewayv1.Digest{Totals: totals, Latency: e.latency.Counts()}
+	return &gatewayv1.Digest{Totals: totals, Latency: t.latency.Counts()}
 }
 
 func (e *entry) history() (out []*gatewayv1.Minute) {

@@ -29,16 +29,20 @@ func (l databaseLoad) plus(other databaseLoad) databaseLoad {
 	return databaseLoad{calls: l.calls + other.calls, total: l.total + other.total}
 }
 
-// traffic holds the completed intervals, oldest first. Its elements are immutable.
+// traffic holds the completed intervals, oldest first. Except for minutes, its elements are
+// immutable.
 type traffic struct {
 	mu        sync.Mutex
 	intervals []*gatewayv1.Interval
 	loads     []map[shardName]uint64
 	databases []map[string]databaseLoad
+	minutes   []databaseMinute
 }
 
-// Run completes a traffic interval at each multiple of insight.Step, until ctx is done.
+// Run completes a traffic interval at each multiple of insight.Step, and a batch at each minute,
+// until ctx is done.
 func (r *Recorder) Run(ctx context.Context) {
+	minute := r.started.Truncate(time.Minute)
 	for {
 		start := time.Now().Truncate(insight.Step)
 		if retry.Sleep(ctx, time.Until(start.Add(insight.Step))) != nil {
@@ -48,6 +52,10 @@ func (r *Recorder) Run(ctx context.Context) {
 		r.epoch.Store(now.UnixNano() - int64(now.Sub(r.started))) // the wall clock may have been set
 		if !now.Truncate(insight.Step).Equal(start) {
 			r.completeInterval(start)
+		}
+		if !now.Truncate(time.Minute).Equal(minute) {
+			minute = now.Truncate(time.Minute)
+			r.CompleteBatch(now)
 		}
 	}
 }
@@ -81,6 +89,7 @@ func (r *Recorder) completeInterval(start time.Time) {
 	defer t.mu.Unlock()
 	t.intervals, t.loads = last(append(t.intervals, in), maxIntervals), last(append(t.loads, load), loadIntervals)
 	t.databases = last(append(t.databases, databases), loadIntervals)
+	t.addToMinute(start, databases)
 }
 
 func last[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }

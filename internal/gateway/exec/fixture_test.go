@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -216,11 +217,12 @@ func (f *serverSession) IndexAccess(*globalindex.Index, bool) exec.IndexAccess {
 
 func (f *serverSession) MarkWarnings() func() { return func() {} }
 
-func (f *serverSession) SetInsertID(id uint64) { f.insertID = id }
-func (f *serverSession) Note(uint16, string)   {}
-func (f *serverSession) Mode() parse.Mode      { return f.mode }
-func (f *serverSession) Limits() exec.Limits   { return f.limits }
-func (f *serverSession) MariaDB() bool         { return f.mariadb }
+func (f *serverSession) SetInsertID(id uint64)     { f.insertID = id }
+func (f *serverSession) Note(uint16, string)       {}
+func (f *serverSession) Mode() parse.Mode          { return f.mode }
+func (f *serverSession) HotKeys() *hotkeys.Tracker { return nil }
+func (f *serverSession) Limits() exec.Limits       { return f.limits }
+func (f *serverSession) MariaDB() bool             { return f.mariadb }
 
 // result collects a statement's output.
 type result struct {

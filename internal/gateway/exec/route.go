@@ -165,6 +165,11 @@ func (e *Executor) shardsForValues(
 	if err != nil {
 		return nil, nil, err
 	}
+	for i, found := range dests {
+		if len(found) == 1 && found[0].Kind == vindex.DestID {
+			e.session.HotKeys().Count(route.Database, dest.Vindex, keys[i], found[0].ID)
+		}
+	}
 	// The planner counted on one shard, so the plan does not merge, group or limit across several.
 	if dest.Kind == plan.DestValue && dest.Vindex.Unique() {
 		if len(dests[0]) == 1 && dests[0][0].Kind == vindex.DestRange {

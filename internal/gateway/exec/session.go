@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -40,6 +41,8 @@ type Session interface {
 	Describers(databases []string) []Describer
 	Mode() parse.Mode
 	Limits() Limits
+	// HotKeys counts the keys by which statements are routed. It may be nil.
+	HotKeys() *hotkeys.Tracker
 	MariaDB() bool
 }
 

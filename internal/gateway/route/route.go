@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -100,8 +101,9 @@ type Router struct {
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
 	ReplicaSeed uint32        // spreads sessions over shards and replicas; should differ per session
 	Scope       *Scope
-	Limiter     *BufferLimiter // limits buffered statements
-	Bytes       int            // the length of the running statement
+	Limiter     *BufferLimiter   // limits buffered statements
+	Keys        *hotkeys.Tracker // counts the keys that Find maps; may be nil
+	Bytes       int              // the length of the running statement
 	// AvoidsReplicas sends the running statement to primaries, whatever the session asks for. A
 	// replica may not have the rows where the vschema says.
 	AvoidsReplicas bool
@@ -223,6 +225,9 @@ func (r *Router) locate(
 		if d, err = f.Vindex.Map(v, r.scratch[:0]); err != nil {
 			return d, false, ErrNotFast
 		}
+		if d.Kind == vindex.DestID {
+			r.Keys.Count(f.Database, f.Vindex, []vindex.Value{v}, d.ID)
+		}
 		return d, d.Kind == vindex.DestNone && vindex.NoRows(d, v), nil
 	}
 	vs := make([]vindex.Value, len(f.Values))
@@ -235,6 +240,9 @@ func (r *Router) locate(
 	}
 	if d, err = f.Multi.MapMulti(vs, r.scratch[:0]); err != nil {
 		return d, false, ErrNotFast
+	}
+	if d.Kind == vindex.DestID {
+		r.Keys.Count(f.Database, f.Multi, vs, d.ID)
 	}
 	return d, false, nil
 }

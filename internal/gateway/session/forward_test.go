@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -279,6 +280,7 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}),
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, ClusterVersion: version, Log: log,
+			HotKeys: hotkeys.New(),
 		},
 		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
 		Accounts: logins.NewDirectory(0), Rules: new(rules.Set),

@@ -121,7 +121,7 @@ func ControlRules() Rules {
 		admin:   "PlanCancel",
 	}, {
 		service:  "Query",
-		viewer:   "ListDigests GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
+		viewer:   "ListDigests GetHotSpots GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
 		operator: "SetQueryRule DeleteQueryRule",
 	}, {
 		service:  "Spec",
@@ -193,6 +193,7 @@ func GatewayRules() Rules {
 	r := common()
 	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control, certs.Gateway),
 		"GetDigests GetTraffic GetDatabaseLoads GetSlowQueries GetRuleCounts Explain")
+	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control), "GetBacklog GetKeyCounts")
 	const activity = "/pelorus.activity.v1.GatewayActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadClients ReadGatewayAudit")
 	r.add(activity, allow(certs.Control), "EndClient ExplainRoutes")

@@ -14,7 +14,7 @@ import (
 // column converts values for one column of a vindex.
 type column struct {
 	*catalog.Type // nil if unknown
-	name          string
+	table, name   string
 	input         vindex.Input
 	session       Session
 	mariaDB       bool

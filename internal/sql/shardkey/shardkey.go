@@ -50,7 +50,7 @@ func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Sessi
 	database := c.Database(t.Database.Name)
 	table := database.Table(t.Name)
 	for i, name := range cv.Columns {
-		col := column{name: name, input: vindex.InputOf(cv.Vindex, i), session: s}
+		col := column{table: t.Name, name: name, input: vindex.InputOf(cv.Vindex, i), session: s}
 		if declared := t.Column(name); declared != nil {
 			col.exactSpelling = strings.EqualFold(declared.Collation, "binary")
 		}
@@ -185,6 +185,31 @@ func (k *Key) wrap(u use) vindex.Vindex {
 		}
 	}
 	return k.vindex
+}
+
+// TableOf returns the table of a vindex that a Key has returned. It returns "" for a lookup vindex
+// and for any other vindex. It does not allocate.
+func TableOf(v vindex.Vindex) string {
+	switch v := v.(type) {
+	case *single:
+		return v.column.table
+	case *multi:
+		return v.columns[0].table
+	}
+	return ""
+}
+
+// ColumnsOf returns the columns of a vindex for which TableOf returns a table.
+func ColumnsOf(v vindex.Vindex) (names []string) {
+	switch v := v.(type) {
+	case *single:
+		names = append(names, v.column.name)
+	case *multi:
+		for _, c := range v.columns {
+			names = append(names, c.name)
+		}
+	}
+	return names
 }
 
 // Lookup is a lookup vindex whose first column has a known type.

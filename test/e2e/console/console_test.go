@@ -127,6 +127,31 @@ func TestBlocker(t *testing.T) {
 	runScenario(t, "runningReshard", link, nil)
 }
 
+// TestStatistics shows digests from before a gateway's restart, and a hot key.
+func TestStatistics(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := cluster.Start(t, cluster.Options{Flavor: servers.MariaDB, Args: []string{"--keyspace=shop", "--replicas=0"}})
+	run := func(times int, statement string) {
+		db := c.DB("shop")
+		defer db.Close()
+		for range times {
+			_, err := db.Exec(statement)
+			must(t, err)
+		}
+	}
+	const point = "SELECT name FROM customer WHERE id = 3"
+	run(1, schema+" SHARD BY (id)")
+	run(1, "INSERT INTO customer (id) VALUES (1), (2), (3), (4)")
+	run(1, "SELECT SLEEP(2)")
+	run(40, point)
+	c.Pelorus("local", "restart", "gateway-1", "--dir", c.Dir)
+	run(5, point)
+	run(2, "UPDATE customer SET name = 'ann' WHERE id = 4")
+	link := signInLink(c)
+	runScenario(t, "history", link, nil)
+	runScenario(t, "hotSpots", link, fixture{c, t}.answer)
+}
+
 func signInLink(c *cluster.Cluster) string {
 	return regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
 }
@@ -180,6 +205,10 @@ func (fx fixture) answer(words []string) string {
 		}
 	case "digest":
 		return fx.digestOf("SELECT name FROM customer WHERE id = 1", "name")
+	case "hot-shard":
+		var n int
+		must(fx.t, fx.DB("shop:-80").QueryRow("SELECT COUNT(*) FROM customer WHERE id + 0 = 3").Scan(&n))
+		return map[int]string{0: "80-", 1: "-80"}[n]
 	case "markup":
 		return markup
 	case "markup-query":

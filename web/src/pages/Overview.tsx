@@ -27,7 +27,7 @@ import { Chart, WindowPicker } from "../ui/Chart";
 import { LagChart } from "../ui/LagChart";
 import { LockWaitNotice } from "./Activity";
 import { ClusterFileNotice } from "./ClusterFile";
-import { Coverage, digestLink, PlanTag } from "./Queries";
+import { Coverage, digestLink, digestLinkIn, PlanTag } from "./Queries";
 import { RecoveryTimeline } from "./Recoveries";
 import { WorkflowTable } from "./Workflows";
 
@@ -250,17 +250,28 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
 }
 
 function SlowestQueries() {
-  const slowest = useRead(QueryService.method.listDigests, { order: DigestOrder.P99, limit: 5 }, { every: 5000 });
+  const [window] = useWindow();
+  const request = { order: DigestOrder.P99, limit: 5, window: minutes(window) };
+  const slowest = useRead(QueryService.method.listDigests, request, { every: 5000, keep: true });
+  const period = { period: String(window) };
   return (
-    <Card title="Slowest queries" aside={<a href={withParams(href("queries"), { order: "p99" })}>All queries</a>} flush>
+    <Card
+      title="Slowest queries"
+      aside={
+        <>
+          last {window} min<a href={withParams(href("queries"), { order: "p99", ...period })}>All queries</a>
+        </>
+      }
+      flush
+    >
       <Loaded query={slowest}>
         {({ digests }) => (
           <Table
             rows={digests}
             id={digestLink}
-            link={digestLink}
+            link={digestLinkIn(period)}
             empty={
-              <Empty icon={Activity} title="No queries yet">
+              <Empty icon={Activity} title="No queries in this period">
                 Statements appear here as clients send them to a gateway.
               </Empty>
             }

@@ -1,5 +1,6 @@
 import {
   DigestOrder,
+  type DigestPeriod,
   type GatewayCoverage,
   type PlanNode,
   type QueryDigest,
@@ -7,11 +8,12 @@ import {
   QueryService,
   type SlowQuery,
 } from "@api/control/v1/query_pb";
+import { Code } from "@connectrpc/connect";
 import { Button, NativeSelect, Textarea } from "@mantine/core";
 import { useDebouncedValue, useInputState } from "@mantine/hooks";
 import { Activity, ArrowDown, SearchX, Snail, Workflow } from "lucide-react";
 import { useState } from "react";
-import { useRead } from "../api";
+import { codeOf, useRead } from "../api";
 import { useDatabaseNames } from "../cluster";
 import { capitalize, compact, count, dateTime, duration, plural, seconds, span } from "../format";
 import { href, useParam, withParams } from "../route";
@@ -33,6 +35,8 @@ import {
   When,
 } from "../ui/basics";
 import { Chart } from "../ui/Chart";
+import { usePeriod } from "../ui/Period";
+import { HotSpots } from "./HotSpots";
 import { RuleActions, Rules } from "./QueryRules";
 import { ServerPlans } from "./ServerPlans";
 
@@ -40,6 +44,7 @@ const { listDigests, listSlowQueries, explainQuery } = QueryService.method;
 
 const tabs = [
   { path: "", label: "Digests", page: Digests },
+  { path: "hot", label: "Hot spots", page: HotSpots },
   { path: "slow", label: "Slow log", page: SlowLog },
   { path: "rules", label: "Rules", page: Rules },
   { path: "explain", label: "Explain", page: Explain },
@@ -56,8 +61,12 @@ export function Queries({ path }: { path: string[] }) {
   );
 }
 
-export const digestLink = (d: { digest: string; user: string; keyspace: string }) =>
-  withParams(href("queries", d.digest), { user: d.user, keyspace: d.keyspace });
+type DigestKey = { digest: string; user: string; keyspace: string };
+
+export const digestLinkIn = (period: Record<string, string>) => (d: DigestKey) =>
+  withParams(href("queries", d.digest), { user: d.user, keyspace: d.keyspace, ...period });
+
+export const digestLink = digestLinkIn({});
 
 export const PlanTag = ({ type }: { type: string }) => (
   <span className="tag" data-tone={["scatter", "join", "gather"].includes(type) ? "warn" : "plain"}>
@@ -73,6 +82,26 @@ export function Coverage({ gateways }: { gateways?: GatewayCoverage }) {
         ? gateways.missing.map((g) => `${g.name}: ${g.reason}`).join("; ")
         : "No gateway is registered."}
     </Notice>
+  );
+}
+
+/** Says what the figures of a period cover. */
+function PeriodNote({ period }: { period?: DigestPeriod }) {
+  if (!period) return null;
+  return (
+    <>
+      {!period.stored && (
+        <Notice tone="unknown" title="The history has only the last hour of the running gateways">
+          It is stored once you have run <code>pelorus upgrade finalize</code>.
+        </Notice>
+      )}
+      <p className="dim small">
+        From {show(seconds(period.since), dateTime)} to {show(seconds(period.until), dateTime)}.
+        {period.omittedCalls > 0 &&
+          ` The history omits minor digests with ${plural(period.omittedCalls, "call")} and a total time of ` +
+            `${duration(period.omittedTime)}.`}
+      </p>
+    </>
   );
 }
 
@@ -94,8 +123,9 @@ function Digests() {
   const [order, setOrder] = useParam("order", "time");
   const [search] = useDebouncedValue(filter, 200);
   const databases = useDatabaseNames();
+  const period = usePeriod("60");
   const request = { search, keyspace, planType, order: orders.get(order), limit: 100, history: true };
-  const list = useRead(listDigests, request, { every: 5000, keep: true });
+  const list = useRead(listDigests, { ...request, ...period.request }, { every: period.every, keep: true });
   const sortable = (label: string, key: string) => (
     <button className="sort" aria-pressed={order === key} onClick={() => setOrder(key)}>
       {order === key && <ArrowDown size={12} />} {label}
@@ -125,6 +155,7 @@ function Digests() {
           value={planType}
           onChange={(e) => setPlanType(e.currentTarget.value)}
         />
+        {period.picker}
         {list.data && (
           <span className="dim push">
             {list.data.matched > list.data.digests.length && `Top ${list.data.digests.length} of `}
@@ -133,16 +164,17 @@ function Digests() {
         )}
       </div>
       <Coverage gateways={list.data?.gateways} />
+      <PeriodNote period={list.data?.period} />
       <Card flush>
         <Loaded query={list}>
           {({ digests, totalTime }) => (
             <Table
               rows={digests}
               id={digestLink}
-              link={digestLink}
+              link={digestLinkIn(period.params)}
               empty={
                 search || keyspace || planType ? undefined : (
-                  <Empty icon={Activity} title="No queries yet">
+                  <Empty icon={Activity} title="No queries in this period">
                     Statements that differ only in their literals are counted together as one digest.
                   </Empty>
                 )
@@ -168,7 +200,7 @@ function Digests() {
                   ),
                 },
                 { title: "Plan", cell: (d) => <PlanTag type={d.planType} /> },
-                { title: "30 min", cell: (d) => <Sparkline values={d.history.map((p) => Number(p.calls))} /> },
+                { title: "History", cell: (d) => <Sparkline values={d.history.map((p) => Number(p.calls))} /> },
                 { title: sortable("Calls", "calls"), kind: "number", cell: (d) => compact(d.calls) },
                 {
                   title: sortable("Errors", "errors"),
@@ -204,10 +236,10 @@ function Digests() {
 
 function Sparkline({ values }: { values: number[] }) {
   const top = Math.max(1, ...values);
-  const bars = values.map((v, i) => `M${i * 2.5 + 1} 20v${v ? -2 - (18 * v) / top : -0.5}`).join("");
+  const bars = values.map((v, i) => `M${(i * 75) / values.length + 1} 20v${v ? -2 - (18 * v) / top : -0.5}`).join("");
   return (
-    <svg className="sparkline" width={76} height={20} role="img" aria-label="Calls per minute">
-      <path d={bars} />
+    <svg className="sparkline" width={76} height={20} role="img" aria-label="Calls over time">
+      <path d={bars} strokeWidth={Math.min(4, 51 / values.length)} />
     </svg>
   );
 }
@@ -261,7 +293,9 @@ function SlowTable({ queries, withText }: { queries: SlowQuery[]; withText?: boo
 function DigestPage({ digest }: { digest: string }) {
   const [user] = useParam("user");
   const [keyspace] = useParam("keyspace");
-  const list = useRead(listDigests, { digest, history: true });
+  // The running gateways also know the minor digests, to which the slow log and the rules link.
+  const period = usePeriod("start");
+  const list = useRead(listDigests, { digest, history: true, ...period.request }, { every: period.every });
   const all = list.data?.digests ?? [];
   const d = all.find((d) => d.user === user && d.keyspace === keyspace) ?? all.at(0);
   return (
@@ -278,17 +312,28 @@ function DigestPage({ digest }: { digest: string }) {
           </>
         )
       }
-      actions={d && <RuleActions digest={d} />}
+      actions={
+        <>
+          {period.picker}
+          {d && <RuleActions digest={d} />}
+        </>
+      }
     >
       <Loaded query={list}>
-        {({ gateways }) => (
+        {({ gateways, period: covered }) => (
           <>
             <Coverage gateways={gateways} />
+            <PeriodNote period={covered} />
             {d ? (
-              <Digest digest={d} others={all.filter((other) => other !== d)} />
+              <Digest
+                digest={d}
+                others={all.filter((other) => other !== d)}
+                step={seconds(covered?.step) ?? 60}
+                link={digestLinkIn(period.params)}
+              />
             ) : (
-              <Empty icon={SearchX} title="No gateway knows this digest">
-                Gateways keep statistics in memory, and drop rarely used digests.
+              <Empty icon={SearchX} title="This digest has no calls in the period">
+                Choose a longer period. The history has a week, but omits minor digests.
               </Empty>
             )}
           </>
@@ -298,7 +343,15 @@ function DigestPage({ digest }: { digest: string }) {
   );
 }
 
-function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDigest[] }) {
+interface DigestProps {
+  digest: QueryDigest;
+  others: QueryDigest[];
+  /** The seconds per point of the history. */
+  step: number;
+  link: (d: QueryDigest) => string;
+}
+
+function Digest({ digest: d, others, step, link }: DigestProps) {
   const plan = useRead(explainQuery, { digest: d.digest, keyspace: d.keyspace }, { every: false });
   const slow = useRead(listSlowQueries, { digest: d.digest, user: d.user, limit: 10 }, { every: 5000 }).data?.queries;
   const times = d.history.map((p) => seconds(p.time) ?? 0);
@@ -322,11 +375,18 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
         <Stat label="Shards per call">{perCall(d.shards, d)}</Stat>
       </div>
       <Card title="Plan" aside={capitalize(plan.data?.plan?.reason ?? "")}>
-        <Loaded query={plan}>{(data) => data.plan && <Plan plan={data.plan} />}</Loaded>
+        {plan.error && codeOf(plan.error) === Code.NotFound ? (
+          <p className="dim">
+            No running gateway has seen this statement. To see its plan, enter it with values under{" "}
+            <a href={withParams(href("queries", "explain"), { keyspace: d.keyspace })}>Explain</a>.
+          </p>
+        ) : (
+          <Loaded query={plan}>{(data) => data.plan && <Plan plan={data.plan} />}</Loaded>
+        )}
       </Card>
       <ServerPlans query={{ digest: d.digest, keyspace: d.keyspace }} />
       <div className="columns">
-        <Card title="Calls" aside="per minute">
+        <Card title="Calls" aside={step === 60 ? "per minute" : `per ${span(step)}`}>
           <Chart
             label="Calls"
             times={times}
@@ -349,7 +409,7 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
             ]}
             format={span}
             floor={0.001}
-            empty="No calls in the last 30 minutes"
+            empty="No recent calls"
           />
         </Card>
       </div>
@@ -362,7 +422,7 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
         <Card title="The same statement from other users or databases" flush>
           <Table
             rows={others}
-            link={digestLink}
+            link={link}
             columns={[
               { title: "User", cell: (o) => o.user },
               { title: "Database", kind: "wide", cell: (o) => o.keyspace },

@@ -3,7 +3,7 @@ import { useElementSize } from "@mantine/hooks";
 import { useEffect, useRef, useState } from "react";
 import uPlot from "uplot";
 import { useWindow } from "../cluster";
-import { clock } from "../format";
+import { clock, dateTime } from "../format";
 
 export interface Series {
   name: string;
@@ -29,6 +29,12 @@ interface Props {
 const height = 150;
 const colorOf = (s: Series, i: number) => s.color ?? `--series-${i % 6}`;
 const valid = (v: number | undefined): v is number => v !== undefined && !Number.isNaN(v);
+
+/** Labels a tick of the time axis, given the seconds between ticks. Midnight shows the month and day. */
+function timeLabel(time: number, step: number) {
+  if (clock(time) === "00:00:00") return dateTime(time).slice(5, 10);
+  return clock(time).slice(0, step < 60 ? 8 : 5);
+}
 
 export function Chart({ label, times, series, format, floor, steps, empty }: Props) {
   const { ref, width } = useElementSize<HTMLDivElement>();
@@ -60,7 +66,7 @@ export function Chart({ label, times, series, format, floor, steps, empty }: Pro
             size: 24,
             space: 80,
             grid: { show: false },
-            values: (_, ticks, __, ___, step) => ticks.map((t) => clock(t).slice(0, step < 60 ? 8 : 5)),
+            values: (_, ticks, __, ___, step) => ticks.map((t) => timeLabel(t, step)),
           },
           {
             ...axis,
@@ -119,7 +125,9 @@ export function Chart({ label, times, series, format, floor, steps, empty }: Pro
             </span>
           );
         })}
-        {cursor !== null && times[cursor] && <time>{clock(times[cursor])}</time>}
+        {cursor !== null && times[cursor] && (
+          <time>{(times.at(-1)! - times[0] > 12 * 3600 ? dateTime : clock)(times[cursor])}</time>
+        )}
       </figcaption>
     </figure>
   );

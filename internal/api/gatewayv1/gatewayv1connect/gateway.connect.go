@@ -39,6 +39,12 @@ const (
 	// InsightServiceGetDigestsProcedure is the fully-qualified name of the InsightService's GetDigests
 	// RPC.
 	InsightServiceGetDigestsProcedure = "/pelorus.gateway.v1.InsightService/GetDigests"
+	// InsightServiceGetBacklogProcedure is the fully-qualified name of the InsightService's GetBacklog
+	// RPC.
+	InsightServiceGetBacklogProcedure = "/pelorus.gateway.v1.InsightService/GetBacklog"
+	// InsightServiceGetKeyCountsProcedure is the fully-qualified name of the InsightService's
+	// GetKeyCounts RPC.
+	InsightServiceGetKeyCountsProcedure = "/pelorus.gateway.v1.InsightService/GetKeyCounts"
 	// InsightServiceGetTrafficProcedure is the fully-qualified name of the InsightService's GetTraffic
 	// RPC.
 	InsightServiceGetTrafficProcedure = "/pelorus.gateway.v1.InsightService/GetTraffic"
@@ -58,6 +64,8 @@ const (
 // InsightServiceClient is a client for the pelorus.gateway.v1.InsightService service.
 type InsightServiceClient interface {
 	GetDigests(context.Context, *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error)
+	GetBacklog(context.Context, *connect.Request[gatewayv1.GetBacklogRequest]) (*connect.Response[gatewayv1.GetBacklogResponse], error)
+	GetKeyCounts(context.Context, *connect.Request[gatewayv1.GetKeyCountsRequest]) (*connect.Response[gatewayv1.GetKeyCountsResponse], error)
 	GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error)
 	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
@@ -80,6 +88,18 @@ func NewInsightServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			httpClient,
 			baseURL+InsightServiceGetDigestsProcedure,
 			connect.WithSchema(insightServiceMethods.ByName("GetDigests")),
+			connect.WithClientOptions(opts...),
+		),
+		getBacklog: connect.NewClient[gatewayv1.GetBacklogRequest, gatewayv1.GetBacklogResponse](
+			httpClient,
+			baseURL+InsightServiceGetBacklogProcedure,
+			connect.WithSchema(insightServiceMethods.ByName("GetBacklog")),
+			connect.WithClientOptions(opts...),
+		),
+		getKeyCounts: connect.NewClient[gatewayv1.GetKeyCountsRequest, gatewayv1.GetKeyCountsResponse](
+			httpClient,
+			baseURL+InsightServiceGetKeyCountsProcedure,
+			connect.WithSchema(insightServiceMethods.ByName("GetKeyCounts")),
 			connect.WithClientOptions(opts...),
 		),
 		getTraffic: connect.NewClient[gatewayv1.GetTrafficRequest, gatewayv1.GetTrafficResponse](
@@ -118,6 +138,8 @@ func NewInsightServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 // insightServiceClient implements InsightServiceClient.
 type insightServiceClient struct {
 	getDigests       *connect.Client[gatewayv1.GetDigestsRequest, gatewayv1.GetDigestsResponse]
+	getBacklog       *connect.Client[gatewayv1.GetBacklogRequest, gatewayv1.GetBacklogResponse]
+	getKeyCounts     *connect.Client[gatewayv1.GetKeyCountsRequest, gatewayv1.GetKeyCountsResponse]
 	getTraffic       *connect.Client[gatewayv1.GetTrafficRequest, gatewayv1.GetTrafficResponse]
 	getDatabaseLoads *connect.Client[gatewayv1.GetDatabaseLoadsRequest, gatewayv1.GetDatabaseLoadsResponse]
 	getSlowQueries   *connect.Client[gatewayv1.GetSlowQueriesRequest, gatewayv1.GetSlowQueriesResponse]
@@ -128,6 +150,16 @@ type insightServiceClient struct {
 // GetDigests calls pelorus.gateway.v1.InsightService.GetDigests.
 func (c *insightServiceClient) GetDigests(ctx context.Context, req *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error) {
 	return c.getDigests.CallUnary(ctx, req)
+}
+
+// GetBacklog calls pelorus.gateway.v1.InsightService.GetBacklog.
+func (c *insightServiceClient) GetBacklog(ctx context.Context, req *connect.Request[gatewayv1.GetBacklogRequest]) (*connect.Response[gatewayv1.GetBacklogResponse], error) {
+	return c.getBacklog.CallUnary(ctx, req)
+}
+
+// GetKeyCounts calls pelorus.gateway.v1.InsightService.GetKeyCounts.
+func (c *insightServiceClient) GetKeyCounts(ctx context.Context, req *connect.Request[gatewayv1.GetKeyCountsRequest]) (*connect.Response[gatewayv1.GetKeyCountsResponse], error) {
+	return c.getKeyCounts.CallUnary(ctx, req)
 }
 
 // GetTraffic calls pelorus.gateway.v1.InsightService.GetTraffic.
@@ -158,6 +190,8 @@ func (c *insightServiceClient) Explain(ctx context.Context, req *connect.Request
 // InsightServiceHandler is an implementation of the pelorus.gateway.v1.InsightService service.
 type InsightServiceHandler interface {
 	GetDigests(context.Context, *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error)
+	GetBacklog(context.Context, *connect.Request[gatewayv1.GetBacklogRequest]) (*connect.Response[gatewayv1.GetBacklogResponse], error)
+	GetKeyCounts(context.Context, *connect.Request[gatewayv1.GetKeyCountsRequest]) (*connect.Response[gatewayv1.GetKeyCountsResponse], error)
 	GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error)
 	GetDatabaseLoads(context.Context, *connect.Request[gatewayv1.GetDatabaseLoadsRequest]) (*connect.Response[gatewayv1.GetDatabaseLoadsResponse], error)
 	GetSlowQueries(context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest]) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error)
@@ -176,6 +210,18 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 		InsightServiceGetDigestsProcedure,
 		svc.GetDigests,
 		connect.WithSchema(insightServiceMethods.ByName("GetDigests")),
+		connect.WithHandlerOptions(opts...),
+	)
+	insightServiceGetBacklogHandler := connect.NewUnaryHandler(
+		InsightServiceGetBacklogProcedure,
+		svc.GetBacklog,
+		connect.WithSchema(insightServiceMethods.ByName("GetBacklog")),
+		connect.WithHandlerOptions(opts...),
+	)
+	insightServiceGetKeyCountsHandler := connect.NewUnaryHandler(
+		InsightServiceGetKeyCountsProcedure,
+		svc.GetKeyCounts,
+		connect.WithSchema(insightServiceMethods.ByName("GetKeyCounts")),
 		connect.WithHandlerOptions(opts...),
 	)
 	insightServiceGetTrafficHandler := connect.NewUnaryHandler(
@@ -212,6 +258,10 @@ func NewInsightServiceHandler(svc InsightServiceHandler, opts ...connect.Handler
 		switch r.URL.Path {
 		case InsightServiceGetDigestsProcedure:
 			insightServiceGetDigestsHandler.ServeHTTP(w, r)
+		case InsightServiceGetBacklogProcedure:
+			insightServiceGetBacklogHandler.ServeHTTP(w, r)
+		case InsightServiceGetKeyCountsProcedure:
+			insightServiceGetKeyCountsHandler.ServeHTTP(w, r)
 		case InsightServiceGetTrafficProcedure:
 			insightServiceGetTrafficHandler.ServeHTTP(w, r)
 		case InsightServiceGetDatabaseLoadsProcedure:
@@ -233,6 +283,14 @@ type UnimplementedInsightServiceHandler struct{}
 
 func (UnimplementedInsightServiceHandler) GetDigests(context.Context, *connect.Request[gatewayv1.GetDigestsRequest]) (*connect.Response[gatewayv1.GetDigestsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetDigests is not implemented"))
+}
+
+func (UnimplementedInsightServiceHandler) GetBacklog(context.Context, *connect.Request[gatewayv1.GetBacklogRequest]) (*connect.Response[gatewayv1.GetBacklogResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetBacklog is not implemented"))
+}
+
+func (UnimplementedInsightServiceHandler) GetKeyCounts(context.Context, *connect.Request[gatewayv1.GetKeyCountsRequest]) (*connect.Response[gatewayv1.GetKeyCountsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.gateway.v1.InsightService.GetKeyCounts is not implemented"))
 }
 
 func (UnimplementedInsightServiceHandler) GetTraffic(context.Context, *connect.Request[gatewayv1.GetTrafficRequest]) (*connect.Response[gatewayv1.GetTrafficResponse], error) {
