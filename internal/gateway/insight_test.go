@@ -129,6 +129,18 @@ func (b insightFixture) digests(t *testing.T) {
 			t.Errorf("%s: %s, want %s; %d recent calls, p50 %v", c.sql, got, c.want, recent, d.GetP50())
 		}
 	}
+	// Both gateways contribute to a period, and to the uses of a key.
+	period, err := b.cluster.Digests(t.Context(), &controlv1.ListDigestsRequest{
+		Digest: new(digestOf("SELECT v FROM sbtest1 WHERE id = ?")), Window: durationpb.New(time.Hour),
+		Order: controlv1.DigestOrder_DIGEST_ORDER_CALLS.Enum(),
+	}, nil)
+	if got := summary(append(period.GetDigests(), nil)[0]); got != "single-shard calls=5 errors=0/0 rows=4/0 shards=5" {
+		t.Errorf("in the last hour: %s, %v", got, err)
+	}
+	hot, err := b.cluster.HotSpots(t.Context(), &controlv1.GetHotSpotsRequest{Window: durationpb.New(time.Hour)}, true)
+	if key := append(hot.GetKeys(), nil)[0]; key.GetValue() != "1" || key.GetShard() != "-80" || key.GetUses() != 8 {
+		t.Errorf("the hottest keys: %v, %v", hot, err)
+	}
 	own := runLine(there, "SHOW PELORUS DIGESTS")
 	if !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
 		t.Errorf("app sees, through the other gateway:\n%s", own)

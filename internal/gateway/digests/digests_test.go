@@ -4,14 +4,17 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -39,6 +42,49 @@ func TestFloodKeepsExpensiveDigest(t *testing.T) {
 	}
 }
 
+func callsIn(batches []*gatewayv1.Batch) (calls []uint64) {
+	for _, b := range batches {
+		n := b.GetSummary().GetOmittedCalls()
+		for _, row := range b.GetSummary().GetRows() {
+			n += row.GetCalls()
+		}
+		calls = append(calls, n)
+	}
+	return calls
+}
+
+func TestBatches(t *testing.T) {
+	r := New(Config{MaxDigests: 160}, prometheus.NewRegistry())
+	want := func(who string, req *gatewayv1.GetBacklogRequest, calls ...uint64) {
+		t.Helper()
+		if got := callsIn(r.Backlog(req)); !slices.Equal(got, calls) {
+			t.Errorf("%s gets batches with %v calls, want %v", who, got, calls)
+		}
+	}
+	reader := &gatewayv1.GetBacklogRequest{Filter: new(controlv1.ListDigestsRequest)}
+	now := time.Now()
+	shape := record(r, "SELECT 1", time.Hour)
+	r.CompleteBatch(now)
+	r.CompleteBatch(now) // an idle minute has no batch
+	record(r, "SELECT 1", time.Hour)
+	for i := range 1000 { // most of these are evicted
+		record(r, fmt.Sprint("SELECT c", i), 0)
+	}
+	want("a reader", reader, 1, 1001)
+	want("the collector", new(gatewayv1.GetBacklogRequest), 1)
+	r.CompleteBatch(now)
+	want("the next collector", &gatewayv1.GetBacklogRequest{After: new(uint64(1))}, 1001)
+	want("a reader", reader, 1001)
+	r.CompleteBatch(now.Add(2 * insight.BacklogAge))
+	want("a late reader", reader)
+
+	filter := &controlv1.ListDigestsRequest{Digest: new(insight.FormatDigest(shape.ID))}
+	d := r.Digests(&gatewayv1.GetDigestsRequest{Filter: filter}, nil).GetDigests()[0]
+	if d.GetTotals().GetCalls() != 2 || slices.Max(d.GetLatency()) != 2 {
+		t.Errorf("since the start: %v", d)
+	}
+}
+
 func TestTrafficIsBounded(t *testing.T) {
 	r := New(Config{MaxDigests: 16}, prometheus.NewRegistry())
 	shard := &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: "-"}
@@ -51,6 +97,11 @@ func TestTrafficIsBounded(t *testing.T) {
 	if res := r.Traffic(1 << 30); len(res.GetIntervals()) != maxIntervals || res.GetIntervals()[0].GetStart() != 50 ||
 		res.GetShards()[0].GetQueriesPerSecond() != 2 {
 		t.Errorf("%d intervals, load %v", len(res.GetIntervals()), res.GetShards())
+	}
+	// The last two minutes have 22 intervals.
+	hot := r.HotDatabases(&gatewayv1.GetKeyCountsRequest{Since: new(int64(3540))}).GetDatabases()
+	if len(hot) != 1 || hot[0].GetCalls() != 220 {
+		t.Errorf("databases: %v", hot)
 	}
 }
 

@@ -55,6 +55,9 @@ type sketch struct {
 	// weights are upper limits of the uses: a new key inherits the weight of the key it replaces.
 	weights [counters]uint64
 	keys    [counters]counter
+	// No weight is below floor, and those before next are above it.
+	floor uint64
+	next  int
 }
 
 // counter is a key with the uses that were seen since it entered the sketch. It holds copies in
@@ -124,7 +127,7 @@ func (t *Tracker) Count(database string, v vindex.Vindex, values []vindex.Value,
 	if at < 0 {
 		replaced := s.size == counters
 		if replaced {
-			at = slices.Index(s.weights[:], slices.Min(s.weights[:]))
+			at = s.lightest()
 		} else {
 			at = s.size
 			s.size++
@@ -140,6 +143,19 @@ func (t *Tracker) Count(database string, v vindex.Vindex, values []vindex.Value,
 	s.samples++
 	if s.samples%samplesPerRate == 0 {
 		t.skipMask.Store(t.skipMask.Load()<<1 | 1)
+	}
+}
+
+// lightest returns the position of a lowest weight in a full sketch. Under an even load most
+// weights are equal, so continuing the last search seldom takes more than a step.
+func (s *sketch) lightest() int {
+	for {
+		if i := slices.Index(s.weights[s.next:], s.floor); i >= 0 {
+			s.next += i
+			return s.next
+		}
+		s.floor = slices.Min(s.weights[:])
+		s.next = 0
 	}
 }
 
