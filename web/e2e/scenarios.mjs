@@ -108,6 +108,8 @@ const scenarios = {
     await button("Dark mode").click();
     await page.reload();
     await button("Light mode").waitFor();
+    await page.evaluate(() => localStorage.clear()); // screenshots need the scheme to follow the system again
+    await page.reload();
 
     await button("Sign out").click();
     for (const [token, refusal] of [

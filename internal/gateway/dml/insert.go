@@ -46,6 +46,7 @@ type insertRow struct {
 	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
 	generated  uint64       // 0 if the client's value is used
 	unchecked  bool         // its parents must be checked after it has been written
+	counted    bool         // as a use of its key; a row can be placed several times
 	// ambiguous is true if a staged TIMESTAMP would change on its way through the session's time
 	// zone, because it is in the hour that repeats when daylight saving time ends.
 	ambiguous bool

@@ -210,7 +210,10 @@ func (ins *inserter) mapRows(ctx context.Context, rows []*insertRow) error {
 	}
 	for i, row := range rows {
 		row.keyspaceID = ids[i]
-		ins.session.HotKeys().Count(ins.table.Database.Name, ins.mappers[ins.table.Primary()], keys[i], ids[i])
+		if !row.counted {
+			row.counted = true
+			ins.session.HotKeys().Count(ins.table.Database.Name, ins.mappers[ins.table.Primary()], keys[i], ids[i])
+		}
 	}
 	return nil
 }

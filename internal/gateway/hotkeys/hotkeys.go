@@ -22,8 +22,11 @@ import (
 const (
 	// counters is the size of a sketch. It holds every key with more than 1/counters of the uses.
 	counters = 256
-	// samplesPerRate is the number of samples after which the sampling rate halves.
-	samplesPerRate = 4096
+	// The sampling rate halves after each samplesPerRate samples. Until a sample stands for
+	// cheapWeight uses, which makes its cost negligible, it halves after each samplesPerEarlyRate.
+	samplesPerRate      = 4096
+	samplesPerEarlyRate = 256
+	cheapWeight         = 16
 	// keptMinutes is the number of complete minutes that a Tracker keeps.
 	keptMinutes = 60
 
@@ -141,7 +144,8 @@ func (t *Tracker) Count(database string, v vindex.Vindex, values []vindex.Value,
 	s.keys[at].samples++
 	s.uses += weight
 	s.samples++
-	if s.samples%samplesPerRate == 0 {
+	isEarly := weight < cheapWeight
+	if s.samples%samplesPerRate == 0 || isEarly && s.samples%samplesPerEarlyRate == 0 {
 		t.skipMask.Store(t.skipMask.Load()<<1 | 1)
 	}
 }

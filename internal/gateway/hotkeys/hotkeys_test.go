@@ -59,7 +59,7 @@ func TestQuietGatewayIsExact(t *testing.T) {
 }
 
 // TestHotKeysAmongMany has keys with 20 % and, from the middle on, 10 % of the uses. The tolerance
-// is more than eight standard deviations of the sample.
+// is more than six standard deviations of the sample.
 func TestHotKeysAmongMany(t *testing.T) {
 	const total = 1_000_000
 	tracker, v := New(), keyOf(t, "customer")
@@ -82,7 +82,7 @@ func TestHotKeysAmongMany(t *testing.T) {
 			t.Errorf("%v uses are estimated as %d", want, got)
 		}
 	}
-	if samples := tracker.current.samples; samples > 10*samplesPerRate {
+	if samples := tracker.current.samples; samples > 5*samplesPerRate {
 		t.Errorf("%d uses took the lock", samples)
 	}
 }

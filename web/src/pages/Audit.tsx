@@ -9,6 +9,9 @@ import { AdminOnly, Card, Empty, Filter, Incomplete, Loaded, moment, Page, show,
 
 const { listAudit } = ActivityService.method;
 
+/** A whole hash would take three lines of the narrow column. The tooltip has it. */
+const shortenHash = (detail: string) => detail.replace(/\b(sha256=[0-9a-f]{8})[0-9a-f]{56}\b/, "$1…");
+
 export function Audit() {
   return (
     <Page
@@ -82,7 +85,15 @@ function Entries() {
                     <Tag tone={e.result === "ok" ? "ok" : e.result === "denied" ? "warn" : "bad"}>{e.result}</Tag>
                   ),
                 },
-                { title: "Details", kind: "wide", cell: (e) => <span className="dim mono">{e.detail}</span> },
+                {
+                  title: "Details",
+                  kind: "wide",
+                  cell: (e) => (
+                    <span className="dim mono" title={e.detail}>
+                      {shortenHash(e.detail)}
+                    </span>
+                  ),
+                },
               ]}
             />
           )}

@@ -2,7 +2,7 @@ import { type GetSpecResponse, type ProviderStatus, SpecService } from "@api/con
 import { InstanceState, type Note, NoteKind, ProviderMode, Role } from "@api/spec/v1/spec_pb";
 import { FileCog, History, Server } from "lucide-react";
 import { known, useRead } from "../api";
-import { count, enumWords, plural } from "../format";
+import { capitalize, count, enumWords, plural } from "../format";
 import { href } from "../route";
 import { Action, Confirm } from "../ui/Action";
 import { Card, Empty, Loaded, Notice, Page, Prose, show, Table, Tag, type Tone, When } from "../ui/basics";
@@ -46,6 +46,9 @@ export function ClusterFileNotice() {
   );
 }
 
+/** Starts a message with a capital letter, unless its first word is a name such as zone1-101 or etcd. */
+const sentence = (text: string) => text.replace(/^(?!etcd |pelorus )[a-z]+(?= )/, capitalize);
+
 export function ClusterFile() {
   const query = useRead(SpecService.method.getSpec, {});
   const progress = query.data?.document ? progressOf(query.data) : undefined;
@@ -81,7 +84,7 @@ export function ClusterFile() {
             )}
             <Providers providers={spec.providers} />
             {progress && (
-              <div className="columns wide-first">
+              <div className="columns wide-first top">
                 <Card title="Recent events" flush>
                   <Table
                     rows={[...spec.events].reverse()}
@@ -91,7 +94,7 @@ export function ClusterFile() {
                     columns={[
                       { title: "Time", cell: (e) => <When at={e.time} /> },
                       { title: "Scope", cell: (e) => <b>{e.scope}</b> },
-                      { title: "Event", kind: "wide", cell: (e) => <Prose text={e.message} /> },
+                      { title: "Event", kind: "wide", cell: (e) => <Prose text={sentence(e.message)} /> },
                     ]}
                   />
                 </Card>
@@ -118,9 +121,16 @@ function Notes({ notes }: { notes: Note[] }) {
       columns={[
         { title: "State", cell: (n) => <Tag tone={kindOf(n).tone}>{kindOf(n).label}</Tag> },
         { title: "Scope", cell: (n) => <b>{n.scope}</b> },
-        { title: "Detail", kind: "wide", cell: (n) => <Prose text={n.message} /> },
-        { title: "", cell: (n) => n.workflow && <a href={href("workflows", n.workflow)}>Workflow</a> },
-        { title: "", cell: (n) => n.kind === NoteKind.APPROVAL && <Approve note={n} /> },
+        { title: "Detail", kind: "wide", cell: (n) => <Prose text={sentence(n.message)} /> },
+        {
+          title: "",
+          cell: (n) => (
+            <div className="row end">
+              {n.workflow && <a href={href("workflows", n.workflow)}>Workflow</a>}
+              {n.kind === NoteKind.APPROVAL && <Approve note={n} />}
+            </div>
+          ),
+        },
       ]}
     />
   );
@@ -163,7 +173,10 @@ function Providers({ providers }: { providers: ProviderStatus[] }) {
           { title: "Releases", cell: (p) => p.report?.releases.join(", ") || "–" },
           {
             title: "Servers",
-            cell: (p) => p.report?.servers.map((s, i) => <div key={i}>{`${s.flavor} ${s.series}`}</div>),
+            cell: (p) =>
+              p.report?.servers.length
+                ? p.report.servers.map((s, i) => <div key={i}>{`${s.flavor} ${s.series}`}</div>)
+                : "–",
           },
           { title: "Instances", kind: "wide", cell: (p) => <Instances provider={p} /> },
         ]}

@@ -26,7 +26,7 @@ export function HotSpots() {
         {hot.data?.since && <span className="dim push">Since {dateTime(seconds(hot.data.since))}</span>}
       </div>
       <Coverage gateways={hot.data?.gateways} />
-      <div className="columns wide-first">
+      <div className="columns wide-first top">
         <Card title="Hottest sharding keys" aside="estimated from a sample" flush>
           <Loaded query={hot}>{({ keys }) => <Keys keys={keys} />}</Loaded>
         </Card>

@@ -354,6 +354,7 @@ interface DigestProps {
 function Digest({ digest: d, others, step, link }: DigestProps) {
   const plan = useRead(explainQuery, { digest: d.digest, keyspace: d.keyspace }, { every: false });
   const slow = useRead(listSlowQueries, { digest: d.digest, user: d.user, limit: 10 }, { every: 5000 }).data?.queries;
+  const isUnseen = plan.error && codeOf(plan.error) === Code.NotFound;
   const times = d.history.map((p) => seconds(p.time) ?? 0);
   return (
     <>
@@ -375,7 +376,7 @@ function Digest({ digest: d, others, step, link }: DigestProps) {
         <Stat label="Shards per call">{perCall(d.shards, d)}</Stat>
       </div>
       <Card title="Plan" aside={capitalize(plan.data?.plan?.reason ?? "")}>
-        {plan.error && codeOf(plan.error) === Code.NotFound ? (
+        {isUnseen ? (
           <p className="dim">
             No running gateway has seen this statement. To see its plan, enter it with values under{" "}
             <a href={withParams(href("queries", "explain"), { keyspace: d.keyspace })}>Explain</a>.
@@ -384,7 +385,7 @@ function Digest({ digest: d, others, step, link }: DigestProps) {
           <Loaded query={plan}>{(data) => data.plan && <Plan plan={data.plan} />}</Loaded>
         )}
       </Card>
-      <ServerPlans query={{ digest: d.digest, keyspace: d.keyspace }} />
+      {!isUnseen && <ServerPlans query={{ digest: d.digest, keyspace: d.keyspace }} />}
       <div className="columns">
         <Card title="Calls" aside={step === 60 ? "per minute" : `per ${span(step)}`}>
           <Chart

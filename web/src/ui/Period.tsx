@@ -12,7 +12,7 @@ const periods = [
   { value: "360", label: "Last 6 hours" },
   { value: "1440", label: "Last 24 hours" },
   { value: "10080", label: "Last 7 days" },
-  { value: "custom", label: "From … to …" },
+  { value: "custom", label: "Other period" },
   { value: "start", label: "Since the gateways started" },
 ];
 
@@ -40,11 +40,14 @@ export function usePeriod(fallback: string) {
 
   const choose = (value: string) => {
     setSince(value === "custom" ? localInput(Date.now() / 1000 - 3600) : "");
-    setUntil("");
+    setUntil(value === "custom" ? localInput(Date.now() / 1000 + 60) : "");
     setPeriod(value);
   };
   const input = (label: string, value: string, set: (value: string) => void) => (
-    <TextInput type="datetime-local" aria-label={label} value={value} onChange={(e) => set(e.currentTarget.value)} />
+    <label className="row">
+      <span className="dim">{label}</span>
+      <TextInput type="datetime-local" value={value} onChange={(e) => set(e.currentTarget.value)} />
+    </label>
   );
   const params: Record<string, string> = isCustom ? { period, since, until } : { period };
   return {
@@ -60,8 +63,12 @@ export function usePeriod(fallback: string) {
           value={period}
           onChange={(e) => choose(e.currentTarget.value)}
         />
-        {isCustom && input("From", since, setSince)}
-        {isCustom && input("To", until, setUntil)}
+        {isCustom && (
+          <div className="row">
+            {input("From", since, setSince)}
+            {input("To", until, setUntil)}
+          </div>
+        )}
       </>
     ),
   };
