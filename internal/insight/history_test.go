@@ -300,6 +300,42 @@ func TestPeriodOf(t *testing.T) {
 	}
 }
 
+// BenchmarkReadWeek reads a full history of statements like those of an ORM.
+func BenchmarkReadWeek(b *testing.B) {
+	f := newHistoryFixture(b)
+	rng := rand.New(rand.NewPCG(1, 1))
+	var rows []*gatewayv1.SummaryRow
+	for i := range MaxSummaryRows {
+		row := rowWith(rng.Uint64(), rng.Uint64N(5000), time.Duration(rng.Int64N(1e7)))
+		text := "SELECT id"
+		for column := range 12 {
+			text += fmt.Sprintf(", `table%d`.`column%d`", i%60, column*(i%60))
+		}
+		row.Text = new(fmt.Sprintf("%s FROM table%d WHERE column%d = ?", text, i%60, i))
+		row.FirstSeen = new(f.now.UnixNano() - rng.Int64N(1e10))
+		row.LastSeen = new(f.now.UnixNano() + rng.Int64N(1e10))
+		for range 20 {
+			row.Latency = append(row.Latency, rng.Uint64N(200))
+		}
+		rows = append(rows, row)
+	}
+	week := span{f.now.Add(-Retention).Unix(), f.now.Unix()}
+	for at := week.start; at < week.end; at = bucketSpan(at, f.now).end {
+		f.collect(backlogWith("a", uint64(at), time.Unix(at, 0), rows...))
+	}
+	var all *mergedDigests
+	for b.Loop() {
+		all, _ = f.read(Retention, 0)
+	}
+	kvs, _ := f.stored()
+	size := 0
+	for _, kv := range kvs {
+		size += len(kv.Value)
+	}
+	b.ReportMetric(float64(size)/(1<<20), "MiB-stored")
+	b.ReportMetric(float64(len(all.rows)), "rows")
+}
+
 // FuzzBacklog checks that nothing that a gateway writes to etcd can stop the history.
 func FuzzBacklog(f *testing.F) {
 	seed, _ := proto.Marshal(backlogWith("a", 1, time.Unix(0, 0), rowWith(1, 2, time.Second)))

@@ -107,7 +107,8 @@ func (r *Recorder) Backlog(req *gatewayv1.GetBacklogRequest) (batches []*gateway
 				sum.AddRow(row)
 			}
 		}
-		batches = append(batches, &gatewayv1.Batch{Number: batch.Number, Start: batch.Start, Summary: sum.Summary(rows)})
+		batches = append(batches,
+			&gatewayv1.Batch{Number: batch.Number, Start: batch.Start, Summary: sum.Summary(rows)})
 	}
 	if open := r.openBatch(req.GetFilter(), false); open != nil {
 		batches = append(batches, open)

@@ -192,7 +192,10 @@ func (c *counter) key() Key {
 func (s *sketch) summarize() minute {
 	m := minute{start: s.start, uses: s.uses, keys: map[uint64]Key{}}
 	for i := range s.size {
-		if c := &s.keys[i]; !c.replaced || c.samples > 1 {
+		c := &s.keys[i]
+		isChance := c.replaced && c.samples == 1
+		isMinor := c.uses < s.uses/(2*counters)
+		if !isChance && !isMinor {
 			m.keys[s.hashes[i]] = c.key()
 		}
 	}

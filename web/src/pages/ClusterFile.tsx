@@ -99,7 +99,7 @@ export function ClusterFile() {
                   />
                 </Card>
                 <Card title="File" aside={`generation ${spec.generation}`}>
-                  <pre>{spec.document}</pre>
+                  <pre className="yaml">{spec.document}</pre>
                 </Card>
               </div>
             )}
