@@ -88,13 +88,17 @@ var BackupLimits = Feature{Name: "limiting a backup", Since: Version{0, 4}}
 // no table for those, and a 0.3 gateway could not reverse a transaction.
 var Undo = Feature{Name: "undoing a transaction", Since: Version{0, 4}}
 
+// DigestHistory allows the history of query digests in etcd. Release 0.3 would copy it into every
+// export and backup of the topology, and would never remove it.
+var DigestHistory = Feature{Name: "the history of query digests", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
-		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits, Undo,
+		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations, Databases,
+		Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits, Undo, DigestHistory,
 	}
 }
 
