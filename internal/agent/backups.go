@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/archiver"
 	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -65,6 +66,13 @@ func (a *Agent) setUpBackups() (err error) {
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, ShardName: a.cfg.Shard, Storage: a.cfg.Backup, Archive: archive,
 		Shard: shard, Server: a.srv, Clones: clones, Donor: donor, DB: a.db, Reconcile: a.triggerReconcile, Log: a.log,
 		CommitRestored: func(ctx context.Context) (int, error) { return a.redo.CommitRestored(ctx, a.db) },
+		Primary: func(ctx context.Context, keyspace, shard string) (client.Config, error) {
+			addr, err := txresolver.Primaries{Topo: a.topo}.Primary(ctx, keyspace+"/"+shard)
+			login := a.creds.Stream
+			return client.Config{
+				Addr: addr, User: login.User, Password: login.Secret(), TLSPolicy: a.node.ServerPolicy,
+			}, err
+		},
 		PollIdle: func(ctx context.Context, mayIdle bool) *backupv1.Idle {
 			if a.archiver == nil {
 				return nil

@@ -62,35 +62,47 @@ func (r *restoreFlags) spec() (spec *backupv1.RestoreSpec, err error) {
 func (a *app) backupRestore() *cobra.Command {
 	var opts operationFlags
 	var f restoreFlags
-	var into string
+	var into, table, intoTable, intoDatabase string
 	var all bool
 	var replicas int
 	cmd := &cobra.Command{
-		Use: "restore KEYSPACE --into KEYSPACE | --all", Short: "Restore a keyspace or a whole cluster to one instant",
-		Example: "  pelorus backup restore commerce --into commerce_old --to-time 2027-01-05T14:30:00Z --wait\n" +
-			"  pelorus backup restore commerce --into commerce_old --before 0-101-5512 --wait\n" +
+		Use: "restore DATABASE --table TABLE --into-table NEW | DATABASE --into-database NEW | " +
+			"KEYSPACE --into NEW | --all",
+		Short: "Restore a table, a database, a keyspace or a whole cluster to one instant",
+		Example: "  pelorus backup restore commerce --table orders --into-table orders_old --before 0-101-5512 --wait\n" +
+			"  pelorus backup restore shop --into-database shop_old --to-time 2027-01-05T14:30:00Z --wait\n" +
+			"  pelorus backup restore commerce --into commerce_old --to-time 2027-01-05T14:30:00Z --wait\n" +
 			"  pelorus backup restore --all --dry-run",
-		Long: "Restore a keyspace, or a whole cluster, to one instant.\n\nNo cross-shard transaction is half " +
-			"restored. A time in the middle of a schema change\nis moved to before it, and the copies of open " +
-			"workflows are removed; the notes say so.\n\nA restore never overwrites data: --into " +
-			"names a keyspace that does not exist, and\n--all needs a cluster without keyspaces. " +
-			"--all also restores the users and routing\nrules.\n\nThe restore " +
-			"waits for empty tablets in each new shard; --dry-run lists the shards.\nIn a local cluster, the command " +
-			"starts those tablets itself.",
-		Args: rangeArgs(0, 1, "at most one KEYSPACE"),
+		Long: "Restore a table, a database, a keyspace or a whole cluster to one instant.\n\nNo cross-shard " +
+			"transaction is half restored. A time in the middle of a schema change\nis moved to before it, and the " +
+			"copies of open workflows are removed; the notes say so.\nA restore never overwrites data.\n\n" +
+			"--into-table and --into-database create the copy on the live shards. The agents\nrebuild the old " +
+			"shards in scratch servers, and remove those afterward. A restored\ntable has no triggers and no " +
+			"foreign keys. A restored database has all its objects,\nwith its events disabled.\n\n" +
+			"--into creates a keyspace, and --all needs a cluster without keyspaces. --all also\nrestores the " +
+			"users and routing rules. Both wait for empty tablets in each new shard;\n--dry-run lists the shards. " +
+			"In a local cluster, the command starts those tablets itself.",
+		Args: rangeArgs(0, 1, "at most one DATABASE or KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			spec, err := f.spec()
-			oneKeyspace := len(args) == 1 && into != "" && !all
+			isPart := table+intoTable+intoDatabase != ""
+			namesOne := len(args) == 1 && !all && len(f.keyspaces) == 0
 			wholeCluster := len(args) == 0 && into == "" && all
 			switch {
 			case err != nil:
 				return err
-			case oneKeyspace && len(f.keyspaces) == 0:
+			case (table == "") != (intoTable == ""):
+				return usagef("--table and --into-table must be used together")
+			case namesOne && isPart && into == "":
+				spec.Part = &backupv1.Part{
+					Database: &args[0], Table: &table, IntoDatabase: &intoDatabase, IntoTable: &intoTable,
+				}
+			case namesOne && !isPart && into != "":
 				spec.Keyspaces = args
 				spec.Into = &into
-			case !wholeCluster:
-				return usagef("specify either KEYSPACE and --into NEW_KEYSPACE, or --all; see `%s --help`",
-					cmd.CommandPath())
+			case !wholeCluster || isPart:
+				return usagef("specify DATABASE with --table and --into-table, DATABASE with --into-database, "+
+					"KEYSPACE with --into, or --all; see `%s --help`", cmd.CommandPath())
 			}
 			res, err := call(cmd.Context(), a, a.control().Backups.RestoreBackup,
 				&controlv1.RestoreBackupRequest{Spec: spec, DryRun: &opts.dryRun, By: new(currentUser())})
@@ -120,8 +132,12 @@ func (a *app) backupRestore() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	opts.register(cmd, "wait until the restored shards serve, and show the progress")
+	opts.register(cmd, "wait until the restored data can be used, and show the progress")
 	f.register(cmd.Flags())
+	cmd.Flags().StringVar(&table, "table", "", "table to restore, by the name that it had at the restore point")
+	cmd.Flags().StringVar(&intoTable, "into-table", "", "name of the table to create")
+	cmd.Flags().StringVar(&intoDatabase, "into-database", "",
+		"name of the database to create; with --table, the existing database that gets the copy")
 	cmd.Flags().StringVar(&into, "into", "", "name of the keyspace to create")
 	cmd.Flags().BoolVar(&all, "all", false, "restore all keyspaces, users and routing rules into an empty cluster")
 	cmd.Flags().StringVar(&f.from, "from", "",

@@ -141,7 +141,9 @@ func New(parts Parts) *Server {
 		s.registry.MustRegister(s.Orchestrator.Collector())
 	}
 	if s.Backups != nil {
-		s.Backups.Control = backups.Control{Workflows: s.Workflows, InitShard: s.initShard, Steps: apiSteps}
+		s.Backups.Control = backups.Control{
+			Workflows: s.Workflows, InitShard: s.initShard, Schemas: s.schemas(), Steps: apiSteps,
+		}
 		s.registry.MustRegister(s.Backups)
 	}
 	if s.Hosts != nil {

@@ -56,6 +56,9 @@ type Definition struct {
 	// the same name and keyspace, the new one gets its home. The views and foreign keys of that
 	// shard's other databases then work again, as they do on a server after a dump is loaded.
 	Predecessor *topov1.Database
+	// CreatedAt is stored in the record, and defaults to the present. A workflow sets it to
+	// recognize its own database after a crash.
+	CreatedAt *timestamppb.Timestamp
 }
 
 // Result is the result of a change of a database.
@@ -111,7 +114,7 @@ func (c Client) Create(ctx context.Context, def Definition) (Result, error) {
 			shard = homes[at]
 			home = previous.Home()
 		}
-		err = c.register(ctx, r, home, def.Sharding)
+		err = c.register(ctx, r, home, def)
 		if hasAlternative && errors.Is(err, errStalled) && !r.mayBeDecided {
 			silent = append(silent, shard)
 			return errOvertaken
@@ -156,17 +159,18 @@ func (c Client) createFirst(ctx context.Context, d *topo.Database, def Definitio
 	r.op.Options = def.Options
 	return r, r.runOn(ctx, d, func(rec *topov1.Database) {
 		rec.Sharding = &def.Sharding
-		rec.CreatedAt = timestamppb.Now()
+		rec.CreatedAt = cmp.Or(def.CreatedAt, timestamppb.Now())
 	})
 }
 
 // register runs r on a new record.
-func (c Client) register(ctx context.Context, r *request, home []byte, sharding topov1.Sharding) error {
+func (c Client) register(ctx context.Context, r *request, home []byte, def Definition) error {
 	rec := &topov1.Database{
-		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &sharding, State: creating.Enum(), Operation: r.op,
+		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &def.Sharding, State: creating.Enum(),
+		Operation: r.op, CreatedAt: def.CreatedAt,
 	}
 	return r.run(ctx, func(ctx context.Context) error {
-		_, err := c.Topo.CreateDatabase(ctx, rec, emptyVSchema(sharding == topov1.Sharding_SHARDING_AUTO))
+		_, err := c.Topo.CreateDatabase(ctx, rec, emptyVSchema(def.Sharding == topov1.Sharding_SHARDING_AUTO))
 		if !errors.Is(err, topo.ErrExists) {
 			return err
 		}
@@ -219,7 +223,7 @@ func (c Client) Adopt(ctx context.Context, name, keyspace, shard string) (Result
 			return err
 		}
 		r = newRequest(c.Topo, keyspace, name, ActionAdopt)
-		return c.register(ctx, r, home, topov1.Sharding_SHARDING_MANUAL)
+		return c.register(ctx, r, home, Definition{Sharding: topov1.Sharding_SHARDING_MANUAL})
 	})
 	if err != nil {
 		return Result{}, err

@@ -491,6 +491,14 @@ func (t *Table) InsertPrefix(verb string) string {
 	return verb + " INTO " + t.String() + " (" + strings.Join(names, ", ") + ") VALUES "
 }
 
+// Inserts joins the results of Row.Text into statements of about maxBytes. prefix is a result of
+// InsertPrefix.
+func Inserts(prefix string, rows []string, maxBytes int) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		packStatements(prefix, rows, ", ", maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
+	}
+}
+
 // packStatements joins rows into statements of about maxBytes until yield returns false. Each
 // statement contains rows[from:to].
 func packStatements(

@@ -84,6 +84,10 @@ var CompactArchive = Feature{Name: "compacting the backup archive", Since: Versi
 // BackupLimits allows a bandwidth limit for backups, which a 0.3 agent would ignore.
 var BackupLimits = Feature{Name: "limiting a backup", Since: Version{0, 4}}
 
+// PartialRestore allows restoring a table or a database. A 0.3 agent would take its job for a
+// backup.
+var PartialRestore = Feature{Name: "restoring a table or a database", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
@@ -91,6 +95,7 @@ func Features() []Feature {
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
 		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits,
+		PartialRestore,
 	}
 }
 

@@ -161,7 +161,7 @@ func (s *Service) upload(ctx context.Context, j *job, repo *storage.Repository, 
 	defer cancel(nil)
 	w := repo.NewWriter(ctx, dir)
 	mariaDB := s.cfg.Server.Binary().Flavor.IsMariaDB()
-	counted := &countingWriter{to: throttle(ctx, w, j.bandwidth)}
+	counted := &countingWriter{to: limitRate(ctx, w, j.bandwidth)}
 	go s.watchProgress(ctx, cancel, func() (uint64, int64) {
 		done := counted.bytes.Load()
 		modified := int64(0)

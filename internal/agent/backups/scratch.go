@@ -25,13 +25,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
 	// serverStallLimit is how long the start or shutdown of a scratch server may make no progress.
 	serverStallLimit = 15 * time.Minute
-	// verifyBufferPool is small, because a verification runs next to a server that is in use.
-	verifyBufferPool = 128 << 20
+	// sideBufferPool is small, because a verification or an extract runs next to a server in use.
+	sideBufferPool = 128 << 20
 	// segmentWeight is the progress in bytes that one replayed segment counts for.
 	segmentWeight = 16 << 10
 	rootAccount   = "'root'@'localhost'"
@@ -92,6 +93,8 @@ type scratchServer struct {
 	*mysqld.Server
 	db     *dba.DB
 	flavor *flavor.Flavor
+	// root is the account of db.
+	root credentials.Login
 	// position is the data's GTID position. state is its MariaDB binlog state.
 	position, state string
 }
@@ -122,6 +125,7 @@ func (s *Service) withScratch(
 		return err
 	}
 	defer release()
+	report(0) // the wait for another job is over
 	if err := s.removeScratch(ctx); err != nil {
 		return err
 	}
@@ -138,6 +142,7 @@ func (s *Service) withScratch(
 		return err
 	}
 	password := rand.Text()
+	server.root = credentials.Login{User: "root", Password: password}
 	if err := os.WriteFile(s.initFile(), fmt.Appendf(nil, "CREATE USER IF NOT EXISTS %[1]s;\n%[2]s;\n"+
 		"GRANT ALL ON *.* TO %[1]s WITH GRANT OPTION;\n", rootAccount, server.setRootPassword(password)),
 		0o600); err != nil {
@@ -183,11 +188,16 @@ func checkVersion(b mysqld.Binary, r *recipe) error {
 }
 
 func (s *scratchServer) setRootPassword(password string) string {
+	return "ALTER USER " + rootAccount + " IDENTIFIED " + s.identifiedBy(password) + " ACCOUNT UNLOCK"
+}
+
+// identifiedBy returns what follows IDENTIFIED in a statement that sets a password.
+func (s *scratchServer) identifiedBy(password string) string {
 	method := "WITH " + s.flavor.AuthPlugin() + " BY "
 	if s.flavor.IsMariaDB() {
 		method = "BY "
 	}
-	return "ALTER USER " + rootAccount + " IDENTIFIED " + method + value.String(password) + " ACCOUNT UNLOCK"
+	return method + value.String(password)
 }
 
 // unpack creates the data directory. On MariaDB it also sets the position that the backup reports.
@@ -328,7 +338,7 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 	}
 	r := &recipe{archive: a, shard: shard, start: starts[0]}
 	j.total.Store(r.size())
-	return s.withScratch(ctx, r, verifyBufferPool, j.bytes.Store, func(server *scratchServer) error {
+	return s.withScratch(ctx, r, sideBufferPool, j.bytes.Store, func(server *scratchServer) error {
 		for after := "''"; ; {
 			const name = "CAST(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS BINARY)"
 			res, err := server.db.Query(ctx, "SELECT TABLE_SCHEMA, TABLE_NAME"+userTables+" AND "+name+" > "+after+

@@ -1,6 +1,6 @@
 // Package backups is the agent's side of backups. It copies the server to backup storage, and
-// rebuilds a data directory from a backup and archived binlogs: to verify the backup, to replace a
-// replica's data, or to fill a new shard. Package clone installs the result.
+// rebuilds a data directory from a backup and archived binlogs: to verify the backup, to copy tables
+// from it, to replace a replica's data, or to fill a new shard. Package clone installs the result.
 package backups
 
 import (
@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
@@ -60,7 +61,9 @@ type Config struct {
 	Reconcile func()
 	// CommitRestored is txresolver.Resolver.CommitRestored.
 	CommitRestored func(ctx context.Context) (int, error)
-	Log            *slog.Logger
+	// Primary returns how to reach the primary of any shard with the account of row streams.
+	Primary func(ctx context.Context, keyspace, shard string) (client.Config, error)
+	Log     *slog.Logger
 }
 
 // Service implements tabletv1connect.BackupServiceHandler.
@@ -73,7 +76,7 @@ type Service struct {
 	jobs map[string]*job
 }
 
-// job is a backup or verification in the background.
+// job is a backup, a verification or an extract in the background.
 type job struct {
 	cancel context.CancelFunc
 	// bandwidth limits a copy, in bytes per second. 0 is unlimited.
@@ -84,6 +87,9 @@ type job struct {
 	// err is valid once done is closed.
 	err                        error
 	bytes, total, tables, rows atomic.Uint64
+	// copies and extraction belong to an extract. extraction is nil in other jobs.
+	copies     atomic.Uint64
+	extraction *extraction
 }
 
 // New returns a Service. Call Run to clean up.
@@ -161,6 +167,11 @@ func (s *Service) RunJob(
 	defer s.mu.Unlock()
 	j := s.jobs[req.Msg.GetId()]
 	if j == nil {
+		// Another job would write the same rows again.
+		if extract := req.Msg.GetExtract(); extract != nil && extract.Source == nil {
+			return nil, connect.NewError(connect.CodeNotFound,
+				errors.New("the agent has restarted, or has given up the job because nobody polled it"))
+		}
 		if s.jobs == nil || len(s.jobs) >= maxJobs {
 			return nil, connect.NewError(connect.CodeUnavailable, errors.New("the agent is stopping or too busy"))
 		}
@@ -184,6 +195,10 @@ func (s *Service) RunJob(
 	}
 	res.Bytes, res.TotalBytes = new(j.bytes.Load()), new(j.total.Load())
 	res.Tables, res.Rows = new(j.tables.Load()), new(j.rows.Load())
+	if j.extraction != nil {
+		res.Copies = new(j.copies.Load())
+		res.Extract = j.extraction.poll(req.Msg.GetExtract())
+	}
 	return connect.NewResponse(res), nil
 }
 
@@ -192,14 +207,20 @@ func (s *Service) start(ctx context.Context, archive backup.Archive, req *tablet
 	ctx, cancel := context.WithCancel(ctx)
 	j := &job{cancel: cancel, bandwidth: req.GetBytesPerSecond(), done: make(chan struct{})}
 	j.abandon = time.AfterFunc(abandonTimeout, func() { s.forget(req.GetId()) })
+	if req.Extract != nil {
+		j.extraction = newExtraction()
+	}
 	s.jobs[req.GetId()] = j
 	go func() {
 		defer close(j.done)
 		defer cancel()
 		began := time.Now()
-		if req.Verify != nil {
+		switch {
+		case req.Extract != nil:
+			j.err = s.extract(ctx, j, req.GetExtract().GetSource())
+		case req.Verify != nil:
 			j.err = s.verify(ctx, j, archive, req.GetBackup(), req.GetVerify())
-		} else {
+		default:
 			j.err = s.copyServer(ctx, j, archive, req.GetBackup())
 		}
 		s.cfg.Log.Info("backup_job_ended", "id", req.GetId(), "took", time.Since(began).Round(time.Millisecond),
@@ -286,22 +307,7 @@ func (s *Service) StageRestore(
 	if i < 0 {
 		return nil, refused(fmt.Errorf("the plan does not restore shard %s/%s", m.GetKeyspace(), s.cfg.ShardName))
 	}
-	cfg := s.cfg.Storage
-	if m.GetUrl() != "" {
-		cfg.URL = m.GetUrl()
-	}
-	if cfg.URL == "" {
-		return nil, refused(errcode.New(errcode.BackupsOff, "tablet "+s.cfg.Alias))
-	}
-	repo, err := storage.Open(cfg)
-	if err == nil {
-		err = repo.Check(ctx)
-	}
-	var r *recipe
-	if err == nil {
-		r, err = recipeForCut(ctx, backup.Archive{Repo: repo, Cluster: m.GetPlan().GetCluster()},
-			m.GetPlan().GetCuts()[i])
-	}
+	r, err := s.openRecipe(ctx, m.GetUrl(), m.GetPlan(), m.GetPlan().GetCuts()[i])
 	if err == nil {
 		source := s.source(r, func(ctx context.Context, db *dba.DB) error {
 			return s.detach(ctx, db, r.archive, m.GetPlan(), m.GetKeyspace())
@@ -313,6 +319,25 @@ func (s *Service) StageRestore(
 		return nil, refused(err)
 	}
 	return connect.NewResponse(&tabletv1.StageRestoreResponse{}), nil
+}
+
+// openRecipe returns the recipe for one cut of a plan. url defaults to the agent's own storage.
+func (s *Service) openRecipe(ctx context.Context, url string, plan *backupv1.Plan, c *backupv1.Cut) (*recipe, error) {
+	cfg := s.cfg.Storage
+	if url != "" {
+		cfg.URL = url
+	}
+	if cfg.URL == "" {
+		return nil, errcode.New(errcode.BackupsOff, "tablet "+s.cfg.Alias)
+	}
+	repo, err := storage.Open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	if err := repo.Check(ctx); err != nil {
+		return nil, err
+	}
+	return recipeForCut(ctx, backup.Archive{Repo: repo, Cluster: plan.GetCluster()}, c)
 }
 
 // FromBackup returns the source of a clone that has all of the shard's archived transactions.

@@ -18,8 +18,8 @@ type throttledWriter struct {
 	limiter *rate.Limiter
 }
 
-// throttle returns a writer with a limit in bytes per second. 0 is unlimited.
-func throttle(ctx context.Context, to io.Writer, bytesPerSecond uint64) io.Writer {
+// limitRate returns a writer with a limit in bytes per second. 0 is unlimited.
+func limitRate(ctx context.Context, to io.Writer, bytesPerSecond uint64) io.Writer {
 	if bytesPerSecond == 0 {
 		return to
 	}

@@ -313,10 +313,8 @@ func (j *job) killHolder(ctx context.Context) error {
 	return kill(ctx, c, j.header.connID)
 }
 
-// begin starts the replay's transaction and locks the record, whose columns are in row. It returns
-// nil and no error if the record no longer exists.
-func (j *job) begin(ctx context.Context, c *client.Conn, row []string) (*record, error) {
-	settings := row[1]
+// startTransaction gives a session the settings of a redo record, and starts a transaction.
+func (j *job) startTransaction(ctx context.Context, c *client.Conn, settings string) error {
 	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"}
 	if settings != "" {
 		setup = append(setup, settings)
@@ -329,11 +327,20 @@ func (j *job) begin(ctx context.Context, c *client.Conn, row []string) (*record,
 	}
 	for _, sql := range setup {
 		if _, err := c.Exec(ctx, sql); err != nil {
-			return nil, &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}
+			return &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}
 		}
 	}
 	if _, err := c.Exec(ctx, "START TRANSACTION"); err != nil {
-		return nil, fmt.Errorf("begin: %w", err)
+		return fmt.Errorf("begin: %w", err)
+	}
+	return nil
+}
+
+// begin starts the replay's transaction and locks the record, whose columns are in row. It returns
+// nil and no error if the record no longer exists.
+func (j *job) begin(ctx context.Context, c *client.Conn, row []string) (*record, error) {
+	if err := j.startTransaction(ctx, c, row[1]); err != nil {
+		return nil, err
 	}
 	_, err := c.Exec(ctx, j.steps(c).Lock(j.header.txnID))
 	if errno.Is(err, errno.LockNoWait, errno.LockWaitTimeout) {

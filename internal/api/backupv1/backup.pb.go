@@ -1916,7 +1916,9 @@ type RestoreSpec struct {
 	Backup *string `protobuf:"bytes,6,opt,name=backup" json:"backup,omitempty"`
 	// allow_drift keeps the requested point even if a schema change had reached only some shards, and
 	// accepts shards with different definitions.
-	AllowDrift    *bool `protobuf:"varint,7,opt,name=allow_drift,json=allowDrift" json:"allow_drift,omitempty"`
+	AllowDrift *bool `protobuf:"varint,7,opt,name=allow_drift,json=allowDrift" json:"allow_drift,omitempty"`
+	// part restores one table or database into a live keyspace. It excludes keyspaces and into.
+	Part          *Part `protobuf:"bytes,8,opt,name=part" json:"part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2000,6 +2002,86 @@ func (x *RestoreSpec) GetAllowDrift() bool {
 	return false
 }
 
+func (x *RestoreSpec) GetPart() *Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+// Part selects a table or a database, and names its copy.
+type Part struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database and table are the names at the restore point. Without table, the whole database is
+	// restored.
+	Database *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Table    *string `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	// into_database is the database to create. With table, it is the existing database that gets
+	// into_table, and defaults to database.
+	IntoDatabase  *string `protobuf:"bytes,3,opt,name=into_database,json=intoDatabase" json:"into_database,omitempty"`
+	IntoTable     *string `protobuf:"bytes,4,opt,name=into_table,json=intoTable" json:"into_table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Part) Reset() {
+	*x = Part{}
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Part) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Part) ProtoMessage() {}
+
+func (x *Part) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Part.ProtoReflect.Descriptor instead.
+func (*Part) Descriptor() ([]byte, []int) {
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Part) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *Part) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *Part) GetIntoDatabase() string {
+	if x != nil && x.IntoDatabase != nil {
+		return *x.IntoDatabase
+	}
+	return ""
+}
+
+func (x *Part) GetIntoTable() string {
+	if x != nil && x.IntoTable != nil {
+		return *x.IntoTable
+	}
+	return ""
+}
+
 // VerifySpec is the spec of a workflow that restores a backup into scratch servers and checks it.
 type VerifySpec struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2013,7 +2095,7 @@ type VerifySpec struct {
 
 func (x *VerifySpec) Reset() {
 	*x = VerifySpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2107,7 @@ func (x *VerifySpec) String() string {
 func (*VerifySpec) ProtoMessage() {}
 
 func (x *VerifySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[26]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2120,7 @@ func (x *VerifySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifySpec.ProtoReflect.Descriptor instead.
 func (*VerifySpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *VerifySpec) GetKeyspace() string {
@@ -2079,7 +2161,7 @@ type PruneSpec struct {
 
 func (x *PruneSpec) Reset() {
 	*x = PruneSpec{}
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2091,7 +2173,7 @@ func (x *PruneSpec) String() string {
 func (*PruneSpec) ProtoMessage() {}
 
 func (x *PruneSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[27]
+	mi := &file_pelorus_backup_v1_backup_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2104,7 +2186,7 @@ func (x *PruneSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneSpec.ProtoReflect.Descriptor instead.
 func (*PruneSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_backup_v1_backup_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PruneSpec) GetKeyspace() string {
@@ -2307,7 +2389,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x06limits\x18\x04 \x01(\v2\x19.pelorus.backup.v1.LimitsR\x06limits\"[\n" +
 	"\x06Limits\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12'\n" +
-	"\x0fparallel_shards\x18\x02 \x01(\rR\x0eparallelShards\"\xf8\x01\n" +
+	"\x0fparallel_shards\x18\x02 \x01(\rR\x0eparallelShards\"\xa5\x02\n" +
 	"\vRestoreSpec\x121\n" +
 	"\x06source\x18\x01 \x01(\v2\x19.pelorus.backup.v1.SourceR\x06source\x12\x1c\n" +
 	"\tkeyspaces\x18\x02 \x03(\tR\tkeyspaces\x12\x12\n" +
@@ -2316,7 +2398,14 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x06before\x18\x05 \x01(\tR\x06before\x12\x16\n" +
 	"\x06backup\x18\x06 \x01(\tR\x06backup\x12\x1f\n" +
 	"\vallow_drift\x18\a \x01(\bR\n" +
-	"allowDrift\"R\n" +
+	"allowDrift\x12+\n" +
+	"\x04part\x18\b \x01(\v2\x17.pelorus.backup.v1.PartR\x04part\"|\n" +
+	"\x04Part\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12#\n" +
+	"\rinto_database\x18\x03 \x01(\tR\fintoDatabase\x12\x1d\n" +
+	"\n" +
+	"into_table\x18\x04 \x01(\tR\tintoTable\"R\n" +
 	"\n" +
 	"VerifySpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x0e\n" +
@@ -2349,7 +2438,7 @@ func file_pelorus_backup_v1_backup_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_backup_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_pelorus_backup_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(MarkKind)(0),                 // 0: pelorus.backup.v1.MarkKind
 	(*ShardRef)(nil),              // 1: pelorus.backup.v1.ShardRef
@@ -2378,17 +2467,18 @@ var file_pelorus_backup_v1_backup_proto_goTypes = []any{
 	(*BackupSpec)(nil),            // 24: pelorus.backup.v1.BackupSpec
 	(*Limits)(nil),                // 25: pelorus.backup.v1.Limits
 	(*RestoreSpec)(nil),           // 26: pelorus.backup.v1.RestoreSpec
-	(*VerifySpec)(nil),            // 27: pelorus.backup.v1.VerifySpec
-	(*PruneSpec)(nil),             // 28: pelorus.backup.v1.PruneSpec
-	nil,                           // 29: pelorus.backup.v1.Floors.FirstSeqEntry
-	nil,                           // 30: pelorus.backup.v1.IdleShards.ShardsEntry
-	nil,                           // 31: pelorus.backup.v1.Summary.ManifestsEntry
-	nil,                           // 32: pelorus.backup.v1.Summary.VerificationsEntry
-	nil,                           // 33: pelorus.backup.v1.Summary.LayoutsEntry
-	nil,                           // 34: pelorus.backup.v1.RunningDdl.SinceEntry
-	nil,                           // 35: pelorus.backup.v1.Plan.PartialDdlEntry
-	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 37: google.protobuf.Duration
+	(*Part)(nil),                  // 27: pelorus.backup.v1.Part
+	(*VerifySpec)(nil),            // 28: pelorus.backup.v1.VerifySpec
+	(*PruneSpec)(nil),             // 29: pelorus.backup.v1.PruneSpec
+	nil,                           // 30: pelorus.backup.v1.Floors.FirstSeqEntry
+	nil,                           // 31: pelorus.backup.v1.IdleShards.ShardsEntry
+	nil,                           // 32: pelorus.backup.v1.Summary.ManifestsEntry
+	nil,                           // 33: pelorus.backup.v1.Summary.VerificationsEntry
+	nil,                           // 34: pelorus.backup.v1.Summary.LayoutsEntry
+	nil,                           // 35: pelorus.backup.v1.RunningDdl.SinceEntry
+	nil,                           // 36: pelorus.backup.v1.Plan.PartialDdlEntry
+	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 38: google.protobuf.Duration
 }
 var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
 	12, // 0: pelorus.backup.v1.Segment.transactions:type_name -> pelorus.backup.v1.Transaction
@@ -2396,45 +2486,46 @@ var file_pelorus_backup_v1_backup_proto_depIdxs = []int32{
 	2,  // 2: pelorus.backup.v1.Segment.stream:type_name -> pelorus.backup.v1.Stream
 	11, // 3: pelorus.backup.v1.Segment.running:type_name -> pelorus.backup.v1.RunningDdl
 	3,  // 4: pelorus.backup.v1.Block.segments:type_name -> pelorus.backup.v1.Segment
-	29, // 5: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
-	30, // 6: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
-	31, // 7: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
-	32, // 8: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
-	33, // 9: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
+	30, // 5: pelorus.backup.v1.Floors.first_seq:type_name -> pelorus.backup.v1.Floors.FirstSeqEntry
+	31, // 6: pelorus.backup.v1.IdleShards.shards:type_name -> pelorus.backup.v1.IdleShards.ShardsEntry
+	32, // 7: pelorus.backup.v1.Summary.manifests:type_name -> pelorus.backup.v1.Summary.ManifestsEntry
+	33, // 8: pelorus.backup.v1.Summary.verifications:type_name -> pelorus.backup.v1.Summary.VerificationsEntry
+	34, // 9: pelorus.backup.v1.Summary.layouts:type_name -> pelorus.backup.v1.Summary.LayoutsEntry
 	1,  // 10: pelorus.backup.v1.Layout.serving:type_name -> pelorus.backup.v1.ShardRef
-	34, // 11: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
+	35, // 11: pelorus.backup.v1.RunningDdl.since:type_name -> pelorus.backup.v1.RunningDdl.SinceEntry
 	0,  // 12: pelorus.backup.v1.Mark.kind:type_name -> pelorus.backup.v1.MarkKind
 	1,  // 13: pelorus.backup.v1.Base.shard:type_name -> pelorus.backup.v1.ShardRef
 	2,  // 14: pelorus.backup.v1.Base.stream:type_name -> pelorus.backup.v1.Stream
 	14, // 15: pelorus.backup.v1.Base.end:type_name -> pelorus.backup.v1.Location
-	36, // 16: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
-	36, // 17: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
-	36, // 18: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
+	37, // 16: pelorus.backup.v1.Base.ready_at:type_name -> google.protobuf.Timestamp
+	37, // 17: pelorus.backup.v1.Manifest.started_at:type_name -> google.protobuf.Timestamp
+	37, // 18: pelorus.backup.v1.Manifest.finished_at:type_name -> google.protobuf.Timestamp
 	15, // 19: pelorus.backup.v1.Manifest.bases:type_name -> pelorus.backup.v1.Base
-	36, // 20: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
-	36, // 21: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
+	37, // 20: pelorus.backup.v1.Verification.at:type_name -> google.protobuf.Timestamp
+	37, // 21: pelorus.backup.v1.Snapshot.previous_until:type_name -> google.protobuf.Timestamp
 	1,  // 22: pelorus.backup.v1.Cut.shard:type_name -> pelorus.backup.v1.ShardRef
 	14, // 23: pelorus.backup.v1.Cut.end:type_name -> pelorus.backup.v1.Location
-	36, // 24: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
-	36, // 25: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
+	37, // 24: pelorus.backup.v1.Plan.target:type_name -> google.protobuf.Timestamp
+	37, // 25: pelorus.backup.v1.Plan.point:type_name -> google.protobuf.Timestamp
 	19, // 26: pelorus.backup.v1.Plan.cuts:type_name -> pelorus.backup.v1.Cut
 	21, // 27: pelorus.backup.v1.Plan.orphans:type_name -> pelorus.backup.v1.Orphan
-	35, // 28: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
-	36, // 29: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
+	36, // 28: pelorus.backup.v1.Plan.partial_ddl:type_name -> pelorus.backup.v1.Plan.PartialDdlEntry
+	37, // 29: pelorus.backup.v1.Orphan.since:type_name -> google.protobuf.Timestamp
 	22, // 30: pelorus.backup.v1.Orphan.objects:type_name -> pelorus.backup.v1.OrphanObject
 	25, // 31: pelorus.backup.v1.BackupSpec.limits:type_name -> pelorus.backup.v1.Limits
 	23, // 32: pelorus.backup.v1.RestoreSpec.source:type_name -> pelorus.backup.v1.Source
-	36, // 33: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
-	37, // 34: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
-	7,  // 35: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
-	16, // 36: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
-	17, // 37: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
-	10, // 38: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	37, // 33: pelorus.backup.v1.RestoreSpec.to_time:type_name -> google.protobuf.Timestamp
+	27, // 34: pelorus.backup.v1.RestoreSpec.part:type_name -> pelorus.backup.v1.Part
+	38, // 35: pelorus.backup.v1.PruneSpec.keep_for:type_name -> google.protobuf.Duration
+	7,  // 36: pelorus.backup.v1.IdleShards.ShardsEntry.value:type_name -> pelorus.backup.v1.Idle
+	16, // 37: pelorus.backup.v1.Summary.ManifestsEntry.value:type_name -> pelorus.backup.v1.Manifest
+	17, // 38: pelorus.backup.v1.Summary.VerificationsEntry.value:type_name -> pelorus.backup.v1.Verification
+	10, // 39: pelorus.backup.v1.Summary.LayoutsEntry.value:type_name -> pelorus.backup.v1.Layout
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_backup_v1_backup_proto_init() }
@@ -2448,7 +2539,7 @@ func file_pelorus_backup_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_backup_v1_backup_proto_rawDesc), len(file_pelorus_backup_v1_backup_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -121,10 +121,12 @@ type RunJobRequest struct {
 	Id *string `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	// backup is the ID of the backup to write or verify.
 	Backup *string `protobuf:"bytes,2,opt,name=backup" json:"backup,omitempty"`
-	// verify names the shard whose backup is to be verified. If absent, the job backs up this server.
+	// verify names the shard whose backup is to be verified. Without it and extract, the job backs up
+	// this server.
 	Verify *backupv1.ShardRef `protobuf:"bytes,3,opt,name=verify" json:"verify,omitempty"`
 	// bytes_per_second limits the copy of a backup. 0 is unlimited.
-	BytesPerSecond *uint64 `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
+	BytesPerSecond *uint64  `protobuf:"varint,4,opt,name=bytes_per_second,json=bytesPerSecond" json:"bytes_per_second,omitempty"`
+	Extract        *Extract `protobuf:"bytes,5,opt,name=extract" json:"extract,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -187,6 +189,13 @@ func (x *RunJobRequest) GetBytesPerSecond() uint64 {
 	return 0
 }
 
+func (x *RunJobRequest) GetExtract() *Extract {
+	if x != nil {
+		return x.Extract
+	}
+	return nil
+}
+
 type RunJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Done  *bool                  `protobuf:"varint,1,opt,name=done" json:"done,omitempty"`
@@ -198,9 +207,12 @@ type RunJobResponse struct {
 	// bytes counts the processed bytes, out of an estimated total_bytes.
 	Bytes      *uint64 `protobuf:"varint,3,opt,name=bytes" json:"bytes,omitempty"`
 	TotalBytes *uint64 `protobuf:"varint,4,opt,name=total_bytes,json=totalBytes" json:"total_bytes,omitempty"`
-	// tables and rows count what a verification has checked.
-	Tables        *uint64 `protobuf:"varint,5,opt,name=tables" json:"tables,omitempty"`
-	Rows          *uint64 `protobuf:"varint,6,opt,name=rows" json:"rows,omitempty"`
+	// tables and rows count what a verification has checked, or an extract has read. copies counts the
+	// rows that an extract has written.
+	Tables        *uint64        `protobuf:"varint,5,opt,name=tables" json:"tables,omitempty"`
+	Rows          *uint64        `protobuf:"varint,6,opt,name=rows" json:"rows,omitempty"`
+	Copies        *uint64        `protobuf:"varint,9,opt,name=copies" json:"copies,omitempty"`
+	Extract       *ExtractStatus `protobuf:"bytes,8,opt,name=extract" json:"extract,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +294,20 @@ func (x *RunJobResponse) GetRows() uint64 {
 		return *x.Rows
 	}
 	return 0
+}
+
+func (x *RunJobResponse) GetCopies() uint64 {
+	if x != nil && x.Copies != nil {
+		return *x.Copies
+	}
+	return 0
+}
+
+func (x *RunJobResponse) GetExtract() *ExtractStatus {
+	if x != nil {
+		return x.Extract
+	}
+	return nil
 }
 
 type CancelJobRequest struct {
@@ -634,16 +660,17 @@ var File_pelorus_tablet_v1_backup_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\x1a\x1cpelorus/error/v1/error.proto\",\n" +
+	"\x1epelorus/tablet/v1/backup.proto\x12\x11pelorus.tablet.v1\x1a\x1epelorus/backup/v1/backup.proto\x1a\x1cpelorus/error/v1/error.proto\x1a\x1fpelorus/tablet/v1/extract.proto\",\n" +
 	"\x0fPollIdleRequest\x12\x19\n" +
 	"\bmay_idle\x18\x01 \x01(\bR\amayIdle\"?\n" +
 	"\x10PollIdleResponse\x12+\n" +
-	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\x96\x01\n" +
+	"\x04idle\x18\x01 \x01(\v2\x17.pelorus.backup.v1.IdleR\x04idle\"\xcc\x01\n" +
 	"\rRunJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x123\n" +
 	"\x06verify\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x06verify\x12(\n" +
-	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\"\xdd\x01\n" +
+	"\x10bytes_per_second\x18\x04 \x01(\x04R\x0ebytesPerSecond\x124\n" +
+	"\aextract\x18\x05 \x01(\v2\x1a.pelorus.tablet.v1.ExtractR\aextract\"\xb1\x02\n" +
 	"\x0eRunJobResponse\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12-\n" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x12%\n" +
@@ -652,7 +679,9 @@ const file_pelorus_tablet_v1_backup_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x04 \x01(\x04R\n" +
 	"totalBytes\x12\x16\n" +
 	"\x06tables\x18\x05 \x01(\x04R\x06tables\x12\x12\n" +
-	"\x04rows\x18\x06 \x01(\x04R\x04rows\"\"\n" +
+	"\x04rows\x18\x06 \x01(\x04R\x04rows\x12\x16\n" +
+	"\x06copies\x18\t \x01(\x04R\x06copies\x12:\n" +
+	"\aextract\x18\b \x01(\v2 .pelorus.tablet.v1.ExtractStatusR\aextract\"\"\n" +
 	"\x10CancelJobRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x13\n" +
 	"\x11CancelJobResponse\"\x80\x01\n" +
@@ -704,31 +733,35 @@ var file_pelorus_tablet_v1_backup_proto_goTypes = []any{
 	(*FinishRestoreResponse)(nil),  // 11: pelorus.tablet.v1.FinishRestoreResponse
 	(*backupv1.Idle)(nil),          // 12: pelorus.backup.v1.Idle
 	(*backupv1.ShardRef)(nil),      // 13: pelorus.backup.v1.ShardRef
-	(*errorv1.Error)(nil),          // 14: pelorus.error.v1.Error
-	(*backupv1.Plan)(nil),          // 15: pelorus.backup.v1.Plan
+	(*Extract)(nil),                // 14: pelorus.tablet.v1.Extract
+	(*errorv1.Error)(nil),          // 15: pelorus.error.v1.Error
+	(*ExtractStatus)(nil),          // 16: pelorus.tablet.v1.ExtractStatus
+	(*backupv1.Plan)(nil),          // 17: pelorus.backup.v1.Plan
 }
 var file_pelorus_tablet_v1_backup_proto_depIdxs = []int32{
 	12, // 0: pelorus.tablet.v1.PollIdleResponse.idle:type_name -> pelorus.backup.v1.Idle
 	13, // 1: pelorus.tablet.v1.RunJobRequest.verify:type_name -> pelorus.backup.v1.ShardRef
-	14, // 2: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
-	15, // 3: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
-	2,  // 4: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
-	4,  // 5: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
-	6,  // 6: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
-	8,  // 7: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
-	10, // 8: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
-	0,  // 9: pelorus.tablet.v1.BackupService.PollIdle:input_type -> pelorus.tablet.v1.PollIdleRequest
-	3,  // 10: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
-	5,  // 11: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
-	7,  // 12: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
-	9,  // 13: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
-	11, // 14: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
-	1,  // 15: pelorus.tablet.v1.BackupService.PollIdle:output_type -> pelorus.tablet.v1.PollIdleResponse
-	10, // [10:16] is the sub-list for method output_type
-	4,  // [4:10] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	14, // 2: pelorus.tablet.v1.RunJobRequest.extract:type_name -> pelorus.tablet.v1.Extract
+	15, // 3: pelorus.tablet.v1.RunJobResponse.error:type_name -> pelorus.error.v1.Error
+	16, // 4: pelorus.tablet.v1.RunJobResponse.extract:type_name -> pelorus.tablet.v1.ExtractStatus
+	17, // 5: pelorus.tablet.v1.StageRestoreRequest.plan:type_name -> pelorus.backup.v1.Plan
+	2,  // 6: pelorus.tablet.v1.BackupService.RunJob:input_type -> pelorus.tablet.v1.RunJobRequest
+	4,  // 7: pelorus.tablet.v1.BackupService.CancelJob:input_type -> pelorus.tablet.v1.CancelJobRequest
+	6,  // 8: pelorus.tablet.v1.BackupService.StageRestore:input_type -> pelorus.tablet.v1.StageRestoreRequest
+	8,  // 9: pelorus.tablet.v1.BackupService.InstallRestore:input_type -> pelorus.tablet.v1.InstallRestoreRequest
+	10, // 10: pelorus.tablet.v1.BackupService.FinishRestore:input_type -> pelorus.tablet.v1.FinishRestoreRequest
+	0,  // 11: pelorus.tablet.v1.BackupService.PollIdle:input_type -> pelorus.tablet.v1.PollIdleRequest
+	3,  // 12: pelorus.tablet.v1.BackupService.RunJob:output_type -> pelorus.tablet.v1.RunJobResponse
+	5,  // 13: pelorus.tablet.v1.BackupService.CancelJob:output_type -> pelorus.tablet.v1.CancelJobResponse
+	7,  // 14: pelorus.tablet.v1.BackupService.StageRestore:output_type -> pelorus.tablet.v1.StageRestoreResponse
+	9,  // 15: pelorus.tablet.v1.BackupService.InstallRestore:output_type -> pelorus.tablet.v1.InstallRestoreResponse
+	11, // 16: pelorus.tablet.v1.BackupService.FinishRestore:output_type -> pelorus.tablet.v1.FinishRestoreResponse
+	1,  // 17: pelorus.tablet.v1.BackupService.PollIdle:output_type -> pelorus.tablet.v1.PollIdleResponse
+	12, // [12:18] is the sub-list for method output_type
+	6,  // [6:12] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_backup_proto_init() }
@@ -736,6 +769,7 @@ func file_pelorus_tablet_v1_backup_proto_init() {
 	if File_pelorus_tablet_v1_backup_proto != nil {
 		return
 	}
+	file_pelorus_tablet_v1_extract_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -41,6 +42,9 @@ const (
 	KindVerify  = "backup_verify"
 	KindPrune   = "backup_prune"
 	KindRestore = "restore"
+	// These two restore into a live keyspace.
+	KindRestoreTable    = "restore_table"
+	KindRestoreDatabase = "restore_database"
 )
 
 // Workflow facts that clients display.
@@ -101,6 +105,8 @@ type Control struct {
 	Workflows *run.Runner
 	// InitShard elects a shard's first primary.
 	InitShard func(ctx context.Context, keyspace, shard, primary string) error
+	// Schemas creates the copy of a restored table or database.
+	Schemas schema.Client
 	// Steps converts the result of a dry run for the API.
 	Steps func([]*workflowv1.Step) []*controlv1.Step
 }
@@ -180,6 +186,8 @@ func (m *Manager) Kinds() []run.Kind {
 		kind{KindVerify, "", m.verifySteps},
 		kind{KindPrune, "let it finish; the remaining backups stay usable", m.pruneSteps},
 		kind{KindRestore, "let it finish, and then delete the restored keyspace", m.restoreSteps},
+		kind{KindRestoreTable, "let it finish, and then drop the restored table", m.tableSteps},
+		kind{KindRestoreDatabase, "drop the restored database", m.databaseSteps},
 	}
 }
 
@@ -244,6 +252,8 @@ type progress struct {
 	// first holds the bytes that were done when this attempt began.
 	first map[string]uint64
 	saved time.Time
+	// obstacle is what the work is waiting for, or "".
+	obstacle string
 }
 
 func newProgress(w *run.Work) *progress {
@@ -252,6 +262,13 @@ func newProgress(w *run.Work) *progress {
 		work: w, began: now, saved: now.Add(-saveInterval / 2),
 		done: map[string]uint64{}, total: map[string]uint64{}, first: map[string]uint64{},
 	}
+}
+
+// waitFor names what the work is waiting for in the next report. "" stands for nothing.
+func (p *progress) waitFor(obstacle string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.obstacle = obstacle
 }
 
 // update records one target's progress. A failure to save it does not matter to the work.
@@ -282,6 +299,9 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 	text := fmt.Sprintf("%s of about %s", humanize.IBytes(done), humanize.IBytes(total))
 	if left >= 0 && done < total {
 		text += fmt.Sprintf(" (%d%%), about %s left", done*100/max(total, 1), left.Round(time.Second))
+	}
+	if p.obstacle != "" {
+		text += ", waiting for " + p.obstacle
 	}
 	if p.work.Set(FactProgress, workflow.Text(text)) == nil {
 		_ = p.work.Save(ctx)

@@ -371,10 +371,11 @@ func validateRestore(spec *backupv1.RestoreSpec) error {
 	return topo.ValidateKeyspaceName(spec.GetInto())
 }
 
-// sourceArchive returns the archive that a restore reads. A single keyspace comes from the
-// cluster's own archive unless the spec names another.
+// sourceArchive returns the archive that a restore reads. Anything less than a whole cluster comes
+// from the cluster's own archive unless the spec names another.
 func (m *Manager) sourceArchive(ctx context.Context, spec *backupv1.RestoreSpec) (backup.Archive, error) {
-	if source := spec.GetSource(); source.GetUrl() != "" || source.GetCluster() != "" || spec.Into == nil {
+	wholeCluster := spec.Into == nil && spec.Part == nil
+	if source := spec.GetSource(); source.GetUrl() != "" || source.GetCluster() != "" || wholeCluster {
 		repo, err := m.sourceRepo(source)
 		if err != nil {
 			return backup.Archive{}, err
@@ -389,7 +390,11 @@ func (m *Manager) sourceArchive(ctx context.Context, spec *backupv1.RestoreSpec)
 	if spec.ToTime != nil && spec.GetToTime().AsTime().Before(t) {
 		t = spec.GetToTime().AsTime()
 	}
-	m.awaitArchived(ctx, a, spec.GetKeyspaces()[0], t)
+	var waits sync.WaitGroup
+	for _, keyspace := range spec.GetKeyspaces() {
+		waits.Go(func() { m.awaitArchived(ctx, a, keyspace, t) })
+	}
+	waits.Wait()
 	return a, a.Repo.Check(ctx)
 }
 
@@ -401,6 +406,9 @@ func (m *Manager) RestoreBackup(
 	spec := cmp.Or(req.Msg.GetSpec(), new(backupv1.RestoreSpec))
 	if err := validateRestore(spec); err != nil {
 		return nil, err
+	}
+	if spec.Part != nil {
+		return m.restorePart(ctx, req.Msg)
 	}
 	if err := m.checkTarget(ctx, spec); err != nil {
 		return nil, err

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -40,19 +41,28 @@ func (m *Manager) verifySteps() []run.Step {
 	}}
 }
 
-// verifiers chooses a tablet for each shard of a backup. It prefers the shard's own tablets, which
-// have the right server version and enough disk.
+// verifiers chooses a tablet for each shard of a backup.
 func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[string]*topov1.Tablet, error) {
+	flavors := map[string]string{}
+	for _, b := range manifest.GetBases() {
+		flavors[b.GetShard().GetName()] = b.GetFlavor()
+	}
+	return m.chooseHosts(manifest.GetKeyspace(), flavors, wanted)
+}
+
+// chooseHosts chooses the tablet whose agent runs the scratch server of each shard. flavors maps
+// the shards to their flavors. It prefers a shard's own tablets, which have the right server version
+// and enough disk.
+func (m *Manager) chooseHosts(
+	keyspace string, flavors map[string]string, wanted []string,
+) (map[string]*topov1.Tablet, error) {
 	var everywhere []candidate
-	for _, keyspace := range slices.Sorted(maps.Keys(m.Fleet.Keyspaces())) {
-		everywhere = append(everywhere, m.candidates(keyspace, "")...)
+	for _, name := range slices.Sorted(maps.Keys(m.Fleet.Keyspaces())) {
+		everywhere = append(everywhere, m.candidates(name, "")...)
 	}
 	out, load := map[string]*topov1.Tablet{}, map[string]int{}
-	for _, b := range manifest.GetBases() {
-		shard := b.GetShard().GetName()
-		groups := [][]candidate{
-			m.candidates(manifest.GetKeyspace(), shard), m.candidates(manifest.GetKeyspace(), ""), everywhere,
-		}
+	for _, shard := range slices.SortedFunc(maps.Keys(flavors), topo.CompareShards) {
+		groups := [][]candidate{m.candidates(keyspace, shard), m.candidates(keyspace, ""), everywhere}
 		if len(wanted) > 0 {
 			groups = groups[2:]
 		}
@@ -60,8 +70,8 @@ func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[s
 		var err error
 		for _, group := range groups {
 			if c, err = choose(group, wanted, load, func(c candidate) error {
-				if c.GetFlavor() != b.GetFlavor() {
-					return fmt.Errorf("%s does not run %s", c.GetAlias(), b.GetFlavor())
+				if c.GetFlavor() != flavors[shard] {
+					return fmt.Errorf("%s does not run %s", c.GetAlias(), flavors[shard])
 				}
 				return c.checkStorage()
 			}); err == nil {
