@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
 	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 
@@ -118,4 +119,30 @@ func (s *soak) isAvoided(at time.Time) bool {
 	return slices.ContainsFunc(s.avoided, func(p *span) bool {
 		return at.After(p.from.Add(-margin)) && at.Before(p.to.Add(margin))
 	})
+}
+
+// RestoreTable restores the accounts beside the live ones. It is in the lane of the reshards, during
+// which it is refused.
+func (operations) RestoreTable() operation {
+	return operation{lane: "movement", run: func(s *soak) {
+		s.awaitUpgrade()
+		const drop = "DROP TABLE IF EXISTS account_old"
+		s.insist(func() error {
+			// The command of an earlier attempt may have failed while its workflow went on.
+			res := new(controlv1.ListWorkflowsResponse)
+			s.read(res, "workflow list --kind "+backups.KindRestoreTable)
+			for _, w := range res.GetWorkflows() {
+				s.settled(w.GetId())
+			}
+			s.execute(bank.Keyspace, drop)
+			_, err := s.try("backup restore --wait " + bank.Keyspace + " --table account --into-table account_old")
+			return err
+		})
+		want := []string{fmt.Sprint(bank.TotalBalance)}
+		got := s.rows(s.gateways[0], "SELECT SUM(balance) FROM "+bank.Keyspace+".account_old")
+		if !slices.Equal(got, want) {
+			s.t.Fatalf("the restored accounts have the sum %v, want %v", got, want)
+		}
+		s.execute(bank.Keyspace, drop)
+	}}
 }

@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -84,6 +83,12 @@ type pass struct {
 // stagingPrefix starts the names of the staging tables of all passes.
 func (r *partRestore) stagingPrefix() string {
 	return fmt.Sprintf("%srestore_%.6x_", move.HelperTablePrefix, sha256.Sum256([]byte(r.work.ID())))
+}
+
+// interimName is the name that the staging table of a single table has just before it is published.
+// Catalogs leave out helper tables, so journaled DDL cannot rename one.
+func (r *partRestore) interimName() string {
+	return fmt.Sprintf("plr_restored_%.6x", sha256.Sum256([]byte(r.work.ID())))
 }
 
 // staging returns the name of the current pass's staging table for the ith of its contents.
@@ -600,7 +605,8 @@ func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primari
 // listStaging returns the staging tables of all passes that a server has.
 func (r *partRestore) listStaging(ctx context.Context, conn *client.Conn) (names []string, _ error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT TABLE_NAME FROM information_schema.TABLES "+
-		"WHERE TABLE_SCHEMA = DATABASE() AND "+flavor.HasPrefixSQL("TABLE_NAME", r.stagingPrefix()))
+		"WHERE TABLE_SCHEMA = DATABASE() AND ("+flavor.HasPrefixSQL("TABLE_NAME", r.stagingPrefix())+
+		" OR TABLE_NAME = "+value.String(r.interimName())+")")
 	for _, row := range rows {
 		names = append(names, row[0].String())
 	}
@@ -710,10 +716,8 @@ func (r *partRestore) discard(ctx context.Context) error {
 		return err
 	}
 	return r.editVSchema(ctx, func(doc *vschema.Document, _ *topov1.Database) bool {
-		before := len(doc.Tables)
-		maps.DeleteFunc(doc.Tables, func(name string, _ vschema.TableDoc) bool {
-			return strings.HasPrefix(name, r.stagingPrefix())
-		})
-		return len(doc.Tables) < before
+		_, hasEntry := doc.Tables[r.interimName()]
+		delete(doc.Tables, r.interimName())
+		return hasEntry
 	})
 }

@@ -74,7 +74,7 @@ func (r *partRestore) editVSchema(ctx context.Context, edit func(*vschema.Docume
 // isRenamed reports whether the staging table has got its name. It first waits for a rename that an
 // earlier attempt has left to the DDL journal.
 func (r *partRestore) isRenamed(ctx context.Context) (bool, error) {
-	claim := topo.SchemaClaim(r.into, r.staging(0))
+	claim := topo.SchemaClaim(r.into, r.interimName())
 	if err := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		open, err := r.Topo.OpenDDL(ctx, r.keyspace, "")
 		return !slices.ContainsFunc(open, func(e topo.WorkflowEntry) bool {
@@ -134,17 +134,20 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 	}
 	// The entry comes after the rows. With it, a global index could have been built during the copy,
 	// and would lack the later rows.
-	staging := r.staging(0)
+	interim := r.interimName()
 	if err := r.editVSchema(ctx, func(doc *vschema.Document, _ *topov1.Database) bool {
-		return addEntry(doc, staging, r.placement(o, d, primaries), r.table)
+		return addEntry(doc, interim, r.placement(o, d, primaries), r.table)
 	}); err != nil {
+		return err
+	}
+	if err := r.renameStaging(ctx, []string{interim}); err != nil {
 		return err
 	}
 	if d, _, err = r.target(ctx); err != nil {
 		return err
 	}
 	res, err := r.Schemas.Apply(ctx, d, &controlv1.ApplySchemaRequest{
-		Keyspace: &r.into, Sql: new("RENAME TABLE " + value.Ident(staging) + " TO " + value.Ident(r.intoTable)),
+		Keyspace: &r.into, Sql: new("RENAME TABLE " + value.Ident(interim) + " TO " + value.Ident(r.intoTable)),
 	})
 	if err != nil {
 		return err
@@ -155,6 +158,26 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// renameStaging gives the ith staging table the ith name, on each server that has not done so yet.
+func (r *partRestore) renameStaging(ctx context.Context, names []string) error {
+	return r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
+		left, err := r.listStaging(ctx, conn)
+		if err != nil {
+			return err
+		}
+		var pairs []string
+		for i, name := range names {
+			if staging := r.staging(i); slices.Contains(left, staging) {
+				pairs = append(pairs, value.Ident(staging)+" TO "+value.Ident(name))
+			}
+		}
+		if len(pairs) == 0 {
+			return nil
+		}
+		return conn.ExecAll(ctx, "RENAME TABLE "+strings.Join(pairs, ", "))
+	})
 }
 
 // publishDatabase makes the filled database usable. It can be repeated.
@@ -200,22 +223,11 @@ func (r *partRestore) publishDatabase(ctx context.Context) error {
 	if err := r.Schemas.Fence().Require(ctx, gatewayfence.Change{Database: r.into, AllTables: true}); err != nil {
 		return err
 	}
-	if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
-		left, err := r.listStaging(ctx, conn)
-		if err != nil {
-			return err
-		}
-		var pairs []string
-		for i, t := range contents.GetTables() {
-			if staging := r.staging(i); slices.Contains(left, staging) {
-				pairs = append(pairs, value.Ident(staging)+" TO "+value.Ident(t.GetName()))
-			}
-		}
-		if len(pairs) == 0 {
-			return nil
-		}
-		return conn.ExecAll(ctx, "RENAME TABLE "+strings.Join(pairs, ", "))
-	}); err != nil {
+	var names []string
+	for _, t := range contents.GetTables() {
+		names = append(names, t.GetName())
+	}
+	if err := r.renameStaging(ctx, names); err != nil {
 		return err
 	}
 	if err := r.advanceOwnSequences(ctx, copied, contents); err != nil {

@@ -99,7 +99,7 @@ func (s store) onServers(query string) (values []string) {
 	return values
 }
 
-const countStaging = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME LIKE '_plr_restore%'"
+const countStaging = "SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME LIKE '%plr_restore%'"
 
 func (s store) scratchDirs() []string {
 	dirs, err := filepath.Glob(s.Dir + "/tablets/*/*/scratch")
@@ -115,7 +115,7 @@ func (s store) wantNoRemains() {
 	if counts := s.onServers(countStaging); slices.ContainsFunc(counts, func(n string) bool { return n != "0" }) {
 		s.t.Errorf("staging tables remain on the servers: %v", counts)
 	}
-	if vschema := s.run("vschema show commerce"); strings.Contains(vschema, "_plr_") {
+	if vschema := s.run("vschema show commerce"); strings.Contains(vschema, "plr_") {
 		s.t.Errorf("the vschema names a staging table: %s", vschema)
 	}
 }
@@ -132,13 +132,26 @@ func (s store) mark() string {
 	return rfc3339(at)
 }
 
+// succeeded is part of the result of a restore.
+const succeeded = " had at "
+
 // restoreTable restores a table of commerce as NAME_old, and returns the workflow's description.
 func (s store) restoreTable(name string, more ...string) string {
 	s.t.Helper()
 	id := s.started(fmt.Sprintf("backup restore commerce --table %s --into-table %[1]s_old %s", name,
 		strings.Join(more, " ")))
+	return s.await(id, succeeded)
+}
+
+// await waits for the end of a workflow, and returns its description, which must have a text.
+func (s store) await(id, want string) string {
+	s.t.Helper()
 	s.run("workflow show --wait " + id)
-	return s.run("workflow show " + id)
+	shown := s.run("workflow show " + id)
+	if !strings.Contains(shown, want) {
+		s.t.Fatalf("want a workflow with %q:\n%s", want, shown)
+	}
+	return shown
 }
 
 const everyType = `CREATE TABLE kinds (
@@ -358,7 +371,7 @@ func TestRestoreTableUnderFaults(t *testing.T) {
 			s.Kill(agent)
 			s.Kill("control-1")
 			s.Up()
-			s.run("workflow show --wait " + id)
+			s.await(id, succeeded)
 			s.wantRows("SELECT * FROM second", want...)
 		})
 		s.sub("control node killed", func(s store) {
@@ -367,7 +380,7 @@ func TestRestoreTableUnderFaults(t *testing.T) {
 			s.Kill("control-1")
 			s.signal(agent, syscall.SIGCONT)
 			s.Up()
-			s.run("workflow show --wait " + id)
+			s.await(id, succeeded)
 			s.wantRows("SELECT * FROM third", want...)
 		})
 		s.sub("name taken meanwhile", func(s store) {
@@ -375,7 +388,7 @@ func TestRestoreTableUnderFaults(t *testing.T) {
 			s.run("workflow pause " + id)
 			s.exec(s.db, "CREATE TABLE taken (id INT PRIMARY KEY)", "INSERT INTO taken VALUES (9)")
 			s.run("workflow resume " + id)
-			s.fails("workflow show --wait "+id, "PLR2431")
+			s.await(id, "PLR2431")
 			s.wantRows("SELECT * FROM taken", `"9"`)
 		})
 		s.sub("canceled", func(s store) {

@@ -30,6 +30,8 @@ const Keyspace = "bank"
 
 const (
 	accounts, openingBalance = 40, 1000
+	// TotalBalance is the sum of all accounts, which no transfer changes.
+	TotalBalance = accounts * openingBalance
 	clients                  = 4
 	// progressCommits is the number of commits that shows that transfers succeed.
 	progressCommits = 20

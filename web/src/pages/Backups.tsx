@@ -1,6 +1,9 @@
 import { type Backup, BackupService, type KeyspaceBackups } from "@api/control/v1/backup_pb";
 import type { Workflow } from "@api/workflow/v1/workflow_pb";
-import { Archive, Plus } from "lucide-react";
+import { timestampFromDate } from "@bufbuild/protobuf/wkt";
+import { TextInput } from "@mantine/core";
+import { useInputState } from "@mantine/hooks";
+import { Archive, History, Plus } from "lucide-react";
 import { useRead } from "../api";
 import { useClusterMap } from "../cluster";
 import { bytes, duration, highest, plural, seconds, span, utc } from "../format";
@@ -8,7 +11,7 @@ import { go, href } from "../route";
 import { Action, Confirm, dryRun } from "../ui/Action";
 import { Card, Empty, Loaded, moment, Notice, Page, show, Stat, Table, Tag, usePaged, When } from "../ui/basics";
 
-const { listBackups, createBackup, verifyBackup } = BackupService.method;
+const { listBackups, createBackup, verifyBackup, restoreBackup } = BackupService.method;
 const open = ({ workflow }: { workflow?: Workflow }) => go(href("workflows", workflow!.id));
 
 export function Backups() {
@@ -64,21 +67,32 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
         </>
       }
       aside={
-        <Action
-          label="Back up now"
-          title={`Back up ${keyspace}`}
-          icon={Plus}
-          method={createBackup}
-          unavailable={deleted && "The keyspace was deleted"}
-        >
-          <Confirm
+        <div className="row">
+          <Action
+            label="Restore"
+            title="Restore a table or a database"
+            icon={History}
+            method={restoreBackup}
+            unavailable={!restorable.length && "No time is restorable"}
+          >
+            <RestoreForm keyspace={keyspace} />
+          </Action>
+          <Action
+            label="Back up now"
+            title={`Back up ${keyspace}`}
+            icon={Plus}
             method={createBackup}
-            request={{ keyspace }}
-            plan={dryRun(createBackup)}
-            verb="Start backup"
-            done={open}
-          />
-        </Action>
+            unavailable={deleted && "The keyspace was deleted"}
+          >
+            <Confirm
+              method={createBackup}
+              request={{ keyspace }}
+              plan={dryRun(createBackup)}
+              verb="Start backup"
+              done={open}
+            />
+          </Action>
+        </div>
       }
       flush
     >
@@ -141,6 +155,55 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
   );
 }
 
+/** Reads a time such as 2027-01-05 14:30:00, in UTC unless it names an offset. */
+function parseTime(text: string): Date | undefined {
+  const parts = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(Z|[+-]\d\d:\d\d)?$/.exec(text.trim());
+  const time = parts ? new Date(`${parts[1]}T${parts[2]}${parts[3] ?? "Z"}`) : undefined;
+  return time && !isNaN(time.getTime()) ? time : undefined;
+}
+
+function RestoreForm({ keyspace }: { keyspace: string }) {
+  const [database, setDatabase] = useInputState(keyspace);
+  const [table, setTable] = useInputState("");
+  const [name, setName] = useInputState("");
+  const [timeText, setTimeText] = useInputState("");
+  const time = parseTime(timeText);
+  const part = table ? { database, table, intoTable: name } : { database, intoDatabase: name };
+  return (
+    <Confirm
+      method={restoreBackup}
+      request={!!database && !!name && !!time && { spec: { part, toTime: timestampFromDate(time) } }}
+      plan={dryRun(restoreBackup)}
+      manual
+      verb="Start restore"
+      done={open}
+    >
+      <TextInput label="Database" value={database} onChange={setDatabase} />
+      <TextInput
+        label="Table"
+        description="Its name at that time. Leave this empty to restore the whole database."
+        data-autofocus
+        value={table}
+        onChange={setTable}
+      />
+      <TextInput
+        label="Time (UTC)"
+        placeholder="2027-01-05 14:30:00"
+        error={!!timeText && !time && "Enter a date and a time, as in 2027-01-05 14:30:00"}
+        value={timeText}
+        onChange={setTimeText}
+      />
+      <TextInput
+        label="Name of the copy"
+        description={`A new ${table ? "table in the same database" : "database"}. Nothing is overwritten.`}
+        placeholder={`${table || database}_old`}
+        value={name}
+        onChange={setName}
+      />
+    </Confirm>
+  );
+}
+
 /** Draws the restorable periods and the backups on a time axis that ends now. */
 function Restorable({ state: { keyspace, restorable, backups } }: { state: KeyspaceBackups }) {
   const ranges = restorable.map((r) => [seconds(r.from) ?? 0, seconds(r.to) ?? 0]);
@@ -167,7 +230,7 @@ function Restorable({ state: { keyspace, restorable, backups } }: { state: Keysp
         <span>
           {ranges.length > 1 && <span className="bad">{plural(ranges.length - 1, "gap")} </span>}
           <code>
-            pelorus backup restore {keyspace} --into NEW --to-time {utc(ranges.at(-1)![1])}
+            pelorus backup restore {keyspace} --table TABLE --into-table NEW --to-time {utc(ranges.at(-1)![1])}
           </code>
         </span>
         <span>now</span>
