@@ -189,6 +189,14 @@ const scenarios = {
     await visit("/backups");
     await page.getByText("passed", { exact: true }).waitFor();
     await screenshot("verified");
+    await button("Restore").click();
+    await dialog.getByLabel("Time (UTC)").fill("2020-01-01 00:00:00");
+    await dialog.getByLabel("Name of the copy").fill("shop_old");
+    await button("Dry run", dialog).click();
+    await dialog.locator(".plan").getByText("2020-01-01T00:00:00.000Z is out of range").waitFor();
+    assert(await button("Start restore", dialog).isDisabled());
+    await screenshot("restore");
+    await button("Close", dialog).click();
   },
 
   async migration() {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
@@ -124,29 +123,12 @@ func (s *Service) commitDecided(ctx context.Context, server *scratchServer) erro
 	// files.
 	owner := server.root.Derive(flavor.OwnerAccount, "")
 	account := value.String(owner.User) + "@'localhost'"
-	const privileges = "SELECT, INSERT, UPDATE, DELETE, EXECUTE, TRIGGER, CREATE TEMPORARY TABLES"
-	statements := []string{
-		"DROP USER IF EXISTS " + account,
-		"CREATE USER " + account + " IDENTIFIED " + server.identifiedBy(owner.Secret()),
-		"GRANT " + privileges + " ON *.* TO " + account,
+	if err := server.db.Exec(ctx, "DROP USER IF EXISTS "+account,
+		"CREATE USER "+account+" IDENTIFIED "+server.identifiedBy(owner.Secret()),
+		"GRANT "+dataPrivileges+" ON *.* TO "+account); err != nil {
+		return err
 	}
-	// Agents create accounts outside the binlog, so the server lacks those that are newer than its
-	// backup. A trigger does not fire without its definer.
-	err = server.db.EachRow(ctx, "SELECT DEFINER FROM information_schema.TRIGGERS UNION "+
-		"SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN ('sys', 'mysql') UNION "+
-		"SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN ('sys', 'mysql')",
-		func(row []string) {
-			if strings.HasSuffix(row[0], "@") { // a MariaDB role
-				return
-			}
-			definer := stored.DefinerSQL(row[0])
-			statements = append(statements,
-				"CREATE USER IF NOT EXISTS "+definer+" ACCOUNT LOCK", "GRANT "+privileges+" ON *.* TO "+definer)
-		})
-	if err == nil {
-		err = server.db.Exec(ctx, statements...)
-	}
-	if err != nil {
+	if _, err := server.createDefiners(ctx); err != nil { // a trigger does not fire without its definer
 		return err
 	}
 	committed, err := txresolver.CommitInScratch(ctx, server.db, server.Socket(), server.root)

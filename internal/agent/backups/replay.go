@@ -157,6 +157,17 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 			return err
 		}
 		if st := s.flavor.ParseReplicaStatus(res.Map(0)); st.Applier != nil && *st.Applier == "No" {
+			// MariaDB cannot create a view on another view whose definer has no account.
+			mayContinue, err := s.createDefiners(ctx)
+			if err != nil {
+				return err
+			}
+			if mayContinue {
+				if err := s.db.Exec(ctx, s.flavor.StartApplier()); err != nil {
+					return err
+				}
+				continue
+			}
 			at, _ := s.applied(ctx) // only for the message
 			return rowdata.Errorf("the applier stopped after position %s: %s; restore to an earlier time or from a "+
 				"later backup, and take a new backup", at, s.applierError(ctx, st))

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
@@ -21,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -36,6 +38,8 @@ const (
 	// segmentWeight is the progress in bytes that one replayed segment counts for.
 	segmentWeight = 16 << 10
 	rootAccount   = "'root'@'localhost'"
+	// dataPrivileges lets an account of a scratch server run what an application can.
+	dataPrivileges = "SELECT, INSERT, UPDATE, DELETE, EXECUTE, TRIGGER, SHOW VIEW, CREATE TEMPORARY TABLES"
 )
 
 // recipe describes a data directory as a start and the log that follows it.
@@ -97,6 +101,8 @@ type scratchServer struct {
 	root credentials.Login
 	// position is the data's GTID position. state is its MariaDB binlog state.
 	position, state string
+	// definers has the accounts that createDefiners has prepared.
+	definers map[string]bool
 }
 
 func (s *Service) initFile() string {
@@ -130,7 +136,7 @@ func (s *Service) withScratch(
 		return err
 	}
 	defer func() { err = errors.Join(err, s.removeScratch(ctx)) }()
-	server := &scratchServer{Server: s.cfg.Server.Scratch(s.initFile(), bufferPool)}
+	server := &scratchServer{Server: s.cfg.Server.Scratch(s.initFile(), bufferPool), definers: map[string]bool{}}
 	server.flavor = server.Binary().Flavor
 	if err := errors.Join(checkVersion(server.Binary(), r), s.checkDiskSpace(r.size())); err != nil {
 		return err
@@ -198,6 +204,31 @@ func (s *scratchServer) identifiedBy(password string) string {
 		method = "BY "
 	}
 	return method + value.String(password)
+}
+
+// createDefiners gives each definer of a view or of stored code an account that cannot log in, and
+// reports whether it has found a new one. Agents create users' accounts and grants outside the
+// binlog, so the server lacks those that are newer than its backup. resetAccounts drops them.
+func (s *scratchServer) createDefiners(ctx context.Context) (found bool, _ error) {
+	var statements []string
+	err := s.db.EachRow(ctx, "SELECT DEFINER FROM information_schema.TRIGGERS UNION "+
+		"SELECT DEFINER FROM information_schema.ROUTINES UNION SELECT DEFINER FROM information_schema.VIEWS",
+		func(row []string) {
+			if !strings.HasPrefix(row[0], flavor.AccountPrefix) || s.definers[row[0]] {
+				return
+			}
+			s.definers[row[0]] = true
+			account := stored.DefinerSQL(row[0])
+			statements = append(statements,
+				"CREATE USER IF NOT EXISTS "+account+" ACCOUNT LOCK", "GRANT "+dataPrivileges+" ON *.* TO "+account)
+		})
+	if err == nil {
+		err = s.db.Exec(ctx, statements...)
+	}
+	if err != nil {
+		return false, fmt.Errorf("create the accounts of definers: %w", err)
+	}
+	return len(statements) > 0, nil
 }
 
 // unpack creates the data directory. On MariaDB it also sets the position that the backup reports.

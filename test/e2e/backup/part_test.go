@@ -10,7 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -132,8 +135,8 @@ func (s store) mark() string {
 	return rfc3339(at)
 }
 
-// succeeded is part of the result of a restore.
-const succeeded = " had at "
+// succeeded is part of the description of a workflow that has ended well.
+const succeeded = "state       done"
 
 // restoreTable restores a table of commerce as NAME_old, and returns the workflow's description.
 func (s store) restoreTable(name string, more ...string) string {
@@ -310,7 +313,8 @@ func TestRestoreDatabase(t *testing.T) {
 			if flavor == servers.MariaDB {
 				s.exec(s.db, "INSERT INTO ticket VALUES ()")
 				s.wantRows("SELECT id FROM ticket", `"1"`, `"2"`, `"3"`)
-				s.wantRows("SELECT NEXTVAL(blog.numbers)", `"3"`)
+				s.exec(s.db, "USE blog")
+				s.wantRows("SELECT NEXTVAL(numbers)", `"3"`)
 			}
 			s.exec(s.db, "USE commerce")
 		})
@@ -354,76 +358,108 @@ func TestRestoreTableUnderFaults(t *testing.T) {
 			s.wantRows("SELECT * FROM account_old", want...)
 		})
 
-		// start returns while both shards are being rebuilt.
-		const restore = "backup restore commerce --table account --into-table "
-		start := func(s store, command string) (id, secondAgent string) {
-			id = s.started(command)
-			s.WaitFor("both scratch servers", func() error {
-				if dirs := s.scratchDirs(); len(dirs) < 2 {
-					return fmt.Errorf("there are only %v", dirs)
-				}
-				return nil
-			})
-			return id, "tablet-" + s.primary("commerce", "80-")
-		}
 		s.sub("agent and control node killed", func(s store) {
-			id, agent := start(s, restore+"second")
-			s.Kill(agent)
+			id, release := s.stallHalfway("second")
+			s.Kill("tablet-" + s.primary("commerce", "-80"))
 			s.Kill("control-1")
+			release()
 			s.Up()
 			s.await(id, succeeded)
 			s.wantRows("SELECT * FROM second", want...)
 		})
 		s.sub("control node killed", func(s store) {
-			id, agent := start(s, restore+"third")
-			s.awaitStagedRow(agent)
+			id, release := s.stallHalfway("third")
 			s.Kill("control-1")
-			s.signal(agent, syscall.SIGCONT)
+			release()
 			s.Up()
 			s.await(id, succeeded)
 			s.wantRows("SELECT * FROM third", want...)
 		})
 		s.sub("name taken meanwhile", func(s store) {
-			id, _ := start(s, restore+"taken")
-			s.run("workflow pause " + id)
+			id, release := s.stallHalfway("taken")
 			s.exec(s.db, "CREATE TABLE taken (id INT PRIMARY KEY)", "INSERT INTO taken VALUES (9)")
-			s.run("workflow resume " + id)
+			release()
 			s.await(id, "PLR2431")
 			s.wantRows("SELECT * FROM taken", `"9"`)
 		})
 		s.sub("canceled", func(s store) {
-			id, agent := start(s, restore+"canceled")
-			s.awaitStagedRow(agent)
+			id, release := s.stallHalfway("canceled")
 			s.run("workflow pause " + id)
-			s.signal(agent, syscall.SIGCONT)
+			release()
 			s.run("workflow cancel --wait " + id)
 			s.wantError("SELECT * FROM canceled", "doesn't exist")
 		})
 		s.sub("canceled database", func(s store) {
+			blocker := s.blockDDL("80-")
 			id := s.started("backup restore commerce --into-database copy")
 			s.awaitOutput("database list", "copy")
 			s.run("workflow pause " + id)
+			must(s.t, blocker.Close())
 			s.run("workflow cancel --wait " + id)
-			s.wantRows("SHOW DATABASES LIKE 'copy'")
+			if list := s.run("database list"); strings.Contains(list, "copy") {
+				s.t.Errorf("the database remains:\n%s", list)
+			}
 		})
 	})
 }
 
-// awaitStagedRow pauses the agent that rebuilds the second shard, and waits until the first shard's
-// row has been copied.
-func (s store) awaitStagedRow(agent string) {
+// connect opens an administrator's session on the primary of a shard.
+func (s store) connect(shard string) *client.Conn {
 	s.t.Helper()
-	s.signal(agent, syscall.SIGSTOP)
-	s.WaitFor("a row in the staging table", func() error {
-		const staging = "SELECT COALESCE(MAX(TABLE_NAME), '') FROM information_schema.TABLES " +
-			"WHERE TABLE_NAME LIKE '_plr_restore%'"
-		names := s.onServers(staging)
-		if slices.Contains(names, "") {
-			return fmt.Errorf("the staging tables are %q", names)
+	logins, err := credentials.Load(filepath.Join(s.Dir, "credentials.yaml"))
+	must(s.t, err)
+	processes := s.Processes()
+	name := "mysqld-" + s.primary("commerce", shard)
+	at := slices.IndexFunc(processes, func(p devcluster.Process) bool { return p.Name == name })
+	conn, err := client.Dial(s.t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", processes[at].Port), User: logins.DBA.User, Password: logins.DBA.Secret(),
+		Database: "commerce",
+	})
+	must(s.t, err)
+	s.t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+// blockDDL makes DDL on a shard wait until the result is closed.
+func (s store) blockDDL(shard string) *client.Conn {
+	s.t.Helper()
+	conn := s.connect(shard)
+	statements := []string{"LOCK INSTANCE FOR BACKUP"}
+	if conn.IsMariaDB() {
+		statements = []string{"BACKUP STAGE START", "BACKUP STAGE BLOCK_DDL"}
+	}
+	must(s.t, conn.ExecAll(s.t.Context(), statements...))
+	return conn
+}
+
+// stallHalfway starts to restore account, and returns when 80- has its row in the staging table.
+// Until release is called, the job of -80 has its scratch server and cannot write.
+func (s store) stallHalfway(into string) (id string, release func()) {
+	s.t.Helper()
+	ctx := s.t.Context()
+	first := s.connect("-80")
+	blocker := s.blockDDL("80-")
+	id = s.started("backup restore commerce --table account --into-table " + into)
+	var staging string
+	s.WaitFor("the staging table", func() error {
+		_, rows, err := first.QueryAll(ctx, "SHOW TABLES LIKE '_plr_restore%'")
+		if err != nil || len(rows) == 0 {
+			return fmt.Errorf("there is none (%v)", err)
 		}
-		if counts := s.onServers("SELECT COUNT(*) FROM commerce." + names[0]); !slices.Contains(counts, "1") {
-			return fmt.Errorf("they have %v rows", counts)
+		staging = rows[0][0].String()
+		return nil
+	})
+	must(s.t, first.ExecAll(ctx, "LOCK TABLES "+staging+" READ"))
+	must(s.t, blocker.Close())
+	second := s.connect("80-")
+	s.WaitFor("its row on 80-", func() error {
+		if _, rows, err := second.QueryAll(ctx, "SELECT * FROM "+staging); len(rows) == 0 {
+			return fmt.Errorf("there is none (%v)", err)
 		}
 		return nil
 	})
+	if len(s.scratchDirs()) == 0 {
+		s.t.Fatal("no scratch server was found")
+	}
+	return id, func() { must(s.t, first.Close()) }
 }
