@@ -92,6 +92,10 @@ var Undo = Feature{Name: "undoing a transaction", Since: Version{0, 4}}
 // export and backup of the topology, and would never remove it.
 var DigestHistory = Feature{Name: "the history of query digests", Since: Version{0, 4}}
 
+// PartialRestore allows restoring a table or a database. A 0.3 agent would take its job for a
+// backup.
+var PartialRestore = Feature{Name: "restoring a table or a database", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
@@ -99,6 +103,7 @@ func Features() []Feature {
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations, Databases,
 		Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits, Undo, DigestHistory,
+		PartialRestore,
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
@@ -21,20 +22,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
 	// serverStallLimit is how long the start or shutdown of a scratch server may make no progress.
 	serverStallLimit = 15 * time.Minute
-	// verifyBufferPool is small, because a verification runs next to a server that is in use.
-	verifyBufferPool = 128 << 20
+	// sideBufferPool is small, because a verification or an extract runs next to a server in use.
+	sideBufferPool = 128 << 20
 	// segmentWeight is the progress in bytes that one replayed segment counts for.
 	segmentWeight = 16 << 10
 	rootAccount   = "'root'@'localhost'"
+	// dataPrivileges lets an account of a scratch server run what an application can.
+	dataPrivileges = "SELECT, INSERT, UPDATE, DELETE, EXECUTE, TRIGGER, SHOW VIEW, CREATE TEMPORARY TABLES"
 )
 
 // recipe describes a data directory as a start and the log that follows it.
@@ -92,8 +97,12 @@ type scratchServer struct {
 	*mysqld.Server
 	db     *dba.DB
 	flavor *flavor.Flavor
+	// root is the account of db.
+	root credentials.Login
 	// position is the data's GTID position. state is its MariaDB binlog state.
 	position, state string
+	// definers has the accounts that createDefiners has prepared.
+	definers map[string]bool
 }
 
 func (s *Service) initFile() string {
@@ -122,11 +131,12 @@ func (s *Service) withScratch(
 		return err
 	}
 	defer release()
+	report(0) // the wait for another job is over
 	if err := s.removeScratch(ctx); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.removeScratch(ctx)) }()
-	server := &scratchServer{Server: s.cfg.Server.Scratch(s.initFile(), bufferPool)}
+	server := &scratchServer{Server: s.cfg.Server.Scratch(s.initFile(), bufferPool), definers: map[string]bool{}}
 	server.flavor = server.Binary().Flavor
 	if err := errors.Join(checkVersion(server.Binary(), r), s.checkDiskSpace(r.size())); err != nil {
 		return err
@@ -138,6 +148,7 @@ func (s *Service) withScratch(
 		return err
 	}
 	password := rand.Text()
+	server.root = credentials.Login{User: "root", Password: password}
 	if err := os.WriteFile(s.initFile(), fmt.Appendf(nil, "CREATE USER IF NOT EXISTS %[1]s;\n%[2]s;\n"+
 		"GRANT ALL ON *.* TO %[1]s WITH GRANT OPTION;\n", rootAccount, server.setRootPassword(password)),
 		0o600); err != nil {
@@ -183,11 +194,41 @@ func checkVersion(b mysqld.Binary, r *recipe) error {
 }
 
 func (s *scratchServer) setRootPassword(password string) string {
+	return "ALTER USER " + rootAccount + " IDENTIFIED " + s.identifiedBy(password) + " ACCOUNT UNLOCK"
+}
+
+// identifiedBy returns what follows IDENTIFIED in a statement that sets a password.
+func (s *scratchServer) identifiedBy(password string) string {
 	method := "WITH " + s.flavor.AuthPlugin() + " BY "
 	if s.flavor.IsMariaDB() {
 		method = "BY "
 	}
-	return "ALTER USER " + rootAccount + " IDENTIFIED " + method + value.String(password) + " ACCOUNT UNLOCK"
+	return method + value.String(password)
+}
+
+// createDefiners gives each definer of a view or of stored code an account that cannot log in, and
+// reports whether it has found a new one. Agents create users' accounts and grants outside the
+// binlog, so the server lacks those that are newer than its backup. resetAccounts drops them.
+func (s *scratchServer) createDefiners(ctx context.Context) (found bool, _ error) {
+	var statements []string
+	err := s.db.EachRow(ctx, "SELECT DEFINER FROM information_schema.TRIGGERS UNION "+
+		"SELECT DEFINER FROM information_schema.ROUTINES UNION SELECT DEFINER FROM information_schema.VIEWS",
+		func(row []string) {
+			if !strings.HasPrefix(row[0], flavor.AccountPrefix) || s.definers[row[0]] {
+				return
+			}
+			s.definers[row[0]] = true
+			account := stored.DefinerSQL(row[0])
+			statements = append(statements,
+				"CREATE USER IF NOT EXISTS "+account+" ACCOUNT LOCK", "GRANT "+dataPrivileges+" ON *.* TO "+account)
+		})
+	if err == nil {
+		err = s.db.Exec(ctx, statements...)
+	}
+	if err != nil {
+		return false, fmt.Errorf("create the accounts of definers: %w", err)
+	}
+	return len(statements) > 0, nil
 }
 
 // unpack creates the data directory. On MariaDB it also sets the position that the backup reports.
@@ -328,7 +369,7 @@ func (s *Service) verify(ctx context.Context, j *job, a backup.Archive, id strin
 	}
 	r := &recipe{archive: a, shard: shard, start: starts[0]}
 	j.total.Store(r.size())
-	return s.withScratch(ctx, r, verifyBufferPool, j.bytes.Store, func(server *scratchServer) error {
+	return s.withScratch(ctx, r, sideBufferPool, j.bytes.Store, func(server *scratchServer) error {
 		for after := "''"; ; {
 			const name = "CAST(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS BINARY)"
 			res, err := server.db.Query(ctx, "SELECT TABLE_SCHEMA, TABLE_NAME"+userTables+" AND "+name+" > "+after+
