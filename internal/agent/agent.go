@@ -373,6 +373,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	a.fitness = a.newFitness()
 	a.events = a.newEvents()
 	a.binlogs = a.newBinlogs()
+	a.trash = a.newTrash()
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	a.registerServerMetrics()
 	return a, nil

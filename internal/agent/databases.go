@@ -34,15 +34,18 @@ func (a *Agent) manageDatabases(ctx context.Context) {
 	}
 }
 
+// newAdminPool is for long work. The agent's own pool is small, and a failover must not wait for it.
+func (a *Agent) newAdminPool() *dba.DB {
+	cfg := a.db.As(a.creds.DBA.User, "")
+	cfg.Passwords = a.accounts.password.Candidates
+	return dba.Open(cfg)
+}
+
 func (a *Agent) databasesConfig() databases.Config {
 	return databases.Config{
 		Topo: a.topo, Log: a.log, IsAdopted: a.srv == nil,
-		// The agent's own pool is small, and a failover must not wait for it.
-		Admin: func() *dba.DB {
-			cfg := a.db.As(a.creds.DBA.User, "")
-			cfg.Passwords = a.accounts.password.Candidates
-			return dba.Open(cfg)
-		},
+		Keep:   a.trash.KeepDatabase,
+		Admin:  a.newAdminPool,
 		Owner:  func() *dba.DB { return a.dbAs(a.creds.DBA.Derive(flavor.OwnerAccount, "")) },
 		Stream: func() *dba.DB { return a.dbAs(a.creds.Stream) },
 		Primary: func() (*topov1.Shard, *flavor.Flavor) {

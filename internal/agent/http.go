@@ -29,6 +29,7 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
 	mux.Handle(tabletv1connect.NewDefinitionServiceHandler(a.definitions, audited))
+	mux.Handle(tabletv1connect.NewAgentTrashServiceHandler(a.trash, audited))
 	mux.Handle(activityv1connect.NewAgentActivityServiceHandler(a.newInspector(), audited))
 	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)

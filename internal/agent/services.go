@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/sizes"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
+	"github.com/pelorusdb/pelorus/internal/agent/trash"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/agent/unblock"
 	"github.com/pelorusdb/pelorus/internal/agent/watchdog"
@@ -39,6 +40,7 @@ type services struct {
 	fitness     *fitness.Monitor
 	events      *events.Manager
 	binlogs     *binlogs.Manager
+	trash       *trash.Service
 	watchdog    *watchdog.Watchdog
 	unblocker   *unblock.Unblocker
 }
@@ -55,7 +57,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		func(ctx context.Context) { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate) },
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
-		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run,
+		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run, a.trash.Run,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

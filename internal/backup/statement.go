@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // statement is what the beginning of a logged DDL statement says about it.
@@ -72,12 +73,18 @@ func UserStatement(text string) (_ string, ok bool) {
 		decoded, _ := hex.DecodeString(submitted[:len(submitted)&^1]) // see readStatement
 		return strings.ToValidUTF8(string(decoded), "?"), true
 	}
-	if strings.HasPrefix(text, move.ChangeComment) || strings.HasPrefix(text, move.RelatedComment) {
-		return "", false
+	for _, comment := range []string{move.ChangeComment, move.RelatedComment, keptComment} {
+		if strings.HasPrefix(text, comment) {
+			return "", false
+		}
 	}
 	var s statement
 	s.names, s.tables = objectNames(parseDDL([]byte(text)))
-	return text, !s.changesOnly(IsInternalTable) && ChangedDatabase(text, "") != flavor.Sidecar
+	return text, !s.changesOnly(IsInternalTable) && !isInternalDatabase(ChangedDatabase(text, ""))
+}
+
+func isInternalDatabase(name string) bool {
+	return name == flavor.Sidecar || trash.IsHoldingDatabase(name)
 }
 
 // IsInternalTable reports whether a table in an application's database belongs to Pelorus.
@@ -124,7 +131,7 @@ func readStatement(text string) (s statement, ok bool) {
 	}
 	// Each shard's new primary enables its events with this statement, at unrelated times.
 	setsEventStatus := x.Verb == "ALTER" && x.Stored != nil && x.Stored.Status != ""
-	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return t.Schema.Name == flavor.Sidecar })
+	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return isInternalDatabase(t.Schema.Name) })
 	if setsEventStatus || inSidecar {
 		return s, false
 	}

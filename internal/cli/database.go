@@ -226,7 +226,7 @@ func (a *app) databaseAdopt() *cobra.Command {
 func (a *app) databaseDrop() *cobra.Command {
 	req := new(controlv1.DropDatabaseRequest)
 	cmd := &cobra.Command{
-		Use: "drop DATABASE", Short: "Drop a database with all its data, like DROP DATABASE (irreversible)",
+		Use: "drop DATABASE", Short: "Drop a database with all its data, like DROP DATABASE",
 		Args:    exactArgs("DATABASE"),
 		Example: "  pelorus database drop tenant_17",
 		RunE: func(cmd *cobra.Command, args []string) error {

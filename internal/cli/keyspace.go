@@ -7,10 +7,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/spec"
 )
 
 // durabilityAuto is displayed for a keyspace that has no explicit durability policy.
@@ -160,10 +163,10 @@ func (a *app) keyspaceShow() *cobra.Command {
 }
 
 func (a *app) keyspaceSet() *cobra.Command {
-	var durability string
+	var durability, trashPeriod string
 	var makeDefault bool
 	cmd := &cobra.Command{
-		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy, or make it the default for new databases",
+		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy or trash period, or make it the default",
 		Example: "  pelorus keyspace set commerce --durability cross_cell\n  pelorus keyspace set tenants --default",
 		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -171,11 +174,18 @@ func (a *app) keyspaceSet() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if d == nil && !makeDefault {
-				return usagef("nothing to change: specify --durability or --default")
+			if d == nil && !makeDefault && trashPeriod == "" {
+				return usagef("nothing to change: specify --durability, --trash-period or --default")
 			}
-			res, err := call(cmd.Context(), a, a.control().Keyspaces.UpdateKeyspace,
-				&controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault})
+			req := &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d, MakeDefault: &makeDefault}
+			if trashPeriod != "" {
+				period, err := spec.Duration(trashPeriod).Parse()
+				if err != nil {
+					return usagef("--trash-period %v", err)
+				}
+				req.TrashPeriod = durationpb.New(period)
+			}
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.UpdateKeyspace, req)
 			if err != nil {
 				return err
 			}
@@ -184,6 +194,8 @@ func (a *app) keyspaceSet() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
+	cmd.Flags().StringVar(&trashPeriod, "trash-period", "",
+		"how long DROP and TRUNCATE can be undone, such as 12h or 7d; 0 keeps nothing (initially 1d)")
 	cmd.Flags().BoolVar(&makeDefault, "default", false,
 		"use this keyspace for CREATE DATABASE in a session without a database (default: the oldest keyspace)")
 	return cmd

@@ -667,6 +667,7 @@ func (a *app) movementComplete(h movementHelp) *cobra.Command {
 				// Renamed tables keep their data.
 				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
 			}
+			a.warnAboutTrash(cmd.Context(), args[0])
 			res, err := call(cmd.Context(), a, a.control().Reshards.CompleteReshard, req)
 			if err != nil {
 				return err

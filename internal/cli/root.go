@@ -108,7 +108,7 @@ func (a *app) root() *cobra.Command {
 	up, down := a.upCommand("pelorus up"), a.downCommand("pelorus down")
 	up.GroupID, down.GroupID = groupLocal, groupLocal
 	root.AddCommand(up, down, a.localCommand())
-	root.AddCommand(a.databaseCommand(), a.moveDatabaseCommand())
+	root.AddCommand(a.databaseCommand(), a.moveDatabaseCommand(), a.trashCommand())
 	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
 		a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())

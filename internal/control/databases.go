@@ -343,7 +343,7 @@ func (s databaseService) DropDatabase(
 	if err := topo.ValidateDatabaseName(req.Msg.GetName()); err != nil {
 		return nil, err
 	}
-	result, err := s.client().Drop(ctx, req.Msg.GetName(), databases.DropOptions{})
+	result, err := s.client().Drop(ctx, req.Msg.GetName(), databases.DropOptions{User: "database drop"})
 	if errcode.Has(err, errcode.DatabaseMissing) && req.Msg.GetIfExists() {
 		return connect.NewResponse(new(controlv1.DropDatabaseResponse)), nil
 	}

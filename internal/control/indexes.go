@@ -15,7 +15,8 @@ import (
 // ServeCalls answers the requests that arrive through the bus until ctx is done.
 func (s *Server) ServeCalls(ctx context.Context) {
 	starter := indexes.Starter{Deps: s.indexes(), Workflows: s.Workflows}
-	bus.Serve(ctx, s.Topo, append(s.Migrations().Handlers(), bus.Handle(starter.Start))...)
+	handlers := append(s.Migrations().Handlers(), bus.Handle(starter.Start))
+	bus.Serve(ctx, s.Topo, append(handlers, s.trash().Handlers()...)...)
 }
 
 func (s *Server) indexes() indexes.Deps { return indexes.Deps{Deps: s.movementDeps(), DBA: s.DBA} }

@@ -217,9 +217,17 @@ func (s keyspaceService) UpdateKeyspace(
 		return nil, err
 	}
 	setsDurability := m.Durability != nil && topov1.Durability_name[int32(m.GetDurability())] != ""
-	if !setsDurability && !m.GetMakeDefault() {
+	if !setsDurability && !m.GetMakeDefault() && m.TrashPeriod == nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument,
-			errors.New("nothing to change: specify a durability policy, or make the keyspace the default"))
+			errors.New("nothing to change: specify a durability policy, a trash period or make_default"))
+	}
+	if m.TrashPeriod != nil {
+		if m.TrashPeriod.AsDuration() < 0 {
+			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
+		}
+		if err := s.ClusterVersion.Require(upgrade.Trash); err != nil {
+			return nil, err
+		}
 	}
 	var previous *topov1.Keyspace // the default keyspace
 	var err error
@@ -236,6 +244,9 @@ func (s keyspaceService) UpdateKeyspace(
 	err = s.Topo.UpdateKeyspace(ctx, m.GetName(), func(rec *topov1.Keyspace) error {
 		if setsDurability {
 			rec.Durability = m.Durability
+		}
+		if m.TrashPeriod != nil {
+			rec.TrashPeriod = m.TrashPeriod
 		}
 		if previous != nil && previous.GetName() != rec.GetName() {
 			rec.DefaultPriority = new(previous.GetDefaultPriority() + 1)

@@ -231,6 +231,8 @@ func (c Client) Adopt(ctx context.Context, name, keyspace, shard string) (Result
 type DropOptions struct {
 	// SkipForeignKeyChecks is foreign_key_checks = 0.
 	SkipForeignKeyChecks bool
+	// User names the requester in the trash.
+	User string
 	// Replacement has the options of a database that is to be created next. A mistake in them fails
 	// the drop, as on a server.
 	Replacement []*topov1.DatabaseOption
@@ -253,6 +255,7 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 		}
 		r = newRequest(c.Topo, d.Keyspace, name, ActionDrop)
 		r.op.Options = o.Replacement
+		r.op.User = &o.User
 		r.op.SkipForeignKeyChecks = &o.SkipForeignKeyChecks
 		return r.runOn(ctx, d, nil)
 	})

@@ -161,7 +161,7 @@ type Result struct {
 	Remaining []byte
 	OK        wire.OK
 	Warnings  []Warning
-	// Notices are warnings of Pelorus itself, from package errcode.
+	// Notices are warnings of Pelorus itself, from package errcode. They can accompany Remaining.
 	Notices []error
 	// Before is the schema from which the statement was planned. The Tables of Database may have
 	// come to lack global indexes since.

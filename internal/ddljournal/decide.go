@@ -40,6 +40,10 @@ type execution struct {
 	databases []string
 	// onlineErr is the reason why the statement has not become an online schema change, or nil.
 	onlineErr error
+	// keeps is true if the rows of the statement's tables go to the trash. notices says why they do
+	// not, if the client must know.
+	keeps   bool
+	notices []error
 }
 
 func newExecution(r *Runner, c Client, st *Statement) *execution {
@@ -104,6 +108,8 @@ type decision struct {
 	db           *vschema.Database
 	keyspace     string
 	needsJournal bool
+	// onlyKeeps is true if the statement needs the journal just for the trash.
+	onlyKeeps bool
 	// isLarge is true if a shard of the altered table is known to have more than maxSmallRows.
 	isLarge bool
 }
@@ -138,6 +144,12 @@ func (x *execution) schema(ctx context.Context, fresh bool) (constraint.Schema, 
 	hasRules := constraint.Applies(db) || db.ForeignKeyMode == "disallow"
 	if hasRules && !slices.Contains(x.databases, x.database) {
 		x.databases = append(x.databases, x.database)
+	}
+	// The plan must know which tables exist, so that gateways hold their statements.
+	for _, o := range x.objects {
+		if x.keeps && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
+			x.databases = append(x.databases, o.Database)
+		}
 	}
 	if len(x.databases) == 0 {
 		return schema, nil
@@ -179,6 +191,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	isDirect := x.Direct || x.NotUTF8 && !d.hasASCIINames()
 	changesShards := len(db.Shards) > 1 && change.SQL != nil
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
+	d.onlyKeeps = x.keeps && !d.needsJournal
+	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil
 }
 
@@ -356,6 +370,11 @@ func (d *decision) vschemas() (databases []string) {
 
 // claims returns the sorted claims on all that the statement changes or relies on.
 func (d *decision) claims() (claims []string) {
+	// One server orders its statements by itself. With a claim, TRUNCATE would wait for the end of
+	// a migration that can follow it.
+	if d.onlyKeeps {
+		return nil
+	}
 	names := d.changedEntries()
 	for _, o := range d.x.objects {
 		if o.Kind == ddl.TableKind {

@@ -71,6 +71,12 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 		}
 	}
 	j.disconnect()
+	// MariaDB's DROP TABLE has dropped only some of its tables.
+	if _, isRejected := w.Facts().Number(factErrorNumber); isRejected || j.rejection != nil {
+		if err := j.giveBack(ctx, w); err != nil {
+			return err
+		}
+	}
 	j.collectResponse()
 	// The statement has succeeded, and a redundant index only costs space.
 	if err := j.dropReplacedIndexes(ctx); err != nil {

@@ -89,8 +89,9 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	h := &hold{cancel: cancel}
 	j.hold = h
 	// A write could add a row that does not fit to a shard that has yet to run the statement. A
-	// single server blocks writes while it copies a table too.
-	holdsWrites := j.plan.ReadsRows
+	// single server blocks writes while it copies a table too. A row in the empty table that the
+	// trash has left would be lost.
+	holdsWrites := j.plan.ReadsRows || j.plan.main().Keeps
 	h.wg.Go(func() {
 		for retry.Sleep(holding, maxHoldTime) == nil {
 			if !holdsWrites {

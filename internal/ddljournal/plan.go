@@ -30,7 +30,9 @@ import (
 type plan struct {
 	Planned time.Time
 	Session Session
-	Mode    parse.Mode
+	// By is Statement.By.
+	By   string
+	Mode parse.Mode
 	// Statements starts with the client's, whose SQL is empty if only the placement changes.
 	Statements []shardStatement
 	// Home is the shard on which the first statement starts, unless it would fail on another.
@@ -71,6 +73,8 @@ type shardStatement struct {
 	Objects      []object
 	// NoTrace is the result of ddl.MayLeaveNoTrace.
 	NoTrace bool
+	// Keeps is true if the rows of its tables go to the trash first.
+	Keeps bool `json:",omitempty"`
 }
 
 // object is something whose definition a statement changes or relies on.
@@ -81,6 +85,8 @@ type object struct {
 	// IsTable is true for a base table that exists before the statement, unless that only finds its
 	// name taken.
 	IsTable bool
+	// IsTemporary is true if the statement removes a temporary table of this name instead.
+	IsTemporary bool `json:",omitempty"`
 	// IsParent is true for the parent of a new foreign key that the servers get.
 	IsParent bool
 	// Home is the only shard with rows if the table is unsharded, and otherwise "".
@@ -155,7 +161,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	x := ddl.Of(tree)
 	p := &plan{
 		Planned: time.Now(), Session: o.Session, Mode: o.Mode, Home: shardOf(d.db, d.db.Home), ChecksKeys: o.checksKeys,
-		NeedsEmptyTable: d.Move != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil,
+		NeedsEmptyTable: d.Move != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil, By: o.By,
 		Marked: d.marks(), Edits: d.edits(), Fences: d.fences(), Conversions: d.Conversions,
 	}
 	p.Mode.Seed = 0 // it is a secret of this process, and only fingerprints need it
@@ -270,6 +276,7 @@ func (d *decision) shardStatement(sql ShardSQL, x *parse.DDLStmt, database strin
 	db := d.before.VSchema.Database(sql.Database)
 	s := shardStatement{
 		ShardSQL: sql, Shards: shardNames(db), Verb: x.Verb, Object: x.Object, NoTrace: ddl.MayLeaveNoTrace(x),
+		Keeps: d.x.keeps && removesRows(x.Verb, x.Object),
 	}
 	named := ddl.Objects(x, database)
 	// A view, or the columns of a new table, can fail on a shard where one of these differs.
@@ -349,7 +356,9 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	isHarmless := d.isLarge && !p.ReadsRows && !changesPlans
 	isOnOneServer := p.isUnsharded() || len(main.Shards) == 1
 	// The client's own locks keep other sessions away, and one server changes its tables at once.
-	isAtomic := d.x.HoldsLocks || len(p.Marked) == 0 && isOnOneServer
+	// The trash empties them before the statement, though.
+	isOneStep := len(p.Marked) == 0 && isOnOneServer && !main.Keeps
+	isAtomic := d.x.HoldsLocks || isOneStep
 	if isHarmless || isAtomic {
 		return
 	}

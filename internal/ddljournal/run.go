@@ -51,6 +51,7 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 	x := newExecution(r, c, st)
 	result, err := x.run(ctx)
 	if err == nil {
+		result.Notices = append(result.Notices, x.notices...)
 		return result, nil
 	}
 	if errors.Is(err, errStale) && st.Progress.restarts < maxRestarts {
@@ -71,6 +72,10 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 func (x *execution) run(ctx context.Context) (*Result, error) {
 	// A journaled statement is planned again under its claims, from a fresh catalog.
 	d, err := x.decide(ctx, false)
+	if err == nil && x.wantsKeeping(ctx, d) {
+		x.keeps = true
+		d, err = x.decide(ctx, false)
+	}
 	isFinal := err != nil || !d.needsJournal
 	if isFinal && len(x.databases) > 0 {
 		d, err = x.decide(ctx, true)
@@ -110,7 +115,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 func (x *execution) noEffect(ctx context.Context, d *decision) ([]Warning, error) {
 	isConditional := x.ddl.Object == "TABLE" && (x.ddl.IfNotExists || x.ddl.IfExists)
 	creates, drops := x.ddl.Verb == "CREATE", x.ddl.Verb == "DROP" && len(x.objects) == 1
-	if !isConditional || !creates && !drops {
+	if !isConditional || x.keeps || !creates && !drops {
 		return nil, nil
 	}
 	// Only the session's own connections know what its locks and temporary tables mean for the

@@ -205,7 +205,11 @@ func readDefinitions(ctx context.Context, c *Conn, s *shardStatement) ([]definit
 func digestOf(s *shardStatement, definitions []definition) string {
 	h := sha256.New()
 	for i, o := range s.Objects {
-		if o.IsTarget {
+		switch {
+		case !o.IsTarget:
+		case s.Keeps: // the table lacks its foreign keys while the trash replaces it
+			fmt.Fprint(h, definitions[i].exists())
+		default:
 			fmt.Fprintf(h, "%q", definitions[i].text)
 		}
 	}

@@ -100,6 +100,10 @@ type job struct {
 	// indexes is nil unless this owner has prepared the index tables for the statement.
 	indexes *indexddl.Operation
 
+	// hasCalledKeep is true if this owner has asked for the tables to be kept, and isReturned if they
+	// are known to be back.
+	hasCalledKeep, isReturned bool
+
 	decided bool
 	// isPublished is true once the vschemas are stored and the gateways know all.
 	isPublished bool
@@ -309,6 +313,9 @@ func (j *job) prepare(ctx context.Context, w *run.Work) error {
 		if _, err := j.connect(waiting, w, j.targets[0]); err != nil {
 			return err
 		}
+		if err := j.findTemporary(waiting); err != nil {
+			return err
+		}
 		// A trial is ended by KILL QUERY. Canceling it would close a connection that may hold the
 		// session's table locks.
 		var err error
@@ -362,7 +369,13 @@ func (j *job) checkCatalog() error {
 
 // undo is the rollback of check.
 func (j *job) undo(ctx context.Context, w *run.Work) error {
+	// Without a plan in the journal, no owner has reached the step that keeps tables.
+	_ = j.load(w)
+	err := j.giveBack(ctx, w)
 	j.stop(ctx)
+	if err != nil {
+		return err
+	}
 	return j.store(ctx, w, nil)
 }
 
@@ -442,6 +455,8 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 		switch {
 		case err == nil:
 		case j.hasRun() == fact.False:
+			// The gateways still hold the tables. The rollback repeats this if it fails.
+			_ = j.giveBack(ctx, w)
 			j.stop(ctx)
 		default:
 			j.chosen = nil
@@ -461,6 +476,9 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 		return err
 	}
 	if t := j.chosen.target; t != nil {
+		if err := j.keep(ctx, w); err != nil {
+			return err
+		}
 		if err := j.runFirst(ctx, w, t); err != nil {
 			return err
 		}

@@ -40,6 +40,7 @@ func areas() []area {
 		{2000, "Workflows", workflowErrors()},
 		{2100, "The orchestrator", recoveryErrors()},
 		{2300, "Backups", backupErrors()},
+		{2400, "The trash", trashErrors()},
 	}
 	for _, a := range all {
 		for i := range a.entries {

@@ -99,6 +99,8 @@ type Keyspace struct {
 	Rdonly   int  `yaml:"rdonly,omitempty"`
 	// Durability is none, semi_sync or cross_cell.
 	Durability string `yaml:"durability,omitempty"`
+	// TrashPeriod is how long DROP and TRUNCATE can be undone. Without it, the setting stays.
+	TrashPeriod Duration `yaml:"trash_period,omitempty"`
 	// Restore fills the keyspace from backups. It has no effect once the keyspace exists.
 	Restore Restore `yaml:"restore,omitempty"`
 	// Schema and VSchema name files that `pelorus up` loads into a new keyspace.

@@ -176,6 +176,9 @@ func (s *Spec) checkKeyspace(i int) error {
 	if k.Durability != "" && k.DurabilityPolicy() == topov1.Durability_DURABILITY_UNSPECIFIED {
 		return s.Errorf(path+"durability", "must be none, semi_sync or cross_cell")
 	}
+	if _, err := k.TrashPeriod.Parse(); k.TrashPeriod != "" && err != nil {
+		return s.Errorf(path+"trash_period", "%v", err)
+	}
 
 	if k.Restore == (Restore{}) {
 		return nil

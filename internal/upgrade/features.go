@@ -73,6 +73,10 @@ var Placement = Feature{Name: "placing tables with DDL", Since: Version{0, 4}}
 // images. A 0.3 agent could not replay one, and would take each part for a record.
 var RedoParts = Feature{Name: "a redo record in several parts", Since: Version{0, 4}}
 
+// Trash keeps the tables that DROP and TRUNCATE remove. A 0.3 agent would never release their
+// space, and its archive would place the statement after the loss of the rows.
+var Trash = Feature{Name: "the trash", Since: Version{0, 4}}
+
 // DeclaredClusters allows a spec, providers' reports and joined hosts. A 0.3 control node would not
 // reconcile the spec, and a 0.3 process would accept the key of a removed host.
 var DeclaredClusters = Feature{Name: "declaring a cluster", Since: Version{0, 4}}
@@ -89,7 +93,7 @@ var BackupLimits = Feature{Name: "limiting a backup", Since: Version{0, 4}}
 func Features() []Feature {
 	return []Feature{
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
-		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations,
+		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations, Trash,
 		Databases, Placement, RedoParts, DeclaredClusters, CompactArchive, BackupLimits,
 	}
 }

@@ -70,6 +70,7 @@ type reader struct {
 	idle      *idleState
 	// bulkShare replaces bulkRows for a part of a cross-shard transaction.
 	bulkShare int
+	kept      backup.KeptStatements
 
 	format []byte
 	batch  batch
@@ -272,7 +273,7 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 	case *event.Unknown:
 		t.changesData = t.changesData || !b.Skip
 	case *event.Query:
-		return t.addStatement(b.Text, b.Database), nil
+		return t.addStatement(r.kept.Rewrite(b.Text, b.Database)), nil
 	case *event.Rows:
 		if b.Table.Database == flavor.Sidecar {
 			t.beats = t.beats || b.Table.Name == "heartbeat"

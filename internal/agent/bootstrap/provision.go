@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // versionTimeout bounds asking a server for its version.
@@ -170,7 +171,8 @@ func (p *Provisioner) Restore(
 ) (problems []string, err error) {
 	r, err := p.db.Query(ctx,
 		"SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+
-			SidecarDatabase+"' AND table_type <> 'VIEW' AND table_name <> '"+autoinc.Cache+"')")
+			SidecarDatabase+"' AND table_type <> 'VIEW' AND table_name NOT IN ('"+autoinc.Cache+"', '"+
+			trash.RecordTable+"'))")
 	if err != nil {
 		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}

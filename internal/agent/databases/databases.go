@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -46,6 +47,8 @@ type Config struct {
 	// IsGranted reports whether the server's accounts have their grants on the database of the
 	// operation with an ID.
 	IsGranted func(operation uint64) bool
+	// Keep moves a database into the trash. It can be repeated.
+	Keep func(context.Context, *tabletv1.TrashRecord) error
 	// IsAdopted is set if an operator has created the DBA account, with privileges on only some
 	// databases.
 	IsAdopted bool

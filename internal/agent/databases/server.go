@@ -1,6 +1,7 @@
 package databases
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,9 +11,12 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/errorv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/databases"
@@ -25,6 +29,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/trash"
+	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -361,6 +367,9 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 		// from this shard leaves the counters alone, since its database goes on.
 		endsDatabase := d.Record.GetOperation().GetAction() == databases.ActionDrop
 		if endsDatabase {
+			if err := s.keep(ctx, d); err != nil {
+				return err
+			}
 			if err := s.deleteCounters(ctx, d, tables); err != nil {
 				return err
 			}
@@ -376,6 +385,38 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 		// A statement that was still running may have created a counter again.
 		return s.deleteCounters(ctx, d, tables)
 	})
+}
+
+// keep moves the tables of a database that is being dropped into the trash, if that is in use.
+func (s *server) keep(ctx context.Context, d *topo.Database) error {
+	reading, cancel := s.Topo.WithTimeout(ctx, etcdTimeout, etcdRequests)
+	defer cancel()
+	version, versionErr := s.Topo.ClusterVersion(reading)
+	keyspace, _, keyspaceErr := s.Topo.Keyspace(reading, d.Keyspace)
+	shards, err := s.Topo.Shards(reading, d.Keyspace)
+	if err := cmp.Or(err, versionErr, keyspaceErr); err != nil {
+		return err
+	}
+	// The rows of a shard that does not serve are copies.
+	if !upgrade.Trash.Active(version) || trash.Period(keyspace) == 0 || !s.shard.GetServing() {
+		return nil
+	}
+	op, now := d.Record.GetOperation(), time.Now()
+	record := &tabletv1.TrashRecord{
+		Id: new(trash.ID(strconv.FormatUint(op.GetId(), 10))), Kind: new(trash.DropDatabase), User: op.User,
+		Statement: new("DROP DATABASE " + value.Ident(d.DBName)),
+		Time:      timestamppb.New(now), Expires: timestamppb.New(now.Add(trash.Period(keyspace))),
+		Database: trash.DatabaseRecord(d), Databases: []string{d.Name}, Vschema: &d.VSchema,
+	}
+	for _, shard := range shards {
+		if shard.GetServing() && d.BelongsOn(shard.GetName()) {
+			record.Shards = append(record.Shards, shard.GetName())
+		}
+	}
+	if !slices.Contains(record.GetShards(), s.shard.GetName()) {
+		return nil
+	}
+	return s.Keep(ctx, record)
 }
 
 func (s *server) deleteCounters(ctx context.Context, d *topo.Database, tables map[string]string) error {

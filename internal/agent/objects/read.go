@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // Database is the database of a keyspace on a server.
@@ -155,13 +156,28 @@ func (d Database) Read(ctx context.Context) (*tabletv1.ReadObjectsResponse, erro
 			return err
 		}
 		for i := range r.Rows {
-			if name := r.Text(i, 0); name != d.Name && name != flavor.Sidecar && !semantics.IsSystemSchema(name) {
+			name := r.Text(i, 0)
+			isInternal := name == flavor.Sidecar || trash.IsHoldingDatabase(name)
+			if name != d.Name && !isInternal && !semantics.IsSystemSchema(name) {
 				out.Databases = append(out.Databases, name)
 			}
 		}
 		out.ProtectedDefiners, err = protectedDefiners(ctx, c)
 		return err
 	})
+}
+
+// ReadTriggers returns the triggers of a table, in the order in which they fire.
+func (d Database) ReadTriggers(ctx context.Context, table string) (triggers []*stored.Object, _ error) {
+	err := d.session(ctx, func(c *dba.Conn) error {
+		all, err := d.list(ctx, c, stored.Trigger)
+		triggers = slices.DeleteFunc(all, func(o *stored.Object) bool { return o.GetTable() != table })
+		for i := 0; err == nil && i < len(triggers); i++ {
+			err = describe(ctx, c, triggers[i])
+		}
+		return err
+	})
+	return triggers, err
 }
 
 // protectedDefiners returns the accounts with MySQL's SYSTEM_USER, unless the session has it too.

@@ -62,6 +62,13 @@ func ClassOf(method string) Class {
 		return Reads
 	case "EndSession":
 		return Deletes
+	// TrashService.
+	case "ListDropped":
+		return Reads
+	case "RestoreDropped":
+		return Converges
+	case "PurgeDropped":
+		return Deletes
 	// HostService. A repeated CreateJoinToken leaves a token that no client knows.
 	case "GetTrust", "ListHosts", "ReadAccessFile":
 		return Reads

@@ -440,10 +440,12 @@ type Keyspace struct {
 	CreatedAt  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
 	// default_priority selects the keyspace of a CREATE DATABASE that names none: the one with the
 	// highest value, and among equals the oldest.
-	DefaultPriority *uint64         `protobuf:"varint,5,opt,name=default_priority,json=defaultPriority" json:"default_priority,omitempty"`
-	BackupSchedule  *BackupSchedule `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	DefaultPriority *uint64 `protobuf:"varint,5,opt,name=default_priority,json=defaultPriority" json:"default_priority,omitempty"`
+	// trash_period is how long DROP and TRUNCATE can be undone. It defaults to a day. 0 keeps nothing.
+	TrashPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
+	BackupSchedule *BackupSchedule      `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -509,6 +511,13 @@ func (x *Keyspace) GetDefaultPriority() uint64 {
 		return *x.DefaultPriority
 	}
 	return 0
+}
+
+func (x *Keyspace) GetTrashPeriod() *durationpb.Duration {
+	if x != nil {
+		return x.TrashPeriod
+	}
+	return nil
 }
 
 func (x *Keyspace) GetBackupSchedule() *BackupSchedule {
@@ -1469,8 +1478,10 @@ type DatabaseOperation struct {
 	Options              []*DatabaseOption `protobuf:"bytes,5,rep,name=options" json:"options,omitempty"`
 	SkipForeignKeyChecks *bool             `protobuf:"varint,6,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
 	Report               *DatabaseReport   `protobuf:"bytes,7,opt,name=report" json:"report,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// user has requested a drop. The trash shows it.
+	User          *string `protobuf:"bytes,8,opt,name=user" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DatabaseOperation) Reset() {
@@ -1550,6 +1561,13 @@ func (x *DatabaseOperation) GetReport() *DatabaseReport {
 		return x.Report
 	}
 	return nil
+}
+
+func (x *DatabaseOperation) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
 }
 
 // DatabaseReport is what agents have reported about a DatabaseOperation.
@@ -2300,7 +2318,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xa4\x02\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xe2\x02\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -2309,7 +2327,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"durability\x129\n" +
 	"\n" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
-	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12H\n" +
+	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
+	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\"\x86\x01\n" +
 	"\x0eBackupSchedule\x12\x12\n" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
@@ -2393,7 +2412,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tholds_ddl\x18\x02 \x01(\bR\bholdsDdl\":\n" +
 	"\x0eDatabaseOption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xd5\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\xe9\x02\n" +
 	"\x11DatabaseOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x127\n" +
 	"\x06action\x18\x02 \x01(\x0e2\x1f.pelorus.topo.v1.DatabaseActionR\x06action\x124\n" +
@@ -2401,7 +2420,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x06shards\x18\x04 \x03(\tR\x06shards\x129\n" +
 	"\aoptions\x18\x05 \x03(\v2\x1f.pelorus.topo.v1.DatabaseOptionR\aoptions\x125\n" +
 	"\x17skip_foreign_key_checks\x18\x06 \x01(\bR\x14skipForeignKeyChecks\x127\n" +
-	"\x06report\x18\a \x01(\v2\x1f.pelorus.topo.v1.DatabaseReportR\x06report\"\xc0\x01\n" +
+	"\x06report\x18\a \x01(\v2\x1f.pelorus.topo.v1.DatabaseReportR\x06report\x12\x12\n" +
+	"\x04user\x18\b \x01(\tR\x04user\"\xc0\x01\n" +
 	"\x0eDatabaseReport\x12\x12\n" +
 	"\x04done\x18\x01 \x03(\tR\x04done\x12-\n" +
 	"\x05error\x18\x02 \x01(\v2\x17.pelorus.error.v1.ErrorR\x05error\x123\n" +
@@ -2564,40 +2584,41 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
 	30, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	8,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	31, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	30, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	30, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	12, // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	11, // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	10, // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	13, // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	30, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	29, // 13: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	4,  // 14: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	3,  // 15: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	30, // 16: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	19, // 17: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	17, // 18: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	5,  // 19: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	6,  // 20: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	18, // 21: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	20, // 22: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	32, // 23: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	32, // 24: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	30, // 25: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	24, // 26: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	25, // 27: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	26, // 28: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	30, // 29: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 30: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	31, // [31:31] is the sub-list for method output_type
-	31, // [31:31] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	31, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	8,  // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	31, // 4: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	30, // 5: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	30, // 6: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	12, // 7: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	11, // 8: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	10, // 9: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	13, // 10: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 11: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	30, // 12: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 13: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	29, // 14: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	4,  // 15: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	3,  // 16: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	30, // 17: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	19, // 18: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	17, // 19: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	5,  // 20: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	6,  // 21: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	18, // 22: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	20, // 23: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	32, // 24: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	32, // 25: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	30, // 26: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	24, // 27: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	25, // 28: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	26, // 29: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	30, // 30: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 31: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	32, // [32:32] is the sub-list for method output_type
+	32, // [32:32] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }

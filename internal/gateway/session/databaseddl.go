@@ -287,8 +287,9 @@ func (s *Session) dropDatabase(x *parse.DDLStmt, name string) (ok wire.OK, _ err
 // drop drops a database and returns the number of its tables.
 func (s *Session) drop(client databases.Client, name string, replacement []*topov1.DatabaseOption) (uint64, error) {
 	db := s.shared.Targets.Current().Databases[name]
-	result, err := client.Drop(s.back.WaitContext(), name,
-		databases.DropOptions{SkipForeignKeyChecks: s.vars.SkipsForeignKeyChecks(), Replacement: replacement})
+	result, err := client.Drop(s.back.WaitContext(), name, databases.DropOptions{
+		SkipForeignKeyChecks: s.vars.SkipsForeignKeyChecks(), Replacement: replacement, User: s.user.login.User,
+	})
 	if err != nil {
 		return 0, err
 	}

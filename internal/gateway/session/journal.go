@@ -98,6 +98,11 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 
 	s.back.LeaveFence() // the statement's own fence would wait for it
 	result, err := s.shared.DDL.Run(context.WithoutCancel(s.ctx), journalClient{s, q}, st)
+	if err == nil && result.Remaining != nil {
+		for _, notice := range result.Notices {
+			s.AddWarnings([]backend.Warning{warningOf(notice)})
+		}
+	}
 	switch {
 	case errors.Is(err, ddljournal.ErrRestart):
 		state.hasRestarted = true

@@ -184,7 +184,9 @@ func (c *Cluster) AssumeCalled(request proto.Message, now time.Time) {
 		// Only the archive knows its shards. The plan continues with the declared ones.
 		c.Keyspace(r.GetSpec().GetInto()).Record = &topov1.Keyspace{Name: new(r.GetSpec().GetInto())}
 	case *controlv1.UpdateKeyspaceRequest:
-		c.Keyspace(r.GetName()).Record.Durability = r.Durability
+		record := c.Keyspace(r.GetName()).Record
+		record.Durability = cmp.Or(r.Durability, record.Durability)
+		record.TrashPeriod = cmp.Or(r.TrashPeriod, record.TrashPeriod)
 	case *controlv1.SetBackupScheduleRequest:
 		c.Keyspace(r.GetKeyspace()).Record.BackupSchedule = r.GetSchedule()
 	case *controlv1.DeleteKeyspaceRequest:

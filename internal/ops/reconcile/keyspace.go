@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/spec"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 const (
@@ -143,6 +144,7 @@ func (k *keyspace) reconcile() {
 			"with `pelorus apply --delete-keyspace %s`", k.name)
 	default:
 		k.reconcileDurability()
+		k.reconcileTrashPeriod()
 		k.reconcileLayout()
 	}
 
@@ -353,6 +355,15 @@ func (k *keyspace) reconcileDurability() {
 		k.note(drift, k.name, "its durability is not %s", k.want.Durability)
 	case !k.isBlocked("the new durability", sortedKeys(k.shards)):
 		k.setDurability(want, "set the durability to "+strings.ToLower(k.want.Durability))
+	}
+}
+
+// reconcileTrashPeriod needs no task. The change touches no server, so drift is corrected at once.
+func (k *keyspace) reconcileTrashPeriod() {
+	have := trash.Period(k.seen.Record)
+	if want := k.want.TrashPeriod.Or(have); want != have {
+		k.call(k.name, &controlv1.UpdateKeyspaceRequest{Name: &k.name, TrashPeriod: durationpb.New(want)},
+			"set the trash period to %s", k.want.TrashPeriod)
 	}
 }
 

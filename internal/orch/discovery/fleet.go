@@ -108,6 +108,12 @@ func (d *Dialer) Activity(t *topov1.Tablet) activityv1connect.AgentActivityServi
 		apierr.Typed())
 }
 
+// Trash returns a client for the trash of a tablet's server.
+func (d *Dialer) Trash(t *topov1.Tablet) tabletv1connect.AgentTrashServiceClient {
+	return tabletv1connect.NewAgentTrashServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(64<<20),
+		apierr.Typed())
+}
+
 // Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
 	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),

@@ -129,6 +129,10 @@ func ControlRules() Rules {
 		operator: "ApproveCutover",
 		admin:    "ApplySpec SetProviderMode",
 	}, {
+		service: "Trash",
+		viewer:  "ListDropped",
+		admin:   "RestoreDropped PurgeDropped",
+	}, {
 		service: "Upgrade",
 		viewer:  "GetUpgradeStatus",
 		admin:   "FinalizeUpgrade",
@@ -180,6 +184,9 @@ func AgentRules() Rules {
 	const backups = "/pelorus.tablet.v1.BackupService/"
 	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob PollIdle") // RunJob is also the poll of a job
 	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
+	const trash = "/pelorus.tablet.v1.AgentTrashService/"
+	r.add(trash, quiet(certs.Control), "ReadTrash")
+	r.add(trash, allow(certs.Control), "KeepTables ReturnTables RestoreTables DiscardTrash")
 	const activity = "/pelorus.activity.v1.AgentActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadServer ReadAgentAudit")
 	r.add(activity, allow(certs.Control), "EndThread")

@@ -1,0 +1,298 @@
+package trash
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/agent/objects"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/trash"
+)
+
+// This file moves one table. RENAME TABLE refuses to take triggers into another database, and the
+// foreign keys of a table and of its children would follow it. These dependents are therefore
+// detached before a rename and attached after it. Each function can be repeated.
+
+// table names a table on the server.
+type table struct{ database, name string }
+
+func (t table) sql() string { return value.Ident(t.database) + "." + value.Ident(t.name) }
+
+func (t table) String() string { return t.database + "." + t.name }
+
+func holdingDatabase(r *tabletv1.TrashRecord) string {
+	return trash.HoldingDatabase(r.GetId(), r.GetDatabase().GetName())
+}
+
+// spareDatabase has the empty tables that take the place of the kept ones, or have made way for
+// them. With a database of its own, such a table has the right names for itself and its constraints.
+func spareDatabase(r *tabletv1.TrashRecord) string { return holdingDatabase(r) + "_spare" }
+
+func childOf(key *tabletv1.KeptForeignKey) table { return table{key.GetDbName(), key.GetTable()} }
+
+func (c server) isMariaDB() bool {
+	f, _, err := flavor.Detect(c.Version())
+	return err == nil && f.IsMariaDB()
+}
+
+// typeOf returns the TABLE_TYPE of a table, or "" if it does not exist.
+func (c server) typeOf(ctx context.Context, t table) (string, error) {
+	r, err := c.Query(ctx, "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
+		value.String(t.database)+" AND TABLE_NAME = "+value.String(t.name), 1)
+	if err != nil {
+		return "", err
+	}
+	return r.Text(0, 0), nil
+}
+
+// definition returns nil if a table does not exist or is a view.
+func (c server) definition(ctx context.Context, t table) (*ddl.Definition, error) {
+	r, err := c.Query(ctx, "SHOW CREATE TABLE "+t.sql(), 1)
+	if errno.IsMissingTable(err) || err == nil && r.Columns[0].Name == "View" {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	def, err := ddl.ParseDefinition(r.Text(0, 1))
+	if err != nil {
+		return nil, errcode.Refused("the definition of table %s cannot be read: %v", t, err)
+	}
+	return def, nil
+}
+
+// hasRows is false for a table that does not exist.
+func (c server) hasRows(ctx context.Context, t table) (bool, error) {
+	// The index hint fails on a view, whose code must not run as the administrator.
+	found, err := c.exists(ctx, "SELECT 1 FROM "+t.sql()+" USE INDEX () LIMIT 1")
+	if errno.IsMissingTable(err) {
+		return false, nil
+	}
+	return found, err
+}
+
+func isNoKey(e parse.TableElement) bool {
+	_, isKey := e.(*parse.ForeignKeyDef)
+	return !isKey
+}
+
+// createSQL returns the statement that creates t with the elements of def that keep accepts.
+func createSQL(def *ddl.Definition, t table, keep func(parse.TableElement) bool) string {
+	text := def.Filter(keep)
+	return text[:def.Name.Start] + t.sql() + text[def.Name.End:]
+}
+
+// childrenIn returns the tables with foreign keys that refer to a table of a database, by the name
+// of the parent in lower case.
+func (c server) childrenIn(ctx context.Context, database string) (map[string][]table, error) {
+	name := value.String(database)
+	query := "SELECT DISTINCT REFERENCED_TABLE_NAME, CONSTRAINT_SCHEMA, TABLE_NAME " +
+		"FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE UNIQUE_CONSTRAINT_SCHEMA = " + name
+	if c.isMariaDB() {
+		// For that view, MariaDB opens every table of the server. InnoDB's own list has names such as
+		// DATABASE/TABLE, in the encoding of file names.
+		part := func(column string, index int) string {
+			return fmt.Sprintf("CONVERT(CONVERT(CAST(SUBSTRING_INDEX(%s, '/', %d) AS BINARY) USING filename) "+
+				"USING utf8mb4) COLLATE utf8mb4_bin", column, index)
+		}
+		query = "SELECT DISTINCT " + part("REF_NAME", -1) + ", " + part("FOR_NAME", 1) + ", " + part("FOR_NAME", -1) +
+			" FROM information_schema.INNODB_SYS_FOREIGN WHERE " + part("REF_NAME", 1) + " = " + name
+	}
+	children := map[string][]table{}
+	return children, c.EachRow(ctx, query, func(row []string) {
+		parent := strings.ToLower(row[0])
+		children[parent] = append(children[parent], table{row[1], row[2]})
+	})
+}
+
+// keysOf returns the foreign keys in the definition of child whose parents match.
+func keysOf(child table, def *ddl.Definition, matches func(parent table) bool) (keys []*tabletv1.KeptForeignKey) {
+	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](def.Elements) {
+		if matches(table{cmp.Or(key.Parent.Schema.Name, child.database), key.Parent.Name.Name}) {
+			keys = append(keys, &tabletv1.KeptForeignKey{
+				DbName: &child.database, Table: &child.name, Name: new(key.Name.Name), Clause: []byte(def.Through(key)),
+			})
+		}
+	}
+	return keys
+}
+
+func anyParent(table) bool { return true }
+
+// dependents reads the dependents of t, whose definition is def. children is a result of
+// childrenIn.
+func (c server) dependents(
+	ctx context.Context, t table, def *ddl.Definition, children map[string][]table,
+) (*tabletv1.TableDependents, error) {
+	t.name = def.Name.Name.Name // as the server spells it
+	names, err := c.triggerNames(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, move.WriteBlockPrefix) }) {
+		return nil, errcode.Refused("a workflow blocks writes to table %s", t)
+	}
+	d := &tabletv1.TableDependents{Keys: keysOf(t, def, anyParent)}
+	if len(names) > 0 {
+		if d.Triggers, err = (objects.Database{DB: c.pool, Name: t.database}).ReadTriggers(ctx, t.name); err != nil {
+			return nil, err
+		}
+	}
+	for _, trigger := range d.GetTriggers() {
+		if trigger.Sql == nil {
+			return nil, errcode.Refused("trigger %s cannot be read: %s", trigger.GetName(), trigger.GetProblem())
+		}
+	}
+	for _, child := range children[strings.ToLower(t.name)] {
+		childDef, err := c.definition(ctx, child)
+		if err != nil {
+			return nil, err
+		}
+		if childDef != nil && child != t {
+			d.Keys = append(d.Keys, keysOf(child, childDef, func(parent table) bool { return parent == t })...)
+		}
+	}
+	return d, nil
+}
+
+func (c server) triggerNames(ctx context.Context, t table) (names []string, _ error) {
+	return names, c.EachRow(ctx, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = "+
+		value.String(t.database)+" AND EVENT_OBJECT_TABLE = "+value.String(t.name),
+		func(row []string) { names = append(names, row[0]) })
+}
+
+// detach drops the dependents of t.
+func (c server) detach(ctx context.Context, t table, d *tabletv1.TableDependents) error {
+	if err := c.setKeys(ctx, d.GetKeys(), false); err != nil {
+		return err
+	}
+	for _, trigger := range d.GetTriggers() {
+		if err := c.write(ctx, unseen+"DROP TRIGGER IF EXISTS "+table{t.database, trigger.GetName()}.sql()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// attach creates those dependents of t that are missing.
+func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents) error {
+	if err := c.setKeys(ctx, d.GetKeys(), true); err != nil || len(d.GetTriggers()) == 0 {
+		return err
+	}
+	names, err := c.triggerNames(ctx, t)
+	if err != nil || len(names) >= len(d.GetTriggers()) {
+		return err
+	}
+	// All are created again, because their order is that of their creation.
+	return objects.Database{DB: c.pool, Name: t.database}.Apply(ctx,
+		&tabletv1.ApplyObjectsRequest{TriggerTables: []string{d.Triggers[0].GetTable()}, Create: d.Triggers}, c.log)
+}
+
+// setKeys adds or drops foreign keys where that is necessary. It skips children that do not exist.
+func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wanted bool) error {
+	byChild := map[table][]*tabletv1.KeptForeignKey{}
+	for _, key := range keys {
+		byChild[childOf(key)] = append(byChild[childOf(key)], key)
+	}
+	for child, own := range byChild {
+		def, err := c.definition(ctx, child)
+		if err != nil {
+			return err
+		}
+		if def == nil {
+			continue
+		}
+		present := keysOf(child, def, anyParent)
+		var clauses []string
+		for _, key := range own {
+			isPresent := slices.ContainsFunc(present, func(other *tabletv1.KeptForeignKey) bool {
+				return other.GetName() == key.GetName()
+			})
+			if wanted && !isPresent {
+				clauses = append(clauses, "ADD "+string(key.GetClause()))
+			} else if !wanted && isPresent {
+				clauses = append(clauses, "DROP FOREIGN KEY "+value.Ident(key.GetName()))
+			}
+		}
+		if len(clauses) == 0 {
+			continue
+		}
+		// A new key would replace the index that the server has generated for the old one, under
+		// another name. Renaming an index makes it an ordinary one.
+		for _, index := range parse.ElementsOf[*parse.IndexDef](def.Elements) {
+			if name := value.Ident(index.Name.Name); !wanted && mayBeGenerated(index, def) {
+				clauses = append(clauses, "RENAME INDEX "+name+" TO "+name)
+			}
+		}
+		if err := c.write(ctx, unseen+"ALTER TABLE "+child.sql()+" "+strings.Join(clauses, ", ")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mayBeGenerated reports whether an index has exactly the columns of a foreign key.
+func mayBeGenerated(index *parse.IndexDef, def *ddl.Definition) bool {
+	if slices.Contains([]string{"PRIMARY", "UNIQUE"}, index.Kind) {
+		return false
+	}
+	return slices.ContainsFunc(parse.ElementsOf[*parse.ForeignKeyDef](def.Elements), func(k *parse.ForeignKeyDef) bool {
+		return slices.EqualFunc(index.Parts, k.Columns, func(part parse.KeyPart, column parse.Ident) bool {
+			return part.Column.Name == column.Name
+		})
+	})
+}
+
+// exchangeSQL returns the statement that moves live to out, and in to its place.
+func exchangeSQL(live, out, in table) string {
+	return "RENAME TABLE " + live.sql() + " TO " + out.sql() + ", " + in.sql() + " TO " + live.sql()
+}
+
+// bringBack moves a kept table to live, which is missing or empty, and attaches the dependents. tag
+// starts the statements that change the rows of live. If that has got rows, both tables stay where
+// they are and the error is errcode.RestoreNameTaken.
+func (c server) bringBack(
+	ctx context.Context, r *tabletv1.TrashRecord, name string, live table, d *tabletv1.TableDependents, tag string,
+) error {
+	kept, spare := table{holdingDatabase(r), name}, table{spareDatabase(r), name}
+	keptType, err := c.typeOf(ctx, kept)
+	if err != nil {
+		return err
+	}
+	liveType, err := c.typeOf(ctx, live)
+	switch {
+	case err != nil, keptType == "":
+	case liveType == "":
+		err = c.write(ctx, tag+"RENAME TABLE "+kept.sql()+" TO "+live.sql())
+	default:
+		err = c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database),
+			"DROP TABLE IF EXISTS "+spare.sql())
+		if err == nil {
+			err = c.detach(ctx, live, d)
+		}
+		if err == nil {
+			err = c.write(ctx, tag+exchangeSQL(live, spare, kept))
+		}
+	}
+
+	// No lock can span the rename on MariaDB, so only this shows that no row has arrived before it.
+	var hasDisplacedRows bool
+	if err == nil && liveType != "SEQUENCE" {
+		hasDisplacedRows, err = c.hasRows(ctx, spare)
+	}
+	if hasDisplacedRows {
+		err = cmp.Or(c.write(ctx, tag+exchangeSQL(live, kept, spare)),
+			errcode.New(errcode.RestoreNameTaken, "table "+live.String(), "it has new rows"))
+	}
+	return cmp.Or(c.attach(ctx, live, d), err)
+}

@@ -1,0 +1,86 @@
+package schema
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/topo/bus"
+)
+
+// ReplaceTables calls replace, which gives some tables of a database other rows without the
+// gateways, or creates them. Gateways hold the tables' statements meanwhile, as far as they learn of
+// it. Afterward the catalogs, AUTO_INCREMENT counters and global indexes fit the new rows, even if
+// replace has failed on some shards.
+func (c Client) ReplaceTables(
+	ctx context.Context, database string, tables []string, replace func() error,
+) (warnings []string, _ error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	db := vschemas.Database(database)
+	mayHaveIndexes, err := c.mayHaveIndexes(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	dropIndexes := func() error {
+		if !mayHaveIndexes {
+			return nil
+		}
+		return c.dropIndexesOf(ctx, database, tables)
+	}
+	phase := func(p bus.Phase) {
+		c.announce(ctx, bus.SchemaChange{Database: database, Object: "TABLE", Names: tables, Phase: p})
+	}
+
+	// An index without the new rows must not outlast a crash of this process.
+	if err := dropIndexes(); err != nil {
+		return nil, err
+	}
+	phase(bus.Buffer)
+	phase(bus.Hold)
+	err = replace()
+	// A control node may have built an index of the empty table meanwhile.
+	err = cmp.Or(err, dropIndexes())
+	c.announce(ctx, bus.SchemaChange{Database: database})
+	if constraint.Applies(db) {
+		cluster{c}.ResetCounters(ctx, database, tables)
+	}
+	phase(bus.Resume)
+	if err != nil || !mayHaveIndexes {
+		return nil, err
+	}
+	return c.awaitIndexes(ctx, constraint.Schema{VSchema: vschemas}, vschemas, database, tables...), nil
+}
+
+// dropIndexesOf drops the global indexes of some tables, which is always safe.
+func (c Client) dropIndexesOf(ctx context.Context, database string, tables []string) error {
+	servers, err := cluster{c}.IndexServers(ctx, database)
+	if err != nil {
+		return err
+	}
+	current, err := servers.Schema(ctx)
+	if err != nil {
+		return err
+	}
+	change := &globalindex.Change{Tables: tables}
+	for _, table := range tables {
+		for _, index := range current.IndexTablesOf(table) {
+			if !slices.Contains(change.Drop, index) {
+				change.Drop = append(change.Drop, index)
+			}
+		}
+	}
+	operation, err := indexddl.Begin(ctx, servers, change, c.Log)
+	if err != nil {
+		return err
+	}
+	if changed := operation.End(ctx, false); len(changed) > 0 {
+		c.announce(ctx, bus.SchemaChange{Database: database, Object: "TABLE", Names: changed})
+	}
+	return nil
+}

@@ -1,0 +1,309 @@
+package trash
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/request"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/databases"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/trash"
+)
+
+const (
+	// restoreTimeout limits a restore, which goes on after its caller has left.
+	restoreTimeout = 30 * time.Minute
+	// maxTableName is the servers' limit, in characters.
+	maxTableName = 64
+)
+
+// restore is the work of a request on one part.
+type restore struct {
+	*part
+	// into is the database that gets the tables.
+	into string
+	// table, if set, is the only table to restore. newName, if set, is its new name.
+	table, newName string
+}
+
+func (r restore) isWholeDatabase() bool {
+	return r.first().GetKind() == trash.DropDatabase && r.table == ""
+}
+
+func (r restore) selected() []string {
+	if r.table != "" {
+		return []string{r.table}
+	}
+	return r.tables()
+}
+
+// destinations returns the names that the tables get.
+func (r restore) destinations() []string {
+	if r.newName != "" {
+		return []string{r.newName}
+	}
+	return r.selected()
+}
+
+// planRestore decides which tables of an entry go where.
+func planRestore(e entry, m *controlv1.RestoreDroppedRequest) ([]restore, error) {
+	main := restore{part: e[0], into: e[0].database(), table: m.GetTable()}
+	tables, into := e[0].tables(), m.GetInto()
+	switch {
+	case main.table != "" && !slices.Contains(tables, main.table):
+		return nil, errcode.Refused("%s has no table %s, but %s", m.GetId(), main.table, prose.List(tables, maxListed))
+	case main.isWholeDatabase():
+		main.into = cmp.Or(into, main.into)
+		return []restore{main}, topo.ValidateDatabaseName(main.into)
+	case into == "" && main.table == "":
+		restores := []restore{main}
+		for _, p := range e[1:] {
+			restores = append(restores, restore{part: p, into: p.database()})
+		}
+		return restores, nil
+	case main.table == "" && len(tables) != 1:
+		return nil, errcode.Refused("%s has the tables %s; select one with --table", m.GetId(),
+			prose.List(tables, maxListed))
+	case utf8.RuneCountInString(into) > maxTableName, move.IsHelperTable(into), catalog.IsIndexTable(into):
+		return nil, errcode.Refused("%s is too long for the name of a table, or is reserved", into)
+	case strings.Contains(into, "."):
+		return nil, errcode.Refused("a table is restored in its own database; give --into a name without a dot")
+	}
+	main.table = cmp.Or(main.table, tables[0])
+	if into != main.table {
+		main.newName = into
+	}
+	// Its rows would be missing from the lookup tables and copies that are still in the trash.
+	saved, err := vschema.Parse(main.first().GetVschema())
+	if err != nil {
+		return nil, err
+	}
+	ownsLookup := slices.ContainsFunc(saved.Tables[main.table].ColumnVindexes, func(v vschema.ColumnVindexDoc) bool {
+		return saved.Vindexes[v.Name].Owner == main.table
+	})
+	if main.newName == "" && (ownsLookup || len(e) > 1) {
+		return nil, errcode.Refused("table %s may depend on the other tables of %s; restore all, or use --into",
+			main.table, m.GetId())
+	}
+	return []restore{main}, nil
+}
+
+// RestoreDropped implements the API. Each step can be repeated, and the records are removed last.
+func (s Service) RestoreDropped(
+	ctx context.Context, req *connect.Request[controlv1.RestoreDroppedRequest],
+) (*connect.Response[controlv1.RestoreDroppedResponse], error) {
+	m, resp := req.Msg, new(controlv1.RestoreDroppedResponse)
+	e, shards, err := s.find(ctx, m.GetId())
+	if errcode.Has(err, errcode.NoSuchDropped) && request.From(ctx).Retry && !m.GetDryRun() {
+		resp.Warnings = []string{"the entry is no longer in the trash; an earlier attempt has probably restored it"}
+		return connect.NewResponse(resp), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	restores, err := planRestore(e, m)
+	if err != nil {
+		return nil, err
+	}
+	resp.Entry = e.describe(shards)
+	resp.Database = &restores[0].into
+	resp.Tables = restores[0].destinations()
+
+	// An earlier attempt may have stopped while it removed the records.
+	hasWork := e.anyTable(func(t *tabletv1.KeptTable) bool { return !t.GetDestination().GetDone() })
+	if resp.Entry.Obstacle != nil && hasWork {
+		return nil, errcode.New(errcode.DroppedUnavailable, m.GetId(), resp.Entry.GetObstacle())
+	}
+	if resp.Entry.Obstacle != nil {
+		restores = nil
+	}
+	for _, r := range restores {
+		if _, err := s.run(ctx, r, true); err != nil {
+			return nil, err
+		}
+	}
+	if m.GetDryRun() {
+		return connect.NewResponse(resp), nil
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
+	defer cancel()
+	// The lookup tables come first. A row without its lookup row cannot be found, whereas the
+	// opposite does no harm.
+	for _, r := range slices.Backward(restores) {
+		warnings, err := s.run(ctx, r, false)
+		if err != nil {
+			return nil, fmt.Errorf("%w; the entry stays in the trash, and the same command continues", err)
+		}
+		resp.Warnings = append(resp.Warnings, warnings...)
+	}
+	return connect.NewResponse(resp), s.discard(ctx, e, true)
+}
+
+// run restores one part, or with dryRun only looks for obstacles.
+func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []string, _ error) {
+	id := r.first().GetId()
+	saved, err := vschema.Parse(r.first().GetVschema())
+	if err != nil {
+		return nil, errcode.Wrap(errcode.InvalidVSchema, err, r.database())
+	}
+	renameDatabase(saved, r.database(), r.into)
+
+	d, err := s.Topo.Database(ctx, r.into)
+	isMissing := errors.Is(err, topo.ErrNotFound) || err == nil && d.IsDropped()
+	switch {
+	case isMissing && !r.isWholeDatabase():
+		return nil, errcode.New(errcode.DroppedUnavailable, id, "database "+r.into+" does not exist; restore it first")
+	case isMissing && dryRun:
+		return nil, nil
+	case isMissing:
+		d, err = s.createDatabase(ctx, r)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkShards(ctx, r, d); err != nil {
+		return nil, err
+	}
+
+	doc, err := s.planVSchema(ctx, r, d, saved)
+	if err != nil {
+		return nil, err
+	}
+	if doc != nil {
+		if err := s.ApplyVSchema(ctx, &controlv1.ApplyVSchemaRequest{
+			Keyspace: &d.Name, Json: new(doc.Encode()), Revision: &d.VSchemaRevision, DryRun: &dryRun,
+		}); err != nil {
+			return nil, fmt.Errorf("restore the vschema of %s: %w", d.Name, err)
+		}
+	}
+	if dryRun {
+		return nil, nil
+	}
+	var fromAgents []string
+	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
+		outcome, err := s.callAgents(ctx, r, d, false)
+		fromAgents = outcome.GetWarnings()
+		return err
+	})
+	return append(warnings, fromAgents...), err
+}
+
+// createDatabase creates the database with the home that it had, where its rows still are.
+func (s Service) createDatabase(ctx context.Context, r restore) (*topo.Database, error) {
+	record := proto.CloneOf(r.first().GetDatabase())
+	record.Name = &r.into
+	def := databases.Definition{
+		Name: r.into, Keyspace: record.GetKeyspace(), Sharding: record.GetSharding(), Predecessor: record,
+		Options: []*topov1.DatabaseOption{{Name: new("COLLATE"), Value: r.first().Collation}},
+	}
+	if _, err := (databases.Client{Topo: s.Topo, Fence: s.Fence().Require}).Create(ctx, def); err != nil {
+		return nil, err
+	}
+	return s.Topo.Database(ctx, r.into)
+}
+
+// checkShards refuses a database in which the kept rows would be on the wrong shards.
+func (s Service) checkShards(ctx context.Context, r restore, d *topo.Database) error {
+	then := &topo.Database{Record: r.first().GetDatabase()}
+	kept := r.first().GetShards()
+	primaries, err := s.Primaries(ctx, d.Name, nil)
+	if err != nil {
+		return err
+	}
+	fits := d.Keyspace == then.Record.GetKeyspace()
+	for _, p := range primaries {
+		fits = fits && slices.Contains(kept, p.Shard) && d.IsHome(p.Shard) == then.IsHome(p.Shard)
+	}
+	// The vschema of a whole database spreads it again.
+	fits = fits && (len(primaries) == len(kept) || r.isWholeDatabase())
+	switch {
+	case d.Record.GetMove() != nil:
+		return errcode.New(errcode.WorkflowConflict, "database "+d.Name, d.Record.GetMove().GetWorkflow())
+	case fits:
+		return nil
+	case r.isWholeDatabase():
+		return errcode.New(errcode.RestoreNameTaken, "database "+r.database(), d.Name+" exists on other shards")
+	}
+	return errcode.New(errcode.DroppedUnavailable, r.first().GetId(),
+		"database "+d.Name+" has been moved or spread, and the tables are on "+prose.List(kept, maxListed))
+}
+
+// planVSchema has the agents check the tables, and returns the vschema that they need. It returns
+// nil if d has that already.
+func (s Service) planVSchema(
+	ctx context.Context, r restore, d *topo.Database, saved *vschema.Document,
+) (*vschema.Document, error) {
+	checked, err := s.callAgents(ctx, r, d, true)
+	if err != nil {
+		return nil, err
+	}
+	doc, err := vschema.Parse(d.VSchema)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.InvalidVSchema, err, d.Name)
+	}
+	before := doc.Encode()
+	if d.VSchema == "" { // the first database of several shards is spread without a document
+		doc.Sharded = d.IsFirst() && len(r.first().GetShards()) > 1
+		before = doc.Encode()
+	}
+	if r.isWholeDatabase() && len(doc.Tables)+len(checked.GetExisting()) == 0 {
+		saved.Sharded = saved.Sharded || doc.Sharded
+		saved.Changing, saved.Moving, saved.Spreading = nil, nil, ""
+		doc = saved
+	} else {
+		doc.Sharded = doc.Sharded || saved.Sharded && len(saved.Tables) > 0
+		for i, table := range r.selected() {
+			into := r.destinations()[i]
+			if err := restoreEntry(doc, saved, table, into, slices.Contains(checked.GetExisting(), into)); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if doc.Encode() == before {
+		return nil, nil
+	}
+	return doc, nil
+}
+
+// callAgents calls RestoreTables on all shards of a part, and merges the responses.
+func (s Service) callAgents(
+	ctx context.Context, r restore, d *topo.Database, dryRun bool,
+) (*tabletv1.RestoreTablesResponse, error) {
+	responses := make([]*tabletv1.RestoreTablesResponse, len(r.shards))
+	err := each(r.shards, func(i int, sh *shard) error {
+		resp, err := s.Trash(sh.primary).RestoreTables(ctx, connect.NewRequest(&tabletv1.RestoreTablesRequest{
+			Id: r.first().Id, Database: new(r.database()), DbName: &d.DBName, Table: &r.table, Into: &r.newName,
+			DryRun: &dryRun,
+		}))
+		if err == nil {
+			responses[i] = resp.Msg
+		}
+		return err
+	})
+	merged := new(tabletv1.RestoreTablesResponse)
+	for _, resp := range responses {
+		merged.Existing = append(merged.Existing, resp.GetExisting()...)
+		merged.Warnings = append(merged.Warnings, resp.GetWarnings()...)
+	}
+	slices.Sort(merged.Warnings)
+	merged.Warnings = slices.Compact(merged.Warnings)
+	return merged, err
+}

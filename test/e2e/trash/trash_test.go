@@ -1,0 +1,476 @@
+package trash
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// The servers' errors that package errno has no use for.
+const truncateParent, noParentRow = 1701, 1452
+
+const columns = "id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(20)"
+
+type scenario struct {
+	name string
+	run  func(*fixture)
+}
+
+func runScenarios(t *testing.T, args []string, scenarios []scenario) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: append([]string{"--keyspace", "shop"}, args...)})
+			for _, s := range scenarios {
+				t.Run(s.name, func(t *testing.T) { s.run(bind(t, c)) })
+			}
+		})
+	}
+}
+
+func TestTrash(t *testing.T) {
+	runScenarios(t, []string{"--shards", "-80,80-", "--replicas", "0"}, []scenario{
+		{"sharded", (*fixture).sharded},
+		{"placements", (*fixture).placements},
+		{"dependents", (*fixture).dependents},
+		{"refusals", (*fixture).refusals},
+		{"plain statements", (*fixture).plainStatements},
+		{"lookup table", (*fixture).lookupTable},
+		{"compact database", (*fixture).compactDatabase},
+		{"spread database", (*fixture).spreadDatabase},
+		{"gateway dies", (*fixture).gatewayDies},
+		{"first database", (*fixture).firstDatabase},
+		{"purge", (*fixture).purge},
+	})
+}
+
+// TestBinlogReaders starts with one shard and a replica.
+func TestBinlogReaders(t *testing.T) {
+	runScenarios(t, []string{"--shards", "-", "--replicas", "1"}, []scenario{
+		{"failover", (*fixture).failover},
+		{"backups", (*fixture).backups},
+		{"reshard", (*fixture).reshard},
+	})
+}
+
+func (fx *fixture) sharded() {
+	fx.exec("CREATE TABLE item (" + columns + ", UNIQUE KEY (name), CONSTRAINT positive CHECK (name <> '')) SHARD BY (id)")
+	fx.fill("item", 20)
+	definition := fx.rows("SHOW CREATE TABLE item")
+	isBack := func() {
+		fx.t.Helper()
+		fx.want("SELECT COUNT(*), SUM(id) FROM item", "20 210")
+		fx.want("SELECT id FROM item WHERE name = 'n7'", "7")
+		fx.want("SELECT name FROM item WHERE id = 4", "n4")
+		for i := 1; i <= 4; i++ { // on both shards
+			fx.wantError(fmt.Sprintf("INSERT INTO item VALUES (100, 'n%d')", i), errno.DuplicateEntry)
+		}
+	}
+
+	id := fx.remove("DROP TABLE item")
+	if e := fx.entries()[0]; e.GetUser() != "root" || e.GetStatement() != "DROP TABLE item" || e.GetBytes() == 0 {
+		fx.t.Errorf("the entry is %v", e)
+	}
+	fx.want("SHOW TABLES", "")
+	fx.want("SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'item'", "0")
+	fx.run("trash restore --dry-run " + id)
+	fx.want("SHOW TABLES", "")
+	fx.run("trash restore " + id)
+	fx.want("SHOW CREATE TABLE item", definition)
+	isBack()
+	fx.refused("trash restore "+id, "PLR2401")
+
+	id = fx.remove("TRUNCATE item")
+	fx.exec("INSERT INTO item (name) VALUES ('n7')")
+	fx.want("SELECT * FROM item", "1 n7")
+	fx.refused("trash restore "+id, "it has new rows")
+	fx.exec("DELETE FROM item")
+	fx.run("trash restore " + id)
+	isBack()
+	fx.exec("INSERT INTO item (name) VALUES ('next')")
+	fx.want("SELECT id > 20 FROM item WHERE name = 'next'", "1")
+
+	// The names of the table and of its constraint are free at once.
+	id = fx.remove("DROP TABLE item")
+	fx.exec("CREATE TABLE item (id INT PRIMARY KEY, CONSTRAINT positive CHECK (id > 0))")
+	fx.refused("trash restore "+id, "--into")
+	fx.run("trash restore --into item_old " + id)
+	fx.want("SELECT COUNT(*) FROM item_old", "21")
+	fx.want("SELECT name FROM item_old WHERE id = 4", "n4")
+	fx.want("SELECT COUNT(*) FROM item", "0")
+}
+
+// placements drops tables of each placement, with a foreign key that gateways enforce.
+func (fx *fixture) placements() {
+	fx.exec("CREATE TABLE member ("+columns+") SHARD BY (id)", "CREATE TABLE country ("+columns+") SHARD BY REFERENCE",
+		"CREATE TABLE note ("+columns+", member_id INT, FOREIGN KEY (member_id) REFERENCES member (id))")
+	var definitions []string
+	tables := []string{"note", "member", "country"}
+	for _, table := range tables {
+		fx.fill(table, 8)
+		definitions = append(definitions, fx.rows("SHOW CREATE TABLE "+table))
+	}
+	id := fx.remove("DROP TABLE note, member, country")
+	fx.refused("trash restore --into x "+id, "--table")
+	fx.run("trash restore " + id)
+	for i, table := range tables {
+		fx.want("SHOW CREATE TABLE "+table, definitions[i])
+		fx.want("SELECT COUNT(*) FROM "+table, "8")
+	}
+	fx.want("SELECT COUNT(*) FROM member JOIN country USING (id)", "8")
+	fx.wantError("UPDATE note SET member_id = 99", noParentRow)
+}
+
+// family creates a compact database with a parent, its child, and triggers whose order matters.
+func (fx *fixture) family(database string) (definitions func() string) {
+	fx.exec("CREATE DATABASE "+database, "USE "+database, "CREATE TABLE parent ("+columns+")",
+		"CREATE TABLE child ("+columns+", parent_id INT, boss INT, CHECK (name <> ''), "+
+			"FOREIGN KEY (parent_id) REFERENCES parent (id) ON DELETE CASCADE, "+
+			"CONSTRAINT to_boss FOREIGN KEY (boss) REFERENCES child (id))")
+	fx.fill("parent", 3)
+	fx.fill("child", 3)
+	fx.exec("UPDATE child SET parent_id = id",
+		"CREATE TRIGGER z BEFORE INSERT ON child FOR EACH ROW SET NEW.name = CONCAT(NEW.name, 'z')",
+		"CREATE TRIGGER a BEFORE INSERT ON child FOR EACH ROW SET NEW.name = CONCAT(NEW.name, 'a')")
+	return func() string {
+		return fx.rows("SHOW CREATE TABLE parent") + fx.rows("SHOW CREATE TABLE child") + fx.rows(
+			"SELECT TRIGGER_NAME, ACTION_ORDER, DEFINER, SQL_MODE FROM information_schema.TRIGGERS "+
+				"WHERE TRIGGER_SCHEMA = DATABASE() ORDER BY 1")
+	}
+}
+
+func (fx *fixture) dependents() {
+	definitions := fx.family("kin")
+	original := definitions()
+	restore := func(id string) {
+		fx.t.Helper()
+		fx.run("trash restore " + id)
+		if got := definitions(); got != original {
+			fx.t.Errorf("got %s\nwant %s", got, original)
+		}
+		fx.want("SELECT COUNT(*) FROM parent JOIN child ON parent.id = parent_id", "3")
+	}
+
+	id := fx.remove("TRUNCATE child")
+	fx.exec("INSERT INTO child (name, parent_id) VALUES ('x', 1)")
+	fx.want("SELECT id, name FROM child", "1 xza")
+	fx.wantError("INSERT INTO child (parent_id) VALUES (9)", noParentRow)
+	// The cascade must not reach the kept rows.
+	fx.exec("DELETE FROM parent WHERE id = 1", "INSERT INTO parent VALUES (1, 'n1')")
+	restore(id)
+	restore(fx.remove("DROP TABLE child"))
+	restore(fx.remove("DROP TABLE child, parent"))
+
+	for _, sql := range []string{"TRUNCATE parent", "DROP TABLE parent"} {
+		fx.exec("SET foreign_key_checks = 0")
+		id = fx.remove(sql)
+		fx.exec("SET foreign_key_checks = 1")
+		// The child refers to the name, not to the kept rows.
+		fx.wantError("UPDATE child SET parent_id = 2 WHERE id = 1", noParentRow)
+		restore(id)
+	}
+	fx.exec("DELETE FROM parent WHERE id = 2")
+	fx.want("SELECT id FROM child ORDER BY id", "1;3")
+}
+
+func (fx *fixture) refusals() {
+	definitions := fx.family("refused")
+	original := definitions()
+	fx.exec("CREATE USER reader IDENTIFIED BY 'a password'", "GRANT SELECT ON *.* TO reader")
+	fx.keepsNothing(func() {
+		fx.wantError("TRUNCATE parent", truncateParent)
+		fx.wantError("DROP TABLE parent", errno.CannotDropParent, errno.RowIsReferenced)
+		// The server refuses this one after its table has been replaced.
+		fx.exec("SET SESSION TRANSACTION READ ONLY")
+		fx.wantError("TRUNCATE child", errno.ReadOnlyTransaction)
+		fx.exec("SET SESSION TRANSACTION READ WRITE")
+		if fx.Flavor == servers.MySQL {
+			fx.wantError("DROP TABLE child, missing", errno.DropMissingTable)
+		}
+	})
+	if got := definitions(); got != original {
+		fx.t.Errorf("got %s\nwant %s", got, original)
+	}
+	fx.want("SELECT COUNT(*) FROM parent JOIN child ON parent.id = parent_id", "3")
+
+	fx.exec("CREATE TABLE other (" + columns + ")")
+	fx.fill("other", 1)
+	if fx.Flavor == servers.MariaDB { // it drops what it can
+		fx.wantError("DROP TABLE other, parent", errno.RowIsReferenced)
+	} else {
+		fx.exec("DROP TABLE IF EXISTS other, missing")
+		fx.want("SHOW WARNINGS", "Note 1051 Unknown table 'refused.missing'")
+	}
+	if e := fx.entries()[0]; strings.Join(e.GetTables(), " ") != "other" {
+		fx.t.Errorf("the entry is %v", e)
+	}
+
+	fx.connect("reader", "a password")
+	fx.keepsNothing(func() { fx.wantError("TRUNCATE refused.child", errno.TableAccessDenied) })
+	listed := fx.rows("SHOW DATABASES") + fx.rows("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA")
+	if strings.Contains(listed, "trash") {
+		fx.t.Errorf("a user sees the databases %s", listed)
+	}
+}
+
+func (fx *fixture) plainStatements() {
+	fx.exec("CREATE DATABASE plain", "USE plain", "CREATE TABLE t ("+columns+")")
+	fx.keepsNothing(func() {
+		fx.exec("TRUNCATE t")
+		fx.fill("t", 2)
+		fx.exec("CREATE TEMPORARY TABLE t (id INT)", "INSERT INTO t VALUES (1)", "TRUNCATE t", "DROP TABLE t")
+		fx.want("SELECT COUNT(*) FROM t", "2")
+
+		fx.exec("LOCK TABLES t WRITE", "TRUNCATE t")
+		if warnings := fx.rows("SHOW WARNINGS"); !strings.Contains(warnings, "PLR2400") {
+			fx.t.Errorf("under LOCK TABLES, the warnings are %q", warnings)
+		}
+		fx.exec("UNLOCK TABLES")
+
+		fx.run("keyspace set shop --trash-period 0")
+		fx.fill("t", 2)
+		fx.exec("TRUNCATE t")
+		fx.fill("t", 2)
+		fx.exec("DROP DATABASE plain")
+		fx.run("keyspace set shop --trash-period 1d")
+	})
+
+	// The statement commits the session's transaction, and must not wait for it.
+	fx.exec("CREATE DATABASE plain", "USE plain", "CREATE TABLE t ("+columns+")", "SET autocommit = 0")
+	fx.fill("t", 2)
+	fx.run("trash restore " + fx.remove("TRUNCATE t"))
+	fx.want("SELECT COUNT(*) FROM t", "2")
+	fx.exec("COMMIT")
+	fx.Pelorus("schema", "apply", "plain", "--sql", "DROP TABLE t")
+	if e := fx.entries()[0]; e.GetUser() != "schema apply" {
+		fx.t.Errorf("the entry is %v", e)
+	}
+}
+
+func (fx *fixture) lookupTable() {
+	fx.exec("CREATE TABLE by_name (name VARCHAR(20) PRIMARY KEY, keyspace_id VARBINARY(16)) SHARD BY (name)",
+		"CREATE TABLE person ("+columns+") SHARD BY (id)",
+		"ALTER VSCHEMA ON person ADD VINDEX person_name (name) USING consistent_lookup_unique "+
+			"WITH owner = person, `table` = `shop.by_name`, `from` = name, `to` = keyspace_id")
+	fx.fill("person", 8)
+	id := fx.remove("TRUNCATE person")
+	fx.want("SELECT COUNT(*) FROM by_name", "0")
+	fx.run("trash restore " + id)
+	fx.want("SELECT id FROM person WHERE name = 'n5'", "5")
+
+	id = fx.remove("DROP TABLE person")
+	fx.run("trash restore " + id)
+	fx.want("SELECT id FROM person WHERE name = 'n5'", "5")
+}
+
+func (fx *fixture) compactDatabase() {
+	definitions := fx.family("tenant")
+	fx.exec("CREATE TABLE unused (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id))",
+		"CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
+		"CREATE VIEW z AS SELECT twice(id) n FROM parent", "CREATE VIEW a AS SELECT SUM(n) FROM z",
+		"CREATE EVENT daily ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM unused")
+	original := definitions()
+	isBack := func(database, eventStatus string) {
+		fx.t.Helper()
+		fx.exec("USE " + database)
+		if got := definitions(); got != original {
+			fx.t.Errorf("got %s\nwant %s", got, original)
+		}
+		fx.want("SELECT * FROM a", "12")
+		fx.wantError("INSERT INTO unused VALUES (9)", noParentRow)
+		fx.want("SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_SCHEMA = DATABASE()", eventStatus)
+	}
+	fx.run("trash restore " + fx.remove("DROP DATABASE tenant"))
+	isBack("tenant", "ENABLED")
+
+	id := fx.remove("DROP DATABASE tenant")
+	if out := fx.run("trash list tenant"); !strings.Contains(out, id) {
+		fx.t.Errorf("the list lacks %s:\n%s", id, out)
+	}
+	fx.family("tenant")
+	fx.refused("trash restore "+id, "--into")
+	fx.run("trash restore --into tenant_old " + id)
+	fx.exec("DELETE FROM tenant.parent")
+	isBack("tenant_old", "DISABLED")
+}
+
+func (fx *fixture) spreadDatabase() {
+	fx.exec("CREATE DATABASE wide", "USE wide", "CREATE TABLE small ("+columns+")",
+		"CREATE TABLE big ("+columns+", UNIQUE KEY (name)) SHARD BY (id)")
+	fx.fill("small", 3)
+	fx.fill("big", 20)
+	fx.run("trash restore " + fx.remove("DROP DATABASE wide"))
+	fx.exec("USE wide", "INSERT INTO big (name) VALUES ('next')")
+	fx.want("SELECT COUNT(*), MAX(id) > 20 FROM big", "21 1")
+	fx.want("SELECT COUNT(*) FROM small", "3")
+	fx.want("SELECT id FROM big WHERE name = 'n9'", "9")
+	fx.wantError("INSERT INTO big (name) VALUES ('n9')", errno.DuplicateEntry)
+}
+
+// gatewayDies kills the gateway while one shard has replaced the table, and the other has not.
+func (fx *fixture) gatewayDies() {
+	fx.exec("CREATE TABLE doomed (" + columns + ") SHARD BY (id)")
+	fx.fill("doomed", 20)
+	fx.WaitFor("the restored entries to be removed", fx.holdsOnlyEntries)
+	before := fx.heldTables()
+	agent := *fx.processes("tablet")[1].Pid
+	fx.must(syscall.Kill(agent, syscall.SIGSTOP))
+	resume := func() { _ = syscall.Kill(agent, syscall.SIGCONT) }
+	defer resume()
+	ended := make(chan error)
+	go func() {
+		_, err := fx.conn.Exec(fx.t.Context(), "DROP TABLE doomed")
+		ended <- err
+	}()
+	fx.WaitFor("one shard to keep the table", func() error {
+		if fx.heldTables() == before {
+			return fmt.Errorf("the servers hold %d tables", before)
+		}
+		return nil
+	})
+	fx.Kill("gateway-1")
+	<-ended
+	resume()
+	fx.Up()
+
+	fx.connect("root", "")
+	fx.WaitFor("a control node to finish the statement", func() error {
+		if strings.Contains(fx.run("vschema show shop"), "doomed") {
+			return fmt.Errorf("the vschema has the table")
+		}
+		return nil
+	})
+	fx.run("trash restore " + fx.entries()[0].GetId())
+	fx.want("SELECT COUNT(*) FROM doomed", "20")
+}
+
+// holdsOnlyEntries returns nil if no server has a record that is waiting to be released.
+func (fx *fixture) holdsOnlyEntries() error {
+	listed := map[string]bool{}
+	for _, e := range fx.entries() {
+		listed[e.GetId()] = true
+	}
+	for _, server := range fx.processes("mysqld") {
+		ids, err := fx.QueryServer(server, "SELECT id FROM _pelorus.trash")
+		if err != nil && !errno.IsMissingTable(err) {
+			return err
+		}
+		for id := range strings.FieldsSeq(ids) {
+			if !listed[id] {
+				return fmt.Errorf("%s has a record of %s", server.Name, id)
+			}
+		}
+	}
+	return nil
+}
+
+func (fx *fixture) firstDatabase() {
+	fx.exec("CREATE TABLE last (" + columns + ") SHARD BY (id)")
+	fx.fill("last", 20)
+	tables := fx.rows("SHOW TABLES")
+	fx.run("trash restore " + fx.remove("DROP DATABASE shop"))
+	fx.exec("USE shop")
+	fx.want("SHOW TABLES", tables)
+	fx.want("SELECT COUNT(*) FROM last", "20")
+	fx.want("SELECT name FROM last WHERE id = 4", "n4")
+}
+
+func (fx *fixture) purge() {
+	fx.remove("TRUNCATE last")
+	if out, _ := fx.Try("doctor"); strings.Contains(out, "trash") {
+		fx.t.Errorf("doctor reports:\n%s", out)
+	}
+	for _, e := range fx.entries() {
+		fx.run("trash purge " + e.GetId())
+		fx.refused("trash restore "+e.GetId(), "PLR2401")
+	}
+	fx.WaitFor("the agents to drop the tables", fx.holdsOnlyEntries)
+	if n := fx.heldTables(); n > 0 {
+		fx.t.Errorf("the servers still hold %d tables", n)
+	}
+}
+
+func (fx *fixture) failover() {
+	fx.exec("CREATE TABLE item (" + columns + ") SHARD BY (id)")
+	fx.fill("item", 20)
+	id := fx.remove("DROP TABLE item")
+	fx.run("reparent planned shop/-")
+	fx.run("trash restore " + id)
+	fx.want("SELECT COUNT(*) FROM item", "20")
+}
+
+// backups restores the keyspace to just before the transaction that "backup find" shows.
+func (fx *fixture) backups() {
+	fx.run("backup create shop --wait")
+	id := fx.remove("DROP TABLE item")
+	found := new(controlv1.FindTransactionsResponse)
+	fx.exec("CREATE TABLE afterward (id INT PRIMARY KEY)")
+	fx.WaitFor("the archive", func() error {
+		fx.must(protojson.Unmarshal([]byte(fx.run("backup find --json shop DROP|afterward|trash")), found))
+		if !strings.Contains(found.String(), "afterward") {
+			return fmt.Errorf("it has %v", found)
+		}
+		return nil
+	})
+	var drops []string
+	for _, t := range found.GetTransactions() {
+		if strings.Contains(t.GetText(), "DROP") {
+			drops = append(drops, t.GetGtid())
+		}
+	}
+	// The first is that of the previous scenario, which may precede the archive.
+	if len(drops) == 0 || len(drops) > 2 {
+		fx.t.Fatalf("backup find shows %v", found)
+	}
+	fx.run("trash restore " + id)
+	fx.run("backup restore shop --into past --replicas 0 --wait --before " + drops[len(drops)-1])
+	defer fx.run("local remove-keyspace past --force --dir " + fx.Dir)
+	fx.WaitFor("the gateway to serve the copy", func() error {
+		_, err := fx.conn.Exec(fx.t.Context(), "SELECT COUNT(*) FROM past.item")
+		return err
+	})
+	fx.want("SELECT COUNT(*) FROM past.item", "20")
+}
+
+// reshard removes and restores tables while the streams run, in both directions.
+func (fx *fixture) reshard() {
+	fx.exec("CREATE TABLE log ("+columns+") SHARD BY (id)", "CREATE TABLE old ("+columns+") SHARD BY (id)",
+		"CREATE TRIGGER stamp BEFORE INSERT ON log FOR EACH ROW SET NEW.name = UPPER(NEW.name)")
+	fx.fill("log", 20)
+	fx.fill("old", 20)
+	fx.run("local add-shards shop --replicas 0 --dir " + fx.Dir + " -- -80,80-")
+	fx.run("reshard create shop.split --source-shards=- --target-shards=-80,80- --wait")
+
+	fx.run("trash restore " + fx.remove("TRUNCATE item"))
+	fx.remove("TRUNCATE log")
+	fx.fill("log", 2)
+	left := fx.remove("DROP TABLE old")
+	fx.run("reshard switch-traffic shop.split --wait")
+	fx.want("SELECT COUNT(*) FROM item", "20")
+	fx.want("SELECT name FROM log ORDER BY id", "N1;N2")
+	fx.refused("trash restore "+left, "no longer serves")
+
+	fx.run("trash restore " + fx.remove("DROP TABLE item"))
+	fx.remove("TRUNCATE log")
+	fx.run("reshard reverse-traffic shop.split --wait")
+	fx.want("SELECT COUNT(*) FROM item", "20")
+	fx.want("SELECT COUNT(*) FROM log", "0")
+	fx.run("trash restore " + left)
+	fx.want("SELECT COUNT(*) FROM old", "20")
+
+	left = fx.remove("TRUNCATE old")
+	fx.run("reshard switch-traffic shop.split --wait")
+	out, err := fx.Command(fx.t.Context(), "reshard", "complete", "shop.split", "--wait").CombinedOutput()
+	if err != nil || !strings.Contains(string(out), left) {
+		fx.t.Errorf("complete does not name %s: %v\n%s", left, err, out)
+	}
+}
