@@ -22,7 +22,8 @@ declare -A areas=(
   [sim]="./test/sim/..."
   [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
     ./test/e2e/manyshards ./test/e2e/databases"
-  [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement"
+  [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement
+    ./internal/ops/trash ./test/e2e/trash"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"

@@ -96,7 +96,11 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 		}
 	}
 	lastSwap := map[[2]string]int{} // by database and table
+	keeping := map[[2]string]int{}  // the same, for the marks whose statements have yet to follow
 	for _, s := range withoutRoutine(spread) {
+		if s.kept && endKeeping(out, keeping, s) {
+			continue
+		}
 		next := cut.Statement{
 			Key: s.database + " " + s.key, Database: s.database, Names: s.names, At: s.at, Time: s.time, DoneAt: s.at,
 			DoneTime: s.time, Swap: s.swap,
@@ -135,9 +139,29 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 			// Without the workflow's record, its new tables would pass for the application's.
 			next.DoneAt = cut.Never
 		}
+		if s.keeping {
+			for _, name := range s.names {
+				keeping[[2]string{s.database, name}] = len(out)
+			}
+		}
 		out = append(out, next)
 	}
 	return out
+}
+
+// endKeeping makes the statements in out at which the trash began to move the tables of s last until
+// s. It reports whether there are any.
+func endKeeping(out []cut.Statement, keeping map[[2]string]int, s loggedStatement) (found bool) {
+	for _, name := range s.names {
+		key := [2]string{s.database, name}
+		if i, isKeeping := keeping[key]; isKeeping {
+			out[i].DoneAt = s.at
+			out[i].DoneTime = s.time
+			found = true
+			delete(keeping, key)
+		}
+	}
+	return found
 }
 
 // precedeSchemaChanges checks whether the cuts lie in the middle of a schema change. If they do, it

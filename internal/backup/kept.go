@@ -1,62 +1,74 @@
 package backup
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
+// The trash removes the rows of a table before its DROP or TRUNCATE runs, so the archive has two
+// marks with that statement. A restore that ends between them would have an empty table.
 const (
-	// keptComment starts the mark of a DROP or TRUNCATE that has run on tables whose rows were already
-	// in the trash. A restore that ends just before it would have no rows.
+	// keepingComment starts the first, where the trash begins to move the tables.
+	keepingComment = "/* pelorus:keeping */ "
+	// keptComment starts the second, where the statement has run.
 	keptComment = "/* pelorus:kept */ "
-	// maxAnnounced limits the databases with a marker whose statement has yet to follow.
-	maxAnnounced = 100
 )
+
+// maxAnnounced limits the tables whose statements have yet to follow. Those of a statement that has
+// failed never do.
+const maxAnnounced = 10_000
 
 // KeptStatements makes the archive show a statement where the trash has begun to move its tables.
 // The zero value is ready for use.
 type KeptStatements struct {
-	// announced has the tables of each database's last marker. They are nil for DROP DATABASE.
-	announced map[string][]string
+	// announced has the database and the table of markers. The table is empty for DROP DATABASE.
+	announced map[[2]string]bool
 }
 
 // Rewrite must see a shard's logged statements in order. It returns the text and the default
-// database for the mark of each: the user's statement for a trash.Marker, and the user's statement
-// with a comment that UserStatement hides.
+// database for the mark of each.
 func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []byte) {
 	const maxHeader = 8 << 10
 	header := string(text[:min(len(text), maxHeader)])
 	if database, statement, isMarker := trash.ParseMarker(header); isMarker {
-		if k.announced == nil || len(k.announced) == maxAnnounced {
-			k.announced = map[string][]string{}
+		if k.announced == nil || len(k.announced) >= maxAnnounced {
+			k.announced = map[[2]string]bool{}
 		}
-		k.announced[database] = nil
-		if x := parseDDL([]byte(statement)); x != nil && x.Object != "DATABASE" {
-			_, k.announced[database] = objectNames(x)
+		x := parseDDL([]byte(statement))
+		_, tables := objectNames(x)
+		if x != nil && x.Object == "DATABASE" {
+			tables = []string{""}
 		}
-		return []byte(statement), []byte(database)
+		for _, table := range tables {
+			k.announced[[2]string{database, table}] = true
+		}
+		return []byte(keepingComment + statement), []byte(database)
 	}
 	if len(k.announced) == 0 || strings.HasPrefix(header, move.RelatedComment) {
 		return text, session
 	}
-
-	x, database := parseDDL([]byte(header)), ChangedDatabase(header, string(session))
-	tables, isAnnounced := k.announced[database]
-	if x == nil || !isAnnounced {
+	x := parseDDL([]byte(header))
+	if x == nil {
 		return text, session
 	}
-	_, names := objectNames(x)
-	isNamed := slices.ContainsFunc(names, func(name string) bool { return slices.Contains(tables, name) })
-	removesRows := x.Verb == "TRUNCATE" || x.Verb == "DROP" && x.Object != "TRIGGER"
+
+	database := ChangedDatabase(header, string(session))
+	whole := [2]string{database, ""}
+	isKept := k.announced[whole] && x.Verb == "DROP"
 	// A first database is emptied with several statements, of which ALTER DATABASE is the last.
-	endsDatabase := tables == nil && x.Object == "DATABASE" && x.Verb != "CREATE"
-	if endsDatabase || removesRows && isNamed {
-		delete(k.announced, database)
+	if x.Object == "DATABASE" && x.Verb != "CREATE" {
+		delete(k.announced, whole)
 	}
-	if removesRows && (tables == nil || isNamed) {
+	if x.Verb == "TRUNCATE" || x.Verb == "DROP" && x.Object == "TABLE" {
+		_, tables := objectNames(x)
+		for _, table := range tables {
+			isKept = isKept || k.announced[[2]string{database, table}]
+			delete(k.announced, [2]string{database, table})
+		}
+	}
+	if isKept {
 		return append([]byte(keptComment), text...), session
 	}
 	return text, session

@@ -30,6 +30,8 @@ type statement struct {
 	// idempotent is true if running it again leaves the definitions as they are. truncates is true
 	// if it never changes them.
 	idempotent, truncates bool
+	// keeping and kept are true for the two marks of a statement whose tables are in the trash.
+	keeping, kept bool
 }
 
 // schemaObjects lists the kinds of objects that all shards of a keyspace have alike.
@@ -78,6 +80,7 @@ func UserStatement(text string) (_ string, ok bool) {
 			return "", false
 		}
 	}
+	text = strings.TrimPrefix(text, keepingComment)
 	var s statement
 	s.names, s.tables = objectNames(parseDDL([]byte(text)))
 	return text, !s.changesOnly(IsInternalTable) && !isInternalDatabase(ChangedDatabase(text, ""))
@@ -114,6 +117,8 @@ func readStatement(text string) (s statement, ok bool) {
 		s.names, s.tables = objectNames(parseDDL(decoded))
 		return s, true
 	}
+	s.keeping = strings.HasPrefix(text, keepingComment)
+	s.kept = strings.HasPrefix(text, keptComment)
 	src := []byte(text)
 	s.key = withoutComments(src)
 	x := parseDDL(src)

@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -16,5 +17,22 @@ func (s *Server) trash() trash.Service {
 			_, err := keyspaceService{s}.ApplyVSchema(ctx, connect.NewRequest(req))
 			return err
 		},
+	}
+}
+
+// logTrashLeftBehind logs the entries that a reshard, given as KEYSPACE.NAME, leaves on its old
+// shards. No operator sees the reconciler complete it.
+func (s *Server) logTrashLeftBehind(ctx context.Context, workflow string) {
+	keyspace, _, _ := strings.Cut(workflow, ".")
+	list, err := s.trash().ListDropped(ctx, connect.NewRequest(new(controlv1.ListDroppedRequest)))
+	if err != nil {
+		s.Log.Warn("trash_not_read", "workflow", workflow, "error", err)
+		return
+	}
+	for _, e := range list.Msg.GetEntries() {
+		if e.GetKeyspace() == keyspace && e.Obstacle != nil {
+			s.Log.Warn("trash_left_behind", "workflow", workflow, "id", e.GetId(), "database", e.GetDatabase(),
+				"tables", e.GetTables(), "reason", e.GetObstacle())
+		}
 	}
 }

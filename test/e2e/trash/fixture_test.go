@@ -3,6 +3,7 @@ package trash
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 
@@ -131,6 +133,19 @@ func (fx *fixture) processes(role string) (found []devcluster.Process) {
 		}
 	}
 	return found
+}
+
+// dialServer connects to a server as its administrator.
+func (fx *fixture) dialServer(server devcluster.Process) *client.Conn {
+	fx.t.Helper()
+	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
+	fx.must(err)
+	conn, err := client.Dial(fx.t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", server.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+	})
+	fx.must(err)
+	fx.t.Cleanup(func() { conn.Close() })
+	return conn
 }
 
 // heldTables counts the tables in the holding databases of all servers.

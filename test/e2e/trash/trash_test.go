@@ -1,9 +1,10 @@
 package trash
 
 import (
+	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -29,7 +30,8 @@ func runScenarios(t *testing.T, args []string, scenarios []scenario) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: append([]string{"--keyspace", "shop"}, args...)})
+			common := []string{"--keyspace", "shop", "--backup-url", "file://" + servers.TempDir(t)}
+			c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: slices.Concat(common, args)})
 			for _, s := range scenarios {
 				t.Run(s.name, func(t *testing.T) { s.run(bind(t, c)) })
 			}
@@ -48,6 +50,7 @@ func TestTrash(t *testing.T) {
 		{"compact database", (*fixture).compactDatabase},
 		{"spread database", (*fixture).spreadDatabase},
 		{"gateway dies", (*fixture).gatewayDies},
+		{"agent is down", (*fixture).agentIsDown},
 		{"first database", (*fixture).firstDatabase},
 		{"purge", (*fixture).purge},
 	})
@@ -57,6 +60,8 @@ func TestTrash(t *testing.T) {
 func TestBinlogReaders(t *testing.T) {
 	runScenarios(t, []string{"--shards", "-", "--replicas", "1"}, []scenario{
 		{"failover", (*fixture).failover},
+		{"change feed", (*fixture).changeFeed},
+		{"migration", (*fixture).migration},
 		{"backups", (*fixture).backups},
 		{"reshard", (*fixture).reshard},
 	})
@@ -322,10 +327,10 @@ func (fx *fixture) gatewayDies() {
 	fx.fill("doomed", 20)
 	fx.WaitFor("the restored entries to be removed", fx.holdsOnlyEntries)
 	before := fx.heldTables()
-	agent := *fx.processes("tablet")[1].Pid
-	fx.must(syscall.Kill(agent, syscall.SIGSTOP))
-	resume := func() { _ = syscall.Kill(agent, syscall.SIGCONT) }
-	defer resume()
+	// The agent of this server cannot write its record.
+	blocker := fx.dialServer(fx.processes("mysqld")[1])
+	fx.must(blocker.ExecAll(fx.t.Context(), "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ", "BEGIN",
+		"SELECT COUNT(*) FROM _pelorus.trash FOR UPDATE"))
 	ended := make(chan error)
 	go func() {
 		_, err := fx.conn.Exec(fx.t.Context(), "DROP TABLE doomed")
@@ -339,7 +344,7 @@ func (fx *fixture) gatewayDies() {
 	})
 	fx.Kill("gateway-1")
 	<-ended
-	resume()
+	fx.must(blocker.Close())
 	fx.Up()
 
 	fx.connect("root", "")
@@ -351,6 +356,16 @@ func (fx *fixture) gatewayDies() {
 	})
 	fx.run("trash restore " + fx.entries()[0].GetId())
 	fx.want("SELECT COUNT(*) FROM doomed", "20")
+}
+
+func (fx *fixture) agentIsDown() {
+	fx.Kill(fx.processes("tablet")[1].Name)
+	defer fx.Up()
+	fx.exec("TRUNCATE doomed")
+	if warnings := fx.rows("SHOW WARNINGS"); !strings.Contains(warnings, "PLR2400") {
+		fx.t.Errorf("the warnings are %q", warnings)
+	}
+	fx.want("SELECT COUNT(*) FROM doomed", "0")
 }
 
 // holdsOnlyEntries returns nil if no server has a record that is waiting to be released.
@@ -406,6 +421,43 @@ func (fx *fixture) failover() {
 	fx.run("reparent planned shop/-")
 	fx.run("trash restore " + id)
 	fx.want("SELECT COUNT(*) FROM item", "20")
+}
+
+// changeFeed checks that a feed reports the user's statements, and none of the agent's.
+func (fx *fixture) changeFeed() {
+	fx.exec("CREATE TABLE fed ("+columns+", boss INT, FOREIGN KEY (boss) REFERENCES fed (id))",
+		"CREATE TRIGGER fed BEFORE INSERT ON fed FOR EACH ROW SET NEW.boss = NULL")
+	fx.fill("fed", 2)
+	var start struct{ Cursor string }
+	fx.must(json.Unmarshal([]byte(fx.FirstLine("cursor", "changes", "shop")), &start))
+	fx.remove("TRUNCATE fed")
+	if line := fx.FirstLine("fed", "changes", "shop", "--cursor", start.Cursor); !strings.Contains(line, "TRUNCATE fed") {
+		fx.t.Errorf("the feed begins with %s", line)
+	}
+}
+
+// migration truncates a table whose online schema change waits for its cutover.
+func (fx *fixture) migration() {
+	fx.exec("CREATE TABLE altered (" + columns + ")")
+	fx.fill("altered", 20)
+	fx.exec("SET ddl_strategy = 'online --postpone'")
+	id := fx.rows("ALTER TABLE altered MODIFY name CHAR(30)")
+	fx.connect("root", "")
+	fx.WaitFor("the copy", func() error {
+		out, err := fx.QueryServer(fx.processes("mysqld")[0], "SHOW TABLES FROM shop LIKE '_plr_%'")
+		if out == "" {
+			return fmt.Errorf("there is no shadow table: %v", err)
+		}
+		return nil
+	})
+	fx.remove("TRUNCATE altered")
+	fx.fill("altered", 2)
+	fx.WaitFor("the cutover", func() error {
+		_, err := fx.Try("migration", "cutover", id, "--wait")
+		return err
+	})
+	fx.run("migration complete --wait " + id)
+	fx.want("SELECT id FROM altered ORDER BY id", "1;2")
 }
 
 // backups restores the keyspace to just before the transaction that "backup find" shows.
