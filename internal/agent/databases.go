@@ -34,7 +34,8 @@ func (a *Agent) manageDatabases(ctx context.Context) {
 	}
 }
 
-// newAdminPool is for long work. The agent's own pool is small, and a failover must not wait for it.
+// newAdminPool is for long work. The agent's own pool is small, and a failover must not wait for
+// it.
 func (a *Agent) newAdminPool() *dba.DB {
 	cfg := a.db.As(a.creds.DBA.User, "")
 	cfg.Passwords = a.accounts.password.Candidates

@@ -149,8 +149,8 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 	return out
 }
 
-// endKeeping makes the statements in out at which the trash began to move the tables of s last until
-// s. It reports whether there are any.
+// endKeeping makes the statements in out at which the trash began to move the tables of s last
+// until s. It reports whether there are any.
 func endKeeping(out []cut.Statement, keeping map[[2]string]int, s loggedStatement) (found bool) {
 	for _, name := range s.names {
 		key := [2]string{s.database, name}

@@ -136,7 +136,9 @@ func readStatement(text string) (s statement, ok bool) {
 	}
 	// Each shard's new primary enables its events with this statement, at unrelated times.
 	setsEventStatus := x.Verb == "ALTER" && x.Stored != nil && x.Stored.Status != ""
-	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return isInternalDatabase(t.Schema.Name) })
+	inSidecar := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+		return isInternalDatabase(t.Schema.Name)
+	})
 	if setsEventStatus || inSidecar {
 		return s, false
 	}

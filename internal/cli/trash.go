@@ -44,7 +44,8 @@ func (a *app) printDropped(entries []*controlv1.Dropped) error {
 		})
 		total += e.GetBytes()
 	}
-	if err := a.printTable([]string{"ID", "TIME", "USER", "DATABASE", "SIZE", "EXPIRES", "STATEMENT"}, rows); err != nil {
+	head := []string{"ID", "TIME", "USER", "DATABASE", "SIZE", "EXPIRES", "STATEMENT"}
+	if err := a.printTable(head, rows); err != nil {
 		return err
 	}
 	fmt.Fprintf(a.Out, "\n%s on the primaries, and as much on each set of replicas\n", humanize.IBytes(total))
@@ -99,8 +100,9 @@ func (a *app) trashRestore() *cobra.Command {
 		Use: "restore ID", Short: "Bring back what a statement has dropped or truncated",
 		Long: "Bring back what a statement has dropped or truncated. No row is overwritten: if the name is taken\n" +
 			"or the table has new rows, the command fails, and --into restores under another name.",
-		Example: "  pelorus trash restore drop-3f9a1c07be52\n  pelorus trash restore drop-3f9a1c07be52 --into orders_old",
-		Args:    exactArgs("ID"),
+		Example: "  pelorus trash restore drop-3f9a1c07be52\n" +
+			"  pelorus trash restore drop-3f9a1c07be52 --into orders_old",
+		Args: exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Id = &args[0]
 			return a.restoreDropped(cmd.Context(), req)

@@ -133,6 +133,9 @@ type Statement struct {
 
 	// Direct leaves a statement that changes no vschema to the caller.
 	Direct bool
+	// AtHome is true for TRUNCATE of an unsharded table, which only the shard with its rows runs.
+	// It is left to the caller unless those go to the trash.
+	AtHome bool
 	// Name, if set, starts the names of the statement's workflows; see topo.DDLWorkflowID. A hyphen
 	// follows it. RequestDigest goes into their specs.
 	Name          string

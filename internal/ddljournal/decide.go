@@ -188,8 +188,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others.
-	isDirect := x.Direct || x.NotUTF8 && !d.hasASCIINames()
-	changesShards := len(db.Shards) > 1 && change.SQL != nil
+	isDirect := x.Direct || x.NotUTF8 && !x.hasASCIINames()
+	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
@@ -250,25 +250,25 @@ func (x *execution) query(ctx context.Context) constraint.Query {
 	return func(database, sql string) (map[string][]string, error) { return x.client.Query(ctx, database, sql) }
 }
 
-func (d *decision) hasASCIINames() bool {
-	return !slices.ContainsFunc(d.x.objects, func(o ddl.Object) bool {
+func (x *execution) hasASCIINames() bool {
+	return !slices.ContainsFunc(x.objects, func(o ddl.Object) bool {
 		return strings.ContainsFunc(o.Database+o.Name, func(r rune) bool { return r >= utf8.RuneSelf })
 	})
 }
 
 // title describes the statement without its text, which can have row values.
-func (d *decision) title() string {
+func (x *execution) title() string {
 	var names []string
-	for _, o := range d.x.objects {
+	for _, o := range x.objects {
 		if o.IsTarget {
 			names = append(names, o.Database+"."+o.Name)
 		}
 	}
-	action := strings.ToLower(d.x.ddl.Verb + " " + d.x.ddl.Object)
-	if d.x.ddl.Object == "INDEX" {
+	action := strings.ToLower(x.ddl.Verb + " " + x.ddl.Object)
+	if x.ddl.Object == "INDEX" {
 		action += " on"
 	}
-	return strings.ToValidUTF8(action+" "+cmp.Or(prose.List(names, 3), d.x.database), "?")
+	return strings.ToValidUTF8(action+" "+cmp.Or(prose.List(names, 3), x.database), "?")
 }
 
 // fences returns what a fence must cover once the new vschemas are stored, sorted by database.

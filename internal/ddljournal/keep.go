@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/trash"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -35,27 +36,35 @@ func removesRows(verb, object string) bool {
 
 // wantsKeeping reports whether the rows of the statement's tables must go to the trash. If they
 // should but cannot, it says so in the log or in x.notices.
-func (x *execution) wantsKeeping(ctx context.Context, d *decision) bool {
-	hasNames := !x.NotUTF8 || d.hasASCIINames()
-	if !removesRows(x.ddl.Verb, x.ddl.Object) || x.Direct || !x.mayHaveRows(ctx, d) {
+func (x *execution) wantsKeeping(ctx context.Context) bool {
+	if !removesRows(x.ddl.Verb, x.ddl.Object) || x.Direct {
 		return false
 	}
+	schema, err := x.client.Schema(ctx, nil, nil)
+	if err != nil { // planning reports it
+		return false
+	}
+	db := schema.VSchema.Database(x.database)
+	if db == nil || !x.mayHaveRows(ctx, schema.VSchema) {
+		return false
+	}
+
 	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 2)
 	defer cancel()
 	version, err := x.runner.Topo.ClusterVersion(limited)
 	if err != nil {
-		x.runner.Log.Warn("tables_not_kept", "statement", d.title(), "error", err)
+		x.runner.Log.Warn("tables_not_kept", "statement", x.title(), "error", err)
 		return false
 	}
-	keyspace, _, err := x.runner.Topo.Keyspace(limited, d.keyspace)
+	keyspace, _, err := x.runner.Topo.Keyspace(limited, db.Keyspace)
 	switch {
 	case !upgrade.Trash.Active(version), err == nil && trash.Period(keyspace) == 0:
 	// An outage of these is no concern of applications, some of which take warnings for errors.
 	case err != nil, !x.hasControlNode(ctx):
-		x.runner.Log.Warn("tables_not_kept", "statement", d.title(), "error", "no control node is reachable")
+		x.runner.Log.Warn("tables_not_kept", "statement", x.title(), "error", "no control node is reachable")
 	case x.HoldsLocks: // the agent would wait for this session
 		x.notices = append(x.notices, errcode.New(errcode.NotKept, "the session holds table locks"))
-	case !hasNames:
+	case x.NotUTF8 && !x.hasASCIINames():
 		x.notices = append(x.notices, errcode.New(errcode.NotKept, "a name is neither ASCII nor UTF-8"))
 	default:
 		return true
@@ -64,13 +73,17 @@ func (x *execution) wantsKeeping(ctx context.Context, d *decision) bool {
 }
 
 // mayHaveRows is false if all tables of the statement are empty or missing on all shards.
-func (x *execution) mayHaveRows(ctx context.Context, d *decision) bool {
+func (x *execution) mayHaveRows(ctx context.Context, vschemas *vschema.Cluster) bool {
 	for _, o := range x.objects {
-		db := d.before.VSchema.Database(o.Database)
+		db := vschemas.Database(o.Database)
 		if db == nil {
 			continue
 		}
-		counts, err := countRows(ctx, x.client, db.Name, shardNames(db), []string{o.Name}, 1)
+		shards := shardNames(db)
+		if t := db.Resolve(o.Name); x.AtHome && t != nil && t.Placement() == vschema.Unsharded {
+			shards = []string{shardOf(db, t.KeyspaceID())}
+		}
+		counts, err := countRows(ctx, x.client, db.Name, shards, []string{o.Name}, 1)
 		// The statement itself reports a view. A damaged table cannot be kept.
 		isUnknown := err != nil && !isRefusal(err)
 		if isUnknown || slices.ContainsFunc(counts, func(n int) bool { return n > 0 }) {
@@ -88,17 +101,21 @@ func (p *plan) doomedTables() (parts []*busv1.DoomedTables) {
 			kind = trash.Truncate
 		}
 		for _, o := range s.Objects {
-			if !s.Keeps || !o.IsTarget || o.Kind != ddl.TableKind || o.IsTemporary {
+			isRemoved := o.IsTarget && o.Kind == ddl.TableKind && !o.IsTemporary
+			if !s.Keeps || !isRemoved {
 				continue
 			}
-			i := slices.IndexFunc(parts, func(part *busv1.DoomedTables) bool { return part.GetDatabase() == o.Database })
+			i := slices.IndexFunc(parts, func(d *busv1.DoomedTables) bool { return d.GetDatabase() == o.Database })
 			if i < 0 {
 				i = len(parts)
 				text := prose.Clip(strings.ToValidUTF8(string(s.SQL), "?"), maxKeptStatement)
 				parts = append(parts,
 					&busv1.DoomedTables{Database: &o.Database, Kind: &kind, Statement: &text, Shards: s.Shards})
 			}
-			parts[i].Tables = append(parts[i].Tables, o.Name)
+			// The owner of a lookup table is truncated twice.
+			if !slices.Contains(parts[i].Tables, o.Name) {
+				parts[i].Tables = append(parts[i].Tables, o.Name)
+			}
 		}
 	}
 	return parts

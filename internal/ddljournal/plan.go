@@ -261,6 +261,13 @@ func (o *firstOwner) shardStatements(ctx context.Context, d *decision, x *parse.
 		return nil, err
 	}
 	statements := []shardStatement{d.shardStatement(translated[0], x, o.Database)}
+	if o.AtHome {
+		main := &statements[0]
+		if main.Objects[0].Home == "" { // the table has just been sharded
+			return nil, errStale
+		}
+		main.Shards = []string{main.Objects[0].Home}
+	}
 	for _, next := range translated[1:] {
 		tree, err := parse.Parse(next.SQL, o.Mode)
 		if err != nil {

@@ -70,12 +70,12 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 }
 
 func (x *execution) run(ctx context.Context) (*Result, error) {
+	x.keeps = x.wantsKeeping(ctx)
+	if x.AtHome && !x.keeps {
+		return &Result{Remaining: x.SQL}, nil
+	}
 	// A journaled statement is planned again under its claims, from a fresh catalog.
 	d, err := x.decide(ctx, false)
-	if err == nil && x.wantsKeeping(ctx, d) {
-		x.keeps = true
-		d, err = x.decide(ctx, false)
-	}
 	isFinal := err != nil || !d.needsJournal
 	if isFinal && len(x.databases) > 0 {
 		d, err = x.decide(ctx, true)
@@ -89,7 +89,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		}
 		return &Result{Remaining: d.SQL}, nil
 	}
-	if x.NotUTF8 && !d.hasASCIINames() {
+	if x.NotUTF8 && !x.hasASCIINames() {
 		return nil, errcode.New(errcode.Unsupported, "a name with non-ASCII characters in this character set",
 			"run SET NAMES utf8mb4 first")
 	}
@@ -115,7 +115,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 func (x *execution) noEffect(ctx context.Context, d *decision) ([]Warning, error) {
 	isConditional := x.ddl.Object == "TABLE" && (x.ddl.IfNotExists || x.ddl.IfExists)
 	creates, drops := x.ddl.Verb == "CREATE", x.ddl.Verb == "DROP" && len(x.objects) == 1
-	if !isConditional || x.keeps || !creates && !drops {
+	if !isConditional || !creates && !drops {
 		return nil, nil
 	}
 	// Only the session's own connections know what its locks and temporary tables mean for the
@@ -201,7 +201,7 @@ func HasSucceeded(w *workflowv1.Workflow) bool {
 func (x *execution) create(ctx context.Context, runner *run.Runner, d *decision) (*workflowv1.Workflow, error) {
 	name := cmp.Or(x.Name, time.Now().UTC().Format("20060102T150405")) + "-" + strings.ToLower(rand.Text()[:10])
 	request := run.Request{
-		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: d.title(), By: x.By, Claims: d.claims(),
+		ID: topo.DDLWorkflowID(d.keyspace, name), Kind: topo.DDLKind, Title: x.title(), By: x.By, Claims: d.claims(),
 		Spec: &ddlv1.Spec{
 			Database: &x.database, Vschemas: d.vschemas(), User: x.Session.User, RequestDigest: x.RequestDigest,
 		},

@@ -100,8 +100,8 @@ type job struct {
 	// indexes is nil unless this owner has prepared the index tables for the statement.
 	indexes *indexddl.Operation
 
-	// hasCalledKeep is true if this owner has asked for the tables to be kept, and isReturned if they
-	// are known to be back.
+	// hasCalledKeep is true if this owner has asked for the tables to be kept, and isReturned if
+	// they are known to be back.
 	hasCalledKeep, isReturned bool
 
 	decided bool

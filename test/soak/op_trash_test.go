@@ -35,7 +35,8 @@ func (operations) UndoDrop() operation {
 				return fmt.Errorf("the list is incomplete: %v", list.GetWarnings())
 			case i < 0 && hasTried: // a fault has hidden the answer
 				return nil
-			// A fault can keep the rows out of the trash, and a reshard leaves them on the old shards.
+			// A fault can keep the rows out of the trash, and a reshard leaves them on the old
+			// shards.
 			case i < 0 && s.followsFault(began), i >= 0 && list.Entries[i].Obstacle != nil:
 				isLost = true
 				return nil

@@ -108,7 +108,8 @@ func (c server) begin(ctx context.Context, r *tabletv1.TrashRecord) error {
 	if err != nil || exists || len(r.GetTables()) == 0 {
 		return err
 	}
-	return c.write(ctx, trash.Marker(r.GetDatabase().GetDbName(), r.GetStatement())+"CREATE DATABASE "+value.Ident(name))
+	marker := trash.Marker(r.GetDatabase().GetDbName(), r.GetStatement())
+	return c.write(ctx, marker+"CREATE DATABASE "+value.Ident(name))
 }
 
 // replace exchanges a table that has rows for an empty one.
@@ -140,10 +141,7 @@ func (c server) replace(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv
 			return err
 		}
 	}
-	// The keys decide whether the server accepts a DROP TABLE, and those of children outlast it.
-	if r.GetKind() == trash.DropTable {
-		return c.setKeys(ctx, t.GetDependents().GetKeys(), true)
-	}
+	// Even for DROP TABLE: the keys decide whether the server accepts it, and children keep theirs.
 	return c.attach(ctx, live, t.GetDependents())
 }
 
@@ -188,7 +186,8 @@ func (s *Service) ReturnTables(
 				remaining = append(remaining, t)
 			}
 		}
-		if r.Tables = remaining; len(remaining) > 0 {
+		r.Tables = remaining
+		if len(remaining) > 0 {
 			return c.save(ctx, r)
 		}
 		return c.remove(ctx, r)
@@ -203,8 +202,8 @@ func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tablet
 	if err != nil || liveType == "" || !t.GetHasRows() {
 		return liveType != "", err
 	}
-	// A stream may have read the empty table, so it must see this statement and copy the table again.
-	// For a change feed, no row has changed.
+	// A stream may have read the empty table, so it must see this statement and copy the table
+	// again. For a change feed, no row has changed.
 	const tag = move.ChangeComment + move.KeysChangeID + " */ "
 	err = c.bringBack(ctx, r, t.GetName(), live, t.GetDependents(), tag)
 	if errcode.Has(err, errcode.RestoreNameTaken) {

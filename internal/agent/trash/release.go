@@ -27,8 +27,8 @@ const (
 	// small disk. That is more than package binlogs keeps free, so the trash gives way first.
 	reservedBytes = 4 << 30
 	reservedShare = 10
-	// Deleting a large file stalls the disk, on each replica too. The agent drops tablesPerPass tables
-	// at most, and then pauses for a second for each bytesPerSecond that they had.
+	// Deleting a large file stalls the disk, on each replica too. The agent drops tablesPerPass
+	// tables at most, and then pauses for a second for each bytesPerSecond that they had.
 	tablesPerPass  = 20
 	bytesPerSecond = 256 << 20
 )

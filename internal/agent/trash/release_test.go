@@ -45,8 +45,12 @@ func TestIsShortOfSpace(t *testing.T) {
 	for _, tt := range []struct {
 		free, total uint64
 		want        bool
-	}{{3 * gib, 1000 * gib, true}, {5 * gib, 1000 * gib, false}, {2 * gib, 10 * gib, false}, {gib / 2, 10 * gib, true}} {
-		if got := isShortOfSpace(&tabletv1.ServerStatus{DiskFreeBytes: &tt.free, DiskTotalBytes: &tt.total}); got != tt.want {
+	}{
+		{3 * gib, 1000 * gib, true}, {5 * gib, 1000 * gib, false},
+		{2 * gib, 10 * gib, false}, {gib / 2, 10 * gib, true},
+	} {
+		status := &tabletv1.ServerStatus{DiskFreeBytes: &tt.free, DiskTotalBytes: &tt.total}
+		if got := isShortOfSpace(status); got != tt.want {
 			t.Errorf("%d of %d bytes free: got %t", tt.free, tt.total, got)
 		}
 	}

@@ -60,7 +60,8 @@ func isUnfinished(t *tabletv1.KeptTable) bool {
 
 // planRestore gives the selected tables of r their destinations, unless something is in the way.
 func (c server) planRestore(
-	ctx context.Context, r *tabletv1.TrashRecord, m *tabletv1.RestoreTablesRequest, resp *tabletv1.RestoreTablesResponse,
+	ctx context.Context, r *tabletv1.TrashRecord, m *tabletv1.RestoreTablesRequest,
+	resp *tabletv1.RestoreTablesResponse,
 ) error {
 	children, err := c.childrenIn(ctx, m.GetDbName())
 	if err != nil {
@@ -136,7 +137,8 @@ func (c server) checkReplaceable(
 	return c.dependents(ctx, live, current, children)
 }
 
-// shapeOf returns text that is equal for tables that differ only in their foreign keys and counters.
+// shapeOf returns text that is equal for tables that differ only in their foreign keys and
+// counters.
 func shapeOf(def *ddl.Definition) string {
 	withoutKeys, err := ddl.ParseDefinition(def.Filter(isNoKey))
 	if err != nil {

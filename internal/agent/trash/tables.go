@@ -35,7 +35,8 @@ func holdingDatabase(r *tabletv1.TrashRecord) string {
 }
 
 // spareDatabase has the empty tables that take the place of the kept ones, or have made way for
-// them. With a database of its own, such a table has the right names for itself and its constraints.
+// them. With a database of its own, such a table has the right names for itself and its
+// constraints.
 func spareDatabase(r *tabletv1.TrashRecord) string { return holdingDatabase(r) + "_spare" }
 
 func childOf(key *tabletv1.KeptForeignKey) table { return table{key.GetDbName(), key.GetTable()} }
@@ -99,8 +100,8 @@ func (c server) childrenIn(ctx context.Context, database string) (map[string][]t
 	query := "SELECT DISTINCT REFERENCED_TABLE_NAME, CONSTRAINT_SCHEMA, TABLE_NAME " +
 		"FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE UNIQUE_CONSTRAINT_SCHEMA = " + name
 	if c.isMariaDB() {
-		// For that view, MariaDB opens every table of the server. InnoDB's own list has names such as
-		// DATABASE/TABLE, in the encoding of file names.
+		// For that view, MariaDB opens every table of the server. InnoDB's own list has names such
+		// as DATABASE/TABLE, in the encoding of file names.
 		part := func(column string, index int) string {
 			return fmt.Sprintf("CONVERT(CONVERT(CAST(SUBSTRING_INDEX(%s, '/', %d) AS BINARY) USING filename) "+
 				"USING utf8mb4) COLLATE utf8mb4_bin", column, index)
@@ -177,7 +178,8 @@ func (c server) detach(ctx context.Context, t table, d *tabletv1.TableDependents
 		return err
 	}
 	for _, trigger := range d.GetTriggers() {
-		if err := c.write(ctx, unseen+"DROP TRIGGER IF EXISTS "+table{t.database, trigger.GetName()}.sql()); err != nil {
+		name := table{t.database, trigger.GetName()}.sql()
+		if err := c.write(ctx, unseen+"DROP TRIGGER IF EXISTS "+name); err != nil {
 			return err
 		}
 	}
@@ -230,7 +232,8 @@ func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wa
 		// A new key would replace the index that the server has generated for the old one, under
 		// another name. Renaming an index makes it an ordinary one.
 		for _, index := range parse.ElementsOf[*parse.IndexDef](def.Elements) {
-			if name := value.Ident(index.Name.Name); !wanted && mayBeGenerated(index, def) {
+			if !wanted && mayBeGenerated(index, def) {
+				name := value.Ident(index.Name.Name)
 				clauses = append(clauses, "RENAME INDEX "+name+" TO "+name)
 			}
 		}

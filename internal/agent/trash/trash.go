@@ -40,8 +40,8 @@ const (
 		"sql_big_selects = 1 /*!80003 , information_schema_stats_expiry = 0 */ " +
 		"/*!80400 , restrict_fk_on_non_standard_key = OFF */"
 	recordTable = flavor.Sidecar + "." + trash.RecordTable
-	// createRecordsSQL runs on first use and through the binlog, so that every replica has the table
-	// before it gets a row. summary is record without its definitions.
+	// createRecordsSQL runs on first use and through the binlog, so that every replica has the
+	// table before it gets a row. summary is record without its definitions.
 	createRecordsSQL = "CREATE TABLE IF NOT EXISTS " + recordTable + " (id varbinary(32) NOT NULL, " +
 		"db varbinary(256) NOT NULL, summary longblob NOT NULL, record longblob NOT NULL, PRIMARY KEY (id, db)) " +
 		"ENGINE=InnoDB"

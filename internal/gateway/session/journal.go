@@ -57,8 +57,11 @@ func (s *Session) usesJournal(q *query) bool {
 	if p.Class != plan.DDL || s.shared.Schemas == nil || s.shared.DDL == nil {
 		return false
 	}
+	// TRUNCATE of an unsharded table needs the journal for the trash.
+	x := ddl.Of(q.tree)
+	isLeftToHome := p.StaysOnPinnedShard() && (x == nil || x.Verb != "TRUNCATE")
 	// An operator selects a shard in order to repair it.
-	staysOnShard := s.back.Route.Scope.Shard != "" || p.Temporary || p.StaysOnPinnedShard()
+	staysOnShard := s.back.Route.Scope.Shard != "" || p.Temporary || isLeftToHome
 	return !staysOnShard && upgrade.Placement.Require(q.snap.ClusterVersion) == nil && ddljournal.Applies(q.tree)
 }
 
@@ -76,7 +79,7 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 		By:       "SQL user " + s.user.login.User,
 
 		NoKeyChecks: s.vars.SkipsForeignKeyChecks(), NonStandardKeys: s.vars.AllowsNonStandardKeys(),
-		HoldsLocks: s.back.Tx.Locked(), Direct: s.vars.DDLStrategy().Direct,
+		HoldsLocks: s.back.Tx.Locked(), Direct: s.vars.DDLStrategy().Direct, AtHome: q.plan.StaysOnPinnedShard(),
 		MayHaveTemporary: s.back.Tx.HasCreatedTemporary(), Fill: state.fill, Progress: &state.progress,
 	}
 	hidesRows := s.changesUnreadable(q.plan)

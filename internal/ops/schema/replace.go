@@ -12,9 +12,9 @@ import (
 )
 
 // ReplaceTables calls replace, which gives some tables of a database other rows without the
-// gateways, or creates them. Gateways hold the tables' statements meanwhile, as far as they learn of
-// it. Afterward the catalogs, AUTO_INCREMENT counters and global indexes fit the new rows, even if
-// replace has failed on some shards.
+// gateways, or creates them. Gateways hold the tables' statements meanwhile, as far as they learn
+// of it. Afterward the catalogs, AUTO_INCREMENT counters and global indexes fit the new rows, even
+// if replace has failed on some shards.
 func (c Client) ReplaceTables(
 	ctx context.Context, database string, tables []string, replace func() error,
 ) (warnings []string, _ error) {

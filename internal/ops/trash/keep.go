@@ -18,8 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
-// Handlers returns the handlers for the requests of DDL statements. A gateway can thereby empty only
-// tables of managed databases, which its own account may truncate too.
+// Handlers returns the handlers for the requests of DDL statements. A gateway can thereby empty
+// only tables of managed databases, which its own account may truncate too.
 func (s Service) Handlers() []bus.Handler {
 	return []bus.Handler{bus.Handle(s.keep), bus.Handle(s.giveBack)}
 }

@@ -20,8 +20,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/trash"
@@ -200,10 +203,45 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 	var fromAgents []string
 	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
 		outcome, err := s.callAgents(ctx, r, d, false)
+		if err != nil {
+			return err
+		}
 		fromAgents = outcome.GetWarnings()
-		return err
+		return s.createCopies(ctx, r, d)
 	})
 	return append(warnings, fromAgents...), err
+}
+
+// createCopies gives unsharded tables that only their own shard has kept their empty copies on the
+// other shards.
+func (s Service) createCopies(ctx context.Context, r restore, d *topo.Database) error {
+	primaries, err := s.Primaries(ctx, d.Name, nil)
+	others := slices.DeleteFunc(primaries, func(p schema.Primary) bool {
+		return slices.Contains(r.first().GetShards(), p.Shard)
+	})
+	if err != nil || len(others) == 0 {
+		return err
+	}
+	restored, err := s.Agents.Agent(r.shards[0].primary).GetSchema(ctx,
+		connect.NewRequest(&tabletv1.GetSchemaRequest{Database: &d.DBName, Tables: r.destinations()}))
+	if err != nil {
+		return err
+	}
+	for _, t := range restored.Msg.GetTables() {
+		def, err := ddl.ParseDefinition(t.GetCreateStatement())
+		if err != nil {
+			return err
+		}
+		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:]
+		if err := each(others, func(_ int, p schema.Primary) error {
+			_, err := s.Agents.Agent(p.Tablet).ExecuteSql(ctx,
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &d.DBName, AsOwner: new(true)}))
+			return err
+		}); err != nil {
+			return fmt.Errorf("create the empty copies of table %s: %w", t.GetName(), err)
+		}
+	}
+	return nil
 }
 
 // createDatabase creates the database with the home that it had, where its rows still are.
@@ -228,12 +266,19 @@ func (s Service) checkShards(ctx context.Context, r restore, d *topo.Database) e
 	if err != nil {
 		return err
 	}
+	var current []string
 	fits := d.Keyspace == then.Record.GetKeyspace()
 	for _, p := range primaries {
-		fits = fits && slices.Contains(kept, p.Shard) && d.IsHome(p.Shard) == then.IsHome(p.Shard)
+		current = append(current, p.Shard)
+		fits = fits && d.IsHome(p.Shard) == then.IsHome(p.Shard)
 	}
-	// The vschema of a whole database spreads it again.
-	fits = fits && (len(primaries) == len(kept) || r.isWholeDatabase())
+	// The vschema of a whole database spreads it again. An unsharded table needs only its own
+	// shard.
+	if r.isWholeDatabase() {
+		fits = fits && isSubset(current, kept)
+	} else {
+		fits = fits && isSubset(kept, current)
+	}
 	switch {
 	case d.Record.GetMove() != nil:
 		return errcode.New(errcode.WorkflowConflict, "database "+d.Name, d.Record.GetMove().GetWorkflow())
@@ -243,7 +288,16 @@ func (s Service) checkShards(ctx context.Context, r restore, d *topo.Database) e
 		return errcode.New(errcode.RestoreNameTaken, "database "+r.database(), d.Name+" exists on other shards")
 	}
 	return errcode.New(errcode.DroppedUnavailable, r.first().GetId(),
-		"database "+d.Name+" has been moved or spread, and the tables are on "+prose.List(kept, maxListed))
+		"database "+d.Name+" has been moved, and the tables are on "+prose.List(kept, maxListed))
+}
+
+func coversAll(shard string) bool {
+	keys, err := vindex.ParseShardName(shard)
+	return err == nil && keys.IsComplete()
+}
+
+func isSubset(part, whole []string) bool {
+	return !slices.ContainsFunc(part, func(s string) bool { return !slices.Contains(whole, s) })
 }
 
 // planVSchema has the agents check the tables, and returns the vschema that they need. It returns
@@ -261,7 +315,7 @@ func (s Service) planVSchema(
 	}
 	before := doc.Encode()
 	if d.VSchema == "" { // the first database of several shards is spread without a document
-		doc.Sharded = d.IsFirst() && len(r.first().GetShards()) > 1
+		doc.Sharded = d.IsFirst() && !slices.ContainsFunc(r.first().GetShards(), coversAll)
 		before = doc.Encode()
 	}
 	if r.isWholeDatabase() && len(doc.Tables)+len(checked.GetExisting()) == 0 {

@@ -68,7 +68,8 @@ func TestBinlogReaders(t *testing.T) {
 }
 
 func (fx *fixture) sharded() {
-	fx.exec("CREATE TABLE item (" + columns + ", UNIQUE KEY (name), CONSTRAINT positive CHECK (name <> '')) SHARD BY (id)")
+	fx.exec("CREATE TABLE item (" + columns + ", UNIQUE KEY (name), " +
+		"CONSTRAINT positive CHECK (name <> '')) SHARD BY (id)")
 	fx.fill("item", 20)
 	definition := fx.rows("SHOW CREATE TABLE item")
 	isBack := func() {
@@ -133,10 +134,24 @@ func (fx *fixture) placements() {
 	}
 	fx.want("SELECT COUNT(*) FROM member JOIN country USING (id)", "8")
 	fx.wantError("UPDATE note SET member_id = 99", noParentRow)
+
+	// Only its home truncates an unsharded table.
+	fx.exec("CREATE TABLE setting (" + columns + ")")
+	for _, table := range []string{"setting", "country"} {
+		fx.exec("DELETE FROM " + table)
+		fx.fill(table, 8)
+		fx.run("trash restore " + fx.remove("TRUNCATE "+table))
+		id = fx.remove("TRUNCATE " + table)
+		fx.fill(table, 1)
+		fx.run("trash restore --into old_" + table + " " + id)
+		fx.want("SELECT COUNT(*) FROM member JOIN old_"+table+" USING (id)", "8")
+	}
+	fx.want("SHOW PELORUS DRIFT", "")
 }
 
-// family creates a compact database with a parent, its child, and triggers whose order matters.
-func (fx *fixture) family(database string) (definitions func() string) {
+// createRelated creates a compact database with a parent, its child, and triggers whose order
+// matters.
+func (fx *fixture) createRelated(database string) (definitions func() string) {
 	fx.exec("CREATE DATABASE "+database, "USE "+database, "CREATE TABLE parent ("+columns+")",
 		"CREATE TABLE child ("+columns+", parent_id INT, boss INT, CHECK (name <> ''), "+
 			"FOREIGN KEY (parent_id) REFERENCES parent (id) ON DELETE CASCADE, "+
@@ -154,7 +169,7 @@ func (fx *fixture) family(database string) (definitions func() string) {
 }
 
 func (fx *fixture) dependents() {
-	definitions := fx.family("kin")
+	definitions := fx.createRelated("kin")
 	original := definitions()
 	restore := func(id string) {
 		fx.t.Helper()
@@ -188,7 +203,7 @@ func (fx *fixture) dependents() {
 }
 
 func (fx *fixture) refusals() {
-	definitions := fx.family("refused")
+	definitions := fx.createRelated("refused")
 	original := definitions()
 	fx.exec("CREATE USER reader IDENTIFIED BY 'a password'", "GRANT SELECT ON *.* TO reader")
 	fx.keepsNothing(func() {
@@ -278,7 +293,7 @@ func (fx *fixture) lookupTable() {
 }
 
 func (fx *fixture) compactDatabase() {
-	definitions := fx.family("tenant")
+	definitions := fx.createRelated("tenant")
 	fx.exec("CREATE TABLE unused (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES parent (id))",
 		"CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
 		"CREATE VIEW z AS SELECT twice(id) n FROM parent", "CREATE VIEW a AS SELECT SUM(n) FROM z",
@@ -301,7 +316,7 @@ func (fx *fixture) compactDatabase() {
 	if out := fx.run("trash list tenant"); !strings.Contains(out, id) {
 		fx.t.Errorf("the list lacks %s:\n%s", id, out)
 	}
-	fx.family("tenant")
+	fx.createRelated("tenant")
 	fx.refused("trash restore "+id, "--into")
 	fx.run("trash restore --into tenant_old " + id)
 	fx.exec("DELETE FROM tenant.parent")
@@ -431,7 +446,8 @@ func (fx *fixture) changeFeed() {
 	var start struct{ Cursor string }
 	fx.must(json.Unmarshal([]byte(fx.FirstLine("cursor", "changes", "shop")), &start))
 	fx.remove("TRUNCATE fed")
-	if line := fx.FirstLine("fed", "changes", "shop", "--cursor", start.Cursor); !strings.Contains(line, "TRUNCATE fed") {
+	line := fx.FirstLine("fed", "changes", "shop", "--cursor", start.Cursor)
+	if !strings.Contains(line, "TRUNCATE fed") {
 		fx.t.Errorf("the feed begins with %s", line)
 	}
 }
