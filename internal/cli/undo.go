@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -20,7 +21,7 @@ import (
 
 func (a *app) undoCommand() *cobra.Command {
 	req := &undov1.UndoRequest{}
-	var onConflict string
+	var onConflict, into string
 	var yes bool
 	cmd := &cobra.Command{
 		Use: "undo ID", Short: "Reverse a transaction, a DROP or a TRUNCATE", GroupID: groupSQL, Args: exactArgs("ID"),
@@ -40,8 +41,15 @@ func (a *app) undoCommand() *cobra.Command {
 			if !valid {
 				return usagef("invalid --on-conflict %q: expected fail, skip or overwrite", onConflict)
 			}
-			if _, err := undo.ParseID(args[0]); err != nil {
+			_, err := undo.ParseID(args[0])
+			switch isDropped := err != nil && strings.HasPrefix(args[0], "drop-"); {
+			case isDropped:
+				return a.restoreDropped(cmd.Context(),
+					&controlv1.RestoreDroppedRequest{Id: &args[0], Into: &into, DryRun: req.DryRun})
+			case err != nil:
 				return usagef("%w", err)
+			case into != "":
+				return usagef("--into applies only to a DROP or a TRUNCATE")
 			}
 			req.Id = &args[0]
 			req.OnConflict = &choice
@@ -54,6 +62,7 @@ func (a *app) undoCommand() *cobra.Command {
 	req.WithoutCascades = cmd.Flags().Bool("without-cascades", false,
 		"proceed although rows that a foreign key changed were not recorded; they stay lost")
 	req.ShownRows = cmd.Flags().Uint32("show", 10, "number of rows to show for each table")
+	cmd.Flags().StringVar(&into, "into", "", "for a DROP or a TRUNCATE: restore under this other name")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask on a terminal")
 	cmd.Flags().Bool("wait", true, "wait until the undo has committed, which the command always does")
 	a.jsonFlag(cmd)
@@ -177,7 +186,7 @@ func (a *app) undoList() *cobra.Command {
 	req := &undov1.ListUndoableRequest{}
 	var since, until string
 	cmd := &cobra.Command{
-		Use: "list DATABASE", Short: "Find the transactions that changed a database, newest first",
+		Use: "list DATABASE", Short: "Find the transactions, DROPs and TRUNCATEs of a database",
 		Args: exactArgs("DATABASE"),
 		Example: "  pelorus undo list commerce --min-rows 100\n" +
 			"  pelorus undo list commerce --table orders --user ann --since 24h",
@@ -189,7 +198,7 @@ func (a *app) undoList() *cobra.Command {
 			if req.Until, err = parseSince(until, time.Now()); err != nil {
 				return err
 			}
-			res, err := call(cmd.Context(), a, a.control().Undo.ListUndoable, req)
+			res, err := a.listUndoable(cmd.Context(), req)
 			if err != nil {
 				return err
 			}
@@ -197,6 +206,10 @@ func (a *app) undoList() *cobra.Command {
 				return a.printProto(res)
 			}
 			var rows [][]string
+			for _, e := range res.GetDropped() {
+				rows = append(rows, inertRow(e.GetId(), formatTime(e.GetTime()), e.GetUser(),
+					fmt.Sprint(len(e.GetShards())), prose.List(e.GetTables(), 2)+": all", shortQuery(e.GetStatement())))
+			}
 			for _, t := range res.GetTransactions() {
 				rows = append(rows, undoableRow(t))
 			}
@@ -217,6 +230,33 @@ func (a *app) undoList() *cobra.Command {
 	req.Limit = cmd.Flags().Uint32("limit", 20, "greatest number of transactions to list, up to 1000")
 	a.jsonFlag(cmd)
 	return cmd
+}
+
+// listUndoable adds the matching entries of the trash to the transactions. Those are few and have
+// no row count, so only the options that the user has given narrow them.
+func (a *app) listUndoable(ctx context.Context, req *undov1.ListUndoableRequest) (*undov1.ListUndoableResponse, error) {
+	trash, err := a.listDropped(ctx, req.GetDatabase())
+	if err != nil {
+		return nil, err
+	}
+	res, err := call(ctx, a, a.control().Undo.ListUndoable, req)
+	if wasDropped := errcode.Has(err, errcode.NoSuchDatabase) && len(trash.GetEntries()) > 0; wasDropped {
+		res = new(undov1.ListUndoableResponse)
+	} else if err != nil {
+		return nil, err
+	}
+	for _, e := range trash.GetEntries() {
+		at := e.GetTime().AsTime()
+		tooEarly := req.Since != nil && at.Before(req.GetSince().AsTime())
+		tooLate := req.Until != nil && at.After(req.GetUntil().AsTime())
+		wantedTable := req.GetTable() == "" || slices.Contains(e.GetTables(), req.GetTable())
+		wantedUser := req.GetUser() == "" || req.GetUser() == e.GetUser()
+		inPeriod := !tooEarly && !tooLate
+		if inPeriod && wantedTable && wantedUser {
+			res.Dropped = append(res.Dropped, e)
+		}
+	}
+	return res, nil
 }
 
 func undoableRow(t *undov1.Transaction) []string {

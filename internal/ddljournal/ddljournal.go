@@ -133,6 +133,9 @@ type Statement struct {
 
 	// Direct leaves a statement that changes no vschema to the caller.
 	Direct bool
+	// AtHome is true for TRUNCATE of an unsharded table, which only the shard with its rows runs.
+	// It is left to the caller unless those go to the trash.
+	AtHome bool
 	// Name, if set, starts the names of the statement's workflows; see topo.DDLWorkflowID. A hyphen
 	// follows it. RequestDigest goes into their specs.
 	Name          string
@@ -161,7 +164,7 @@ type Result struct {
 	Remaining []byte
 	OK        wire.OK
 	Warnings  []Warning
-	// Notices are warnings of Pelorus itself, from package errcode.
+	// Notices are warnings of Pelorus itself, from package errcode. They can accompany Remaining.
 	Notices []error
 	// Before is the schema from which the statement was planned. The Tables of Database may have
 	// come to lack global indexes since.

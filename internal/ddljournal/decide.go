@@ -40,6 +40,10 @@ type execution struct {
 	databases []string
 	// onlineErr is the reason why the statement has not become an online schema change, or nil.
 	onlineErr error
+	// keeps is true if the rows of the statement's tables go to the trash. notices says why they do
+	// not, if the client must know.
+	keeps   bool
+	notices []error
 }
 
 func newExecution(r *Runner, c Client, st *Statement) *execution {
@@ -104,6 +108,8 @@ type decision struct {
 	db           *vschema.Database
 	keyspace     string
 	needsJournal bool
+	// onlyKeeps is true if the statement needs the journal just for the trash.
+	onlyKeeps bool
 	// isLarge is true if a shard of the altered table is known to have more than maxSmallRows.
 	isLarge bool
 }
@@ -138,6 +144,12 @@ func (x *execution) schema(ctx context.Context, fresh bool) (constraint.Schema, 
 	hasRules := constraint.Applies(db) || db.ForeignKeyMode == "disallow"
 	if hasRules && !slices.Contains(x.databases, x.database) {
 		x.databases = append(x.databases, x.database)
+	}
+	// The plan must know which tables exist, so that gateways hold their statements.
+	for _, o := range x.objects {
+		if x.keeps && schema.VSchema.Database(o.Database) != nil && !slices.Contains(x.databases, o.Database) {
+			x.databases = append(x.databases, o.Database)
+		}
 	}
 	if len(x.databases) == 0 {
 		return schema, nil
@@ -176,9 +188,11 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others.
-	isDirect := x.Direct || x.NotUTF8 && !d.hasASCIINames()
-	changesShards := len(db.Shards) > 1 && change.SQL != nil
+	isDirect := x.Direct || x.NotUTF8 && !x.hasASCIINames()
+	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
+	d.onlyKeeps = x.keeps && !d.needsJournal
+	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil
 }
 
@@ -236,25 +250,25 @@ func (x *execution) query(ctx context.Context) constraint.Query {
 	return func(database, sql string) (map[string][]string, error) { return x.client.Query(ctx, database, sql) }
 }
 
-func (d *decision) hasASCIINames() bool {
-	return !slices.ContainsFunc(d.x.objects, func(o ddl.Object) bool {
+func (x *execution) hasASCIINames() bool {
+	return !slices.ContainsFunc(x.objects, func(o ddl.Object) bool {
 		return strings.ContainsFunc(o.Database+o.Name, func(r rune) bool { return r >= utf8.RuneSelf })
 	})
 }
 
 // title describes the statement without its text, which can have row values.
-func (d *decision) title() string {
+func (x *execution) title() string {
 	var names []string
-	for _, o := range d.x.objects {
+	for _, o := range x.objects {
 		if o.IsTarget {
 			names = append(names, o.Database+"."+o.Name)
 		}
 	}
-	action := strings.ToLower(d.x.ddl.Verb + " " + d.x.ddl.Object)
-	if d.x.ddl.Object == "INDEX" {
+	action := strings.ToLower(x.ddl.Verb + " " + x.ddl.Object)
+	if x.ddl.Object == "INDEX" {
 		action += " on"
 	}
-	return strings.ToValidUTF8(action+" "+cmp.Or(prose.List(names, 3), d.x.database), "?")
+	return strings.ToValidUTF8(action+" "+cmp.Or(prose.List(names, 3), x.database), "?")
 }
 
 // fences returns what a fence must cover once the new vschemas are stored, sorted by database.
@@ -356,6 +370,11 @@ func (d *decision) vschemas() (databases []string) {
 
 // claims returns the sorted claims on all that the statement changes or relies on.
 func (d *decision) claims() (claims []string) {
+	// One server orders its statements by itself. With a claim, TRUNCATE would wait for the end of
+	// a migration that can follow it.
+	if d.onlyKeeps {
+		return nil
+	}
 	names := d.changedEntries()
 	for _, o := range d.x.objects {
 		if o.Kind == ddl.TableKind {

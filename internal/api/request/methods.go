@@ -69,6 +69,13 @@ func ClassOf(method string) Class {
 		return Reads
 	case "Undo":
 		return Converges
+	// TrashService.
+	case "ListDropped":
+		return Reads
+	case "RestoreDropped":
+		return Converges
+	case "PurgeDropped":
+		return Deletes
 	// HostService. A repeated CreateJoinToken leaves a token that no client knows.
 	case "GetTrust", "ListHosts", "ReadAccessFile":
 		return Reads

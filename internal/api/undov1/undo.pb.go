@@ -10,6 +10,7 @@ package undov1
 
 import (
 	changev1 "github.com/pelorusdb/pelorus/internal/api/changev1"
+	controlv1 "github.com/pelorusdb/pelorus/internal/api/controlv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
@@ -188,7 +189,9 @@ type ListUndoableResponse struct {
 	// transactions has the newest first.
 	Transactions []*Transaction `protobuf:"bytes,1,rep,name=transactions" json:"transactions,omitempty"`
 	// notes say which shards or times the search did not cover.
-	Notes         []string `protobuf:"bytes,2,rep,name=notes" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,2,rep,name=notes" json:"notes,omitempty"`
+	// dropped is for the output of "pelorus undo list", which fills it from TrashService.
+	Dropped       []*controlv1.Dropped `protobuf:"bytes,3,rep,name=dropped" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -233,6 +236,13 @@ func (x *ListUndoableResponse) GetTransactions() []*Transaction {
 func (x *ListUndoableResponse) GetNotes() []string {
 	if x != nil {
 		return x.Notes
+	}
+	return nil
+}
+
+func (x *ListUndoableResponse) GetDropped() []*controlv1.Dropped {
+	if x != nil {
+		return x.Dropped
 	}
 	return nil
 }
@@ -1556,7 +1566,7 @@ var File_pelorus_undo_v1_undo_proto protoreflect.FileDescriptor
 
 const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/change/v1/change.proto\"\x8a\x02\n" +
+	"\x1apelorus/undo/v1/undo.proto\x12\x0fpelorus.undo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/change/v1/change.proto\x1a\x1epelorus/control/v1/trash.proto\"\x8a\x02\n" +
 	"\x13ListUndoableRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x12\n" +
@@ -1565,10 +1575,11 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05until\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x19\n" +
 	"\bmin_rows\x18\x06 \x01(\x04R\aminRows\x12\x18\n" +
 	"\ainserts\x18\a \x01(\bR\ainserts\x12\x14\n" +
-	"\x05limit\x18\b \x01(\rR\x05limit\"n\n" +
+	"\x05limit\x18\b \x01(\rR\x05limit\"\xa5\x01\n" +
 	"\x14ListUndoableResponse\x12@\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1c.pelorus.undo.v1.TransactionR\ftransactions\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xd8\x01\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\x125\n" +
+	"\adropped\x18\x03 \x03(\v2\x1b.pelorus.control.v1.DroppedR\adropped\"\xd8\x01\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x128\n" +
 	"\tcommitted\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tcommitted\x12\x12\n" +
@@ -1730,51 +1741,53 @@ var file_pelorus_undo_v1_undo_proto_goTypes = []any{
 	nil,                           // 23: pelorus.undo.v1.FindPartsRequest.DatabasesEntry
 	nil,                           // 24: pelorus.undo.v1.ReadPartRequest.DatabasesEntry
 	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
-	(*changev1.Column)(nil),       // 26: pelorus.change.v1.Column
+	(*controlv1.Dropped)(nil),     // 26: pelorus.control.v1.Dropped
+	(*changev1.Column)(nil),       // 27: pelorus.change.v1.Column
 }
 var file_pelorus_undo_v1_undo_proto_depIdxs = []int32{
 	25, // 0: pelorus.undo.v1.ListUndoableRequest.since:type_name -> google.protobuf.Timestamp
 	25, // 1: pelorus.undo.v1.ListUndoableRequest.until:type_name -> google.protobuf.Timestamp
 	3,  // 2: pelorus.undo.v1.ListUndoableResponse.transactions:type_name -> pelorus.undo.v1.Transaction
-	25, // 3: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
-	4,  // 4: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
-	0,  // 5: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
-	3,  // 6: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
-	7,  // 7: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
-	4,  // 8: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
-	8,  // 9: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
-	23, // 10: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
-	25, // 11: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
-	25, // 12: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
-	1,  // 13: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
-	11, // 14: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
-	25, // 15: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
-	25, // 16: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
-	12, // 17: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
-	4,  // 18: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
-	24, // 19: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
-	15, // 20: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
-	26, // 21: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
-	16, // 22: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
-	1,  // 23: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
-	5,  // 24: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
-	9,  // 25: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
-	13, // 26: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
-	17, // 27: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
-	19, // 28: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
-	21, // 29: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
-	2,  // 30: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
-	6,  // 31: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
-	10, // 32: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
-	14, // 33: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
-	18, // 34: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
-	20, // 35: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
-	22, // 36: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
-	30, // [30:37] is the sub-list for method output_type
-	23, // [23:30] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	26, // 3: pelorus.undo.v1.ListUndoableResponse.dropped:type_name -> pelorus.control.v1.Dropped
+	25, // 4: pelorus.undo.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	4,  // 5: pelorus.undo.v1.Transaction.tables:type_name -> pelorus.undo.v1.TableCount
+	0,  // 6: pelorus.undo.v1.UndoRequest.on_conflict:type_name -> pelorus.undo.v1.OnConflict
+	3,  // 7: pelorus.undo.v1.UndoResponse.transaction:type_name -> pelorus.undo.v1.Transaction
+	7,  // 8: pelorus.undo.v1.UndoResponse.tables:type_name -> pelorus.undo.v1.TableUndo
+	4,  // 9: pelorus.undo.v1.TableUndo.count:type_name -> pelorus.undo.v1.TableCount
+	8,  // 10: pelorus.undo.v1.TableUndo.examples:type_name -> pelorus.undo.v1.Example
+	23, // 11: pelorus.undo.v1.FindPartsRequest.databases:type_name -> pelorus.undo.v1.FindPartsRequest.DatabasesEntry
+	25, // 12: pelorus.undo.v1.FindPartsRequest.since:type_name -> google.protobuf.Timestamp
+	25, // 13: pelorus.undo.v1.FindPartsRequest.until:type_name -> google.protobuf.Timestamp
+	1,  // 14: pelorus.undo.v1.FindPartsRequest.filter:type_name -> pelorus.undo.v1.ListUndoableRequest
+	11, // 15: pelorus.undo.v1.FindPartsResponse.parts:type_name -> pelorus.undo.v1.Part
+	25, // 16: pelorus.undo.v1.FindPartsResponse.oldest:type_name -> google.protobuf.Timestamp
+	25, // 17: pelorus.undo.v1.Part.committed:type_name -> google.protobuf.Timestamp
+	12, // 18: pelorus.undo.v1.Part.statements:type_name -> pelorus.undo.v1.Statement
+	4,  // 19: pelorus.undo.v1.Part.tables:type_name -> pelorus.undo.v1.TableCount
+	24, // 20: pelorus.undo.v1.ReadPartRequest.databases:type_name -> pelorus.undo.v1.ReadPartRequest.DatabasesEntry
+	15, // 21: pelorus.undo.v1.ReadPartResponse.images:type_name -> pelorus.undo.v1.Images
+	27, // 22: pelorus.undo.v1.Images.columns:type_name -> pelorus.change.v1.Column
+	16, // 23: pelorus.undo.v1.Images.rows:type_name -> pelorus.undo.v1.ImagePair
+	1,  // 24: pelorus.undo.v1.UndoService.ListUndoable:input_type -> pelorus.undo.v1.ListUndoableRequest
+	5,  // 25: pelorus.undo.v1.UndoService.Undo:input_type -> pelorus.undo.v1.UndoRequest
+	9,  // 26: pelorus.undo.v1.AgentUndoService.FindParts:input_type -> pelorus.undo.v1.FindPartsRequest
+	13, // 27: pelorus.undo.v1.AgentUndoService.ReadPart:input_type -> pelorus.undo.v1.ReadPartRequest
+	17, // 28: pelorus.undo.v1.GatewayUndoService.OpenSession:input_type -> pelorus.undo.v1.OpenSessionRequest
+	19, // 29: pelorus.undo.v1.GatewayUndoService.RunStatement:input_type -> pelorus.undo.v1.RunStatementRequest
+	21, // 30: pelorus.undo.v1.GatewayUndoService.CloseSession:input_type -> pelorus.undo.v1.CloseSessionRequest
+	2,  // 31: pelorus.undo.v1.UndoService.ListUndoable:output_type -> pelorus.undo.v1.ListUndoableResponse
+	6,  // 32: pelorus.undo.v1.UndoService.Undo:output_type -> pelorus.undo.v1.UndoResponse
+	10, // 33: pelorus.undo.v1.AgentUndoService.FindParts:output_type -> pelorus.undo.v1.FindPartsResponse
+	14, // 34: pelorus.undo.v1.AgentUndoService.ReadPart:output_type -> pelorus.undo.v1.ReadPartResponse
+	18, // 35: pelorus.undo.v1.GatewayUndoService.OpenSession:output_type -> pelorus.undo.v1.OpenSessionResponse
+	20, // 36: pelorus.undo.v1.GatewayUndoService.RunStatement:output_type -> pelorus.undo.v1.RunStatementResponse
+	22, // 37: pelorus.undo.v1.GatewayUndoService.CloseSession:output_type -> pelorus.undo.v1.CloseSessionResponse
+	31, // [31:38] is the sub-list for method output_type
+	24, // [24:31] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_undo_v1_undo_proto_init() }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -28,7 +29,7 @@ func TestUndo(t *testing.T) {
 			}
 			for name, test := range map[string]func(fixture){
 				"listing": fixture.listing, "conflicts": fixture.conflicts, "foreign keys": fixture.foreignKeys,
-				"definitions": fixture.definitions, "large": fixture.large,
+				"definitions": fixture.definitions, "dropped": fixture.dropped, "large": fixture.large,
 			} {
 				fx.run(name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -323,6 +324,16 @@ func (fx fixture) definitions() {
 	fx.exec("ALTER TABLE altered MODIFY v TEXT, ADD added INT DEFAULT 5", "ALTER TABLE altered SHARD BY (id)")
 	fx.Pelorus("undo", id)
 	fx.wantRows(want, "SELECT * FROM altered")
+}
+
+func (fx fixture) dropped() {
+	fx.exec("CREATE DATABASE old", "CREATE TABLE old.t (id INT PRIMARY KEY)", "INSERT INTO old.t VALUES (1), (2)")
+	want := fx.rows("SELECT * FROM old.t")
+	fx.exec("DELETE FROM old.t WHERE id = 1", "DROP DATABASE old")
+	for _, pattern := range []string{`drop-\w+`, `old\.\w+-\w+`} {
+		fx.Pelorus("undo", regexp.MustCompile(pattern).FindString(fx.Pelorus("undo", "list", "old", "--user", "root")))
+	}
+	fx.wantRows(want, "SELECT * FROM old.t")
 }
 
 // large spans binlog files and messages. It logs the times, which decide nothing.
