@@ -4,9 +4,9 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Errors about restoring a table or a database.
 const (
-	NotInArchive     Code = 2430 // object, time
-	RestoreNameTaken Code = 2431 // object, flag
-	CannotCopy       Code = 2432 // object, reason
+	NotInArchive        Code = 2430 // object, time
+	RestoreTargetExists Code = 2431 // object, flag
+	CannotCopy          Code = 2432 // object, reason
 )
 
 func partialRestoreErrors() []Info {
@@ -17,7 +17,7 @@ func partialRestoreErrors() []Info {
 			Cause: "It had been dropped or renamed by the restore point, or was created later. Without --to-time " +
 				"and --before, the restore point is the present.",
 			Hint: "Find the statement with \"pelorus backup find\", and pass its GTID to --before."},
-		{Code: RestoreNameTaken, Errno: errno.Unknown, RPC: FailedPrecondition,
+		{Code: RestoreTargetExists, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text:  "%s exists, and a restore never overwrites data; choose another name with %s",
 			Args:  []string{"object", "flag"},
 			Cause: "The name of the copy was in use when the restore began, or was taken while it ran.",

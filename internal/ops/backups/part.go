@@ -98,7 +98,7 @@ func (m *Manager) withPart(f func(*partRestore, context.Context) error) func(con
 			return err
 		}
 		err := f(r, ctx)
-		for _, code := range []errcode.Code{errcode.NotInArchive, errcode.RestoreNameTaken, errcode.CannotCopy} {
+		for _, code := range []errcode.Code{errcode.NotInArchive, errcode.RestoreTargetExists, errcode.CannotCopy} {
 			if errcode.Has(err, code) {
 				return run.Permanent(err)
 			}
@@ -280,7 +280,7 @@ func (r *partRestore) checkTarget(ctx context.Context) error {
 	case err != nil:
 		return err
 	case r.table == "" && exists:
-		return errcode.New(errcode.RestoreNameTaken, r.copy(), "--into-database")
+		return errcode.New(errcode.RestoreTargetExists, r.copy(), "--into-database")
 	case r.table == "":
 		return nil
 	case !exists:
@@ -298,7 +298,7 @@ func (r *partRestore) checkTarget(ctx context.Context) error {
 			return fmt.Errorf("look for %s on shard %s: %w", r.copy(), p.Shard, err)
 		}
 		if isTaken {
-			return errcode.New(errcode.RestoreNameTaken, r.copy(), "--into-table")
+			return errcode.New(errcode.RestoreTargetExists, r.copy(), "--into-table")
 		}
 	}
 	return nil

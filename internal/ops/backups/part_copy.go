@@ -511,7 +511,7 @@ func (p *pass) createDatabase(ctx context.Context, collation string) error {
 	if d, err := p.ownDatabase(ctx); err != nil || d != nil {
 		return err
 	}
-	return errcode.New(errcode.RestoreNameTaken, p.copy(), "--into-database")
+	return errcode.New(errcode.RestoreTargetExists, p.copy(), "--into-database")
 }
 
 // target returns the database that gets the copy, and its primaries. It fails if the staging tables
