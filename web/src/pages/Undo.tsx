@@ -286,7 +286,13 @@ function Trash() {
                 {
                   title: "",
                   cell: (e) => (
-                    <Action label="Restore" title={`Undo ${e.kind}`} method={restoreDropped} unavailable={e.obstacle} small>
+                    <Action
+                      label="Restore"
+                      title={`Undo ${e.kind}`}
+                      method={restoreDropped}
+                      unavailable={e.obstacle}
+                      small
+                    >
                       <RestoreForm entry={e} />
                     </Action>
                   ),
