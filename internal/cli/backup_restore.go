@@ -69,7 +69,8 @@ func (a *app) backupRestore() *cobra.Command {
 		Use: "restore DATABASE --table TABLE --into-table NEW | DATABASE --into-database NEW | " +
 			"KEYSPACE --into NEW | --all",
 		Short: "Restore a table, a database, a keyspace or a whole cluster to one instant",
-		Example: "  pelorus backup restore commerce --table orders --into-table orders_old --before 0-101-5512 --wait\n" +
+		Example: "  pelorus backup restore commerce --table orders --into-table orders_old " +
+			"--before 0-101-5512 --wait\n" +
 			"  pelorus backup restore shop --into-database shop_old --to-time 2027-01-05T14:30:00Z --wait\n" +
 			"  pelorus backup restore commerce --into commerce_old --to-time 2027-01-05T14:30:00Z --wait\n" +
 			"  pelorus backup restore --all --dry-run",

@@ -121,8 +121,8 @@ func (s *soak) isAvoided(at time.Time) bool {
 	})
 }
 
-// RestoreTable restores the accounts beside the live ones. It is in the lane of the reshards, during
-// which it is refused.
+// RestoreTable restores the accounts beside the live ones. It is in the lane of the reshards,
+// during which it is refused.
 func (operations) RestoreTable() operation {
 	return operation{lane: "movement", run: func(s *soak) {
 		s.awaitUpgrade()

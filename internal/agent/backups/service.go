@@ -1,6 +1,7 @@
 // Package backups is the agent's side of backups. It copies the server to backup storage, and
-// rebuilds a data directory from a backup and archived binlogs: to verify the backup, to copy tables
-// from it, to replace a replica's data, or to fill a new shard. Package clone installs the result.
+// rebuilds a data directory from a backup and archived binlogs: to verify the backup, to copy
+// tables from it, to replace a replica's data, or to fill a new shard. Package clone installs the
+// result.
 package backups
 
 import (
@@ -170,7 +171,7 @@ func (s *Service) RunJob(
 		// Another job would write the same rows again.
 		if extract := req.Msg.GetExtract(); extract != nil && extract.Source == nil {
 			return nil, connect.NewError(connect.CodeNotFound,
-				errors.New("the agent has restarted, or has given up the job because nobody polled it"))
+				errors.New("the agent has restarted, or has given up the job because it was not polled"))
 		}
 		if s.jobs == nil || len(s.jobs) >= maxJobs {
 			return nil, connect.NewError(connect.CodeUnavailable, errors.New("the agent is stopping or too busy"))

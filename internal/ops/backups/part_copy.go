@@ -45,7 +45,7 @@ import (
 // This file fills the staging tables of a restored table or database.
 //
 // A pass is one set of staging tables with the jobs that fill them. Another control node continues
-// a pass. Any failure ends it, since nobody knows which rows its jobs have written. The next pass
+// a pass. Any failure ends it, since the rows that its jobs have written are unknown. The next pass
 // has tables with other names, which a job that is still running cannot reach.
 
 const (

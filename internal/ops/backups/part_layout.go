@@ -166,8 +166,8 @@ func (d destination) route(table, staging string) *tabletv1.LoadedTable {
 }
 
 // addEntry gives a table in the live vschema the placement that another has in from. It reports
-// whether that needs an entry. The entry leaves out lookup vindexes, sequences, foreign keys and the
-// source of a reference table, because each would tie the copy to live tables.
+// whether that needs an entry. The entry leaves out lookup vindexes, sequences, foreign keys and
+// the source of a reference table, because each would tie the copy to live tables.
 func addEntry(live *vschema.Document, name string, from *vschema.Document, table string) bool {
 	old := from.Tables[table]
 	entry := vschema.TableDoc{ShardLocal: old.ShardLocal, FromDDL: true}
@@ -247,8 +247,8 @@ func (c copyRules) define(d *ddl.Definition, staging string) (create string, rem
 	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
 		edits.Replace(key.Parent.Span, value.Ident(key.Parent.Name.Name))
 	}
-	// MySQL requires the names of checks to be unique in a database. It names these TABLE_chk_N, and
-	// renames them with the table.
+	// MySQL requires the names of checks to be unique in a database. It names these TABLE_chk_N,
+	// and renames them with the table.
 	if !c.wholeDatabase && !c.mariaDB {
 		for _, check := range parse.ElementsOf[*parse.CheckDef](d.Elements) {
 			edits.Replace(parse.Span{Start: check.Start, End: check.Definition.Start}, "")

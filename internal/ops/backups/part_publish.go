@@ -132,8 +132,8 @@ func (r *partRestore) publishTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// The entry comes after the rows. With it, a global index could have been built during the copy,
-	// and would lack the later rows.
+	// The entry comes after the rows. With it, a global index could have been built during the
+	// copy, and would lack the later rows.
 	interim := r.interimName()
 	if err := r.editVSchema(ctx, func(doc *vschema.Document, _ *topov1.Database) bool {
 		return addEntry(doc, interim, r.placement(o, d, primaries), r.table)
@@ -259,7 +259,8 @@ func (r *partRestore) advanceOwnSequences(
 		var mu sync.Mutex
 		var highest int64
 		if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
-			_, rows, err := conn.QueryAll(ctx, "SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.GetName()))
+			_, rows, err := conn.QueryAll(ctx,
+				"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.GetName()))
 			if err != nil {
 				return err
 			}
@@ -332,8 +333,8 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 		if err := apply(objects, slices.Compact(slices.Clone(triggerTables))); err != nil {
 			return err
 		}
-		// A view may have lost its table long ago, or read a database that this shard lacks. The agent
-		// creates all the others.
+		// A view may have lost its table long ago, or read a database that this shard lacks. The
+		// agent creates all the others.
 		err := apply(views, nil)
 		if errno.Of(err) != 0 {
 			r.work.Note(target.Shard, "not all views could be created: "+err.Error())

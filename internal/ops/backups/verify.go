@@ -51,8 +51,8 @@ func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[s
 }
 
 // chooseHosts chooses the tablet whose agent runs the scratch server of each shard. flavors maps
-// the shards to their flavors. It prefers a shard's own tablets, which have the right server version
-// and enough disk.
+// the shards to their flavors. It prefers a shard's own tablets, which have the right server
+// version and enough disk.
 func (m *Manager) chooseHosts(
 	keyspace string, flavors map[string]string, wanted []string,
 ) (map[string]*topov1.Tablet, error) {

@@ -187,7 +187,8 @@ func TestRestoreTable(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	eachFlavor(t, func(t *testing.T, flavor string) {
 		s := startStore(t, flavor, false)
-		s.exec(s.db, "CREATE TABLE plain (id INT PRIMARY KEY, v INT)", "INSERT INTO plain VALUES (1, 1), (2, 2), (3, 3)")
+		s.exec(s.db, "CREATE TABLE plain (id INT PRIMARY KEY, v INT)",
+			"INSERT INTO plain VALUES (1, 1), (2, 2), (3, 3)")
 		s.backUp("commerce")
 		s.fillKinds()
 		s.exec(s.db, "CREATE TABLE heap (k VARCHAR(9), v INT) SHARD BY (k)",
@@ -254,6 +255,27 @@ func TestRestoreTable(t *testing.T) {
 			s.wantRows("SELECT COUNT(*) FROM heap_old WHERE k IN ('a', 'b', 'c', 'd')", `"5"`)
 			s.run("verify commerce --wait")
 		})
+	})
+}
+
+// TestRestoreLargeTable restores a table of many batches that has got another sharding key.
+func TestRestoreLargeTable(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	eachFlavor(t, func(t *testing.T, flavor string) {
+		s := startStore(t, flavor, false)
+		s.exec(s.db, "CREATE TABLE big (id INT PRIMARY KEY, k INT NOT NULL, body VARCHAR(300), KEY (k)) SHARD BY (id)",
+			"INSERT INTO big VALUES (0, 0, REPEAT('x', 250))")
+		for n := 1; n < 1<<18; n *= 2 {
+			s.exec(s.db, fmt.Sprintf("INSERT INTO big SELECT id + %d, k + 1, body FROM big", n))
+		}
+		const digest = "SELECT COUNT(*), SUM(CRC32(CONCAT(id, k, body))) FROM big"
+		want := s.dump(digest)
+		at := s.mark()
+		s.exec(s.db, "TRUNCATE big", "ALTER TABLE big SHARD BY REFERENCE")
+		t.Log(s.restoreTable("big", "--to-time", at))
+		s.wantRows(digest+"_old", want...)
+		s.wantRows("SELECT k FROM big_old WHERE id = 7", `"3"`)
+		s.wantNoRemains()
 	})
 }
 

@@ -20,7 +20,7 @@ import (
 )
 
 // TestRestoreBeforeDrop takes an encrypted backup under cross-shard transfers, and restores the
-// keyspace next to the live one as it was before a DROP TABLE.
+// keyspace and one table next to the live ones as they were before a DROP TABLE.
 func TestRestoreBeforeDrop(t *testing.T) {
 	eachFlavor(t, func(t *testing.T, flavor string) {
 		dir := servers.TempDir(t)
@@ -49,6 +49,9 @@ func TestRestoreBeforeDrop(t *testing.T) {
 		f.fails("backup restore bank --into old --to-time 2020-01-01T00:00:00Z", "out of range", "restorable from")
 		f.restore(bank.Keyspace, "old", "--before", found[1].GetGtid()) // the later of the two
 		load.AuditRestored(t, f.Cluster, "old", dropped, dropped)
+
+		f.run("backup restore bank --table account --into-table account_old --wait --before", found[1].GetGtid())
+		f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account_old", fmt.Sprint(bank.TotalBalance))
 
 		f.exec(f.DB("old"), "UPDATE account SET balance = 7")
 		f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account", "0")
