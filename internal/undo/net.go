@@ -107,6 +107,7 @@ func (t *Table) Add(images *undov1.Images) error {
 		}
 		if vanished != "" {
 			c, _ := t.change(vanished)
+			c.Before = nil
 			c.After = nil
 		}
 		// A row that changes its key leaves one place and appears in another.
@@ -120,6 +121,10 @@ func (t *Table) Add(images *undov1.Images) error {
 		}
 		if afterKey != "" {
 			c, _ := t.change(afterKey)
+			// A logged event may have seen the row that a cascade had moved to this key.
+			if images.GetNet() && beforeKey == "" {
+				c.Before = nil
+			}
 			c.After = pair.GetAfter()
 			t.countCopy(afterKey, +1)
 		}

@@ -44,6 +44,7 @@ func TestNetChanges(t *testing.T) {
 		{name: "half on each shard", changes: ">1b | 1a>", want: "1a>1b"},
 		{name: "a cascade before a logged change", changes: "1b>1c =1a>1c", want: "1a>1c"},
 		{name: "a cascade after a logged change", changes: "1a>1b =1a>", want: "1a>"},
+		{name: "a cascade to a new key", changes: "2a>2b =1a> =>2b", want: ">2b 1a>"},
 		{name: "copies", keyless: true, changes: "1a> 1a> >1a 1a>1b", want: "1a> 1a> >1b"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

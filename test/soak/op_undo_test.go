@@ -21,16 +21,19 @@ func (operations) UndoDelete() operation {
 			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+child+" (id int PRIMARY KEY, n int, "+
 				"FOREIGN KEY (id) REFERENCES "+parent+" (id) ON DELETE CASCADE) SHARD BY (id)")
 		})
-		parents, children := s.fill(depot, parent), s.fill(depot, child)
-
-		began, primaries := time.Now(), s.primaryTerms()
-		s.execute(depot, "DELETE FROM "+parent)
+		var parents, children []string
 		var err error
-		for attempt := 0; attempt == 0 || err != nil && attempt < 20; attempt++ {
-			if err = s.undoNewest(parent); err != nil {
-				s.logf("will repeat: %v", err)
-				s.sleep(retryInterval)
+		began, primaries := time.Now(), s.primaryTerms()
+		// A cascade is not recorded just after DDL on a table with such a key, which other lanes
+		// run too. So there are several rounds.
+		for range 5 {
+			parents, children = s.fill(depot, parent), s.fill(depot, child)
+			s.execute(depot, "DELETE FROM "+parent)
+			if err = s.undoNewest(parent); err == nil {
+				break
 			}
+			s.logf("will repeat: %v", err)
+			s.sleep(retryInterval)
 		}
 		if err != nil && !s.followsFault(began) && s.primaryTerms() == primaries {
 			s.t.Fatalf("the undo failed without a fault: %v", err)

@@ -232,20 +232,6 @@ func TestService(t *testing.T) {
 	})
 }
 
-// TestServerLogsCascades checks that a server whose binlog has the rows needs no recorder.
-func TestServerLogsCascades(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	f := newFixture(t, servers.MySQL)
-	if logged, err := logsCascades(t.Context(), f.admin); err == nil && !logged {
-		t.Skip("this version of MySQL does not log cascades")
-	}
-	f.createShop(t)
-	f.inactive.Store(true)
-	f.launch(t, nil)
-	check(t, f.record(t.Context())) // it would not return while it records
-	f.expectRows(t, 0, "DELETE FROM customer WHERE id = 1")
-}
-
 // TestMillionChildren checks the memory that one large cascade takes.
 func TestMillionChildren(t *testing.T) {
 	testenv.Require(t, testenv.Long)

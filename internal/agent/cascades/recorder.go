@@ -51,9 +51,6 @@ func (s *Service) record(ctx context.Context) error {
 	if found, err := hasCascadingKeys(ctx, conn); err != nil || !found {
 		return err
 	}
-	if logged, err := logsCascades(ctx, conn); err != nil || logged {
-		return err
-	}
 	// The position precedes the reading of the schema, so the recorder sees all later DDL.
 	from, err := tailer.Position(ctx, conn)
 	if err != nil {

@@ -60,19 +60,6 @@ func hasCascadingKeys(ctx context.Context, conn *client.Conn) (bool, error) {
 	return len(rows) > 0, nil
 }
 
-// logsCascades reports whether the server writes cascaded rows to its binlog, as MySQL 9.6 and
-// later do by default.
-func logsCascades(ctx context.Context, conn *client.Conn) (bool, error) {
-	if conn.IsMariaDB() {
-		return false, nil
-	}
-	_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL VARIABLES LIKE 'innodb\\_native\\_foreign\\_keys'")
-	if err != nil {
-		return false, fmt.Errorf("read innodb_native_foreign_keys: %w", err)
-	}
-	return len(rows) == 1 && rows[0][1].String() == "OFF", nil
-}
-
 // load reads the databases that s lacks.
 func (s schema) load(ctx context.Context, conn *client.Conn) error {
 	if found, err := hasCascadingKeys(ctx, conn); err != nil || !found {

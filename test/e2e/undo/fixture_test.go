@@ -113,6 +113,18 @@ func (fx fixture) find(table, statement string) *undov1.Transaction {
 	return nil
 }
 
+// awaitRecorder inserts and deletes rows of a parent table until the agents have recorded that.
+// They need a moment after the DDL that creates a foreign key.
+func (fx fixture) awaitRecorder(table, rows, condition string) {
+	fx.t.Helper()
+	probe := "DELETE FROM " + table + " WHERE " + condition
+	fx.WaitFor("the recording of cascades", func() error {
+		fx.exec("INSERT INTO "+table+" VALUES "+rows, probe)
+		_, err := fx.Try("undo", fx.find(table, probe).GetId(), "--dry-run")
+		return err
+	})
+}
+
 // wantRefusal requires an undo to fail with a text.
 func (fx fixture) wantRefusal(text, id string, flags ...string) string {
 	fx.t.Helper()

@@ -92,6 +92,8 @@ type mistake struct {
 	setup, statements []string
 	// queries defaults to all rows of table.
 	queries []string
+	// probe has further rows for table if a server's foreign key acts on it. See awaitRecorder.
+	probe string
 }
 
 func mistakes(mariaDB bool) []mistake {
@@ -168,7 +170,7 @@ func mistakes(mariaDB bool) []mistake {
 			},
 			statements: []string{"DELETE FROM item WHERE id > 2"},
 			queries:    []string{"SELECT * FROM item", "SELECT * FROM total"}},
-		{name: "cascades", table: "customer",
+		{name: "cascades", table: "customer", probe: "(101,0), (102,0), (103,0), (104,0), (105,0), (106,0)",
 			setup: []string{
 				"CREATE TABLE customer (id INT PRIMARY KEY, v INT) SHARD BY (id)",
 				"CREATE TABLE visit (id INT, customer INT, PRIMARY KEY (customer, id), " +
@@ -180,7 +182,7 @@ func mistakes(mariaDB bool) []mistake {
 			},
 			statements: []string{"DELETE FROM customer"},
 			queries:    []string{"SELECT * FROM customer", "SELECT * FROM visit", "SELECT * FROM review"}},
-		{name: "cascades in an unsharded tree", table: "node",
+		{name: "cascades in an unsharded tree", table: "node", probe: "(101, NULL)",
 			setup: []string{
 				"CREATE TABLE node (id INT PRIMARY KEY, parent INT, " +
 					"FOREIGN KEY (parent) REFERENCES node (id) ON DELETE CASCADE)",
@@ -204,6 +206,9 @@ func (fx fixture) reverse(m mistake) {
 		m.queries = []string{"SELECT * FROM " + m.table}
 	}
 	fx.exec(m.setup...)
+	if m.probe != "" {
+		fx.awaitRecorder(m.table, m.probe, "id > 100")
+	}
 	want := fx.rows(m.queries...)
 	fx.exec(slices.Concat([]string{"BEGIN"}, m.statements, []string{"COMMIT"})...)
 	if slices.Equal(fx.rows(m.queries...), want) {
@@ -293,6 +298,7 @@ func (fx fixture) foreignKeys() {
 		fx.exec("CREATE TABLE team (id VARCHAR(9) PRIMARY KEY) "+placement,
 			"CREATE TABLE player (id INT PRIMARY KEY, team VARCHAR(9), "+
 				"FOREIGN KEY (team) REFERENCES team (id) ON DELETE CASCADE) "+placement)
+		fx.awaitRecorder("team", "('p1'), ('p2'), ('p3'), ('p4'), ('p5'), ('p6')", "id LIKE 'p%'")
 		// The names differ in each round, so that the statements are found by their text.
 		name := fmt.Sprint("t", len(placement))
 		addTeam := "INSERT INTO team VALUES ('" + name + "')"
