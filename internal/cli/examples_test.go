@@ -98,7 +98,7 @@ func checkInvocation(args []string) (*cobra.Command, error) {
 	err = cmd.ParseFlags(rest)
 	positional := cmd.Flags().Args()
 	switch {
-	case cmd.HasSubCommands() && len(positional) > 0:
+	case cmd.HasSubCommands() && cmd.Args == nil && len(positional) > 0:
 		return nil, fmt.Errorf("unknown command %q", positional[0])
 	case errors.Is(err, pflag.ErrHelp):
 		return cmd, nil
