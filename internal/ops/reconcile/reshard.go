@@ -134,11 +134,16 @@ func (k *keyspace) reconcileLayout() {
 	}
 	k.event(k.name, "reshard from %s to %s", describeShards(sources), describeShards(targets))
 	k.state.Reshard = &reconcilev1.Reshard{
-		Workflow: new(fmt.Sprintf("%s.reshard-%s-%d", k.name, k.now.UTC().Format("20060102T150405"),
-			k.Events[len(k.Events)-1].GetSequence())),
-		Sources: sources, Targets: targets, Created: filter(targets, isAbsent), Generation: k.Record.Generation,
+		Workflow: k.newWorkflowID(),
+		Sources:  sources, Targets: targets, Created: filter(targets, isAbsent), Generation: k.Record.Generation,
 	}
 	addTask(k.state, taskTablets)
+}
+
+// newWorkflowID names a reshard after the event that the caller has just recorded.
+func (k *keyspace) newWorkflowID() *string {
+	return new(fmt.Sprintf("%s.reshard-%s-%d", k.name, k.now.UTC().Format("20060102T150405"),
+		k.Events[len(k.Events)-1].GetSequence()))
 }
 
 func (k *keyspace) advanceReshard(r *reconcilev1.Reshard) {
@@ -229,10 +234,24 @@ func (k *keyspace) prepareReshard(r *reconcilev1.Reshard) {
 // endReshard retires the side that has lost. w is nil if its record has been pruned.
 func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	hasFailed := w.GetState() == workflowv1.State_STATE_FAILED
+	isStillWanted := hasFailed && r.GetGeneration() == k.Record.GetGeneration()
+	// A workflow gives up within seconds, so an agent that restarts is enough to fail it.
+	mayPass := w.GetOperation().GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
 	switch {
 	case w.GetState() == workflowv1.State_STATE_DONE:
 		k.state.Retiring = r.GetSources()
-	case hasFailed && r.GetGeneration() == k.Record.GetGeneration():
+	case isStillWanted && mayPass && !k.elapsed(w.GetOperation().GetEndedAt(), operationRetryDelay):
+		k.note(working, k.name, "the reshard was rolled back and will be repeated: %s",
+			w.GetOperation().GetError()).Workflow = w.Id
+		return
+	case isStillWanted && mayPass:
+		k.event(k.name, "repeat the reshard, because workflow %s has failed", w.GetId())
+		r.Workflow = k.newWorkflowID()
+		r.Started = nil
+		// The next pass starts it, after the record has its name.
+		k.note(working, k.name, "the reshard will be repeated")
+		return
+	case isStillWanted:
 		k.note(failed, k.name, "the reshard was rolled back: %s; remove the cause and run `pelorus apply "+
 			"--correct-drift`, or change the spec back", w.GetOperation().GetError()).Workflow = w.Id
 		return

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
@@ -69,6 +70,20 @@ func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
 		w.require(w.shard("-").Record.GetPrimary() == "zone1-101", "the shard was replaced")
 		w.require(ticks < 44 || w.count("traffic back") == 1, "the last round did not reach the cutover")
 	}
+}
+
+func TestOnlyARetryableFailureRepeatsTheReshard(t *testing.T) {
+	const retryable = workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
+	w := start(t, 0, file("shards: 1"))
+	w.failedStarts = []workflowv1.ErrorClass{retryable, retryable}
+	w.apply(file("shards: 2"))
+	w.settle()
+	w.require(w.count("repeat the reshard") == 2, "the reshard was not repeated twice")
+
+	w.failedStarts = []workflowv1.ErrorClass{workflowv1.ErrorClass_ERROR_CLASS_PERMANENT}
+	w.apply(file("shards: 4"))
+	w.until("the failure", func() bool { return strings.Contains(w.rec.GetStatus().String(), "remove the cause") })
+	w.staysIdle("remove the cause")
 }
 
 func TestCutoverWaitsForTheCopy(t *testing.T) {

@@ -36,6 +36,9 @@ const (
 )
 
 type world struct {
+	// failedStarts has the class of the error with which each of the next reshards fails.
+	failedStarts []workflowv1.ErrorClass
+
 	t    *testing.T
 	rand *rand.Rand
 	now  time.Time
@@ -409,6 +412,14 @@ func (w *world) serve(request proto.Message) error {
 		}
 	case *controlv1.CreateReshardRequest:
 		w.require(w.truth.Workflows[r.GetId()] == nil, "workflow %s is created twice", r.GetId())
+		if len(w.failedStarts) > 0 {
+			w.truth.Workflows[r.GetId()] = &workflowv1.Workflow{
+				Id: r.Id, State: workflowv1.State_STATE_FAILED.Enum(),
+				Operation: &workflowv1.Operation{ErrorClass: &w.failedStarts[0], EndedAt: timestamppb.New(w.now)},
+			}
+			w.failedStarts = w.failedStarts[1:]
+			return nil
+		}
 		w.truth.AssumeCalled(r, w.now)
 		return w.operate(r.GetId(), "run", nil)
 	case *controlv1.SwitchTrafficRequest:
