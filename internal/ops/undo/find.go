@@ -118,6 +118,10 @@ func (s *Service) ListUndoable(
 			res.Transactions = append(res.Transactions, t)
 		}
 	}
+	if filter.GetTable() != "" && len(res.Transactions) == 0 {
+		res.Notes = append(res.Notes, "no transaction names table "+filter.GetTable()+
+			"; if a foreign key has changed its rows, search for the parent table")
+	}
 	if hasOlder {
 		res.Notes = append(res.Notes, fmt.Sprintf(
 			"the search ended early; narrow it, raise --limit, or continue with --until %s",

@@ -93,6 +93,36 @@ func (t *table) keyChecks() (checks []keyCheck) {
 	return checks
 }
 
+// checkAdoption returns a refusal if a restored child would belong to a stranger: a row that has
+// taken the key of the deleted parent, and that the undo skips.
+func (c keyCheck) checkAdoption(tables []*table) error {
+	at := slices.IndexFunc(tables, func(t *table) bool { return t.String() == c.parent })
+	if c.isParent || at < 0 {
+		return nil
+	}
+	parent := tables[at]
+	var columns []int
+	for _, name := range c.parentColumns {
+		columns = append(columns, parent.indexOf(name))
+	}
+	if slices.Contains(columns, -1) {
+		return nil
+	}
+	taken := map[string]bool{}
+	for _, r := range parent.rows {
+		if wasDeleted := r.Before != nil && r.After == nil; wasDeleted && r.skipped {
+			taken[undo.KeyOf(decode(r.Before), columns)] = true
+		}
+	}
+	for _, child := range c.rows {
+		if taken[undo.KeyOf(child, c.columns)] {
+			return refusef("a new row of %s has taken the key (%s), and would get the deleted one's children in %s; "+
+				"give it another key first", c.parent, strings.Join(c.table.display(child, c.columns), ", "), c.child)
+		}
+	}
+	return nil
+}
+
 // run returns a refusal if the undo has left a child without its parent.
 func (c keyCheck) run(ctx context.Context, s *session) error {
 	const sharedLock = " LOCK IN SHARE MODE"

@@ -94,11 +94,20 @@ func (r *reversal) run(ctx context.Context) error {
 		report := r.classify(t)
 		r.reports = append(r.reports, report)
 		conflicts += report.GetConflicts()
+		if t.isKeyless() && report.GetConflicts() > 0 {
+			r.notes = append(r.notes, fmt.Sprintf("%s has no key, so its conflicts may be rows that an earlier "+
+				"undo has restored; each run with --on-conflict overwrite adds them again", t))
+		}
 		checks = append(checks, t.keyChecks()...)
 	}
 	if conflicts > 0 && r.onConflict == undov1.OnConflict_ON_CONFLICT_UNSPECIFIED {
 		return refusef("%s changed again since; choose --on-conflict skip to keep such rows, or overwrite",
 			prose.Count(conflicts, "row"))
+	}
+	for _, check := range checks {
+		if err := check.checkAdoption(r.tables); err != nil {
+			return err
+		}
 	}
 	if r.dryRun {
 		return nil

@@ -92,7 +92,7 @@ func (s *Service) Undo(
 	if reason, refused := errors.AsType[refusal](err); refused {
 		res.Refusal = new(strings.ToValidUTF8(string(reason), "?"))
 	} else if err != nil {
-		return nil, fmt.Errorf("undo transaction %s: %w; it is safe to repeat the command", id, err)
+		return nil, fmt.Errorf("undo transaction %s: %w; --dry-run shows whether the rows are restored", id, err)
 	}
 	return connect.NewResponse(res), nil
 }

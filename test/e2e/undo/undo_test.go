@@ -312,6 +312,10 @@ func (fx fixture) foreignKeys() {
 		fx.Pelorus("undo", fx.find("team", dropTeam).GetId())
 		fx.Pelorus("undo", fx.find("player", dropPlayers).GetId())
 		fx.wantRows(want, "SELECT * FROM player")
+
+		dropAll := "DELETE FROM team WHERE id >= '" + name + "'"
+		fx.exec(dropAll, addTeam)
+		fx.wantRefusal("has taken the key", fx.find("team", dropAll).GetId(), "--on-conflict", "skip")
 		fx.exec("DROP TABLE player, team")
 	}
 }
