@@ -295,7 +295,7 @@ func (fx fixture) conflicts() {
 
 func (fx fixture) foreignKeys() {
 	for _, placement := range []string{"SHARD BY (id)", "SHARD BY NONE"} {
-		fx.exec("CREATE TABLE team (id VARCHAR(9) PRIMARY KEY) "+placement,
+		fx.exec("CREATE TABLE team (id VARCHAR(9) PRIMARY KEY, founded INT INVISIBLE) "+placement,
 			"CREATE TABLE player (id INT PRIMARY KEY, team VARCHAR(9), "+
 				"FOREIGN KEY (team) REFERENCES team (id) ON DELETE CASCADE) "+placement)
 		fx.awaitRecorder("team", "('p1'), ('p2'), ('p3'), ('p4'), ('p5'), ('p6')", "id LIKE 'p%'")
@@ -314,7 +314,7 @@ func (fx fixture) foreignKeys() {
 		fx.wantRows(want, "SELECT * FROM player")
 
 		dropAll := "DELETE FROM team WHERE id >= '" + name + "'"
-		fx.exec(dropAll, addTeam)
+		fx.exec(dropAll, "INSERT INTO team (id, founded) VALUES ('"+name+"', 2027)")
 		fx.wantRefusal("has taken the key", fx.find("team", dropAll).GetId(), "--on-conflict", "skip")
 		fx.exec("DROP TABLE player, team")
 	}
