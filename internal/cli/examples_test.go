@@ -98,7 +98,7 @@ func checkInvocation(args []string) (*cobra.Command, error) {
 	err = cmd.ParseFlags(rest)
 	positional := cmd.Flags().Args()
 	switch {
-	case cmd.HasSubCommands() && cmd.Args == nil && len(positional) > 0:
+	case cmd.HasSubCommands() && cmd.Use == cmd.Name() && len(positional) > 0: // it names no argument
 		return nil, fmt.Errorf("unknown command %q", positional[0])
 	case errors.Is(err, pflag.ErrHelp):
 		return cmd, nil

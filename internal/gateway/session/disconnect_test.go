@@ -101,6 +101,8 @@ func (m scriptedServer) serve(nc net.Conn, id uint32) (disconnected bool) {
 		if err != nil || payload[0] != wire.ComQuery {
 			return false
 		}
+		// A server ignores the comment that labels a write.
+		payload, _, _ = bytes.Cut(payload, []byte("\n/* pelorus "))
 		if m.onQuery != nil {
 			m.onQuery(payload[1:])
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
+	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
@@ -96,6 +97,7 @@ func procedures() map[certs.Role][]string {
 	// The harness links the other descriptors.
 	_, _ = changev1.File_pelorus_change_v1_change_proto, gatewayv1.File_pelorus_gateway_v1_gateway_proto
 	_ = activityv1.File_pelorus_activity_v1_activity_proto
+	_ = undov1.File_pelorus_undo_v1_undo_proto
 	_ = hostv1.File_pelorus_host_v1_host_proto
 	all := map[certs.Role][]string{}
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
@@ -109,11 +111,11 @@ func procedures() map[certs.Role][]string {
 		}
 		for i := range f.Services().Len() {
 			switch f.Services().Get(i).Name() { // these share a file
-			case "ActivityService":
+			case "ActivityService", "UndoService":
 				role = certs.Control
-			case "AgentActivityService":
+			case "AgentActivityService", "AgentUndoService":
 				role = certs.Tablet
-			case "GatewayActivityService":
+			case "GatewayActivityService", "GatewayUndoService":
 				role = certs.Gateway
 			}
 			for s, j := f.Services().Get(i), 0; j < s.Methods().Len(); j++ {
@@ -206,7 +208,7 @@ func (fx *fixture) checkRoutes() {
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
 		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
 		"plaintext console token": {caller{token: fx.Access().ConsoleToken},
-			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])|^/pelorus.activity.v1.ActivityService/`},
+			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])|^/pelorus.(activity.v1.Activity|undo.v1.Undo)Service/`},
 	}
 	pages := scan(fx.t, "internal", ".go", `(?:Handle|HandleFunc|mount)\("(?:[A-Z]+ )?(/[^"{]*)`)
 	if !slices.Contains(pages, "/debug/pprof/trace") {

@@ -86,6 +86,9 @@ func TestTransactions(t *testing.T) {
 		s.conn = s.dial(t)
 		maria := srv.Flavor == servers.MariaDB
 		s.exec("SET GLOBAL binlog_row_metadata=FULL")
+		if !maria { // managed servers have it on, and the test covers both
+			s.exec("SET SESSION binlog_rows_query_log_events=OFF")
+		}
 		s.exec("CREATE DATABASE d")
 		s.exec("USE d")
 		from := s.position()
