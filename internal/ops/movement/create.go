@@ -41,7 +41,7 @@ func (j *Job) createSteps() []run.Step {
 		},
 		{
 			Step: workflow.Step{
-				Name: "register movement", Changes: "registers the movement in the topology, with its streams stopped",
+				Name: RegisterStep, Changes: "registers the movement in the topology, with its streams stopped",
 				Tries: maxStepAttempts,
 			},
 			Do: j.registerMovement, Undo: j.finishMovement,
@@ -670,3 +670,6 @@ func forEachStream(
 	}
 	return nil
 }
+
+// RegisterStep names the step that is refused while another movement uses the same rows.
+const RegisterStep = "register movement"

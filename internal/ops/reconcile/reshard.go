@@ -236,7 +236,13 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	hasFailed := w.GetState() == workflowv1.State_STATE_FAILED
 	isStillWanted := hasFailed && r.GetGeneration() == k.Record.GetGeneration()
 	// A workflow gives up within seconds, so an agent that restarts is enough to fail it.
-	mayPass := w.GetOperation().GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
+	isRetryable := w.GetOperation().GetErrorClass() == workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
+	// Another movement, such as that of a database, ends without any change of the spec.
+	hadConflict := false
+	for _, step := range w.GetOperation().GetSteps() {
+		hadConflict = hadConflict || step.GetFailed() && step.GetName() == movement.RegisterStep
+	}
+	mayPass := isRetryable || hadConflict
 	switch {
 	case w.GetState() == workflowv1.State_STATE_DONE:
 		k.state.Retiring = r.GetSources()

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/reconcile"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
@@ -72,15 +73,18 @@ func TestRevertedReshardKeepsTheOldShards(t *testing.T) {
 	}
 }
 
-func TestOnlyARetryableFailureRepeatsTheReshard(t *testing.T) {
-	const retryable = workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE
+func TestOnlyAPassingFailureRepeatsTheReshard(t *testing.T) {
+	permanent := workflowv1.ErrorClass_ERROR_CLASS_PERMANENT.Enum()
 	w := start(t, 0, file("shards: 1"))
-	w.failedStarts = []workflowv1.ErrorClass{retryable, retryable}
+	w.failedStarts = []*workflowv1.Operation{
+		{ErrorClass: workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE.Enum()},
+		{ErrorClass: permanent, Steps: []*workflowv1.Step{{Name: new(movement.RegisterStep), Failed: new(true)}}},
+	}
 	w.apply(file("shards: 2"))
 	w.settle()
 	w.require(w.count("repeat the reshard") == 2, "the reshard was not repeated twice")
 
-	w.failedStarts = []workflowv1.ErrorClass{workflowv1.ErrorClass_ERROR_CLASS_PERMANENT}
+	w.failedStarts = []*workflowv1.Operation{{ErrorClass: permanent}}
 	w.apply(file("shards: 4"))
 	w.until("the failure", func() bool { return strings.Contains(w.rec.GetStatus().String(), "remove the cause") })
 	w.staysIdle("remove the cause")

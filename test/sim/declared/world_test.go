@@ -36,8 +36,8 @@ const (
 )
 
 type world struct {
-	// failedStarts has the class of the error with which each of the next reshards fails.
-	failedStarts []workflowv1.ErrorClass
+	// failedStarts has the first operation of each of the next reshards, which fail.
+	failedStarts []*workflowv1.Operation
 
 	t    *testing.T
 	rand *rand.Rand
@@ -415,8 +415,9 @@ func (w *world) serve(request proto.Message) error {
 		if len(w.failedStarts) > 0 {
 			w.truth.Workflows[r.GetId()] = &workflowv1.Workflow{
 				Id: r.Id, State: workflowv1.State_STATE_FAILED.Enum(),
-				Operation: &workflowv1.Operation{ErrorClass: &w.failedStarts[0], EndedAt: timestamppb.New(w.now)},
+				Operation: w.failedStarts[0],
 			}
+			w.failedStarts[0].EndedAt = timestamppb.New(w.now)
 			w.failedStarts = w.failedStarts[1:]
 			return nil
 		}

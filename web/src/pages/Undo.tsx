@@ -8,6 +8,7 @@ import {
   UndoService,
 } from "@api/undo/v1/undo_pb";
 import { timestampFromMs } from "@bufbuild/protobuf/wkt";
+import { Code, ConnectError } from "@connectrpc/connect";
 import { Button, NativeSelect, TextInput } from "@mantine/core";
 import { useDebouncedValue, useInputState } from "@mantine/hooks";
 import { RefreshCw, SearchX, Trash2 } from "lucide-react";
@@ -207,7 +208,7 @@ function UndoForm({ id }: { id: string }) {
 }
 
 function outcome(res: UndoResponse) {
-  if (res.refusal) throw new Error(`Nothing was changed: ${res.refusal}`);
+  if (res.refusal) throw new ConnectError(`Nothing was changed: ${res.refusal}`, Code.FailedPrecondition);
   return (
     <>
       <Notice tone="ok" title="The transaction is undone">
