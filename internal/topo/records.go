@@ -204,6 +204,9 @@ func CompareShards(a, b string) int {
 
 // Shard returns a shard's record and its revision.
 func (t *Topo) Shard(ctx context.Context, keyspace, shard string) (*topov1.Shard, int64, error) {
+	if IsSourceKeyspace(keyspace) {
+		return t.sourceShard(ctx, keyspace)
+	}
 	rec := new(topov1.Shard)
 	rev, err := t.read(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rec)
 	if err != nil {

@@ -38,6 +38,9 @@ func (t *Topo) Tablets(ctx context.Context, keyspace, shard string) ([]*topov1.T
 
 // Tablet returns a tablet's record and its revision.
 func (t *Topo) Tablet(ctx context.Context, keyspace, shard, alias string) (*topov1.Tablet, int64, error) {
+	if IsSourceKeyspace(keyspace) {
+		return t.sourceTablet(ctx, keyspace)
+	}
 	rec := new(topov1.Tablet)
 	rev, err := t.read(ctx, "tablet "+alias, tabletKey(keyspace, shard, alias), rec)
 	if err != nil {

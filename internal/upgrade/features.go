@@ -100,6 +100,13 @@ var DigestHistory = Feature{Name: "the history of query digests", Since: Version
 // backup.
 var PartialRestore = Feature{Name: "restoring a table or a database", Since: Version{0, 4}}
 
+// Import allows imports from an external server. A 0.3 gateway would serve the incomplete copy.
+var Import = Feature{Name: "an import", Since: Version{0, 4}}
+
+// Rehearsal allows mirroring reads. A 0.3 gateway would mirror none, and so make a report look
+// clean.
+var Rehearsal = Feature{Name: "a rehearsal", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
@@ -107,7 +114,7 @@ func Features() []Feature {
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations, Databases,
 		Placement, RedoParts, Trash, DeclaredClusters, CompactArchive, BackupLimits, Undo, DigestHistory,
-		PartialRestore,
+		PartialRestore, Import, Rehearsal,
 	}
 }
 

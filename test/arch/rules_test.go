@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"sql"},
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "support",
-		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "undo", "trash",
+		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "undo", "trash", "external",
 	},
 	{"gateway", "agent", "orch", "ops", "provider"},
 	{"control", "cli", "web", "devcluster", "host"},

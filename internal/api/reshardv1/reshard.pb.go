@@ -156,6 +156,8 @@ const (
 	MovementKind_MOVEMENT_KIND_PLACEMENT MovementKind = 4
 	// The unsharded tables of a database move to another serving shard.
 	MovementKind_MOVEMENT_KIND_DATABASE MovementKind = 5
+	// Whole databases move from an external server to serving shards, and keep their names.
+	MovementKind_MOVEMENT_KIND_IMPORT MovementKind = 6
 )
 
 // Enum value maps for MovementKind.
@@ -167,6 +169,7 @@ var (
 		3: "MOVEMENT_KIND_MATERIALIZE",
 		4: "MOVEMENT_KIND_PLACEMENT",
 		5: "MOVEMENT_KIND_DATABASE",
+		6: "MOVEMENT_KIND_IMPORT",
 	}
 	MovementKind_value = map[string]int32{
 		"MOVEMENT_KIND_UNSPECIFIED": 0,
@@ -175,6 +178,7 @@ var (
 		"MOVEMENT_KIND_MATERIALIZE": 3,
 		"MOVEMENT_KIND_PLACEMENT":   4,
 		"MOVEMENT_KIND_DATABASE":    5,
+		"MOVEMENT_KIND_IMPORT":      6,
 	}
 )
 
@@ -961,8 +965,13 @@ type SwitchArgs struct {
 	// force_unreachable finishes a switch even if reverse replication to the previously serving
 	// shards cannot start. Traffic can then no longer be reversed.
 	ForceUnreachable *bool `protobuf:"varint,4,opt,name=force_unreachable,json=forceUnreachable" json:"force_unreachable,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// require_rehearsal refuses the switch unless the workflow's last rehearsal has a clean report.
+	RequireRehearsal *bool `protobuf:"varint,5,opt,name=require_rehearsal,json=requireRehearsal" json:"require_rehearsal,omitempty"`
+	// allow_direct_writes switches an import although clients bypass the gateways. Their writes then
+	// fail.
+	AllowDirectWrites *bool `protobuf:"varint,6,opt,name=allow_direct_writes,json=allowDirectWrites" json:"allow_direct_writes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *SwitchArgs) Reset() {
@@ -1019,6 +1028,20 @@ func (x *SwitchArgs) GetUnverified() bool {
 func (x *SwitchArgs) GetForceUnreachable() bool {
 	if x != nil && x.ForceUnreachable != nil {
 		return *x.ForceUnreachable
+	}
+	return false
+}
+
+func (x *SwitchArgs) GetRequireRehearsal() bool {
+	if x != nil && x.RequireRehearsal != nil {
+		return *x.RequireRehearsal
+	}
+	return false
+}
+
+func (x *SwitchArgs) GetAllowDirectWrites() bool {
+	if x != nil && x.AllowDirectWrites != nil {
+		return *x.AllowDirectWrites
 	}
 	return false
 }
@@ -1083,9 +1106,11 @@ type CompleteArgs struct {
 	// ones.
 	KeepRoutingRules *bool `protobuf:"varint,4,opt,name=keep_routing_rules,json=keepRoutingRules" json:"keep_routing_rules,omitempty"`
 	// rename_tables renames the kept tables to _NAME_old. It requires keep_data.
-	RenameTables  *bool `protobuf:"varint,5,opt,name=rename_tables,json=renameTables" json:"rename_tables,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RenameTables *bool `protobuf:"varint,5,opt,name=rename_tables,json=renameTables" json:"rename_tables,omitempty"`
+	// keep_write_block leaves the tables on the source of an import unwritable.
+	KeepWriteBlock *bool `protobuf:"varint,6,opt,name=keep_write_block,json=keepWriteBlock" json:"keep_write_block,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CompleteArgs) Reset() {
@@ -1149,6 +1174,13 @@ func (x *CompleteArgs) GetKeepRoutingRules() bool {
 func (x *CompleteArgs) GetRenameTables() bool {
 	if x != nil && x.RenameTables != nil {
 		return *x.RenameTables
+	}
+	return false
+}
+
+func (x *CompleteArgs) GetKeepWriteBlock() bool {
+	if x != nil && x.KeepWriteBlock != nil {
+		return *x.KeepWriteBlock
 	}
 	return false
 }
@@ -1259,7 +1291,7 @@ type Movement struct {
 	// copy_from is initialized from the spec. It also applies to the tables that are copied again.
 	CopyFrom []string      `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	Kind     *MovementKind `protobuf:"varint,12,opt,name=kind,enum=pelorus.reshard.v1.MovementKind" json:"kind,omitempty"`
-	// databases lists the further databases of a reshard, sorted by name. The ends, tables and objects
+	// databases lists the further databases of a reshard or an import, sorted by name. The ends, tables and objects
 	// above describe the keyspace's first database.
 	Databases []*MovedDatabase `protobuf:"bytes,13,rep,name=databases" json:"databases,omitempty"`
 	// home is the home of the database that a reshard's ends name. Absent means the default.
@@ -2197,7 +2229,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"B\n" +
 	"\fBackfillSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
-	"\x06vindex\x18\x02 \x01(\tR\x06vindex\"\xa3\x01\n" +
+	"\x06vindex\x18\x02 \x01(\tR\x06vindex\"\x80\x02\n" +
 	"\n" +
 	"SwitchArgs\x12\x14\n" +
 	"\x05types\x18\x01 \x03(\tR\x05types\x122\n" +
@@ -2205,16 +2237,19 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x03 \x01(\bR\n" +
 	"unverified\x12+\n" +
-	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\">\n" +
+	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\x12+\n" +
+	"\x11require_rehearsal\x18\x05 \x01(\bR\x10requireRehearsal\x12.\n" +
+	"\x13allow_direct_writes\x18\x06 \x01(\bR\x11allowDirectWrites\">\n" +
 	"\n" +
 	"ResumeArgs\x120\n" +
-	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xd0\x01\n" +
+	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xfa\x01\n" +
 	"\fCompleteArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12#\n" +
 	"\rremove_shards\x18\x02 \x01(\bR\fremoveShards\x12+\n" +
 	"\x11force_unreachable\x18\x03 \x01(\bR\x10forceUnreachable\x12,\n" +
 	"\x12keep_routing_rules\x18\x04 \x01(\bR\x10keepRoutingRules\x12#\n" +
-	"\rrename_tables\x18\x05 \x01(\bR\frenameTables\"\x84\x01\n" +
+	"\rrename_tables\x18\x05 \x01(\bR\frenameTables\x12(\n" +
+	"\x10keep_write_block\x18\x06 \x01(\bR\x0ekeepWriteBlock\"\x84\x01\n" +
 	"\n" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
@@ -2322,14 +2357,15 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x1aMOVEMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16MOVEMENT_STATE_STOPPED\x10\x01\x12\x1a\n" +
 	"\x16MOVEMENT_STATE_RUNNING\x10\x02\x12\"\n" +
-	"\x1eMOVEMENT_STATE_CLEANUP_PENDING\x10\x03*\xba\x01\n" +
+	"\x1eMOVEMENT_STATE_CLEANUP_PENDING\x10\x03*\xd4\x01\n" +
 	"\fMovementKind\x12\x1d\n" +
 	"\x19MOVEMENT_KIND_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15MOVEMENT_KIND_RESHARD\x10\x01\x12\x18\n" +
 	"\x14MOVEMENT_KIND_TABLES\x10\x02\x12\x1d\n" +
 	"\x19MOVEMENT_KIND_MATERIALIZE\x10\x03\x12\x1b\n" +
 	"\x17MOVEMENT_KIND_PLACEMENT\x10\x04\x12\x1a\n" +
-	"\x16MOVEMENT_KIND_DATABASE\x10\x05B?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
+	"\x16MOVEMENT_KIND_DATABASE\x10\x05\x12\x18\n" +
+	"\x14MOVEMENT_KIND_IMPORT\x10\x06B?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_reshard_v1_reshard_proto_rawDescOnce sync.Once

@@ -202,6 +202,70 @@ func (Promotion) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
+// ExternalTls says how connections to an ExternalServer are protected.
+type ExternalTls int32
+
+const (
+	// The same as EXTERNAL_TLS_VERIFY_IDENTITY.
+	ExternalTls_EXTERNAL_TLS_UNSPECIFIED ExternalTls = 0
+	// The certificate must chain to a CA and name the host.
+	ExternalTls_EXTERNAL_TLS_VERIFY_IDENTITY ExternalTls = 1
+	// The certificate must chain to a CA.
+	ExternalTls_EXTERNAL_TLS_VERIFY_CA ExternalTls = 2
+	// Any certificate is accepted.
+	ExternalTls_EXTERNAL_TLS_REQUIRED ExternalTls = 3
+	// TLS is used if the server offers it, with any certificate.
+	ExternalTls_EXTERNAL_TLS_PREFERRED ExternalTls = 4
+	ExternalTls_EXTERNAL_TLS_DISABLED  ExternalTls = 5
+)
+
+// Enum value maps for ExternalTls.
+var (
+	ExternalTls_name = map[int32]string{
+		0: "EXTERNAL_TLS_UNSPECIFIED",
+		1: "EXTERNAL_TLS_VERIFY_IDENTITY",
+		2: "EXTERNAL_TLS_VERIFY_CA",
+		3: "EXTERNAL_TLS_REQUIRED",
+		4: "EXTERNAL_TLS_PREFERRED",
+		5: "EXTERNAL_TLS_DISABLED",
+	}
+	ExternalTls_value = map[string]int32{
+		"EXTERNAL_TLS_UNSPECIFIED":     0,
+		"EXTERNAL_TLS_VERIFY_IDENTITY": 1,
+		"EXTERNAL_TLS_VERIFY_CA":       2,
+		"EXTERNAL_TLS_REQUIRED":        3,
+		"EXTERNAL_TLS_PREFERRED":       4,
+		"EXTERNAL_TLS_DISABLED":        5,
+	}
+)
+
+func (x ExternalTls) Enum() *ExternalTls {
+	p := new(ExternalTls)
+	*p = x
+	return p
+}
+
+func (x ExternalTls) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ExternalTls) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_topo_v1_topo_proto_enumTypes[3].Descriptor()
+}
+
+func (ExternalTls) Type() protoreflect.EnumType {
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[3]
+}
+
+func (x ExternalTls) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ExternalTls.Descriptor instead.
+func (ExternalTls) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+}
+
 // DatabaseState is the stage of a database's life.
 type DatabaseState int32
 
@@ -245,11 +309,11 @@ func (x DatabaseState) String() string {
 }
 
 func (DatabaseState) Descriptor() protoreflect.EnumDescriptor {
-	return file_pelorus_topo_v1_topo_proto_enumTypes[3].Descriptor()
+	return file_pelorus_topo_v1_topo_proto_enumTypes[4].Descriptor()
 }
 
 func (DatabaseState) Type() protoreflect.EnumType {
-	return &file_pelorus_topo_v1_topo_proto_enumTypes[3]
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[4]
 }
 
 func (x DatabaseState) Number() protoreflect.EnumNumber {
@@ -258,7 +322,7 @@ func (x DatabaseState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DatabaseState.Descriptor instead.
 func (DatabaseState) EnumDescriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
 // Sharding decides the placement of a table that is created without SHARD BY.
@@ -298,11 +362,11 @@ func (x Sharding) String() string {
 }
 
 func (Sharding) Descriptor() protoreflect.EnumDescriptor {
-	return file_pelorus_topo_v1_topo_proto_enumTypes[4].Descriptor()
+	return file_pelorus_topo_v1_topo_proto_enumTypes[5].Descriptor()
 }
 
 func (Sharding) Type() protoreflect.EnumType {
-	return &file_pelorus_topo_v1_topo_proto_enumTypes[4]
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[5]
 }
 
 func (x Sharding) Number() protoreflect.EnumNumber {
@@ -311,7 +375,7 @@ func (x Sharding) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Sharding.Descriptor instead.
 func (Sharding) EnumDescriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 // DatabaseAction is what a DatabaseOperation does.
@@ -358,11 +422,11 @@ func (x DatabaseAction) String() string {
 }
 
 func (DatabaseAction) Descriptor() protoreflect.EnumDescriptor {
-	return file_pelorus_topo_v1_topo_proto_enumTypes[5].Descriptor()
+	return file_pelorus_topo_v1_topo_proto_enumTypes[6].Descriptor()
 }
 
 func (DatabaseAction) Type() protoreflect.EnumType {
-	return &file_pelorus_topo_v1_topo_proto_enumTypes[5]
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[6]
 }
 
 func (x DatabaseAction) Number() protoreflect.EnumNumber {
@@ -371,7 +435,7 @@ func (x DatabaseAction) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DatabaseAction.Descriptor instead.
 func (DatabaseAction) EnumDescriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 // DatabasePhase is the progress of a DatabaseOperation.
@@ -414,11 +478,11 @@ func (x DatabasePhase) String() string {
 }
 
 func (DatabasePhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_pelorus_topo_v1_topo_proto_enumTypes[6].Descriptor()
+	return file_pelorus_topo_v1_topo_proto_enumTypes[7].Descriptor()
 }
 
 func (DatabasePhase) Type() protoreflect.EnumType {
-	return &file_pelorus_topo_v1_topo_proto_enumTypes[6]
+	return &file_pelorus_topo_v1_topo_proto_enumTypes[7]
 }
 
 func (x DatabasePhase) Number() protoreflect.EnumNumber {
@@ -427,7 +491,7 @@ func (x DatabasePhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DatabasePhase.Descriptor instead.
 func (DatabasePhase) EnumDescriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 // Keyspace is a set of shards.
@@ -444,8 +508,10 @@ type Keyspace struct {
 	// trash_period is how long DROP and TRUNCATE can be undone. It defaults to a day. 0 keeps nothing.
 	TrashPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
 	BackupSchedule *BackupSchedule      `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// imports lists the unfinished imports into the keyspace.
+	Imports       []*Import `protobuf:"bytes,21,rep,name=imports" json:"imports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -527,6 +593,209 @@ func (x *Keyspace) GetBackupSchedule() *BackupSchedule {
 	return nil
 }
 
+func (x *Keyspace) GetImports() []*Import {
+	if x != nil {
+		return x.Imports
+	}
+	return nil
+}
+
+// Import tells gateways and agents about an import. It is written before its databases are created,
+// and removed after all else.
+type Import struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// workflow is KEYSPACE.NAME.
+	Workflow *string         `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Source   *ExternalServer `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
+	// databases have the same names on the source and in the keyspace.
+	Databases []string `protobuf:"bytes,3,rep,name=databases" json:"databases,omitempty"`
+	// host_shard is the shard whose primary's agent reads the source.
+	HostShard *string `protobuf:"bytes,4,opt,name=host_shard,json=hostShard" json:"host_shard,omitempty"`
+	// source_serves is true while gateways forward the statements on the databases to the source.
+	SourceServes *bool `protobuf:"varint,5,opt,name=source_serves,json=sourceServes" json:"source_serves,omitempty"`
+	// holds_ddl is true during a cutover.
+	HoldsDdl      *bool `protobuf:"varint,6,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Import) Reset() {
+	*x = Import{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Import) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Import) ProtoMessage() {}
+
+func (x *Import) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Import.ProtoReflect.Descriptor instead.
+func (*Import) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Import) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *Import) GetSource() *ExternalServer {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Import) GetDatabases() []string {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
+func (x *Import) GetHostShard() string {
+	if x != nil && x.HostShard != nil {
+		return *x.HostShard
+	}
+	return ""
+}
+
+func (x *Import) GetSourceServes() bool {
+	if x != nil && x.SourceServes != nil {
+		return *x.SourceServes
+	}
+	return false
+}
+
+func (x *Import) GetHoldsDdl() bool {
+	if x != nil && x.HoldsDdl != nil {
+		return *x.HoldsDdl
+	}
+	return false
+}
+
+// ExternalServer is a server that has no agent, and the only account that Pelorus has there.
+type ExternalServer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Host  *string                `protobuf:"bytes,1,opt,name=host" json:"host,omitempty"`
+	Port  *uint32                `protobuf:"varint,2,opt,name=port" json:"port,omitempty"`
+	User  *string                `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
+	// sealed_passwords has the password once for each of the accounts app and stream, encrypted with a
+	// key that derives from that account's password.
+	SealedPasswords [][]byte     `protobuf:"bytes,4,rep,name=sealed_passwords,json=sealedPasswords" json:"sealed_passwords,omitempty"`
+	Tls             *ExternalTls `protobuf:"varint,5,opt,name=tls,enum=pelorus.topo.v1.ExternalTls" json:"tls,omitempty"`
+	// ca has the PEM certificates that the server's must chain to. If it is absent, the system's do.
+	Ca []byte `protobuf:"bytes,6,opt,name=ca" json:"ca,omitempty"`
+	// flavor and server_version are as in Tablet. They are read when the address is recorded.
+	Flavor        *string `protobuf:"bytes,7,opt,name=flavor" json:"flavor,omitempty"`
+	ServerVersion *string `protobuf:"bytes,8,opt,name=server_version,json=serverVersion" json:"server_version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExternalServer) Reset() {
+	*x = ExternalServer{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExternalServer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExternalServer) ProtoMessage() {}
+
+func (x *ExternalServer) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExternalServer.ProtoReflect.Descriptor instead.
+func (*ExternalServer) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ExternalServer) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *ExternalServer) GetPort() uint32 {
+	if x != nil && x.Port != nil {
+		return *x.Port
+	}
+	return 0
+}
+
+func (x *ExternalServer) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *ExternalServer) GetSealedPasswords() [][]byte {
+	if x != nil {
+		return x.SealedPasswords
+	}
+	return nil
+}
+
+func (x *ExternalServer) GetTls() ExternalTls {
+	if x != nil && x.Tls != nil {
+		return *x.Tls
+	}
+	return ExternalTls_EXTERNAL_TLS_UNSPECIFIED
+}
+
+func (x *ExternalServer) GetCa() []byte {
+	if x != nil {
+		return x.Ca
+	}
+	return nil
+}
+
+func (x *ExternalServer) GetFlavor() string {
+	if x != nil && x.Flavor != nil {
+		return *x.Flavor
+	}
+	return ""
+}
+
+func (x *ExternalServer) GetServerVersion() string {
+	if x != nil && x.ServerVersion != nil {
+		return *x.ServerVersion
+	}
+	return ""
+}
+
 // BackupSchedule defines the automatic backups of a keyspace.
 type BackupSchedule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -544,7 +813,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -556,7 +825,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -569,7 +838,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *BackupSchedule) GetWhen() string {
@@ -631,7 +900,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +912,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +925,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Shard) GetKeyspace() string {
@@ -752,7 +1021,7 @@ type PromotionPosition struct {
 
 func (x *PromotionPosition) Reset() {
 	*x = PromotionPosition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +1033,7 @@ func (x *PromotionPosition) String() string {
 func (*PromotionPosition) ProtoMessage() {}
 
 func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +1046,7 @@ func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotionPosition.ProtoReflect.Descriptor instead.
 func (*PromotionPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PromotionPosition) GetTerm() uint64 {
@@ -805,7 +1074,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -817,7 +1086,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -830,7 +1099,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Reads) GetReplica() bool {
@@ -860,7 +1129,7 @@ type Switchover struct {
 
 func (x *Switchover) Reset() {
 	*x = Switchover{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +1141,7 @@ func (x *Switchover) String() string {
 func (*Switchover) ProtoMessage() {}
 
 func (x *Switchover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +1154,7 @@ func (x *Switchover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Switchover.ProtoReflect.Descriptor instead.
 func (*Switchover) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Switchover) GetTerm() uint64 {
@@ -915,7 +1184,7 @@ type IdleSessions struct {
 
 func (x *IdleSessions) Reset() {
 	*x = IdleSessions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1196,7 @@ func (x *IdleSessions) String() string {
 func (*IdleSessions) ProtoMessage() {}
 
 func (x *IdleSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1209,7 @@ func (x *IdleSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleSessions.ProtoReflect.Descriptor instead.
 func (*IdleSessions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *IdleSessions) GetIds() []uint32 {
@@ -984,14 +1253,16 @@ type Tablet struct {
 	Release *string `protobuf:"bytes,16,opt,name=release" json:"release,omitempty"`
 	// restarting is set by an agent before it stops its server and exits, and cleared by the next one
 	// once the server has its role. Meanwhile, gateways read from the tablet only as a last resort.
-	Restarting    *bool `protobuf:"varint,42,opt,name=restarting" json:"restarting,omitempty"`
+	Restarting *bool `protobuf:"varint,42,opt,name=restarting" json:"restarting,omitempty"`
+	// source_of is never stored. It is set in the record that stands for the source of an import.
+	SourceOf      *SourceOf `protobuf:"bytes,43,opt,name=source_of,json=sourceOf" json:"source_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Tablet) Reset() {
 	*x = Tablet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1274,7 @@ func (x *Tablet) String() string {
 func (*Tablet) ProtoMessage() {}
 
 func (x *Tablet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1287,7 @@ func (x *Tablet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablet.ProtoReflect.Descriptor instead.
 func (*Tablet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Tablet) GetAlias() string {
@@ -1152,6 +1423,67 @@ func (x *Tablet) GetRestarting() bool {
 	return false
 }
 
+func (x *Tablet) GetSourceOf() *SourceOf {
+	if x != nil {
+		return x.SourceOf
+	}
+	return nil
+}
+
+// SourceOf describes the import whose source a Tablet stands for.
+type SourceOf struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Import *Import                `protobuf:"bytes,1,opt,name=import" json:"import,omitempty"`
+	// agent_host is the host of the agent that reads the source. Tablet.agent_port is its port.
+	AgentHost     *string `protobuf:"bytes,2,opt,name=agent_host,json=agentHost" json:"agent_host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceOf) Reset() {
+	*x = SourceOf{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceOf) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceOf) ProtoMessage() {}
+
+func (x *SourceOf) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceOf.ProtoReflect.Descriptor instead.
+func (*SourceOf) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SourceOf) GetImport() *Import {
+	if x != nil {
+		return x.Import
+	}
+	return nil
+}
+
+func (x *SourceOf) GetAgentHost() string {
+	if x != nil && x.AgentHost != nil {
+		return *x.AgentHost
+	}
+	return ""
+}
+
 // TabletLocator maps a tablet alias to the location of its record.
 type TabletLocator struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1163,7 +1495,7 @@ type TabletLocator struct {
 
 func (x *TabletLocator) Reset() {
 	*x = TabletLocator{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1507,7 @@ func (x *TabletLocator) String() string {
 func (*TabletLocator) ProtoMessage() {}
 
 func (x *TabletLocator) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1520,7 @@ func (x *TabletLocator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletLocator.ProtoReflect.Descriptor instead.
 func (*TabletLocator) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TabletLocator) GetKeyspace() string {
@@ -1238,7 +1570,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1582,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1595,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Database) GetName() string {
@@ -1369,7 +1701,7 @@ type DatabaseMove struct {
 
 func (x *DatabaseMove) Reset() {
 	*x = DatabaseMove{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1713,7 @@ func (x *DatabaseMove) String() string {
 func (*DatabaseMove) ProtoMessage() {}
 
 func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1726,7 @@ func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseMove.ProtoReflect.Descriptor instead.
 func (*DatabaseMove) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DatabaseMove) GetWorkflow() string {
@@ -1423,7 +1755,7 @@ type DatabaseOption struct {
 
 func (x *DatabaseOption) Reset() {
 	*x = DatabaseOption{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1767,7 @@ func (x *DatabaseOption) String() string {
 func (*DatabaseOption) ProtoMessage() {}
 
 func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1780,7 @@ func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
 func (*DatabaseOption) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DatabaseOption) GetName() string {
@@ -1486,7 +1818,7 @@ type DatabaseOperation struct {
 
 func (x *DatabaseOperation) Reset() {
 	*x = DatabaseOperation{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1498,7 +1830,7 @@ func (x *DatabaseOperation) String() string {
 func (*DatabaseOperation) ProtoMessage() {}
 
 func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1511,7 +1843,7 @@ func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
 func (*DatabaseOperation) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DatabaseOperation) GetId() uint64 {
@@ -1589,7 +1921,7 @@ type DatabaseReport struct {
 
 func (x *DatabaseReport) Reset() {
 	*x = DatabaseReport{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +1933,7 @@ func (x *DatabaseReport) String() string {
 func (*DatabaseReport) ProtoMessage() {}
 
 func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +1946,7 @@ func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
 func (*DatabaseReport) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DatabaseReport) GetDone() []string {
@@ -1666,7 +1998,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1678,7 +2010,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1691,7 +2023,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *VSchema) GetJson() string {
@@ -1725,7 +2057,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +2069,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +2082,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -1772,7 +2104,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +2116,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +2129,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *User) GetName() string {
@@ -1841,7 +2173,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +2185,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +2198,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Account) GetHost() string {
@@ -1957,7 +2289,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1969,7 +2301,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1982,7 +2314,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2028,7 +2360,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +2372,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +2385,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2101,7 +2433,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2113,7 +2445,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2126,7 +2458,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2194,7 +2526,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2538,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2551,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Lease) GetAlias() string {
@@ -2265,7 +2597,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2609,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2622,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -2318,7 +2650,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xe2\x02\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x95\x03\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -2329,7 +2661,25 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
-	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\"\x86\x01\n" +
+	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x121\n" +
+	"\aimports\x18\x15 \x03(\v2\x17.pelorus.topo.v1.ImportR\aimports\"\xdc\x01\n" +
+	"\x06Import\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
+	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.topo.v1.ExternalServerR\x06source\x12\x1c\n" +
+	"\tdatabases\x18\x03 \x03(\tR\tdatabases\x12\x1d\n" +
+	"\n" +
+	"host_shard\x18\x04 \x01(\tR\thostShard\x12#\n" +
+	"\rsource_serves\x18\x05 \x01(\bR\fsourceServes\x12\x1b\n" +
+	"\tholds_ddl\x18\x06 \x01(\bR\bholdsDdl\"\xf6\x01\n" +
+	"\x0eExternalServer\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12)\n" +
+	"\x10sealed_passwords\x18\x04 \x03(\fR\x0fsealedPasswords\x12.\n" +
+	"\x03tls\x18\x05 \x01(\x0e2\x1c.pelorus.topo.v1.ExternalTlsR\x03tls\x12\x0e\n" +
+	"\x02ca\x18\x06 \x01(\fR\x02ca\x12\x16\n" +
+	"\x06flavor\x18\a \x01(\tR\x06flavor\x12%\n" +
+	"\x0eserver_version\x18\b \x01(\tR\rserverVersion\"\x86\x01\n" +
 	"\x0eBackupSchedule\x12\x12\n" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\rR\x04keep\x124\n" +
@@ -2362,7 +2712,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xff\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xb7\x05\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -2387,7 +2737,12 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\arelease\x18\x10 \x01(\tR\arelease\x12\x1e\n" +
 	"\n" +
 	"restarting\x18* \x01(\bR\n" +
-	"restarting\"A\n" +
+	"restarting\x126\n" +
+	"\tsource_of\x18+ \x01(\v2\x19.pelorus.topo.v1.SourceOfR\bsourceOf\"Z\n" +
+	"\bSourceOf\x12/\n" +
+	"\x06import\x18\x01 \x01(\v2\x17.pelorus.topo.v1.ImportR\x06import\x12\x1d\n" +
+	"\n" +
+	"agent_host\x18\x02 \x01(\tR\tagentHost\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xfa\x03\n" +
@@ -2508,7 +2863,14 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x10PROMOTION_PREFER\x10\x01\x12\x15\n" +
 	"\x11PROMOTION_NEUTRAL\x10\x02\x12\x18\n" +
 	"\x14PROMOTION_PREFER_NOT\x10\x03\x12\x16\n" +
-	"\x12PROMOTION_MUST_NOT\x10\x04*\xa1\x01\n" +
+	"\x12PROMOTION_MUST_NOT\x10\x04*\xbb\x01\n" +
+	"\vExternalTls\x12\x1c\n" +
+	"\x18EXTERNAL_TLS_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x1cEXTERNAL_TLS_VERIFY_IDENTITY\x10\x01\x12\x1a\n" +
+	"\x16EXTERNAL_TLS_VERIFY_CA\x10\x02\x12\x19\n" +
+	"\x15EXTERNAL_TLS_REQUIRED\x10\x03\x12\x1a\n" +
+	"\x16EXTERNAL_TLS_PREFERRED\x10\x04\x12\x19\n" +
+	"\x15EXTERNAL_TLS_DISABLED\x10\x05*\xa1\x01\n" +
 	"\rDatabaseState\x12\x1e\n" +
 	"\x1aDATABASE_STATE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17DATABASE_STATE_CREATING\x10\x01\x12\x1a\n" +
@@ -2544,81 +2906,90 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 	return file_pelorus_topo_v1_topo_proto_rawDescData
 }
 
-var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
 	(Promotion)(0),                // 2: pelorus.topo.v1.Promotion
-	(DatabaseState)(0),            // 3: pelorus.topo.v1.DatabaseState
-	(Sharding)(0),                 // 4: pelorus.topo.v1.Sharding
-	(DatabaseAction)(0),           // 5: pelorus.topo.v1.DatabaseAction
-	(DatabasePhase)(0),            // 6: pelorus.topo.v1.DatabasePhase
-	(*Keyspace)(nil),              // 7: pelorus.topo.v1.Keyspace
-	(*BackupSchedule)(nil),        // 8: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 9: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 10: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 11: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 12: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 13: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 14: pelorus.topo.v1.Tablet
-	(*TabletLocator)(nil),         // 15: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 16: pelorus.topo.v1.Database
-	(*DatabaseMove)(nil),          // 17: pelorus.topo.v1.DatabaseMove
-	(*DatabaseOption)(nil),        // 18: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 19: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 20: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 21: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 22: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 23: pelorus.topo.v1.User
-	(*Account)(nil),               // 24: pelorus.topo.v1.Account
-	(*Password)(nil),              // 25: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 26: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 27: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 28: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 29: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 32: pelorus.error.v1.Error
+	(ExternalTls)(0),              // 3: pelorus.topo.v1.ExternalTls
+	(DatabaseState)(0),            // 4: pelorus.topo.v1.DatabaseState
+	(Sharding)(0),                 // 5: pelorus.topo.v1.Sharding
+	(DatabaseAction)(0),           // 6: pelorus.topo.v1.DatabaseAction
+	(DatabasePhase)(0),            // 7: pelorus.topo.v1.DatabasePhase
+	(*Keyspace)(nil),              // 8: pelorus.topo.v1.Keyspace
+	(*Import)(nil),                // 9: pelorus.topo.v1.Import
+	(*ExternalServer)(nil),        // 10: pelorus.topo.v1.ExternalServer
+	(*BackupSchedule)(nil),        // 11: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 12: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 13: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 14: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 15: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 16: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 17: pelorus.topo.v1.Tablet
+	(*SourceOf)(nil),              // 18: pelorus.topo.v1.SourceOf
+	(*TabletLocator)(nil),         // 19: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 20: pelorus.topo.v1.Database
+	(*DatabaseMove)(nil),          // 21: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 22: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 23: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 24: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 25: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 26: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 27: pelorus.topo.v1.User
+	(*Account)(nil),               // 28: pelorus.topo.v1.Account
+	(*Password)(nil),              // 29: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 30: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 31: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 32: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 33: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 35: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 36: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	30, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	31, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	8,  // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	31, // 4: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	30, // 5: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	30, // 6: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	12, // 7: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	11, // 8: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	10, // 9: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	13, // 10: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 11: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	30, // 12: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 13: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	29, // 14: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	4,  // 15: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	3,  // 16: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	30, // 17: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	19, // 18: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	17, // 19: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	5,  // 20: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	6,  // 21: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	18, // 22: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	20, // 23: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	32, // 24: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	32, // 25: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	30, // 26: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	24, // 27: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	25, // 28: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	26, // 29: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	30, // 30: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 31: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	34, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	35, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	11, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	9,  // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Import
+	10, // 5: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	3,  // 6: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
+	35, // 7: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	34, // 8: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	34, // 9: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	15, // 10: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	14, // 11: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	13, // 12: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	16, // 13: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 14: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	34, // 15: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 16: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	33, // 17: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	18, // 18: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	9,  // 19: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 20: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 21: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	34, // 22: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	23, // 23: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	21, // 24: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 25: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 26: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	22, // 27: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	24, // 28: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	36, // 29: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	36, // 30: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	34, // 31: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	28, // 32: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	29, // 33: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	30, // 34: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	34, // 35: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 36: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -2631,8 +3002,8 @@ func file_pelorus_topo_v1_topo_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   23,
+			NumEnums:      8,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
