@@ -109,10 +109,17 @@ func Mark(mariaDB bool) string {
 	return "SESSION lc_time_names = IF(@@SESSION.lc_time_names = 'en_US', 'en_ZW', @@SESSION.lc_time_names)"
 }
 
+// MarkLocale is the number of en_ZW in the binlog.
+const MarkLocale = 80
+
 // SessionSQL returns the statements that follow the login of an agent or a control node. The
 // gateways have the same account, so only a variable can exempt the session from write blocks.
 func SessionSQL(s *topov1.ExternalServer) []string {
-	return []string{move.BypassWriteBlockSQL + ", " + Mark(s.GetFlavor() == "mariadb")}
+	mark := "SESSION lc_time_names = 'en_ZW'" // unlike an application, they need not keep the server's
+	if s.GetFlavor() == "mariadb" {
+		mark = Mark(true)
+	}
+	return []string{move.BypassWriteBlockSQL + ", " + mark}
 }
 
 // Dial opens a session for an agent or a control node. options supplies all but the address, the

@@ -175,11 +175,23 @@ func (t *Topo) DirectWrites(ctx context.Context, workflow string) (*reshardv1.Di
 	return rec, rev, err
 }
 
-// PutDirectWrites writes the record that DirectWrites returns, if it is still at revision rev.
+// PutDirectWrites writes the record that DirectWrites returns, if it is still at revision rev. It
+// returns ErrNotFound instead of creating the record of an import that has ended.
 func (t *Topo) PutDirectWrites(
 	ctx context.Context, workflow string, rec *reshardv1.DirectWrites, rev int64,
 ) (int64, error) {
-	return t.write(ctx, "direct writes of "+workflow, directWritesPrefix+workflow, rec, rev)
+	if rev != 0 {
+		return t.write(ctx, "direct writes of "+workflow, directWritesPrefix+workflow, rec, rev)
+	}
+	exists, err := t.ImportChange(ctx, workflow, func(*topov1.Import) {})
+	if err != nil {
+		return 0, err
+	}
+	op, err := encode(directWritesPrefix+workflow, rec)
+	if err != nil {
+		return 0, err
+	}
+	return t.Txn(ctx, append(exists.If, Cmp{Key: op.Key}), []Op{op})
 }
 
 // DirectWritesDeletion returns the operation that deletes the record that DirectWrites returns.

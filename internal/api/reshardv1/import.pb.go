@@ -307,7 +307,10 @@ type DirectWriter struct {
 	FirstAt      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=first_at,json=firstAt" json:"first_at,omitempty"`
 	LastAt       *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=last_at,json=lastAt" json:"last_at,omitempty"`
 	// after_switch is true if the keyspace served the databases, and so lacks these writes.
-	AfterSwitch   *bool `protobuf:"varint,6,opt,name=after_switch,json=afterSwitch" json:"after_switch,omitempty"`
+	AfterSwitch *bool `protobuf:"varint,6,opt,name=after_switch,json=afterSwitch" json:"after_switch,omitempty"`
+	// is_event is true if the writer is a scheduled event of an imported database, which the switch
+	// moves.
+	IsEvent       *bool `protobuf:"varint,7,opt,name=is_event,json=isEvent" json:"is_event,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,6 +387,13 @@ func (x *DirectWriter) GetAfterSwitch() bool {
 	return false
 }
 
+func (x *DirectWriter) GetIsEvent() bool {
+	if x != nil && x.IsEvent != nil {
+		return *x.IsEvent
+	}
+	return false
+}
+
 var File_pelorus_reshard_v1_import_proto protoreflect.FileDescriptor
 
 const file_pelorus_reshard_v1_import_proto_rawDesc = "" +
@@ -413,14 +423,15 @@ const file_pelorus_reshard_v1_import_proto_rawDesc = "" +
 	"\aread_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06readAt\x12:\n" +
 	"\awriters\x18\x03 \x03(\v2 .pelorus.reshard.v1.DirectWriterR\awriters\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x121\n" +
-	"\x06gap_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05gapAt\"\xf1\x01\n" +
+	"\x06gap_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05gapAt\"\x8c\x02\n" +
 	"\fDirectWriter\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\"\n" +
 	"\ftransactions\x18\x03 \x01(\x04R\ftransactions\x125\n" +
 	"\bfirst_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\afirstAt\x123\n" +
 	"\alast_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x06lastAt\x12!\n" +
-	"\fafter_switch\x18\x06 \x01(\bR\vafterSwitchB?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
+	"\fafter_switch\x18\x06 \x01(\bR\vafterSwitch\x12\x19\n" +
+	"\bis_event\x18\a \x01(\bR\aisEventB?Z=github.com/pelorusdb/pelorus/internal/api/reshardv1;reshardv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_reshard_v1_import_proto_rawDescOnce sync.Once

@@ -614,7 +614,9 @@ type Import struct {
 	// source_serves is true while gateways forward the statements on the databases to the source.
 	SourceServes *bool `protobuf:"varint,5,opt,name=source_serves,json=sourceServes" json:"source_serves,omitempty"`
 	// holds_ddl is true during a cutover.
-	HoldsDdl      *bool `protobuf:"varint,6,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
+	HoldsDdl *bool `protobuf:"varint,6,opt,name=holds_ddl,json=holdsDdl" json:"holds_ddl,omitempty"`
+	// final_position is where the source's writes stopped. It is absent while the source serves.
+	FinalPosition *string `protobuf:"bytes,7,opt,name=final_position,json=finalPosition" json:"final_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -689,6 +691,13 @@ func (x *Import) GetHoldsDdl() bool {
 		return *x.HoldsDdl
 	}
 	return false
+}
+
+func (x *Import) GetFinalPosition() string {
+	if x != nil && x.FinalPosition != nil {
+		return *x.FinalPosition
+	}
+	return ""
 }
 
 // ExternalServer is a server that has no agent, and the only account that Pelorus has there.
@@ -2662,7 +2671,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x121\n" +
-	"\aimports\x18\x15 \x03(\v2\x17.pelorus.topo.v1.ImportR\aimports\"\xdc\x01\n" +
+	"\aimports\x18\x15 \x03(\v2\x17.pelorus.topo.v1.ImportR\aimports\"\x83\x02\n" +
 	"\x06Import\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.topo.v1.ExternalServerR\x06source\x12\x1c\n" +
@@ -2670,7 +2679,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"host_shard\x18\x04 \x01(\tR\thostShard\x12#\n" +
 	"\rsource_serves\x18\x05 \x01(\bR\fsourceServes\x12\x1b\n" +
-	"\tholds_ddl\x18\x06 \x01(\bR\bholdsDdl\"\xf6\x01\n" +
+	"\tholds_ddl\x18\x06 \x01(\bR\bholdsDdl\x12%\n" +
+	"\x0efinal_position\x18\a \x01(\tR\rfinalPosition\"\xf6\x01\n" +
 	"\x0eExternalServer\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +

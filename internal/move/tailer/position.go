@@ -13,10 +13,11 @@ import (
 
 // Position returns the GTID position that contains exactly the transactions visible on the server.
 // A tailer can start from it. MariaDB's GTID position includes transactions that are not visible
-// yet, so it uses a snapshot position there.
+// yet, so it uses a snapshot position there. For MySQL with gtid_mode = OFF it returns a file
+// position (see dump.Files), once all transactions before that are visible.
 func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
 	if !conn.IsMariaDB() {
-		return queryPosition(ctx, conn, gtid.MySQL, "SELECT @@GLOBAL.gtid_executed")
+		return mysqlPosition(ctx, conn)
 	}
 	at, err := SnapshotMark(ctx, conn)
 	if err != nil {
@@ -43,6 +44,9 @@ type ID struct {
 	SID    gtid.SID
 	Number int64 // 0 on MariaDB
 	Triple gtid.Triple
+	// End is set for a complete transaction without a GTID. Its Number then stands for a place
+	// within it, and End for the place after it. See dump.Files.
+	End int64
 }
 
 // In reports whether p contains the transaction. On MariaDB it assumes that both belong to the same
@@ -75,6 +79,10 @@ func NewTracker(from gtid.Position) *Tracker {
 func (t *Tracker) Add(id ID) {
 	if id.Number == 0 {
 		t.domains = t.domains.Add(id.Triple)
+		return
+	}
+	if id.End != 0 { // a file position includes everything before it
+		t.intervals[id.SID] = []gtid.Interval{{First: 1, Last: id.End}}
 		return
 	}
 	intervals := t.intervals[id.SID]

@@ -1,5 +1,5 @@
 // Package tailer reads the committed transactions of a server in binlog order, starting at a GTID
-// position.
+// position, or at a file position on MySQL without GTIDs.
 //
 // The server sends a transaction to binlog readers before it commits and, under semi-sync, before
 // any replica has acknowledged it. A consumer that applied such a transaction would diverge
@@ -63,10 +63,23 @@ func (*RollbackError) Error() string {
 		"it restarts"
 }
 
-// Txn is a committed transaction, or a part of one.
+// Origin is what the binlog tells about the session that made a transaction.
+type Origin struct {
+	// Server is the ID of the originating server, and Thread the connection ID there. MariaDB before
+	// 11.5 logs the latter only with statements, so it may be 0.
+	Server, Thread uint32
+	// TimeNames is described at event.Query, and SkipsParallel at event.MariaDBGTID.
+	TimeNames     uint16
+	SkipsParallel bool
+}
+
+// Txn is a committed transaction, or a part of one. A tailer that starts at a file position also
+// delivers an empty Txn for each new binlog file, so that its consumer's position gets there.
 type Txn[T any] struct {
-	ID ID
-	// More is true if the transaction continues in the next Txn, which has the same ID.
+	ID     ID
+	Origin Origin
+	// More is true if the transaction continues in the next Txn, which has the same ID but
+	// for ID.End.
 	More bool
 	// Time is the commit time, by the clock of the originating server.
 	Time time.Time
@@ -181,8 +194,10 @@ type Tailer[T any] struct {
 	cancel   context.CancelFunc
 	done     sync.WaitGroup
 	pollConn *client.Conn
-	// committed (MySQL) and committedMark (MariaDB) hold the server's committed position at the
-	// last poll.
+	// files is set if the tailer has started at a file position.
+	files *dump.Files
+	// committed (MySQL's GTIDs) and committedMark (otherwise) hold the server's committed position
+	// at the last poll.
 	committed     gtid.Position
 	committedMark event.Coordinates
 	// inTxn is true if the last delivered Txn is continued by another.
@@ -218,6 +233,13 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	if err != nil {
 		return nil, err
 	}
+	var files *dump.Files
+	if dump.IsFilePosition(cfg.From) {
+		if files, _, err = dump.ReadFiles(ctx, pollConn); err != nil {
+			pollConn.Close()
+			return nil, err
+		}
+	}
 	conn, err := cfg.Dial(ctx)
 	if err != nil {
 		pollConn.Close()
@@ -232,7 +254,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 		pollConn.Close()
 		return nil, err
 	}
-	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn}
+	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn, files: files}
 	tl.changed = sync.NewCond(&tl.mu)
 	tl.done.Go(func() {
 		defer stream.Close()
@@ -401,7 +423,7 @@ func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 
 func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
 	// Only MySQL transactions have a number. See pollCommitted for MariaDB.
-	if t.ID.Number == 0 {
+	if t.ID.Number == 0 || tl.files != nil {
 		return !tl.committedMark.Before(t.end)
 	}
 	return t.ID.In(tl.committed)
@@ -411,6 +433,9 @@ func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
 // MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot
 // position there.
 func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
+	if tl.files != nil {
+		return tl.pollVisibleEnd(ctx)
+	}
 	if !tl.pollConn.IsMariaDB() {
 		_, rows, err := tl.pollConn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
 		if err != nil {
@@ -494,11 +519,25 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 				tl.setReadMark(at)
 			}
 		case *event.GTID:
-			txn = tl.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, PendingXA: txn.PendingXA, Size: int(e.Size)})
+			id, err := tl.identify(b, at)
+			if err != nil {
+				return err
+			}
+			txn = tl.begin(Txn[T]{ID: id, Origin: Origin{Server: e.Server}, PendingXA: txn.PendingXA, Size: int(e.Size)})
+		case *event.PreviousGTIDs:
+			// This event ends the header of a file, where the binlog of an idle server ends too.
+			if tl.files != nil {
+				id, err := tl.identify(&event.GTID{}, at)
+				if err != nil {
+					return err
+				}
+				txn = Txn[T]{ID: id, PendingXA: txn.PendingXA}
+				end = true
+			}
 		case *event.MariaDBGTID:
 			txn = tl.begin(Txn[T]{
 				ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone,
-				prepared: b.Prepared,
+				prepared: b.Prepared, Origin: Origin{Server: e.Server, Thread: b.Thread, SkipsParallel: b.SkipsParallel},
 			})
 		case *event.Annotation:
 			if tl.cfg.Annotate != nil {
@@ -551,6 +590,11 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 			return &RollbackError{txn.rolledBack}
 		}
 		txn.Time, txn.end = time.Unix(int64(e.Time), 0), at
+		if tl.files != nil {
+			if txn.ID.End, err = tl.files.Number(at); err != nil {
+				return err
+			}
+		}
 		if err := tl.enqueue(txn); err != nil {
 			return err
 		}
@@ -597,7 +641,7 @@ func (tl *Tailer[T]) begin(t Txn[T]) Txn[T] {
 func (t *Txn[T]) nextPart() Txn[T] {
 	out := Txn[T]{
 		ID: t.ID, PendingXA: t.PendingXA, open: t.open, continued: true, events: t.events, rolledBack: t.rolledBack,
-		needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared,
+		needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared, Origin: t.Origin,
 	}
 	for _, s := range t.savepoints[max(0, len(t.savepoints)-maxSavepoints):] {
 		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, delivered: true})
@@ -612,6 +656,10 @@ func (t *Txn[T]) skips(from, to int) bool {
 
 // addStatement processes a query event and reports whether it ends the transaction.
 func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
+	if t.Origin.Thread == 0 {
+		t.Origin.Thread = q.Thread
+		t.Origin.TimeNames = q.TimeNames
+	}
 	text := strings.TrimSpace(string(q.Text))
 	word, rest, _ := strings.Cut(text, " ")
 	switch strings.TrimRight(strings.ToUpper(word), ";") {

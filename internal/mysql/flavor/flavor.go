@@ -110,6 +110,15 @@ func (f *Flavor) IsMigrationOnly() bool {
 	return f.version.Compare(oldestManagedMySQL) < 0
 }
 
+// IsImportable reports whether the server can be the source of an import: MySQL 5.7 to 9, or MariaDB
+// 10.5 to 11.8.
+func (f *Flavor) IsImportable() bool {
+	if f.IsMariaDB() {
+		return f.mariaDBAtLeast(10, 5, 0) && !f.mariaDBAtLeast(11, 9, 0)
+	}
+	return !f.mysqlAtLeast(10, 0, 0)
+}
+
 // Kind returns gtid.MySQL or gtid.MariaDB.
 func (f *Flavor) Kind() gtid.Flavor { return f.kind }
 

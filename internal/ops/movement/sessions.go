@@ -210,7 +210,7 @@ func waitForStreams(
 			}
 			if err := retry.Sleep(ctx, PollInterval(streamPollInterval, len(m.GetTargets()))); err != nil {
 				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
-					id, at, want[source], err)
+					id, tailer.Describe(at), tailer.Describe(want[source]), err)
 			}
 		}
 	}

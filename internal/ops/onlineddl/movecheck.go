@@ -157,7 +157,9 @@ func (m *mover) checkRows(ctx context.Context, change *placement.Change) error {
 		if tables[i], err = tabledef.LoadOne(ctx, conn, c.GetDatabase(), c.GetTable()); err != nil {
 			return err
 		}
-		errs := []error{preflight.CheckTables(ctx, conn, c.GetDatabase(), []string{c.GetTable()})}
+		errs := []error{
+			preflight.CheckGTIDs(ctx, conn), preflight.CheckTables(ctx, conn, c.GetDatabase(), []string{c.GetTable()}),
+		}
 		reasons, err := shadow.MoveObstacles(ctx, conn, m.admin(p), c)
 		if err != nil {
 			return err

@@ -37,6 +37,10 @@ type dumpConn struct {
 	resumed bool
 	// searching is true until a MariaDB server has found the requested GTID position.
 	searching bool
+	// needsFormat is true until a stream that starts within a file has its format description.
+	needsFormat bool
+	// skipTo is the end of the events that the consumer has, if the dump had to start before it.
+	skipTo event.Coordinates
 }
 
 // openAtGTID starts a dump after cfg.From.
@@ -200,6 +204,11 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 			// nothing.
 			l.searching = origin != event.OriginHeartbeat && event.ParseHeader(p[1:]).Type != event.TypeMariaGTID
 		}
+		if err == nil && event.ParseHeader(p[1:]).Type == event.TypeFormat {
+			l.needsFormat = false
+		} else if err == nil && origin == event.OriginBinlog && !l.skipTo.Before(l.locator.Coordinates()) {
+			continue
+		}
 		if err != nil || origin != event.OriginArtificial || !l.resumed {
 			return p[1:], origin, err
 		}
@@ -210,7 +219,7 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 // would receive the same events.
 func (l *dumpConn) upToDate() bool {
 	at := l.locator.Coordinates()
-	return !at.Before(l.end) && at.Offset <= math.MaxUint32
+	return !l.needsFormat && !at.Before(l.end) && at.Offset <= math.MaxUint32
 }
 
 func (l *dumpConn) close() {

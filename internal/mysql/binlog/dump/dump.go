@@ -1,5 +1,5 @@
 // Package dump streams decoded binlog events from a MySQL or MariaDB server, starting at a GTID
-// position.
+// position or at a file position (see Files).
 //
 // A stream is never a semi-sync replica and sends no ACKs. It may therefore read transactions that
 // no replica has acknowledged yet and that are lost if the server fails. The package does not retry
@@ -85,7 +85,11 @@ type Stream struct {
 // failure. The stream ends when ctx is done. The caller must close the stream.
 func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	dedicated, err := openAtGTID(ctx, conn, cfg)
+	open := openAtGTID
+	if IsFilePosition(cfg.From) {
+		open = openAtFilePosition
+	}
+	dedicated, err := open(ctx, conn, cfg)
 	if err != nil {
 		cancel()
 		conn.Close()
@@ -187,6 +191,12 @@ func classify(err error) error {
 	failure := flavor.ReceiverFailure(uint32(mysqlErr.Errno), mysqlErr.Message)
 	if strings.Contains(mysqlErr.Message, "is missing the GTID") {
 		failure = flavor.Diverged // MariaDB has earlier and later GTIDs, but not the requested one
+	}
+	// A crash has cut off the end of a file, or gtid_mode has changed since a position was taken.
+	if strings.Contains(mysqlErr.Message, "position > file size") ||
+		strings.Contains(mysqlErr.Message, "Cannot replicate ") ||
+		strings.Contains(mysqlErr.Message, "GTID_MODE = OFF instead") {
+		failure = flavor.Diverged
 	}
 	switch failure {
 	case flavor.Purged:

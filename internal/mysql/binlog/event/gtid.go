@@ -28,6 +28,10 @@ type MariaDBGTID struct {
 	// identifies the transaction.
 	Prepared, Completed bool
 	XA                  XA
+	// SkipsParallel is the skip_parallel_replication of the session.
+	SkipsParallel bool
+	// Thread is the connection ID of the session, or 0 before MariaDB 11.5.
+	Thread uint32
 }
 
 func (*GTID) body()        {}
@@ -131,14 +135,23 @@ func zigzagDecode(v uint64) int64 { return int64(v>>1) ^ -int64(v&1) }
 const (
 	mariaStandalone  = 0x1
 	mariaGroupCommit = 0x2
+	mariaParallel    = 0x8
 	mariaDDL         = 0x20
 	mariaPrepared    = 0x40
 	mariaCompleted   = 0x80
 )
 
+// Extra flags of a MariaDB GTID event. Each announces a field.
+const (
+	mariaEngines  = 0x1
+	mariaAlterEnd = 0x4 | 0x8
+	mariaThread   = 0x10
+)
+
 // readMariaGTID parses a MariaDB GTID event: sequence number (8 bytes), domain (4) and flags (1).
-// Depending on the flags, a group commit ID (8) and an XA identifier follow. The remaining data is
-// for parallel replication and is ignored.
+// Depending on the flags, a group commit ID (8) and an XA identifier follow. Newer servers add
+// extra flags (1), which announce a count of engines (1), the start of an ALTER (8) and a thread ID
+// (4).
 func readMariaGTID(c *cursor, server uint32) *MariaDBGTID {
 	b := &MariaDBGTID{}
 	b.GTID = gtid.Triple{Seq: c.u64(), Domain: c.u32(), Server: server}
@@ -152,6 +165,18 @@ func readMariaGTID(c *cursor, server uint32) *MariaDBGTID {
 		b.XA.Format = c.u32()
 		global, branch := c.u8(), c.u8()
 		b.XA.Global, b.XA.Branch = c.take(uint64(global)), c.take(uint64(branch))
+	}
+	b.SkipsParallel = flags&mariaParallel == 0
+	optional := cursor{p: c.p} // a missing field reads as zero
+	extra := optional.u8()
+	if extra&mariaEngines != 0 {
+		optional.u8()
+	}
+	if extra&mariaAlterEnd != 0 {
+		optional.u64()
+	}
+	if extra&mariaThread != 0 {
+		b.Thread = optional.u32()
 	}
 	return b
 }

@@ -24,6 +24,8 @@ type Query struct {
 	Microseconds uint32
 	// TimeZone is the session's time_zone, or nil if the statement does not use it.
 	TimeZone []byte
+	// TimeNames is the number of the session's lc_time_names. 0 is en_US.
+	TimeNames uint16
 }
 
 func (*Query) body() {}
@@ -103,7 +105,9 @@ func (b *Query) readStatusVars(c *cursor) {
 				end := bytes.IndexByte(c.p, 0)
 				c.take(uint64(end + 1))
 			}
-		case varTimeNames, varDatabaseSet:
+		case varTimeNames:
+			b.TimeNames = c.u16()
+		case varDatabaseSet:
 			c.u16()
 		case varMicroseconds, varMariaMicros:
 			b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16

@@ -90,7 +90,8 @@ func addTables(ctx context.Context, conn *client.Conn, db *movement.Database, m 
 		}
 	}
 	if len(m.GetTables()) > 0 {
-		errs = append(errs, preflight.CheckTables(ctx, conn, db.DBName, movement.TableNames(m)))
+		errs = append(errs, preflight.CheckGTIDs(ctx, conn),
+			preflight.CheckTables(ctx, conn, db.DBName, movement.TableNames(m)))
 	}
 	return errors.Join(errs...)
 }

@@ -1,67 +1,18 @@
 package preflight
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
-
-// requiredBinlogSettings lists the variables needed for a binlog with complete row changes, and how
-// to set each. A server that does not have a variable already behaves as required.
-var requiredBinlogSettings = []struct{ name, want, hint string }{
-	{"log_bin", "ON", "start the server with log_bin"},
-	{"binlog_format", "ROW", "SET GLOBAL binlog_format = 'ROW' and reconnect applications"},
-	{"binlog_row_image", "FULL", "SET GLOBAL binlog_row_image = 'FULL' and reconnect applications"},
-	{"log_bin_trust_function_creators", "ON",
-		"SET GLOBAL log_bin_trust_function_creators = ON, so that Pelorus can create write block triggers"},
-	{"binlog_row_value_options", "", "SET GLOBAL binlog_row_value_options = '' and reconnect applications"},
-	{"binlog_alter_two_phase", "OFF", "SET GLOBAL binlog_alter_two_phase = OFF and reconnect applications"},
-	{"gtid_mode", "ON",
-		"SET GLOBAL enforce_gtid_consistency = ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE and ON " +
-			"in that order"},
-}
-
-// checkBinlogSettings rejects a server whose binlog would not contain all row changes. This mainly
-// concerns servers that Pelorus did not start.
-func checkBinlogSettings(ctx context.Context, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx,
-		"SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'binlog_format', 'binlog_row_image', "+
-			"'binlog_row_value_options', 'binlog_alter_two_phase', 'gtid_mode', 'log_bin_trust_function_creators')")
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for _, v := range requiredBinlogSettings {
-		for _, r := range rows {
-			if strings.EqualFold(r[0].String(), v.name) && !strings.EqualFold(r[1].String(), v.want) {
-				errs = append(errs, Obstacle("the server", fmt.Sprintf("its %s is %s, but streaming requires %s",
-					v.name, r[1], cmp.Or(v.want, "an empty value")), v.hint))
-			}
-		}
-	}
-	_, rows, err = conn.QueryAll(ctx, "XA RECOVER")
-	if errno.Is(err, errno.XAFailed) {
-		err = nil // MySQL requires XA_RECOVER_ADMIN, which the account of an external server may lack
-	}
-	if len(rows) > 0 {
-		err = Obstacle("the server",
-			fmt.Sprintf("it has %d prepared XA transactions, whose rows would be missed if they commit later",
-				len(rows)),
-			"list them with XA RECOVER and end them with XA COMMIT or XA ROLLBACK")
-	}
-	return errors.Join(append(errs, err)...)
-}
 
 // CheckTables returns an Obstacle for each reason why the rows of the named tables would not reach
 // a target unchanged. It checks the whole database if names is empty.
@@ -98,7 +49,7 @@ func CheckTarget(ctx context.Context, conn *client.Conn, database string, names 
 // CheckWithoutParents is like CheckTables for a stream that copies a table apart from its
 // parents. It also rejects cascades, and the tables of a materialization.
 func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table string) error {
-	errs := []error{CheckTables(ctx, conn, database, []string{table})}
+	errs := []error{CheckGTIDs(ctx, conn), CheckTables(ctx, conn, database, []string{table})}
 	if strings.HasPrefix(table, move.StagingTablePrefix) {
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
 			"end that with `pelorus materialize cancel`"))
