@@ -15,8 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -69,7 +69,13 @@ func (b *fixture) run(c *client.Conn, statements ...string) {
 
 func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	b := &fixture{t: t, source: servers.Start(t, flavorKind)}
+	return newFixtureOn(t, servers.Start(t, flavorKind))
+}
+
+func newFixtureOn(t *testing.T, source *servers.Server) *fixture {
+	t.Helper()
+	flavorKind := source.Flavor
+	b := &fixture{t: t, source: source}
 	b.from = b.dial(b.source)
 	definitions := []string{
 		"CREATE DATABASE shop", "USE shop",
@@ -126,19 +132,7 @@ func numbers(n int) string {
 
 func (b *fixture) position() gtid.Position {
 	b.t.Helper()
-	fl, _, err := flavor.Detect(b.from.ServerVersion())
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	columns, rows, err := b.from.QueryAll(b.t.Context(), fl.StateQuery())
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	state := map[string]string{}
-	for i, c := range columns {
-		state[c.Name] = rows[0][i].String()
-	}
-	p, err := gtid.Parse(fl.Kind(), *fl.ParseState(state).Executed)
+	p, err := tailer.Position(b.t.Context(), b.from)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -260,6 +254,54 @@ func TestSplit(t *testing.T) {
 			b.checkSplit()
 		})
 	}
+}
+
+// TestSplitWithoutGTIDs copies from a source that has only file positions, while it takes writes,
+// starts new binlog files and crashes.
+func TestSplitWithoutGTIDs(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	b := newFixtureOn(t, servers.StartWith(t, servers.MySQL, servers.Options{
+		Binary: servers.BinaryOf(t, "mysql-8.0"), Durable: true,
+	}))
+	b.run(b.from, "SET PERSIST gtid_mode = ON_PERMISSIVE", "SET PERSIST gtid_mode = OFF_PERMISSIVE",
+		"SET PERSIST gtid_mode = OFF")
+	// The streams were created at a GTID position, from which the source can no longer be read.
+	if _, err := b.copy(1, reached(b.position())); !errors.Is(err, dump.ErrDiverged) {
+		t.Fatalf("after GTIDs were turned off: %v", err)
+	}
+	for _, s := range b.targets {
+		b.run(b.dial(s), "DELETE FROM "+move.StreamTable, move.CreateStreamSQL("s", 0, b.position().String(), ""))
+	}
+	underLoad := func(epoch uint64, until func(copier.Progress) bool) {
+		t.Helper()
+		ctx, stop := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		defer stop()
+		b.write(ctx, &wg)
+		var rotating sync.Mutex
+		p, err := b.copy(epoch, func(p copier.Progress) bool {
+			rotating.Lock()
+			defer rotating.Unlock()
+			b.run(b.from, "FLUSH BINARY LOGS")
+			return until(p)
+		})
+		if !errors.Is(err, errStop) {
+			t.Fatalf("after %+v: %v", p, err)
+		}
+	}
+	underLoad(2, func(p copier.Progress) bool { return p.Batches >= 3 })
+	if err := errors.Join(b.source.Kill(), b.source.Restart(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	b.from = b.dial(b.source)
+	underLoad(3, func(p copier.Progress) bool { return p.Done })
+	// No transaction leads to this position.
+	b.run(b.from, "FLUSH BINARY LOGS")
+	if _, err := b.copy(4, reached(b.position())); !errors.Is(err, errStop) {
+		t.Fatal(err)
+	}
+	b.checkSplit()
 }
 
 // TestPreparedXAInOtherDatabase checks that the copier can resume between XA PREPARE and XA COMMIT

@@ -4,12 +4,11 @@
 package hosted
 
 import (
-	"fmt"
+	"database/sql"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -29,15 +28,11 @@ const common = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, RELOAD, PROCESS, R
 	"CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, CREATE USER, EVENT, TRIGGER"
 
 // CreateAccount creates user@'%' as the service creates its administrator. root needs all privileges.
-// For RDS and Aurora it also creates the procedures for the binlog's retention, whose default is an
-// obstacle to an import; see SetRetention. Nothing is written to the binlog.
-func CreateAccount(t testing.TB, root *client.Conn, service Service, user, password string) {
+// For RDS and Aurora it also creates the procedures for the binlog's retention, which they report
+// as 72 hours instead of the services' NULL. Nothing is written to the binlog.
+func CreateAccount(t testing.TB, root *sql.DB, service Service, user, password string) {
 	t.Helper()
-	var known []string
-	err := root.EachRow(t.Context(), "SHOW PRIVILEGES", func(row []string) { known = append(known, row[0]) })
-	if err != nil {
-		t.Fatal(err)
-	}
+	known := privilegesOf(t, root)
 	account := value.String(user) + "@'%'"
 	statements := []string{"SET sql_log_bin = 0", "CREATE USER " + account + " IDENTIFIED BY " + value.String(password)}
 	granted := common
@@ -52,16 +47,44 @@ func CreateAccount(t testing.TB, root *client.Conn, service Service, user, passw
 	if service != CloudSQL {
 		statements = append(statements,
 			"CREATE TABLE IF NOT EXISTS mysql.rds_configuration (name VARCHAR(100) PRIMARY KEY, value VARCHAR(100))",
-			"INSERT IGNORE INTO mysql.rds_configuration VALUES ('binlog retention hours', NULL)",
+			"INSERT IGNORE INTO mysql.rds_configuration VALUES ('binlog retention hours', 72)",
 			"DROP PROCEDURE IF EXISTS mysql.rds_show_configuration",
 			"CREATE PROCEDURE mysql.rds_show_configuration() SELECT name, value FROM mysql.rds_configuration",
 			"DROP PROCEDURE IF EXISTS mysql.rds_set_configuration",
 			"CREATE PROCEDURE mysql.rds_set_configuration(n VARCHAR(100), v INT) "+
 				"UPDATE mysql.rds_configuration SET value = v WHERE name = n")
 	}
-	if err := root.ExecAll(t.Context(), append(statements, "SET sql_log_bin = 1")...); err != nil {
-		t.Fatalf("create an account of %s: %v", service, err)
+	conn, err := root.Conn(t.Context())
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer conn.Close()
+	for _, statement := range append(statements, "SET sql_log_bin = 1") {
+		if _, err := conn.ExecContext(t.Context(), statement); err != nil {
+			t.Fatalf("create an account of %s: %s: %v", service, statement, err)
+		}
+	}
+}
+
+// privilegesOf returns the names of the privileges that a server has.
+func privilegesOf(t testing.TB, root *sql.DB) (names []string) {
+	t.Helper()
+	rows, err := root.QueryContext(t.Context(), "SHOW PRIVILEGES")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var name string
+		if err := rows.Scan(&name, new(any), new(any)); err != nil {
+			t.Fatal(err)
+		}
+		names = append(names, name)
+	}
+	if err := rows.Err(); err != nil {
+		t.Fatal(err)
+	}
+	return names
 }
 
 // grantThroughRole returns the statements that give an account the service's default role.
@@ -86,14 +109,5 @@ func grantThroughRole(service Service, account, granted string, known []string) 
 			" WITH GRANT OPTION",
 		"GRANT " + role + " TO " + account,
 		"SET DEFAULT ROLE " + role + " TO " + account,
-	}
-}
-
-// SetRetention sets the hours of binlog that an imitation of RDS or Aurora claims to keep.
-func SetRetention(t testing.TB, conn *client.Conn, hours int) {
-	t.Helper()
-	query := fmt.Sprintf("CALL mysql.rds_set_configuration('binlog retention hours', %d)", hours)
-	if _, err := conn.Exec(t.Context(), query); err != nil {
-		t.Fatal(err)
 	}
 }

@@ -43,6 +43,19 @@ func BinaryOf(t testing.TB, version string) string {
 	return text
 }
 
+// ForEachSource runs f as a subtest with the binary of each server that an import can read: the
+// Versions and the OlderBinaries.
+func ForEachSource(t *testing.T, f func(t *testing.T, binary string)) {
+	t.Helper()
+	testenv.Require(t, testenv.Full)
+	for _, version := range Versions(t) {
+		t.Run(version, func(t *testing.T) { f(t, BinaryOf(t, version)) })
+	}
+	for _, binary := range OlderBinaries() {
+		t.Run(filepath.Base(filepath.Join(binary, "../..")), func(t *testing.T) { f(t, binary) })
+	}
+}
+
 // serverScript returns a command for scripts/server.sh, which knows where servers are installed.
 func serverScript(t testing.TB, args ...string) *exec.Cmd {
 	t.Helper()

@@ -115,8 +115,11 @@ func Report(results ...error) error {
 	text.WriteString(english.Plural(total, "obstacle prevents", "obstacles prevent"))
 	text.WriteString(" the move:\n")
 	for i, o := range report.GetObstacles() {
-		fmt.Fprintf(&text, "\n%d. %s: %s.\n   Fix: %s.", i+1, o.GetObject(), o.GetProblem(),
-			strings.TrimSuffix(o.GetFix(), "."))
+		fix := strings.TrimSuffix(o.GetFix(), ".")
+		if !strings.HasSuffix(fix, ";") { // a statement must be fit for pasting
+			fix += "."
+		}
+		fmt.Fprintf(&text, "\n%d. %s: %s.\n   Fix: %s", i+1, o.GetObject(), o.GetProblem(), fix)
 	}
 	if total > maxReported {
 		fmt.Fprintf(&text, "\n... and %d more.", total-maxReported)

@@ -157,22 +157,25 @@ func (c *check) checkConnections(ctx context.Context) error {
 	}
 	var limits, lifted []string
 	if n, _ := strconv.Atoi(rows[0][0].String()); n != 0 && n < minConnections {
-		limits = append(limits, fmt.Sprintf("%d connections, but the import needs %d", max(n, 0), minConnections))
+		limits = append(limits, fmt.Sprintf("MAX_USER_CONNECTIONS %d (the import needs %d)", n, minConnections))
 		lifted = append(lifted, fmt.Sprintf("MAX_USER_CONNECTIONS %d", 10*minConnections))
 	}
 	definition, err := c.column(ctx, "SHOW CREATE USER CURRENT_USER()")
 	if err != nil && !isDenied(err) {
 		return err
 	}
-	tokens := parse.Lexemes([]byte(strings.Join(definition, "")), parse.Mode{Version: parse.AnyVersion})
+	src := []byte(strings.Join(definition, ""))
+	tokens := parse.Lexemes(src, parse.Mode{Version: parse.AnyVersion})
 	for _, name := range []string{"MAX_QUERIES_PER_HOUR", "MAX_UPDATES_PER_HOUR", "MAX_CONNECTIONS_PER_HOUR"} {
-		if tokens.Has(name) { // a limit of zero is not shown
+		rest := tokens
+		rest.Through(name)
+		if limit := rest.Take(1).Text(src); limit != "" && limit != "0" {
 			limits = append(limits, name)
 			lifted = append(lifted, name+" 0")
 		}
 	}
 	if len(limits) > 0 {
-		c.obstacle("the account "+c.account, "it is limited by "+strings.Join(limits, ", and by "),
+		c.obstacle("the account "+c.account, "it is limited by "+strings.Join(limits, " and "),
 			"ALTER USER "+c.grantee()+" WITH "+strings.Join(lifted, " ")+";")
 	}
 
