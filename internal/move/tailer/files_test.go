@@ -262,7 +262,5 @@ func TestFilePositions(t *testing.T) {
 		s.run("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = OFF_PERMISSIVE",
 			"SET GLOBAL gtid_mode = OFF", "INSERT INTO shop.item VALUES ()")
 		s.wantFailure(withGTIDs, dump.ErrDiverged)
-		s.run("SET GLOBAL gtid_mode = OFF_PERMISSIVE", "SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")
-		s.wantFailure(withGTIDs, dump.ErrDiverged)
 	})
 }

@@ -69,9 +69,9 @@ type server struct {
 	// threadsAt is the seenAt of the threads that were connected at the last look.
 	threadsAt time.Time
 	events    []scheduledEvent
-	// routines has the bodies of stored routines by name, as they were at routinesAt.
-	routines   map[string]string
-	routinesAt time.Time
+	// routines has the bodies of stored routines by name. routinesVersion changes with them.
+	routines        map[string]string
+	routinesVersion string
 }
 
 type guessKey struct {
@@ -141,6 +141,12 @@ func (s *server) readThreads(ctx context.Context) error {
 	return nil
 }
 
+// knows reports whether attribute can name the client of a transaction without a refresh.
+func (s *server) knows(origin tailer.Origin) bool {
+	t, isKnown := s.threads[origin.Thread]
+	return origin.Server != s.id || isKnown && !t.runsEvent
+}
+
 // refresh reads what attribute needs for the transactions that have been read so far.
 func (s *server) refresh(ctx context.Context) error {
 	if err := s.readThreads(ctx); err != nil {
@@ -149,7 +155,7 @@ func (s *server) refresh(ctx context.Context) error {
 	return s.readEvents(ctx)
 }
 
-// readEvents reads the events that have run, and now and then the routines that they may use.
+// readEvents reads the events that have run, and the routines that they may use.
 func (s *server) readEvents(ctx context.Context) error {
 	s.events = nil
 	query := fmt.Sprintf("SELECT event_schema, event_name, UNIX_TIMESTAMP(CONVERT_TZ(last_executed, time_zone, "+
@@ -160,12 +166,8 @@ func (s *server) readEvents(ctx context.Context) error {
 			s.events = append(s.events, scheduledEvent{row[0], row[1], time.Unix(number(row[2]), 0), row[3]})
 		}
 	})
-	if err == nil && len(s.events) > 0 && time.Since(s.routinesAt) > threadMemory {
-		s.routines = map[string]string{}
-		s.routinesAt = time.Now()
-		query = fmt.Sprintf("SELECT routine_name, LEFT(routine_definition, %d) FROM information_schema.routines "+
-			"WHERE routine_schema NOT IN ('sys', 'mysql') LIMIT %d", maxBody, maxObjects)
-		err = s.conn.EachRow(ctx, query, func(row []string) { s.routines[row[0]] += " " + row[1] })
+	if err == nil && len(s.events) > 0 {
+		err = s.readRoutines(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("read the scheduled events: %w", err)
@@ -174,6 +176,19 @@ func (s *server) readEvents(ctx context.Context) error {
 		s.events[i].code = withRoutines(s.events[i].code, s.routines)
 	}
 	return nil
+}
+
+// readRoutines reads the bodies of the routines, if any has changed.
+func (s *server) readRoutines(ctx context.Context) error {
+	const from = " FROM information_schema.routines WHERE routine_schema NOT IN ('sys', 'mysql')"
+	_, rows, err := s.conn.QueryAll(ctx, "SELECT CONCAT_WS(' ', COUNT(*), MAX(last_altered))"+from)
+	if err != nil || rows[0][0].String() == s.routinesVersion {
+		return err
+	}
+	s.routinesVersion = rows[0][0].String()
+	s.routines = map[string]string{}
+	query := fmt.Sprintf("SELECT routine_name, LEFT(routine_definition, %d)%s LIMIT %d", maxBody, from, maxObjects)
+	return s.conn.EachRow(ctx, query, func(row []string) { s.routines[row[0]] += " " + row[1] })
 }
 
 // withRoutines appends to some code the bodies of the routines that it mentions, also through others.
@@ -295,11 +310,7 @@ func (s *server) suspects(at time.Time, hasLeft bool) []string {
 			ranks[t.client] = rank
 		}
 	}
-	names := slices.SortedFunc(maps.Keys(ranks), func(a, b string) int {
+	return slices.SortedFunc(maps.Keys(ranks), func(a, b string) int {
 		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a, b))
 	})
-	if len(names) > 0 && ranks[names[0]] != sameAccount {
-		names = slices.DeleteFunc(names, func(name string) bool { return ranks[name] == sameAccount })
-	}
-	return names
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -31,9 +32,10 @@ const (
 	roundInterval = time.Second
 	// idleSaveInterval is how often a record without a new write is saved.
 	idleSaveInterval = 2 * time.Second
-	// readInterval is the pause between reads of the binlog. It limits the queries for the committed
-	// position and the process list.
+	// readInterval is the pause between reads of the binlog, which each query the committed position.
+	// busyInterval replaces it after direct writes, which also cost a look at the process list.
 	readInterval = 50 * time.Millisecond
+	busyInterval = 250 * time.Millisecond
 	heartbeat    = 250 * time.Millisecond
 	// stallTimeout ends a session that makes no progress, such as one on a hung server.
 	stallTimeout = 2 * time.Minute
@@ -76,6 +78,8 @@ type session struct {
 	// partial has the changes in the earlier parts of a large transaction.
 	partial changes
 	stall   *time.Timer
+	// pause precedes the next read.
+	pause time.Duration
 }
 
 // run always returns an error.
@@ -210,15 +214,19 @@ func (s *session) round(ctx context.Context) error {
 
 // read waits for transactions and counts the direct ones.
 func (s *session) read(ctx context.Context) error {
-	if err := retry.Sleep(ctx, readInterval); err != nil {
+	if err := retry.Sleep(ctx, s.pause); err != nil {
 		return err
 	}
+	s.pause = readInterval
 	txns, err := s.tailer.Next(ctx)
 	if err != nil {
 		return err
 	}
 	s.stall.Reset(stallTimeout)
-	isPrepared := false
+	// Both are read after the transactions, so they know each thread that is still there, and a
+	// reversal that has allowed the writes.
+	refreshServer := sync.OnceValue(func() error { return s.server.refresh(ctx) })
+	refreshImport := sync.OnceValue(func() error { return s.readImport(ctx) })
 	for _, txn := range txns {
 		s.partial = s.partial.merge(txn.Rows)
 		if txn.More {
@@ -227,14 +235,14 @@ func (s *session) read(ctx context.Context) error {
 		changed := s.scope.addStatements(s.partial, txn.Statements)
 		s.partial = changes{}
 		if len(changed.tables) > 0 && !isMarked(txn.Origin, s.server.conn.IsMariaDB()) {
-			// Both are read after the transactions, so they know each thread that is still there, and
-			// a reversal that has allowed the writes.
-			if !isPrepared {
-				if err := errors.Join(s.server.refresh(ctx), s.readImport(ctx)); err != nil {
-					return err
-				}
-				isPrepared = true
+			err := refreshImport()
+			if err == nil && !s.server.knows(txn.Origin) {
+				err = refreshServer()
 			}
+			if err != nil {
+				return err
+			}
+			s.pause = busyInterval
 			s.count(&txn, changed)
 		}
 		s.tracker.Add(txn.ID)

@@ -176,7 +176,8 @@ func (c *check) checkConnections(ctx context.Context) error {
 	}
 	if len(limits) > 0 {
 		c.obstacle("the account "+c.account, "it is limited by "+strings.Join(limits, " and "),
-			"ALTER USER "+c.grantee()+" WITH "+strings.Join(lifted, " ")+";")
+			// MySQL 5.7 would go on using the old limits.
+			"ALTER USER "+c.grantee()+" WITH "+strings.Join(lifted, " ")+"; FLUSH PRIVILEGES;")
 	}
 
 	status, _, err := c.records(ctx, "SHOW GLOBAL STATUS LIKE 'Threads\\_connected'")

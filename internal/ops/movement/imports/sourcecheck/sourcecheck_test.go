@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"unicode"
 
 	_ "github.com/go-sql-driver/mysql"
 
@@ -81,14 +82,17 @@ func (s *source) check(user string, wanted ...string) (sourcecheck.Result, []*re
 	return result, obstacles
 }
 
-// fix checks for the wanted obstacles, runs the first statement of each fix, and expects no more.
+// fix checks for the wanted obstacles, runs the statements of each fix, and expects no more.
 func (s *source) fix(user string, wanted ...string) {
 	s.t.Helper()
 	_, obstacles := s.check(user, wanted...)
 	for _, o := range obstacles {
 		s.t.Logf("%s: %s. Fix: %s", o.GetObject(), o.GetProblem(), o.GetFix())
-		statement, _, _ := strings.Cut(o.GetFix(), ";")
-		s.run(statement)
+		for part := range strings.SplitSeq(o.GetFix(), ";") {
+			if part = strings.TrimSpace(part); part != "" && unicode.IsUpper(rune(part[0])) {
+				s.run(part)
+			}
+		}
 	}
 	s.check(user)
 }
@@ -120,7 +124,7 @@ func TestCheck(t *testing.T) {
 			"CREATE USER humble IDENTIFIED BY '"+password+"' WITH MAX_USER_CONNECTIONS 9 MAX_QUERIES_PER_HOUR 9999")
 		first := s.dial("humble")
 		isMySQL8 := first.Has(flavor.StrictSQLModes)
-		first.Close() // MySQL 5.7 keeps the limits of an account while it has a session
+		first.Close()
 
 		t.Log("an account without privileges, on a server with the wrong settings")
 		s.run("SET GLOBAL binlog_format = MIXED, GLOBAL binlog_row_image = MINIMAL",
