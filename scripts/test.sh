@@ -22,6 +22,7 @@ declare -A areas=(
   [sim]="./test/sim/..."
   [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
     ./test/e2e/manyshards ./test/e2e/databases"
+  [import]="./internal/external ./test/e2e/imports"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement
     ./internal/ops/trash ./test/e2e/trash"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"

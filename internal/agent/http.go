@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/support"
 )
@@ -27,7 +28,15 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 		connect.WithInterceptors(apierr.SealRowData(a.creds.Sealer())),
 		connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit}, a.measureCalls()))
 	mux := http.NewServeMux()
-	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
+	path, forTablet := tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited)
+	_, forSource := tabletv1connect.NewTabletServiceHandler(sourceService{agent: a}, audited)
+	mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
+		if external.IsForSource(r.Header) {
+			forSource.ServeHTTP(w, r)
+			return
+		}
+		forTablet.ServeHTTP(w, r)
+	})
 	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
 	mux.Handle(tabletv1connect.NewDefinitionServiceHandler(a.definitions, audited))
 	mux.Handle(tabletv1connect.NewAgentTrashServiceHandler(a.trash, audited))

@@ -35,13 +35,18 @@ func (s *service) ReadObjects(
 	}
 	if s.agent.srv == nil && slices.ContainsFunc(resp.GetObjects(), (*stored.Object).GetEnabled) &&
 		s.agent.events.Dormant(ctx) {
-		for _, o := range resp.GetObjects() { // a move must not start them
-			if o.GetEnabled() {
-				o.Enabled = new(false)
-			}
-		}
+		disableEvents(resp)
 	}
 	return connect.NewResponse(resp), nil
+}
+
+// disableEvents describes the events of a server whose scheduler is off. A move must not start them.
+func disableEvents(resp *tabletv1.ReadObjectsResponse) {
+	for _, o := range resp.GetObjects() {
+		if o.GetEnabled() {
+			o.Enabled = new(false)
+		}
+	}
 }
 
 // guardedRevision returns the revision that a request must name.
@@ -61,7 +66,13 @@ func (a *Agent) guardedRevision(ctx context.Context, req *tabletv1.ApplyObjectsR
 func (s *service) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
 ) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
-	a := s.agent
+	return s.agent.applyObjects(ctx, s.agent.storedObjects(""), req)
+}
+
+// applyObjects is ApplyObjects on the server of d.
+func (a *Agent) applyObjects(
+	ctx context.Context, d objects.Database, req *connect.Request[tabletv1.ApplyObjectsRequest],
+) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
 	select {
 	case a.applyingObjects <- struct{}{}:
 		defer func() { <-a.applyingObjects }()
@@ -82,7 +93,7 @@ func (s *service) ApplyObjects(
 	if err := a.checkMayDrop(ctx, req.Msg); err != nil {
 		return nil, err
 	}
-	if err := a.storedObjects("").Apply(ctx, req.Msg, a.log); err != nil {
+	if err := d.Apply(ctx, req.Msg, a.log); err != nil {
 		return nil, executeError(err)
 	}
 	return connect.NewResponse(&tabletv1.ApplyObjectsResponse{}), nil

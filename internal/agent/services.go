@@ -30,6 +30,8 @@ type services struct {
 	rejoin   *rejoin.Rejoin
 	redo     *txresolver.Resolver
 	streamer *streamer.Streamer
+	// sources reads the external servers of imports.
+	sources sourceStreamers
 	// cascades records the rows that foreign keys change, for `pelorus undo`.
 	cascades *cascades.Service
 	// definitions serves `schema diff`.
@@ -61,6 +63,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
 		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run, a.cascades.Run, a.trash.Run,
+		a.followImports,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

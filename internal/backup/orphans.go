@@ -59,6 +59,14 @@ func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
 	switch move.KindOf(m) {
 	case move.KindPlacement: // its copies are helper tables, and a restore drops all of those
 		return nil
+	case move.KindImport:
+		if move.IsReverse(m) { // the keyspace took the writes
+			return nil
+		}
+		for _, part := range move.Parts(m) {
+			out = append(out, orphanOfTarget(part, started))
+		}
+		return out
 	case move.KindDatabase:
 		// Every shard of a spread database keeps the definitions. A restore drops the copy of a
 		// compact one as a whole.
@@ -74,6 +82,11 @@ func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
 		}
 		return out
 	}
+	return []*backupv1.Orphan{orphanOfTarget(m, started)}
+}
+
+// orphanOfTarget returns the tables and objects that a movement has copied into another database.
+func orphanOfTarget(m *reshardv1.Movement, started bool) *backupv1.Orphan {
 	target := m.GetTargets()[0]
 	orphan := &backupv1.Orphan{
 		Workflow: m.Workflow, Keyspace: target.Keyspace, Database: target.LogicalDatabase, Drop: copiedTables(m),
@@ -83,14 +96,14 @@ func orphansOf(m *reshardv1.Movement, started bool) (out []*backupv1.Orphan) {
 		// As after a cancel or a complete, the keyspace keeps the objects that are its own. It is
 		// the original source in even generations. Triggers go with their tables.
 		own := o.GetPreexisting()
-		if m.GetGeneration()%2 == 0 {
+		if move.IsReverse(m) {
 			own = o.GetShared()
 		}
 		if !own && o.GetKind() != stored.Trigger {
 			orphan.Objects = append(orphan.Objects, &backupv1.OrphanObject{Kind: o.Kind, Name: o.Name})
 		}
 	}
-	return []*backupv1.Orphan{orphan}
+	return orphan
 }
 
 // databaseOfCleanup returns Orphan.database for a cleanup, which has the name on the servers.
@@ -133,6 +146,12 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 		return nil
 	case move.Reshards(m):
 		return []string{fmt.Sprintf("reshard %s is not restored; %s has the shards that took its writes", id, serving)}
+	case move.Imports(m) && hasServing:
+		return []string{fmt.Sprintf("import %s is not restored; the keyspace took the writes and has the rows, and its "+
+			"source is no longer kept up to date", id)}
+	case move.Imports(m):
+		return []string{fmt.Sprintf("import %s is not restored; its source took the writes, so its databases are "+
+			"empty. Import them again", id)}
 	case move.KindOf(m) == move.KindDatabase:
 		return []string{fmt.Sprintf("workflow %s is not restored; %s is where it took the writes. If it has "+
 			"triggers or events, check them with \"pelorus schema diff\" and SHOW EVENTS", id, serving)}

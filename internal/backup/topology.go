@@ -202,6 +202,9 @@ func NewSnapshot(export *archive.Archive) (SnapshotRef, *backupv1.Snapshot, erro
 	// The cutover of these changes neither a shard nor a rule, but it does change where rows are.
 	for _, m := range t.Movements {
 		kind := move.KindOf(m)
+		if move.Imports(m) && m.GetGeneration() > 1 {
+			fmt.Fprintf(layout, "%q%d", m.GetWorkflow(), m.GetGeneration())
+		}
 		if kind != move.KindPlacement && kind != move.KindDatabase || hasEnded(m) {
 			continue
 		}

@@ -33,6 +33,7 @@ type controlClient struct {
 	Orchestrator controlv1connect.OrchestratorServiceClient
 	// Reshards covers the workflows that move rows between shards.
 	Reshards controlv1connect.ReshardServiceClient
+	Imports  controlv1connect.ImportServiceClient
 	// Migrations covers online schema changes.
 	Migrations controlv1connect.MigrationServiceClient
 }
@@ -70,6 +71,7 @@ func (a *app) control() *controlClient {
 		Spec:         controlv1connect.NewSpecServiceClient(h, base, apierr.Typed()),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base, apierr.Typed()),
 		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),
+		Imports:      controlv1connect.NewImportServiceClient(h, base, apierr.Typed()),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base, apierr.Typed()),
 	}
 }

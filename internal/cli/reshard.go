@@ -612,10 +612,16 @@ func (a *app) movementSwitch(h movementHelp) *cobra.Command {
 		Args: exactArgs("KEYSPACE.NAME"),
 	}
 	args := switchFlags(cmd, &opts)
+	var allowDirect bool
+	if h.command == importHelp.command {
+		cmd.Flags().BoolVar(&allowDirect, "allow-direct-writes", false,
+			"switch although clients write to the source without a gateway; their writes then fail")
+	}
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
 		req := &controlv1.SwitchTrafficRequest{
 			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(currentUser()),
 		}
+		req.Args.AllowDirectWrites = flagIfSet(cmd, "allow-direct-writes", allowDirect)
 		res, err := call(cmd.Context(), a, a.control().Reshards.SwitchTraffic, req)
 		if err != nil {
 			return err

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
@@ -241,7 +242,8 @@ func (s ReshardService) movementWorkflow(ctx context.Context, id string) (*workf
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains([]string{reshard.Kind, movetables.Kind, movedatabase.Kind, materialize.Kind}, w.GetKind()) {
+	kinds := []string{reshard.Kind, movetables.Kind, movedatabase.Kind, materialize.Kind, imports.Kind}
+	if !slices.Contains(kinds, w.GetKind()) {
 		return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
 			"its kind is "+w.GetKind()+", which does not move rows")
 	}

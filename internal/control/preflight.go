@@ -25,15 +25,25 @@ func (s ReshardService) preflight(ctx context.Context, request run.Request, dry 
 		defer cancel()
 	}
 	steps, err := s.Workflows.DryRun(ctx, request)
-	if refusal, ok := errors.AsType[*preflight.ReportError](err); ok {
-		out := connect.NewError(connect.CodeFailedPrecondition, err)
-		if detail, err := connect.NewErrorDetail(refusal.Report); err == nil {
-			out.AddDetail(detail)
-		}
-		return nil, out
+	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles {
+		return nil, withReport(err)
 	}
 	if !dry {
 		return nil, nil
 	}
 	return steps, err
+}
+
+// withReport adds the report of a *preflight.ReportError as a detail. It returns other errors
+// unchanged.
+func withReport(err error) error {
+	refusal, ok := errors.AsType[*preflight.ReportError](err)
+	if !ok {
+		return err
+	}
+	out := connect.NewError(connect.CodeFailedPrecondition, err)
+	if detail, err := connect.NewErrorDetail(refusal.Report); err == nil {
+		out.AddDetail(detail)
+	}
+	return out
 }

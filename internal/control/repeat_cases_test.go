@@ -51,6 +51,8 @@ func coveredElsewhere() map[string]string {
 		"CreateDatabase": "../../test/e2e/databases:TestOperations",
 		"AdoptDatabase":  "../../test/e2e/databases:TestOperations",
 		"DropDatabase":   "../../test/e2e/databases:TestOperations",
+		"CreateImport":   "../../test/e2e/imports:TestImport", // it needs a source
+		"SetImportSource": "../../test/e2e/imports:TestReplicaAndFailover",
 		"RestoreDropped": "../../test/e2e/trash:TestTrash",
 		"PurgeDropped":   "../../test/e2e/trash:TestTrash",
 	}

@@ -193,6 +193,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(s.reshards(), opts...))
+	mount(controlv1connect.NewImportServiceHandler(importService{s}, opts...))
 	mount(controlv1connect.NewTrashServiceHandler(s.trash(), opts...))
 	mount(controlv1connect.NewSpecServiceHandler(specService{s}, opts...))
 	mount(controlv1connect.NewMigrationServiceHandler(s.Migrations(), opts...))

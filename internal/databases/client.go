@@ -299,6 +299,15 @@ func (c Client) SetSharding(ctx context.Context, name string, sharding topov1.Sh
 	return c.announce(ctx, &request{keyspace: d.Keyspace, revision: d.Revision}), nil
 }
 
+// NewHome returns the home that a new database of a keyspace would get.
+func (c Client) NewHome(ctx context.Context, keyspace string) ([]byte, error) {
+	_, shards, err := c.chooseHomes(ctx, keyspace, nil)
+	if err != nil {
+		return nil, err
+	}
+	return RandomHome(shards[0])
+}
+
 func (c Client) requireFeature(ctx context.Context) error {
 	return step(ctx, c.Topo, func(ctx context.Context) error {
 		version, err := c.Topo.ClusterVersion(ctx)

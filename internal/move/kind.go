@@ -15,9 +15,10 @@ const (
 	KindMaterialize = reshardv1.MovementKind_MOVEMENT_KIND_MATERIALIZE
 	KindPlacement   = reshardv1.MovementKind_MOVEMENT_KIND_PLACEMENT
 	KindDatabase    = reshardv1.MovementKind_MOVEMENT_KIND_DATABASE
+	KindImport      = reshardv1.MovementKind_MOVEMENT_KIND_IMPORT
 )
 
-// KindOf returns the kind of a movement. A record must state only KindPlacement and KindDatabase.
+// KindOf returns the kind of a movement. A record need not state the three of release 0.3.
 func KindOf(m *reshardv1.Movement) reshardv1.MovementKind {
 	// Only the first table counts, because a materialization has one and a reshard thousands.
 	isRenamed := len(m.GetTables()) > 0 && m.GetTables()[0].GetInto() != ""
@@ -34,6 +35,13 @@ func KindOf(m *reshardv1.Movement) reshardv1.MovementKind {
 
 // Reshards reports whether a movement moves whole shards to others that do not serve.
 func Reshards(m *reshardv1.Movement) bool { return KindOf(m) == KindReshard }
+
+// Imports reports whether a movement is between an external server and a keyspace, in either
+// direction. It is false for the parts of its further databases.
+func Imports(m *reshardv1.Movement) bool { return KindOf(m) == KindImport }
+
+// IsReverse reports whether the streams flow back to the workflow's original sources.
+func IsReverse(m *reshardv1.Movement) bool { return m.GetGeneration()%2 == 0 }
 
 // Materializes reports whether a movement feeds the staging table of a materialized query.
 func Materializes(m *reshardv1.Movement) bool { return KindOf(m) == KindMaterialize }

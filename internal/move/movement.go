@@ -120,10 +120,15 @@ func Conflict(a, b *reshardv1.Movement) string {
 		}
 		return ""
 	}
-	// A new home changes the shard of tables that the other movement has yet to add.
+	// These kinds change the server of tables that the other movement has yet to add.
 	for _, pair := range [][2]*reshardv1.Movement{{a, b}, {b, a}} {
-		if KindOf(pair[0]) == KindDatabase && UsesDatabase(pair[1], SourceDatabase(pair[0])) {
-			return "database " + SourceDatabase(pair[0])
+		if KindOf(pair[0]) != KindDatabase && !Imports(pair[0]) {
+			continue
+		}
+		for _, part := range Parts(pair[0]) {
+			if UsesDatabase(pair[1], SourceDatabase(part)) {
+				return "database " + SourceDatabase(part)
+			}
 		}
 	}
 	writes, reads := tablesOf(a)
@@ -174,31 +179,22 @@ func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 // RequiresWriteBlock reports whether a table on a shard must reject writes because another database
 // or shard now serves it.
 func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
-	isHere := func(e interface {
-		GetKeyspace() string
-		GetShard() string
-		GetDatabase() string
-	}) bool {
-		return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
-	}
 	for _, m := range list {
 		for _, d := range m.GetPendingCleanups() {
-			if isHere(d) && slices.Contains(d.GetDrop(), table) {
+			isHere := d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database
+			if isHere && slices.Contains(d.GetDrop(), table) {
 				return true // the table is about to be dropped
 			}
 		}
-		movesTables := KindOf(m) == KindTables || KindOf(m) == KindDatabase
+		movesTables := KindOf(m) == KindTables || KindOf(m) == KindDatabase || Imports(m)
 		// Each cutover starts a generation, and makes the side that has served the target.
 		switched := m.GetGeneration() > 1
 		ended := m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
 		if !movesTables || !switched || ended {
 			continue
 		}
-		isTarget := slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return isHere(e) })
-		isMoved := slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool {
-			return t.GetName() == table
-		})
-		if isTarget && isMoved {
+		target := EndOn(m.GetTargets(), &reshardv1.MovementEnd{Keyspace: &keyspace, Shard: &shard})
+		if target != nil && HasTableOn(m, target, database, table) {
 			return true
 		}
 	}
@@ -280,8 +276,11 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 }
 
 // FillsTable reports whether the streams of a movement write the rows of a table that they take
-// from another database.
+// from another database or an external server.
 func FillsTable(m *reshardv1.Movement, database, table string) bool {
+	if Imports(m) {
+		return !IsReverse(m) && WritesTable(m, database, table)
+	}
 	return AcrossDatabases(m) && TargetDatabase(m) == database && WritesTable(m, database, table)
 }
 
@@ -291,8 +290,8 @@ func WritesTable(m *reshardv1.Movement, database, table string) bool {
 	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || len(m.GetSources()) == 0 {
 		return false
 	}
-	// A reshard moves every table of its databases, including those that are created later.
-	if Reshards(m) {
+	// These move every table of their databases, including those that are created later.
+	if Reshards(m) || Imports(m) {
 		return UsesDatabase(m, database)
 	}
 	writes, _ := tablesOf(m)

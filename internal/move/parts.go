@@ -11,9 +11,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// A reshard moves many databases with one set of streams. A part is a movement that describes just
-// one of them, so that everything about tables and objects is written for a single database. The
-// part of the first database is the movement itself. See docs/design/reshard-databases.md.
+// A reshard or an import moves many databases with one set of streams. A part is a movement that
+// describes just one of them, so that everything about tables and objects is written for a single
+// database. The part of the first database is the movement itself. The others have the kind of a
+// reshard, because they keep their names. See docs/design/reshard-databases.md.
 
 // Parts returns m, followed by the part of each of its further databases.
 func Parts(m *reshardv1.Movement) []*reshardv1.Movement {
@@ -211,6 +212,39 @@ func ShardOf(shards []*reshardv1.MovementEnd, id []byte) int {
 		keys, err := vindex.ParseShardName(e.GetShard())
 		return err == nil && keys.Contains(id)
 	})
+}
+
+// TablesOn returns the databases that a movement has on one of its sources or targets, by their
+// names on the server, each with the names of its tables.
+func TablesOn(m *reshardv1.Movement, e *reshardv1.MovementEnd) iter.Seq2[string, []string] {
+	return func(yield func(string, []string) bool) {
+		for _, part := range Parts(m) {
+			end := e
+			if part != m {
+				end = EndOn(slices.Concat(part.GetSources(), part.GetTargets()), e)
+			}
+			if end == nil {
+				continue
+			}
+			names := make([]string, len(part.GetTables()))
+			for i, t := range part.GetTables() {
+				names[i] = t.GetName()
+			}
+			if !yield(end.GetDatabase(), names) {
+				return
+			}
+		}
+	}
+}
+
+// HasTableOn reports whether TablesOn includes a table.
+func HasTableOn(m *reshardv1.Movement, e *reshardv1.MovementEnd, database, table string) bool {
+	for name, tables := range TablesOn(m, e) {
+		if name == database && slices.Contains(tables, table) {
+			return true
+		}
+	}
+	return false
 }
 
 // EndOn returns the one of a part's sources or targets that is on the same shard as e, or nil.

@@ -87,8 +87,9 @@ func KeyspaceChange(rec *topov1.Keyspace, rev int64) (Change, error) {
 	return Change{If: []Cmp{{Key: op.Key, Revision: rev}}, Do: []Op{op}}, err
 }
 
-// ImportChange returns a Change that applies edit to an import, or ErrNotFound.
-func (t *Topo) ImportChange(ctx context.Context, workflow string, edit func(*topov1.Import)) (Change, error) {
+// ImportChange returns a Change that applies edit to an import. The errors include ErrNotFound and
+// that of edit.
+func (t *Topo) ImportChange(ctx context.Context, workflow string, edit func(*topov1.Import) error) (Change, error) {
 	keyspace, _, _ := strings.Cut(workflow, ".")
 	ks, rev, err := t.Keyspace(ctx, keyspace)
 	if err != nil {
@@ -98,8 +99,38 @@ func (t *Topo) ImportChange(ctx context.Context, workflow string, edit func(*top
 	if rec == nil {
 		return Change{}, fmt.Errorf("import %s: %w", workflow, ErrNotFound)
 	}
-	edit(rec)
+	if err := edit(rec); err != nil {
+		return Change{}, err
+	}
 	return KeyspaceChange(ks, rev)
+}
+
+// UpdateImport commits an ImportChange if conds hold, retrying on conflict.
+func (t *Topo) UpdateImport(ctx context.Context, workflow string, edit func(*topov1.Import) error, conds ...Cmp) error {
+	return retryOnConflict(ctx, "import "+workflow, func() error {
+		change, err := t.ImportChange(ctx, workflow, edit)
+		if err != nil {
+			return err
+		}
+		return t.Commit(ctx, change, Change{If: conds})
+	})
+}
+
+// DeleteImport deletes the records of an import if conds hold. It succeeds if there are none.
+func (t *Topo) DeleteImport(ctx context.Context, workflow string, conds ...Cmp) error {
+	keyspace, _, _ := strings.Cut(workflow, ".")
+	return retryOnConflict(ctx, "import "+workflow, func() error {
+		ks, rev, err := t.Keyspace(ctx, keyspace)
+		if err != nil {
+			return err
+		}
+		ks.Imports = slices.DeleteFunc(ks.Imports, func(rec *topov1.Import) bool { return rec.GetWorkflow() == workflow })
+		change, err := KeyspaceChange(ks, rev)
+		if err != nil {
+			return err
+		}
+		return t.Commit(ctx, change, Change{If: conds, Do: []Op{DirectWritesDeletion(workflow)}})
+	})
 }
 
 // sourceShard is Shard for a result of SourceKeyspace. The primary's alias is the server's address.

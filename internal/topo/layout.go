@@ -63,6 +63,7 @@ var classPrefixes = []struct {
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
+	{directWritesPrefix, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},

@@ -217,3 +217,12 @@ func validateTablet(rec *topov1.Tablet) error {
 func ServerAddr(t *topov1.Tablet) string {
 	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 }
+
+// AgentAddr returns the HOST:PORT of the agent that answers for a tablet.
+func AgentAddr(t *topov1.Tablet) string {
+	host := t.GetHost()
+	if t.SourceOf != nil {
+		host = t.GetSourceOf().GetAgentHost()
+	}
+	return net.JoinHostPort(host, strconv.FormatUint(uint64(t.GetAgentPort()), 10))
+}

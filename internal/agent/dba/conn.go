@@ -21,6 +21,14 @@ type Conn struct {
 }
 
 func (d *DB) dial(ctx context.Context) (c *Conn, err error) {
+	if d.cfg.Dial != nil {
+		dialed := time.Now()
+		conn, err := d.cfg.Dial(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return &Conn{c: conn, dialed: dialed, used: time.Now()}, nil
+	}
 	if d.cfg.Passwords == nil {
 		return d.login(ctx, d.cfg.Password)
 	}

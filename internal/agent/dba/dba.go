@@ -36,6 +36,8 @@ type Config struct {
 	User, Password string
 	// Passwords replaces Password if it is set. Each login tries its results in order.
 	Passwords func() []string
+	// Dial replaces all other fields if it is set.
+	Dial func(context.Context) (*client.Conn, error)
 }
 
 // Column describes a column of a result, in the protocol's terms.

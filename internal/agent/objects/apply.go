@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
@@ -40,7 +42,9 @@ func (d Database) Apply(ctx context.Context, req *tabletv1.ApplyObjectsRequest, 
 		var again []*tabletv1.ApplyObjectsRequest
 		var rejected []error
 		for _, r := range pending {
-			views, err := Database{DB: d.DB, Name: cmp.Or(r.GetDatabase(), d.Name)}.applyOne(ctx, r, log)
+			one := d
+			one.Name = cmp.Or(r.GetDatabase(), d.Name)
+			views, err := one.applyOne(ctx, r, log)
 			if err != nil {
 				return err
 			}
@@ -178,18 +182,37 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 		}
 		// Replicas may be serving reads of a view, and an insert opens the sequences of its table.
 		if o.GetKind() == stored.View || stored.IsSequence(o) {
-			return w.create(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
+			return w.asDefiner(o, func(o *stored.Object) error {
+				return w.run(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
+			})
 		}
 	}
 	if err := errors.Join(w.useCollation(ctx, o.GetDatabaseCollation()), w.drop(ctx, o)); err != nil {
 		return err
 	}
-	return w.create(ctx, o, string(o.GetSql()))
+	return w.create(ctx, o)
 }
 
-// create runs a statement under the settings of an object. It leaves out a collation that only the
+func (w *writer) create(ctx context.Context, o *stored.Object) error {
+	return w.asDefiner(o, func(o *stored.Object) error { return w.run(ctx, o, string(o.GetSql())) })
+}
+
+// asDefiner calls write with o, or with a copy that has the definer Database.OwnAccount.
+func (w *writer) asDefiner(o *stored.Object, write func(*stored.Object) error) error {
+	if w.OwnAccount == "" {
+		return write(o)
+	}
+	if !strings.HasPrefix(o.GetDefiner(), flavor.AccountPrefix) {
+		if err := write(o); !errno.Is(err, errno.PrivilegeNeeded) {
+			return err
+		}
+	}
+	return write(stored.Destination{From: w.Name, To: w.Name}.Translate(o, w.OwnAccount))
+}
+
+// run runs a statement under the settings of an object. It leaves out a collation that only the
 // other flavor has.
-func (w *writer) create(ctx context.Context, o *stored.Object, sql string) error {
+func (w *writer) run(ctx context.Context, o *stored.Object, sql string) error {
 	settings := "SET sql_mode = " + value.String(o.GetSqlMode())
 	if zone := o.GetTimeZone(); zone != "" {
 		settings += ", time_zone = " + value.String(zone)
@@ -257,17 +280,19 @@ func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 	if err := describe(ctx, w.conn, o); err != nil || o.Problem != nil { // a one-time event may be gone
 		return err
 	}
-	sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
-		map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]
-	encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(sql)+" USING "+
-		value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
-	if err != nil {
-		return err
-	}
-	if err := w.useCollation(ctx, o.GetDatabaseCollation()); err != nil {
-		return err
-	}
-	return w.create(ctx, o, encoded.Text(0, 0))
+	return w.asDefiner(o, func(o *stored.Object) error {
+		sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
+			map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]
+		encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(sql)+" USING "+
+			value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
+		if err != nil {
+			return err
+		}
+		if err := w.useCollation(ctx, o.GetDatabaseCollation()); err != nil {
+			return err
+		}
+		return w.run(ctx, o, encoded.Text(0, 0))
+	})
 }
 
 // setTriggers replaces the triggers of tables that no application is writing.
@@ -317,7 +342,7 @@ func (w *writer) createTriggers(ctx context.Context, tables []string, list []*st
 		g.Go(func() error {
 			return w.session(ctx, func(c *dba.Conn) (err error) {
 				for i := 0; err == nil && i < len(share); i++ {
-					err = (&writer{conn: c}).create(ctx, share[i], string(share[i].GetSql()))
+					err = (&writer{Database: w.Database, conn: c}).create(ctx, share[i])
 				}
 				return err
 			})

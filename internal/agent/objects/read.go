@@ -23,9 +23,12 @@ import (
 
 // Database is the database of a keyspace on a server.
 type Database struct {
-	// DB must be able to name any account as a definer.
+	// DB must be able to name any account as a definer, unless OwnAccount is set.
 	DB   *dba.DB
 	Name string
+	// OwnAccount is the USER@HOST of DB on an external server. It replaces the accounts of Pelorus,
+	// which that server lacks, and any definer that it may not name.
+	OwnAccount string
 }
 
 // session runs f in a session that prints definitions as they were written.

@@ -15,7 +15,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -28,11 +27,13 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -96,16 +97,12 @@ func New(dba Account, node *transport.Node) *Peers {
 func (p *Peers) Client(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	// Disable gzip: clones use this client and would be limited by the compression speed of one
 	// CPU.
-	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t), apierr.Typed(),
-		connect.WithAcceptCompression("gzip", nil, nil))
+	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+topo.AgentAddr(t), apierr.Typed(),
+		connect.WithAcceptCompression("gzip", nil, nil), external.CallOption(t))
 }
 
-func agentAddr(t *topov1.Tablet) string { return address(t.GetHost(), t.GetAgentPort()) }
-
-func serverAddr(t *topov1.Tablet) string { return address(t.GetHost(), t.GetMysqlPort()) }
-
-func address(host string, port uint32) string {
-	return net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10))
+func sameAddresses(a, b *topov1.Tablet) bool {
+	return topo.AgentAddr(a) == topo.AgentAddr(b) && topo.ServerAddr(a) == topo.ServerAddr(b)
 }
 
 // Set replaces the set of peers, keyed by alias. The first maxPeers in alias order are probed. A
@@ -118,7 +115,7 @@ func (p *Peers) Set(tablets map[string]*topov1.Tablet) {
 		t, old := tablets[alias], p.known[alias]
 		switch {
 		case i >= maxPeers:
-		case old != nil && agentAddr(old.record) == agentAddr(t) && serverAddr(old.record) == serverAddr(t):
+		case old != nil && sameAddresses(old.record, t):
 			next[alias] = old
 		default:
 			next[alias] = &peer{record: t}
@@ -244,7 +241,7 @@ func (p *Peers) probeAgent(ctx context.Context, t *topov1.Tablet) error {
 	if t.GetAgentPort() == 0 {
 		return errNoAddress
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+agentAddr(t)+"/healthz", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+topo.AgentAddr(t)+"/healthz", nil)
 	if err != nil {
 		return fmt.Errorf("probe the agent of %s: %w", t.GetAlias(), err)
 	}
@@ -269,7 +266,7 @@ func (p *Peers) probeServer(ctx context.Context, known *peer) error {
 	}
 	known.disconnect()
 	conn, err := client.Dial(ctx, client.Config{
-		Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Secret(), ConnectTimeout: probeTimeout,
+		Addr: topo.ServerAddr(known.record), User: p.dba.User, Password: p.dba.Secret(), ConnectTimeout: probeTimeout,
 	})
 	if err != nil {
 		return fmt.Errorf("probe the server of %s: %w", known.record.GetAlias(), err)

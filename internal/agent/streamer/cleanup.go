@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -125,7 +126,7 @@ func (m *Streamer) cleanupOnce(ctx context.Context, full bool) error {
 	}
 	defer conn.Close()
 	err = m.removeStaleWriteBlocks(ctx, conn)
-	if full {
+	if full && m.cfg.Imported == nil {
 		err = errors.Join(err, m.runPendingCleanups(ctx, conn, false), m.dropOrphanedStreams(ctx, conn))
 	}
 	return err
@@ -168,7 +169,7 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 		return nil
 	}
 	began := time.Now()
-	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	_, rows, err := conn.QueryAll(ctx, m.listWriteBlocksSQL())
 	if err != nil {
 		return err
 	}
@@ -207,6 +208,19 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 	return failed
 }
 
+// listWriteBlocksSQL omits the other databases of an external server, whose blocks may belong to
+// another import or cluster.
+func (m *Streamer) listWriteBlocksSQL() string {
+	if m.cfg.Imported == nil {
+		return move.ListWriteBlocksSQL()
+	}
+	queries := make([]string, len(m.cfg.Imported))
+	for i, database := range m.cfg.Imported {
+		queries[i] = move.ListWriteBlocksInSQL(database)
+	}
+	return strings.Join(queries, " UNION ALL ")
+}
+
 // invalidateCutovers rewrites the movement records that include the table. A cutover commits only
 // if its record's revision is unchanged, so this fails any cutover that still assumes the table is
 // blocked. It reports whether a record now requires the block.
@@ -216,8 +230,10 @@ func (m *Streamer) invalidateCutovers(
 	ctx, cancel := m.cfg.Topo.WithTimeout(ctx, invalidateTimeout, 2*len(list)) // the table is locked
 	defer cancel()
 	for _, mv := range list {
-		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard) ||
-			!slices.ContainsFunc(mv.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table }) {
+		hasTable := func(e *reshardv1.MovementEnd) bool {
+			return m.isLocalShard(e) && move.HasTableOn(mv, e, database, table)
+		}
+		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), hasTable) {
 			continue
 		}
 		for attempt := 1; ; attempt++ {

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
@@ -44,17 +45,18 @@ func (s *stream) runOnce(ctx context.Context) error {
 		return err
 	}
 	defer source.Close()
+	movesManyDatabases := move.Reshards(s.movement) || move.Imports(s.movement)
 	cfg := copier.Config{
 		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
 		Acks: s.cfg.Acks, CheckAllowed: s.checkRunning, IgnoreTriggers: move.MovesObjects(s.movement),
-		LogsDDL: move.Reshards(s.movement), Hidden: move.IsHiddenFromFeeds(s.movement),
+		LogsDDL: movesManyDatabases, Hidden: move.IsHiddenFromFeeds(s.movement),
 		WritesToSource: move.WritesToSource(s.movement),
 		OnAlter:        func(t copier.Table) { s.cache.parts.Delete(t.Database) },
 		OnProgress:     s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
 		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
-	if !move.Reshards(s.movement) { // which keeps the name of each database
+	if !movesManyDatabases { // those keep their names
 		cfg.TargetDatabase = s.movement.GetTargets()[0].GetDatabase()
 	}
 	s.configureReplicas(&cfg)
@@ -306,9 +308,12 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
-	return client.DialReserved(ctx, client.Config{
-		Addr: topo.ServerAddr(t), User: s.cfg.Login.User,
-		Password:  s.cfg.Login.Secret(),
-		FoundRows: true, LocalFiles: true, InitSQL: session,
-	})
+	cfg := client.Config{FoundRows: true, LocalFiles: true, InitSQL: session}
+	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
+		return external.Dial(ctx, source, s.cfg.Login, cfg)
+	}
+	cfg.Addr = topo.ServerAddr(t)
+	cfg.User = s.cfg.Login.User
+	cfg.Password = s.cfg.Login.Secret()
+	return client.DialReserved(ctx, cfg)
 }

@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -71,6 +72,9 @@ type Config struct {
 	Acks *tailer.AckCheck
 	// Trusted lists the server accounts that a cutover neither blocks nor kills.
 	Trusted []string
+	// Imported is set if the server is the source of an import, and lists its databases there. The
+	// streamer leaves all else on that server alone.
+	Imported []string
 	// Sealer encrypts the row values in the errors of streams.
 	Sealer rowdata.Sealer
 	// Agent returns a client for another tablet's agent.
@@ -114,6 +118,7 @@ type Streamer struct {
 func New(cfg Config) *Streamer {
 	m := &Streamer{cfg: cfg, streams: map[string]*stream{}, feedSlots: make(chan struct{}, maxFeeds)}
 	m.shadows = map[string]*shadowStream{}
+	m.readerSeq.Store(rand.Uint32N(readerIDCount)) // several agents can read one external server
 	m.hub = tailer.NewHub(m.dialSource, m.nextReaderID)
 	return m
 }
@@ -135,8 +140,10 @@ func (m *Streamer) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { m.cleanupLoop(ctx) })
-	wg.Go(func() { m.indexBuildLoop(ctx) })
-	wg.Go(func() { m.schemaChangeLoop(ctx) })
+	if m.cfg.Imported == nil {
+		wg.Go(func() { m.indexBuildLoop(ctx) })
+		wg.Go(func() { m.schemaChangeLoop(ctx) })
+	}
 	var list []*reshardv1.Movement
 	known := false
 	for {

@@ -162,7 +162,7 @@ func (p *throttler) isCopying(ctx context.Context, m *reshardv1.Movement, source
 // throttleBacklog implements copier.Config.ThrottleBacklog. Reverse replication (even stream
 // generations) is never throttled, because traffic may be switched back at any time.
 func (p *throttler) throttleBacklog(ctx context.Context, before copier.Progress, logged time.Time) error {
-	if p.movement.GetGeneration()%2 == 0 {
+	if move.IsReverse(p.movement) {
 		return nil
 	}
 	p.status.setResumePoint(before)

@@ -64,6 +64,13 @@ func ClassOf(method string) Class {
 		return Reads
 	case "EndSession":
 		return Deletes
+	// ImportService.
+	case "ListImports":
+		return Reads
+	case "CreateImport":
+		return ChangesWorkflow
+	case "SetImportSource":
+		return Converges
 	// UndoService.
 	case "ListUndoable":
 		return Reads

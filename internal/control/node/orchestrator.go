@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
@@ -50,6 +51,7 @@ const ddlStartTimeout = 3 * time.Second
 type orchestrator struct {
 	movements movement.Supervisor
 	indexes   indexes.Supervisor
+	imports   imports.Supervisor
 	fleet     *discovery.Fleet
 	member    *orch.Member
 	workflows *run.Runner
@@ -112,6 +114,10 @@ func newOrchestrator(
 		Name: n.name, Owns: o.member.Owns, Log: log,
 		Enabled: func() bool { return n.clusterVersion.Active(upgrade.GlobalIndexes) },
 	}
+	o.imports = imports.Supervisor{
+		Requests: imports.Requests{Topo: tp, App: n.accounts.App, Stream: n.accounts.Stream},
+		Owns:     o.member.Owns, Log: log,
+	}
 	o.loop, err = orch.New(orch.Config{
 		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows,
 		Journal: o.workflows.Journal(),
@@ -155,6 +161,7 @@ func workflowKinds(
 		movedatabase.Kinds(movedatabase.Deps{
 			Deps: movementDeps, Trusted: trusted, Fence: schemas.Fence(), ReadCatalog: schemas.ReadCatalog,
 		}),
+		imports.Kinds(imports.Deps{Deps: movementDeps, Trusted: trusted, Fence: schemas.Fence()}),
 		onlineddl.Kinds(onlineddl.Deps{
 			Deps: movementDeps, Trusted: trusted, DBA: n.accounts.DBA, CheckDDL: schemas.CheckMigration,
 			ServerSQL: schemas.MigrationSQL, EditVSchemas: schemas.MigrationVSchemas,
@@ -222,6 +229,7 @@ func (o *orchestrator) run(ctx context.Context) {
 	wg.Go(func() { o.backups.Run(ctx) })
 	wg.Go(func() { o.movements.Run(ctx) })
 	wg.Go(func() { o.indexes.Run(ctx) })
+	wg.Go(func() { o.imports.Run(ctx) })
 	wg.Go(func() { o.hooks.Run(ctx) })
 	wg.Go(func() { o.loop.Run(ctx) })
 }

@@ -83,7 +83,7 @@ func TestScanOrder(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) { checkAllScans(t, s.Addr, s.Flavor) })
 	for _, binary := range servers.OlderBinaries() { // skip version-specific types
-		t.Run(binary, func(t *testing.T) { checkAllScans(t, servers.StartExternal(t, binary), "") })
+		t.Run(binary, func(t *testing.T) { checkAllScans(t, servers.StartExternal(t, binary).Addr, "") })
 	}
 }
 

@@ -403,6 +403,7 @@ func (r *restore) createRecords(ctx context.Context) error {
 		rec := proto.CloneOf(cmp.Or(archived.Keyspaces[original], new(topov1.Keyspace)))
 		rec.Name = &name
 		rec.CreatedAt = r.createdAt()
+		rec.Imports = nil // the restored keyspace must not write to their sources
 		notes := []string(nil)
 		if name != original {
 			rec.DbName = new(cmp.Or(rec.GetDbName(), original))

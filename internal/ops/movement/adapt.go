@@ -161,7 +161,8 @@ func (p *partChanges) list(suspended map[string]string, joining []string) {
 func (p *partChanges) followsPlacement(t *reshardv1.MovedTable, suspended bool) bool {
 	// The other kinds exist to change a placement.
 	kind := move.KindOf(p.part)
-	if kind != move.KindReshard && kind != move.KindTables || replacedIn(t, p.source, p.target) == nil {
+	keepsPlacements := kind == move.KindReshard || kind == move.KindTables || kind == move.KindImport
+	if !keepsPlacements || replacedIn(t, p.source, p.target) == nil {
 		return false
 	}
 	// DDL changes the table first and then the vschema, so a table can join before it has its

@@ -42,7 +42,7 @@ func (a TableAdapter) databasesOutdated(ctx context.Context, m *reshardv1.Moveme
 // was spread, or created again, joins anew.
 func leavingDatabases(m *reshardv1.Movement, wanted map[string]*topo.ResolvedDatabase) (names []string) {
 	for _, d := range m.GetDatabases() {
-		if db := wanted[d.GetName()]; db == nil || !sameDatabase(d, newMovedDatabase(db)) {
+		if db := wanted[d.GetName()]; db == nil || !sameDatabase(d, NewMovedDatabase(db)) {
 			names = append(names, d.GetName())
 		}
 	}
@@ -218,6 +218,9 @@ func (a TableAdapter) furtherChanges(
 			continue
 		}
 		p := partChanges{part: part, source: db, target: db}
+		if move.Imports(m) {
+			p.source, p.target = db.ImportSides(part)
+		}
 		p.list(suspended, joining[name])
 		if len(p.tables) > 0 {
 			work = append(work, p)

@@ -36,7 +36,7 @@ func (j *Job) completeSteps() []run.Step {
 				Name: "drop tables", Changes: "drops the moved tables on the old shards",
 				NoReturn: "traffic cannot be reversed without the old tables",
 			},
-			Do: j.dropOldTables, Done: j.oldTablesRemoved,
+			Do: j.dropOldTables, Done: Repeatable,
 		})
 	}
 	if j.Completing.GetRenameTables() {
@@ -51,7 +51,7 @@ func (j *Job) completeSteps() []run.Step {
 				Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"),
 				NoReturn: "traffic cannot be reversed without the old tables",
 			},
-			Do: j.renameOldTables, Done: j.oldTablesRemoved,
+			Do: j.renameOldTables, Done: Repeatable,
 		})
 	}
 	return append(steps, run.Step{
@@ -153,10 +153,6 @@ func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 			return nil
 		})
 }
-
-// oldTablesRemoved always returns Unknown, because a list of table names cannot prove that nothing
-// was dropped. The step is safe to repeat.
-func (j *Job) oldTablesRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // removeStreamsAndMovement removes the forward and reverse streams and then the movement.
 func (j *Job) removeStreamsAndMovement(ctx context.Context, w *run.Work) error {

@@ -520,10 +520,7 @@ func (j *Job) readPositions(ctx context.Context, w *run.Work, m *reshardv1.Movem
 	positions := make([]gtid.Position, len(m.GetSources()))
 	return positions, j.Each(ctx, w, m.GetSources(), "read the GTID position",
 		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) (err error) {
-			// This fails unless the server is writable, and thus still the primary.
-			if _, err = ExecutedPosition(ctx, conn, true); err == nil {
-				positions[at], err = tailer.Position(ctx, conn)
-			}
+			positions[at], err = currentPosition(ctx, conn, m.GetSources()[at])
 			return err
 		})
 }

@@ -130,6 +130,11 @@ func RecordFinalPosition(w *run.Work, shard, position string) error {
 	return w.Set(factEnd+shard, workflow.Text(position))
 }
 
+// FinalPosition returns what RecordFinalPosition has recorded.
+func FinalPosition(w *run.Work, shard string) (position string, known bool) {
+	return w.Facts().Text(factEnd + shard)
+}
+
 // stopWrites stops writes on all sources. If that fails, it resumes them.
 func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
@@ -191,6 +196,9 @@ func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
 	wg.Wait()
 	j.pinned = pinned
 }
+
+// AssumePrimary makes Primary and Finder return p for its shard, which the topology may not have yet.
+func (j *Job) AssumePrimary(p *Primary) { j.pinned = map[string]*Primary{p.Path(): p} }
 
 // Primary is FindPrimary, without a request to etcd during a cutover.
 func (j *Job) Primary(ctx context.Context, keyspace, shard string) (*Primary, error) {
@@ -277,7 +285,7 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	}
 	// The vschema changes with DDL, such as a table that was renamed since the precheck. In another
 	// kind of movement, the streams stop at that DDL.
-	if move.Reshards(m) {
+	if move.Reshards(m) || move.Imports(m) {
 		if err := j.checkPlacementsUnchanged(ctx, m); err != nil {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -64,8 +65,11 @@ func isCompact(m, part *reshardv1.Movement) bool {
 
 // FurtherDatabases returns the databases that a reshard must move besides the first, by name. They
 // are all spread ones, and the compact ones whose homes it involves. One that is still being
-// created may not be on the servers yet.
+// created may not be on the servers yet. An import keeps the databases with which it began.
 func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[string]*topo.ResolvedDatabase, error) {
+	if move.Imports(m) {
+		return d.importedDatabases(ctx, m)
+	}
 	if !move.Reshards(m) {
 		return nil, nil
 	}
@@ -91,6 +95,32 @@ func (d Deps) FurtherDatabases(ctx context.Context, m *reshardv1.Movement) (map[
 	return found, nil
 }
 
+// importedDatabases is FurtherDatabases for an import.
+func (d Deps) importedDatabases(ctx context.Context, m *reshardv1.Movement) (map[string]*topo.ResolvedDatabase, error) {
+	if len(m.GetDatabases()) == 0 {
+		return nil, nil
+	}
+	keyspace, _, _ := strings.Cut(m.GetWorkflow(), ".")
+	all, err := d.Topo.Databases(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	found := map[string]*topo.ResolvedDatabase{}
+	for _, db := range all {
+		if move.FindDatabase(m, db.Name) != nil {
+			found[db.Name] = db.Resolve(nil)
+		}
+	}
+	for _, moved := range m.GetDatabases() {
+		// The adapter would drop the copy of a changed database, and that may be the source's.
+		if db := found[moved.GetName()]; db == nil || !sameDatabase(moved, NewMovedDatabase(db)) {
+			return nil, run.Refused("database %s was dropped, moved or spread during import %s", moved.GetName(),
+				m.GetWorkflow())
+		}
+	}
+	return found, nil
+}
+
 // addDroppedDatabases gives a reshard that is about to be reversed an entry for each database that
 // is being dropped. The stopped sources may still have it, and only the shards that serve next will
 // finish the statement. An entry without an ID makes the adapter drop that copy.
@@ -103,7 +133,7 @@ func (j *Job) addDroppedDatabases(ctx context.Context, m *reshardv1.Movement) er
 		if db.IsFirst() || !isDropping(db) || move.FindDatabase(m, db.Name) != nil {
 			continue
 		}
-		d := newMovedDatabase(db.Resolve(nil))
+		d := NewMovedDatabase(db.Resolve(nil))
 		d.Id = nil
 		if len(move.PartOf(m, d).GetSources()) > 0 {
 			move.AddDatabase(m, d)
@@ -116,8 +146,8 @@ func isDropping(db *topo.Database) bool {
 	return db.Record.GetState() == topov1.DatabaseState_DATABASE_STATE_DROPPING
 }
 
-// newMovedDatabase returns the entry for a database in a movement, without tables.
-func newMovedDatabase(db *topo.ResolvedDatabase) *reshardv1.MovedDatabase {
+// NewMovedDatabase returns the entry for a database in a movement, without tables.
+func NewMovedDatabase(db *topo.ResolvedDatabase) *reshardv1.MovedDatabase {
 	return &reshardv1.MovedDatabase{
 		Name: new(db.Name), DbName: new(db.DBName), Id: new(db.Record.GetId()), Home: db.Home(), Spread: new(db.Spread),
 	}
@@ -139,7 +169,7 @@ func (j *Job) NewDatabases(
 	var candidates []*reshardv1.MovedDatabase
 	for _, name := range sortedNames(wanted) {
 		if move.FindDatabase(m, name) == nil {
-			d := newMovedDatabase(wanted[name])
+			d := NewMovedDatabase(wanted[name])
 			candidates = append(candidates, d)
 			parts = append(parts, move.PartOf(m, d))
 		}
@@ -267,7 +297,8 @@ func (j *Job) readCollations(
 func (j *Job) syncDatabases(
 	ctx context.Context, m *reshardv1.Movement, revision int64, parts []*reshardv1.Movement,
 ) error {
-	if len(parts) == 0 {
+	// Both sides of an import have its databases throughout.
+	if len(parts) == 0 || move.Imports(m) {
 		return nil
 	}
 	present, err := j.readCollations(ctx, m, parts)
@@ -353,7 +384,8 @@ func dropRequests(parts []*reshardv1.Movement, target *reshardv1.MovementEnd) []
 		})
 }
 
-// dropFurtherDatabases drops all further databases on the shards that do not serve them.
+// dropFurtherDatabases drops all further databases on the shards that do not serve them. It only
+// empties those of an import, which may have existed before.
 func (j *Job) dropFurtherDatabases(ctx context.Context, w *run.Work) error {
 	m, revision, err := j.Movement(ctx)
 	if len(m.GetDatabases()) == 0 || err != nil {
@@ -361,7 +393,21 @@ func (j *Job) dropFurtherDatabases(ctx context.Context, w *run.Work) error {
 	}
 	parts := move.Parts(m)[1:]
 	return j.Cleanup(withProgress(ctx, w.Progress), w, m.GetTargets(), "drop the further databases",
-		func(ctx context.Context, at int, p *Primary, _ *client.Conn) error {
-			return j.applyObjects(ctx, p, revision, dropRequests(parts, m.GetTargets()[at]))
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			if !move.Imports(m) {
+				return j.applyObjects(ctx, p, revision, dropRequests(parts, m.GetTargets()[at]))
+			}
+			for _, part := range parts {
+				if e := move.EndOn(part.GetTargets(), m.GetTargets()[at]); e != nil {
+					if err := applier.RemoveTables(ctx, conn, e.GetDatabase(), TableNames(part), nil); err != nil {
+						return err
+					}
+					w.Progress()
+				}
+			}
+			return j.applyObjects(ctx, p, revision, requestsFor(parts, (*reshardv1.Movement).GetTargets,
+				m.GetTargets()[at], func(part *reshardv1.Movement) *tabletv1.ApplyObjectsRequest {
+					return &tabletv1.ApplyObjectsRequest{Drop: recorded(part, createdByWorkflow)}
+				}))
 		})
 }

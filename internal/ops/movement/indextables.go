@@ -179,9 +179,17 @@ func (j *Job) dropTargetIndexes(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil {
 		return err
 	}
-	if w.Dry() || !move.AcrossDatabases(m) {
+	fillsShards := move.AcrossDatabases(m) || move.Imports(m) && !move.IsReverse(m)
+	if w.Dry() || !fillsShards {
 		return nil
 	}
-	database := move.TargetDatabase(m)
-	return j.DropIndexesOf(ctx, database, func(table string) bool { return move.FillsTable(m, database, table) })
+	for _, part := range move.Parts(m) {
+		database := move.TargetDatabase(part)
+		isFilled := func(table string) bool { return move.FillsTable(m, database, table) }
+		if err := j.DropIndexesOf(ctx, database, isFilled); err != nil {
+			return err
+		}
+		w.Progress()
+	}
+	return nil
 }

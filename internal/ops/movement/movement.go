@@ -110,6 +110,8 @@ type Job struct {
 	RequireNewTables bool
 	// AllTables is true if a workflow between keyspaces moves the whole database.
 	AllTables bool
+	// NeedsAllShards makes a cleanup wait for an unreachable shard even with --force-unreachable.
+	NeedsAllShards bool
 	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel
 	// cannot reach.
 	ExtraCleanupTables func(w *run.Work, m *reshardv1.Movement, shard string, keepData bool) []string
@@ -252,6 +254,14 @@ func (j *Job) Cleanup(
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil
+		case unreachable && IsExternal(shards[at]) && force:
+			w.Note(j.ID, "the source is unreachable; it keeps its write blocks and the database _pelorus")
+			return nil
+		case unreachable && IsExternal(shards[at]):
+			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+
+				"the source as it is", err)
+		case unreachable && j.NeedsAllShards:
+			return err
 		case unreachable && force:
 			mu.Lock()
 			defer mu.Unlock()

@@ -90,7 +90,7 @@ func (j *Job) readAllObjects(
 // database, or -1 if a reshard does not involve the home.
 func (j *Job) homeOf(ctx context.Context, part *reshardv1.Movement, ends []*reshardv1.MovementEnd) (int, error) {
 	switch {
-	case move.Reshards(part):
+	case move.Reshards(part), move.Imports(part):
 		return move.ShardOf(ends, move.Home(part)), nil
 	case len(ends) == 1:
 		return 0, nil
@@ -131,7 +131,7 @@ func (r *review) emptyPlan(part *reshardv1.Movement) *objectPlan {
 
 func (r *review) scope(part *reshardv1.Movement) stored.Scope {
 	scope := r.objectScope(part)
-	if move.Reshards(part) {
+	if move.Reshards(part) || move.Imports(part) {
 		scope.MovesDatabase = func(dbName string) bool { return FindOnServers(r.whole, dbName) != nil }
 	}
 	return scope
@@ -140,7 +140,7 @@ func (r *review) scope(part *reshardv1.Movement) stored.Scope {
 func (j *Job) objectScope(m *reshardv1.Movement) stored.Scope {
 	return stored.Scope{
 		From: m.GetSources()[0].GetDatabase(), To: m.GetTargets()[0].GetDatabase(), Tables: TableNames(m),
-		Everything: movesWholeDatabases(m) || j.AllTables && !isReverse(m), Known: stored.Index(m.GetObjects()),
+		Everything: movesWholeDatabases(m) || j.AllTables && !move.IsReverse(m), Known: stored.Index(m.GetObjects()),
 		SameDatabase: movesWholeDatabases(m),
 	}
 }
@@ -154,7 +154,8 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 			fmt.Sprintf("it would move %d views, routines, triggers and events, and the limit is %d",
 				len(plan.Objects), maxObjects), "move fewer tables at once"))
 	}
-	if slices.ContainsFunc(plan.Objects, func(o *stored.Object) bool {
+	// An import has its own check, for the few objects that it changes on its source.
+	if !move.Imports(r.whole) && slices.ContainsFunc(plan.Objects, func(o *stored.Object) bool {
 		return slices.Contains(plan.source.GetProtectedDefiners(), o.GetDefiner())
 	}) {
 		errs = append(errs, preflight.Obstacle("the agent's account",
@@ -300,7 +301,7 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 		id := stored.IDOf(o)
 		r := known[id]
 		if r == nil {
-			r = &reshardv1.MovedObject{Kind: o.Kind, Name: o.Name, Preexisting: new(existing[id] && !isReverse(m))}
+			r = &reshardv1.MovedObject{Kind: o.Kind, Name: o.Name, Preexisting: new(existing[id] && !move.IsReverse(m))}
 			// Every shard of a spread database keeps a copy, and a compact one is dropped as a
 			// whole.
 			if stored.IsSequence(o) && move.KindOf(m) == move.KindDatabase {
@@ -311,7 +312,7 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 		r.Shared = new(plan.Shared[id])
 		// In the reverse direction the definers are the mapped ones, which must not replace the
 		// originals.
-		if !isReverse(m) {
+		if !move.IsReverse(m) {
 			r.OriginalDefiner = o.Definer
 		}
 		if o.Enabled != nil {
@@ -330,7 +331,8 @@ func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stor
 	const owner = flavor.OwnerAccount + "@%"
 	accounts := map[string]string{}
 	known := stored.Index(m.GetObjects())
-	if move.AcrossKeyspaces(m) { // a user has one account per keyspace
+	isImport := IsExternal(m.GetSources()[0]) || IsExternal(m.GetTargets()[0])
+	if move.AcrossKeyspaces(m) && !isImport { // a user has one account per keyspace
 		list, err := j.Topo.Users(ctx)
 		if err != nil {
 			return nil, err
@@ -348,9 +350,9 @@ func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stor
 		switch definer, original := o.GetDefiner(), known[stored.IDOf(o)].GetOriginalDefiner(); {
 		case accounts[definer] != "":
 			return accounts[definer]
-		case strings.HasPrefix(definer, flavor.UserAccountPrefix):
+		case strings.HasPrefix(definer, flavor.UserAccountPrefix) && !isImport:
 			return definer
-		case isReverse(m) && original != "":
+		case move.IsReverse(m) && original != "":
 			return original
 		}
 		return owner
@@ -433,7 +435,7 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		// The original source keeps using a shared object, as does a database that had it before.
 		r := known[stored.IDOf(o)]
 		hadItBefore := r.GetPreexisting()
-		if isReverse(m) {
+		if move.IsReverse(m) {
 			hadItBefore = r.GetOriginalDefiner() != ""
 		}
 		own := !move.Reshards(m) && r.GetShared() && hadItBefore
@@ -621,8 +623,14 @@ func (j *Job) createSchema(ctx context.Context, w *run.Work) error {
 	}
 	// This comes first because the collation is copied only into a database without tables.
 	if move.MovesObjects(m) && j.objectScope(m).Everything && !w.Dry() {
-		if err := j.copyDefaultCollation(ctx, w, m); err != nil {
-			return err
+		parts := []*reshardv1.Movement{m}
+		if move.Imports(m) { // a reshard creates its further databases with their collations
+			parts = move.Parts(m)
+		}
+		for _, part := range parts {
+			if err := j.copyDefaultCollation(ctx, w, part); err != nil {
+				return err
+			}
 		}
 	}
 	if err := j.createTables(ctx, w); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -66,6 +67,19 @@ func WithProgressTimeouts(steps []run.Step) []run.Step {
 	}
 	return steps
 }
+
+// StepIndex returns the position of one of the common steps, whose names never change.
+func StepIndex(steps []run.Step, name string) int {
+	at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == name })
+	if at < 0 {
+		panic(fmt.Sprintf("the operation has no step %q", name))
+	}
+	return at
+}
+
+// Repeatable is the run.Step.Done of a step whose effect cannot be proved, but which is safe to
+// repeat.
+func Repeatable(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // Operation builds an operation of a workflow.
 func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {

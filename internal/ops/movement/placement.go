@@ -115,6 +115,16 @@ func (db *Database) Ends(shards []string) []*reshardv1.MovementEnd {
 	return ends
 }
 
+// ImportSides returns what places the rows of db on the sources and on the targets of an import's
+// part. The external server has all of them.
+func (db *Database) ImportSides(part *reshardv1.Movement) (source, target *Database) {
+	whole := &Database{Database: db.Database, Doc: new(vschema.Document)}
+	if move.IsReverse(part) {
+		return db, whole
+	}
+	return whole, db
+}
+
 // PlacementOf returns how the vschema distributes a table's rows, without checking that they can be
 // moved. It returns nil if every shard that has the database holds all rows.
 func (db *Database) PlacementOf(table string) *reshardv1.Placement {
@@ -225,6 +235,10 @@ func (j *Job) Databases(ctx context.Context, m *reshardv1.Movement) (source, tar
 	}
 	if source, err = j.Resolve(ctx, move.SourceDatabase(m)); err != nil {
 		return nil, nil, err
+	}
+	if move.Imports(m) {
+		source, target = source.ImportSides(m)
+		return source, target, nil
 	}
 	target, err = j.Resolve(ctx, move.TargetDatabase(m))
 	return source, target, err

@@ -68,8 +68,8 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, dbN
 	return d.checkTablets(ctx, sources, targets, tables, func(int) []string { return []string{dbName} })
 }
 
-// CheckReshardTablets is CheckTablets for all databases of a reshard.
-func (d Deps) CheckReshardTablets(ctx context.Context, m *reshardv1.Movement, sources, targets []*Primary) error {
+// CheckPartTablets is CheckTablets for all databases of a movement.
+func (d Deps) CheckPartTablets(ctx context.Context, m *reshardv1.Movement, sources, targets []*Primary) error {
 	dbNames := map[string][]string{}
 	for _, part := range move.Parts(m) {
 		for _, e := range part.GetSources() {
@@ -193,7 +193,8 @@ func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *r
 }
 
 // staysBehind reports whether a movement never moves a table. Another database builds its own
-// global indexes.
+// global indexes, and an external server needs none.
 func staysBehind(m *reshardv1.Movement, table string) bool {
-	return move.IsHelperTable(table) || move.AcrossDatabases(m) && catalog.IsIndexTable(table)
+	leavesIndexes := move.AcrossDatabases(m) || move.Imports(m)
+	return move.IsHelperTable(table) || leavesIndexes && catalog.IsIndexTable(table)
 }

@@ -9,7 +9,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -19,6 +21,9 @@ import (
 
 // Dial opens a session on a tablet's server, initialized with move.SessionSQL.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
+	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
+		return external.Dial(ctx, source, login, client.Config{InitSQL: move.SessionSQL()})
+	}
 	return client.DialReserved(ctx, client.Config{
 		Addr: topo.ServerAddr(t), User: login.User,
 		Password: login.Secret(), InitSQL: move.SessionSQL(),
@@ -78,6 +83,9 @@ func NewPrimaryFinder(t *topo.Topo, shards int) PrimaryFinder {
 	var mu sync.Mutex
 	lists := map[string]list{}
 	return func(ctx context.Context, keyspace, shard string) (*Primary, error) {
+		if topo.IsSourceKeyspace(keyspace) { // no list has it
+			return FindPrimary(ctx, t, keyspace, shard)
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		l := lists[keyspace]
@@ -145,4 +153,18 @@ func ExecutedPosition(ctx context.Context, conn *client.Conn, requireWritable bo
 		return gtid.Position{}, errcode.New(errcode.EvidenceMissing, "which GTID position the server has executed")
 	}
 	return gtid.Parse(fl.Kind(), *st.Executed)
+}
+
+// IsExternal reports whether a source or target is the source of an import.
+func IsExternal(e *reshardv1.MovementEnd) bool { return topo.IsSourceKeyspace(e.GetKeyspace()) }
+
+// currentPosition returns the position of a source. It fails for a demoted primary, which may lack
+// the latest writes. An import may read a replica until its switch, which checks that itself.
+func currentPosition(ctx context.Context, conn *client.Conn, source *reshardv1.MovementEnd) (gtid.Position, error) {
+	if !IsExternal(source) {
+		if _, err := ExecutedPosition(ctx, conn, true); err != nil {
+			return gtid.Position{}, err
+		}
+	}
+	return tailer.Position(ctx, conn)
 }

@@ -177,7 +177,7 @@ func (j *Job) checkNewObjects(ctx context.Context, m *reshardv1.Movement) error 
 	// can tell those of a database that is changing.
 	parts := slices.DeleteFunc(move.Parts(m), func(part *reshardv1.Movement) bool { return isCompact(m, part) })
 	_, errs, err := r.all(ctx, parts, func(part *reshardv1.Movement, plan *objectPlan) error {
-		if len(plan.Objects) == 0 || isReverse(m) {
+		if len(plan.Objects) == 0 || move.IsReverse(m) {
 			return nil
 		}
 		return r.checkOnTargets(ctx, part)

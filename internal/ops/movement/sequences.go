@@ -139,7 +139,7 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 	// A reshard makes its sources read-only. Other movements block tables with triggers, which a
 	// sequence cannot have, so it hands out values until the gateways have seen the switch.
 	margin := int64(sequenceMargin)
-	if move.Reshards(part) {
+	if move.Reshards(part) && !move.AcrossKeyspaces(part) { // the part of an import has that kind too
 		margin = 0
 	}
 	var inserts []string

@@ -160,11 +160,7 @@ func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) e
 	var g errgroup.Group
 	for i, c := range from {
 		g.Go(func() (err error) {
-			// A demoted primary may lack the latest writes, so reaching its position would prove
-			// nothing.
-			if _, err = ExecutedPosition(ctx, c, true); err == nil {
-				positions[i], err = tailer.Position(ctx, c)
-			}
+			positions[i], err = currentPosition(ctx, c, s.Movement.GetSources()[i])
 			return err
 		})
 	}

@@ -280,7 +280,8 @@ func (j *Job) settleDatabases(
 	if err := j.awaitDatabases(limited, w, changed, wait); err != nil {
 		return nil, nil, fmt.Errorf("copy the last changes of the databases: %w", err)
 	}
-	// Only a write block makes agents rewrite the record, and a reshard has none.
+	// The adapter may have written the record. An agent does so only after it has found the shard
+	// unlocked, which the cutover's transaction also detects.
 	m, j.stopRevision, err = j.Movement(ctx)
 	if m == nil && err == nil {
 		err = run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
@@ -297,7 +298,7 @@ func (j *Job) settleDatabases(
 func (j *Job) checkNoOpenDDL(ctx context.Context, m *reshardv1.Movement, timeout time.Duration) error {
 	began := time.Now()
 	keyspaces := []string{m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace()}
-	for _, keyspace := range slices.Compact(keyspaces) {
+	for _, keyspace := range slices.DeleteFunc(slices.Compact(keyspaces), topo.IsSourceKeyspace) {
 		for {
 			open, err := j.Topo.OpenDDL(ctx, keyspace, "")
 			if err != nil {

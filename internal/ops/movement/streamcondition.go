@@ -25,7 +25,7 @@ func StreamCondition(
 	m *reshardv1.Movement, source *reshardv1.MovementEnd, s *tabletv1.StreamStatus, readErr error,
 ) *workflowv1.Condition {
 	stream := "the stream from "
-	if isReverse(m) {
+	if move.IsReverse(m) {
 		stream = "the reverse stream from "
 	}
 	stream += shardPath(source.GetKeyspace(), source.GetShard())
@@ -58,9 +58,6 @@ func StreamCondition(
 	return c
 }
 
-// isReverse reports whether the streams flow back to the workflow's original sources.
-func isReverse(m *reshardv1.Movement) bool { return m.GetGeneration()%2 == 0 }
-
 // command returns the quoted command line that applies verb to a movement's workflow.
 func command(m *reshardv1.Movement, verb string) string {
 	kind := "reshard"
@@ -71,6 +68,8 @@ func command(m *reshardv1.Movement, verb string) string {
 		kind = "migration"
 	case move.KindOf(m) == move.KindDatabase:
 		kind = "movedatabase"
+	case move.Imports(m):
+		kind = "import"
 	case !move.Reshards(m):
 		kind = "movetables"
 	}
@@ -80,7 +79,7 @@ func command(m *reshardv1.Movement, verb string) string {
 // choices lists what the operator can do about a failed stream.
 func choices(m *reshardv1.Movement, remedy string) string {
 	giveUp := "run " + command(m, "cancel") + " and create the workflow again"
-	if isReverse(m) {
+	if move.IsReverse(m) {
 		giveUp = "run " + command(m, "complete") + ", which gives up switching back"
 	}
 	switch remedy {

@@ -15,7 +15,7 @@ import (
 // movesWholeDatabases reports whether the tables and objects of a movement keep their database. No
 // client then uses a copy on the targets, in either direction.
 func movesWholeDatabases(m *reshardv1.Movement) bool {
-	return move.Reshards(m) || move.KindOf(m) == move.KindDatabase
+	return move.Reshards(m) || move.KindOf(m) == move.KindDatabase || move.Imports(m)
 }
 
 // ObjectFilter is a TrafficSwitcher that hides some objects from the common steps.

@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -70,7 +71,7 @@ func NewDialer(node *transport.Node) *Dialer {
 func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	// Reports are small and frequent, so compression would cost more CPU than it saves bandwidth.
 	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes),
-		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed())
+		connect.WithAcceptCompression("gzip", nil, nil), apierr.Typed(), external.CallOption(t))
 }
 
 // LatestStatus returns the status that a tablet's agent last collected. Unlike GetFullStatus, it
@@ -132,7 +133,7 @@ func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
 const maxChangeBytes = math.MaxInt32
 
 func agentURL(t *topov1.Tablet) string {
-	return "http://" + net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetAgentPort()), 10))
+	return "http://" + topo.AgentAddr(t)
 }
 
 // Close closes connections that are not in use.

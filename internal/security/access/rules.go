@@ -102,6 +102,10 @@ func ControlRules() Rules {
 		operator: "CreateReshard PauseReshard ResumeReshard VerifyReshard SwitchTraffic ReverseTraffic",
 		admin:    "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans",
 	}, {
+		service: "Import",
+		viewer:  "ListImports",
+		admin:   "CreateImport SetImportSource",
+	}, {
 		service:  "Migration",
 		viewer:   "ListMigrations GetMigration",
 		operator: "PauseMigration ResumeMigration",

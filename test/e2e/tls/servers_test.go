@@ -246,7 +246,7 @@ func TestAdoptedServerThatRequiresTLS(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	fx := attach(t,
 		cluster.Start(t, cluster.Options{Flavor: servers.MySQL, Args: []string{"--shards=-", "--replicas=0"}}))
-	addr := servers.StartExternal(t, servers.Binary(t, servers.MySQL))
+	addr := servers.StartExternal(t, servers.Binary(t, servers.MySQL)).Addr
 	root, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", InitSQL: []string{
 		fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'", fx.dba().User, fx.dba().Secret()),
 		"GRANT ALL ON *.* TO " + fx.dba().User + " WITH GRANT OPTION",

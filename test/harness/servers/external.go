@@ -8,7 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -47,11 +49,18 @@ func bootstrapSQL(t testing.TB, shareDir string) io.Reader {
 	return all
 }
 
+// External is a server that no agent manages.
+type External struct {
+	// Addr is HOST:PORT, where root has all privileges and no password.
+	Addr string
+	// Crash kills the server. Restart starts it again, and waits until it accepts connections.
+	Crash, Restart func()
+}
+
 // StartExternal starts an unmanaged server of MySQL 5.7, MariaDB 10.4 or later. It uses the
-// server's defaults, plus the settings needed for row-based replication. It returns HOST:PORT,
-// where root has all privileges and no password. The server is killed and removed when the test
-// ends.
-func StartExternal(t testing.TB, binary string) (addr string) {
+// server's defaults, plus the settings needed for row-based replication, plus options. The server is
+// killed and removed when the test ends.
+func StartExternal(t testing.TB, binary string, options ...string) *External {
 	t.Helper()
 	dir, port := TempDir(t), strconv.Itoa(FreePort(t))
 	log, shareDir := filepath.Join(dir, "error.log"), filepath.Join(binary, "../../share/mysql")
@@ -87,22 +96,35 @@ func StartExternal(t testing.TB, binary string) (addr string) {
 	if err := initCmd.Run(); err != nil {
 		fail(err)
 	}
-	server := command(t.Context(),
-		append(flavorArgs, "--bind-address=127.0.0.1", "--port="+port, "--socket="+filepath.Join(dir, "socket"),
-			"--server-id=1", "--log-bin=binlog", "--log-bin-trust-function-creators=ON")...)
-	if err := server.Start(); err != nil {
-		fail(err)
-	}
-	t.Cleanup(func() { _ = server.Wait() }) // killed when the test's context was canceled
-	addr = net.JoinHostPort("127.0.0.1", port)
-	for {
-		c, err := net.Dial("tcp", addr)
-		if err == nil {
-			c.Close()
-			return addr
-		}
-		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
+	args := slices.Concat(flavorArgs, []string{
+		"--bind-address=127.0.0.1", "--port=" + port, "--socket=" + filepath.Join(dir, "socket"), "--server-id=1",
+		"--log-bin=binlog", "--log-bin-trust-function-creators=ON",
+	}, options)
+	e := &External{Addr: net.JoinHostPort("127.0.0.1", port)}
+	e.Restart = func() {
+		t.Helper()
+		server := command(t.Context(), args...)
+		if err := server.Start(); err != nil {
 			fail(err)
 		}
+		e.Crash = sync.OnceFunc(func() {
+			_ = server.Process.Kill() // the end of the test may have killed it
+			_ = server.Wait()         // it was killed
+		})
+		t.Cleanup(e.Crash)
+		ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
+		defer cancel()
+		for {
+			c, err := net.Dial("tcp", e.Addr)
+			if err == nil {
+				c.Close()
+				return
+			}
+			if retry.Sleep(ctx, 50*time.Millisecond) != nil {
+				fail(err)
+			}
+		}
 	}
+	e.Restart()
+	return e
 }

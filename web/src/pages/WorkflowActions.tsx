@@ -164,7 +164,8 @@ export function WorkflowActions({
   const busy = w.state !== State.IDLE && `The operation “${w.operation?.name}” has not finished`;
   const switched = w.stage === "switched";
   // A database has one home for all traffic, and the other shard keeps no copy.
-  const whole = w.kind === "movedatabase";
+  const imports = w.kind === "import";
+  const whole = w.kind === "movedatabase" || imports;
   const stopped = busy
     ? [State.PAUSED, State.WAITING].includes(w.state)
     : movement?.state === MovementState.STOPPED || w.condition?.critical;
@@ -204,7 +205,7 @@ export function WorkflowActions({
             unavailable={busy || (!switched && "Switch traffic first")}
             look={switched ? "primary" : undefined}
           >
-            <Complete id={id} whole={whole} />
+            <Complete id={id} whole={whole} imports={imports} />
           </Action>
         </>
       )}
@@ -216,7 +217,7 @@ export function WorkflowActions({
         unavailable={switched && "Reverse traffic first"}
         look="danger"
       >
-        <Cancel id={id} whole={whole} />
+        <Cancel id={id} whole={whole} imports={imports} />
       </Action>
     </>
   );
@@ -245,8 +246,9 @@ function Switch({ id, reverse, whole }: { id: string; reverse?: boolean; whole: 
   );
 }
 
-function Complete({ id, whole }: { id: string; whole: boolean }) {
-  const [keepData, setKeepData] = useInputState(false);
+function Complete({ id, whole, imports }: { id: string; whole: boolean; imports: boolean }) {
+  // The source of an import always keeps its tables.
+  const [keepData, setKeepData] = useInputState(imports);
   const warning =
     "Traffic cannot be reversed afterward." + (keepData ? "" : " The moved tables are dropped from the old shards.");
   return (
@@ -269,11 +271,11 @@ function Complete({ id, whole }: { id: string; whole: boolean }) {
   );
 }
 
-function Cancel({ id, whole }: { id: string; whole: boolean }) {
+function Cancel({ id, whole, imports }: { id: string; whole: boolean; imports: boolean }) {
   const [keepData, setKeepData] = useInputState(false);
-  const warning = keepData
-    ? "The copies on the targets are no longer updated."
-    : "The copied rows are removed from the targets.";
+  const warning =
+    (keepData ? "The copies on the targets are no longer updated." : "The copied rows are removed from the targets.") +
+    (imports ? " Gateways stop forwarding to the source, so connect the applications to it first." : "");
   return (
     <Confirm
       method={m.cancelReshard}

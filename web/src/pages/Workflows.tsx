@@ -34,7 +34,7 @@ import { CreateActions, WorkflowActions } from "./WorkflowActions";
 
 export const Workflows = ({ path }: { path: string[] }) => (path[0] ? <WorkflowPage id={path[0]} /> : <List />);
 
-const movesRows = (w: Workflow) => ["reshard", "movetables", "movedatabase", "materialize"].includes(w.kind);
+const movesRows = (w: Workflow) => ["reshard", "movetables", "movedatabase", "materialize", "import"].includes(w.kind);
 
 const operationName = (w: Workflow, name: string) => (name === "run" && movesRows(w) ? "create" : name);
 

@@ -6,7 +6,6 @@ package movedatabase
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -194,21 +193,12 @@ func (j *job) Locks() []string {
 	}
 }
 
-// stepIndex returns the position of one of the common steps, whose names never change.
-func stepIndex(steps []run.Step, name string) int {
-	at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == name })
-	if at < 0 {
-		panic(fmt.Sprintf("the operation has no step %q", name))
-	}
-	return at
-}
-
 // Extend implements movement.TrafficSwitcher.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	if operation == run.FirstOperation {
 		return j.extendCreate(steps)
 	}
-	remove := &steps[stepIndex(steps, "drop tables")]
+	remove := &steps[movement.StepIndex(steps, "drop tables")]
 	remove.Do = j.removeCopy
 	remove.Changes = "drops the database on the shard that is not its home"
 	if j.spec.GetSpread() {
@@ -231,7 +221,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 }
 
 func (j *job) extendCreate(steps []run.Step) []run.Step {
-	at := stepIndex(steps, "create tables")
+	at := movement.StepIndex(steps, "create tables")
 	added := []run.Step{{
 		Step: workflow.Step{
 			Name: "announce move", Changes: "tells the gateways that the database is being moved",
@@ -261,7 +251,7 @@ func (j *job) extendCreate(steps []run.Step) []run.Step {
 }
 
 func (j *job) extendCutover(steps []run.Step) []run.Step {
-	steps = slices.Insert(steps, stepIndex(steps, "reduce lag"),
+	steps = slices.Insert(steps, movement.StepIndex(steps, "reduce lag"),
 		run.Step{
 			Step: workflow.Step{
 				Name: "wait for replicas", Changes: "waits until the replicas of the new home have the copy",

@@ -9,7 +9,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
@@ -220,10 +219,6 @@ func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	// them.
 	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
 }
-
-// blocksRemoved always returns Unknown, because a table may have been blocked in the meantime. The
-// step is safe to repeat.
-func (j *job) blocksRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // Precheck implements movement.TrafficSwitcher.
 func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {

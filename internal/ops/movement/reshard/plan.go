@@ -67,7 +67,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	for _, name := range slices.Sorted(maps.Keys(obstacles)) {
 		found = append(found, obstacles[name])
 	}
-	found = append(found, j.CheckReshardTablets(ctx, m, sources, targets))
+	found = append(found, j.CheckPartTablets(ctx, m, sources, targets))
 
 	byShard := map[string]*movement.Primary{}
 	for _, p := range sources {

@@ -45,8 +45,10 @@ func (b Blocker) AdvanceAutoIncrements(
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			database := m.GetTargets()[at].GetDatabase()
 			// A gateway's counter has not seen the rows that the streams have written.
-			if err := autoinc.Restart(ctx, conn, database, last); err != nil {
-				return fmt.Errorf("restart the gateways' counters: %w", err)
+			if !movement.IsExternal(m.GetTargets()[at]) {
+				if err := autoinc.Restart(ctx, conn, database, last); err != nil {
+					return fmt.Errorf("restart the gateways' counters: %w", err)
+				}
 			}
 			current, err := tabledef.LastAutoIncrements(ctx, conn, database, movement.TableNames(m))
 			if err != nil {

@@ -5,6 +5,7 @@ package writeblock
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -50,18 +51,22 @@ type Blocker struct {
 func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			database := m.GetSources()[at].GetDatabase()
-			names, err := idleFirst(ctx, conn, database, movement.TableNames(m))
-			if err != nil {
-				return err
-			}
-			if err := b.blockTables(ctx, w, p, database, names); err != nil {
-				return err
+			source := m.GetSources()[at]
+			for database, tables := range move.TablesOn(m, source) {
+				names, err := idleFirst(ctx, conn, database, tables)
+				if err != nil {
+					return err
+				}
+				if err := b.blockTables(ctx, w, p, database, names); err != nil {
+					return err
+				}
 			}
 			// The replay of a cross-shard commit bypasses the block, so it must precede the final
-			// position.
-			if err := applier.WaitForCrossShardCommits(ctx, conn, w.Stretch(crossShardCommitTimeout)); err != nil {
-				return err
+			// position. An external server takes part in none.
+			if !movement.IsExternal(source) {
+				if err := applier.WaitForCrossShardCommits(ctx, conn, w.Stretch(crossShardCommitTimeout)); err != nil {
+					return err
+				}
 			}
 			position, err := tailer.Position(ctx, conn)
 			if err != nil {
@@ -108,7 +113,12 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 func (b Blocker) UnblockTargets(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return b.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			return b.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), movement.TableNames(m), false)
+			for database, tables := range move.TablesOn(m, m.GetTargets()[at]) {
+				if err := b.unblockTables(ctx, w, p, conn, database, tables, false); err != nil {
+					return err
+				}
+			}
+			return nil
 		})
 }
 
@@ -194,9 +204,9 @@ func (b Blocker) blockTable(ctx context.Context, conn *client.Conn, database, na
 // shards and tables.
 func (b Blocker) Resume(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	timeout := resumeWritesTimeout + movement.FanOutTime(len(m.GetSources())) +
-		time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables
+		time.Duration(move.CountTables(m))*perTableTimeout/maxConcurrentTables
 	ctx, cancel := b.Topo.WithTimeout(context.WithoutCancel(ctx), timeout,
-		movement.ResumeRequests+len(m.GetTables())/maxConcurrentTables)
+		movement.ResumeRequests+move.CountTables(m)/maxConcurrentTables)
 	defer cancel()
 	return b.UnblockSources(ctx, w, m)
 }
@@ -206,7 +216,11 @@ func (b Blocker) UnblockSources(ctx context.Context, w *run.Work, m *reshardv1.M
 	return b.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			return movement.Await(ctx, func() error {
-				return b.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), movement.TableNames(m), true)
+				var errs []error
+				for database, tables := range move.TablesOn(m, m.GetSources()[at]) {
+					errs = append(errs, b.unblockTables(ctx, w, p, conn, database, tables, true))
+				}
+				return errors.Join(errs...)
 			})
 		})
 }

@@ -57,7 +57,7 @@ func TestImportFromOlderReleases(t *testing.T) {
 	for _, binary := range servers.OlderBinaries() {
 		t.Run(filepath.Base(filepath.Dir(filepath.Dir(binary))), func(t *testing.T) {
 			flavor := servers.FlavorOf(binary)
-			runImport(t, servers.StartExternal(t, binary), flavor, tables)
+			runImport(t, servers.StartExternal(t, binary).Addr, flavor, tables)
 		})
 	}
 }

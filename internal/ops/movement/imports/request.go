@@ -1,0 +1,224 @@
+package imports
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/databases"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// maxDatabases limits an import. Its cutover blocks the databases one after the other.
+	maxDatabases = 200
+	// maxCABytes limits the certificates, which are in a record that every gateway and agent watches.
+	maxCABytes = 32 << 10
+)
+
+// Requests turns the requests of the API into specs and records.
+type Requests struct {
+	Topo *topo.Topo
+	// App and Stream are the accounts whose holders get the source's password.
+	App, Stream credentials.Login
+}
+
+// Create returns the workflow for a request, and the warnings about its source. The error is a
+// *preflight.ReportError if the source cannot be reached. The workflow's first step reports all else.
+func (r Requests) Create(
+	ctx context.Context, req *controlv1.CreateImportRequest,
+) (_ run.Request, warnings []string, _ error) {
+	if err := topo.ValidateWorkflowID(req.GetId()); err != nil {
+		return run.Request{}, nil, err
+	}
+	server, names, err := r.parseLogin(req.GetSource())
+	if err != nil {
+		return run.Request{}, nil, err
+	}
+	if len(names) == 0 || len(names) > maxDatabases {
+		return run.Request{}, nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
+			"the source's URL must name 1 to %d databases, as in mysql://USER@HOST/shop,wiki", maxDatabases))
+	}
+	keyspace, _, _ := strings.Cut(req.GetId(), ".")
+	spec := &reshardv1.ImportSpec{
+		IntoKeyspace: &keyspace, FirstSource: server, SkipUsers: req.SkipUsers, ReplaceDefiners: req.ReplaceDefiners,
+		EarlyIndexes: req.EarlyIndexes, NoThrottle: req.NoThrottle, Priority: req.Priority,
+	}
+	if err := r.place(ctx, spec, names, req.GetVschemas()); err != nil {
+		return run.Request{}, nil, err
+	}
+	warnings, err = r.inspect(ctx, server, sourcecheck.Options{Databases: names, ReplaceDefiners: req.GetReplaceDefiners()})
+	// The workflow lists these together with the obstacles of the tables.
+	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
+		err = nil
+	}
+	return run.Request{
+		ID: req.GetId(), Kind: Kind, Spec: spec, By: req.GetBy(),
+		Title: fmt.Sprintf("import %s from %s", prose.List(names, 3), external.Addr(server)),
+	}, warnings, err
+}
+
+// parseLogin returns a server without its flavor, and the databases of its URL.
+func (r Requests) parseLogin(login *controlv1.SourceLogin) (*topov1.ExternalServer, []string, error) {
+	if len(login.GetCa()) > maxCABytes {
+		return nil, nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(
+			"the CA file has more than %d KiB; use the bundle of the server's region", maxCABytes>>10))
+	}
+	server, names, err := external.ParseURL(login.GetUrl(), len(login.GetCa()) > 0)
+	if err != nil {
+		return nil, nil, errcode.New(errcode.WorkflowInvalid, err.Error())
+	}
+	server.Ca = login.GetCa()
+	server.SealedPasswords, err = external.Seal(login.GetPassword(), r.App, r.Stream)
+	return server, names, err
+}
+
+// inspect sets the flavor and the version of a server that answers, and checks it. A
+// *preflight.ReportError lists its obstacles.
+func (r Requests) inspect(
+	ctx context.Context, server *topov1.ExternalServer, options sourcecheck.Options,
+) (warnings []string, _ error) {
+	// external.Dial would need the flavor.
+	login, err := external.Config(server, r.Stream)
+	if err != nil {
+		return nil, errcode.New(errcode.WorkflowInvalid, err.Error())
+	}
+	login.InitSQL = move.SessionSQL()
+	conn, err := client.Dial(ctx, login)
+	if err != nil {
+		return nil, preflight.Report(sourcecheck.ExplainLogin(server, err))
+	}
+	defer conn.Close()
+	result, err := sourcecheck.Check(ctx, conn, options)
+	if _, _, unknown := flavor.Detect(conn.ServerVersion()); unknown == nil && result.Flavor != "" {
+		server.Flavor = &result.Flavor
+		server.ServerVersion = &result.ServerVersion
+	}
+	return result.Warnings, preflight.Report(err)
+}
+
+// place completes a spec with its databases, their home and their shards.
+func (r Requests) place(ctx context.Context, spec *reshardv1.ImportSpec, names []string, vschemas map[string]string) error {
+	keyspace := spec.GetIntoKeyspace()
+	if _, _, err := r.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
+		return errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
+	}
+	shards, err := r.Topo.Shards(ctx, keyspace)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(vschemas)) {
+		if !slices.Contains(names, name) {
+			return errcode.New(errcode.WorkflowInvalid, "there is a vschema for "+name+", which is not imported")
+		}
+	}
+	isSpread := map[string]bool{}
+	for _, name := range names {
+		if err := topo.ValidateDatabaseName(name); err != nil {
+			return err
+		}
+		d := &reshardv1.ImportedDatabase{Name: &name}
+		if text, has := vschemas[name]; has {
+			doc, err := vschema.Parse(text)
+			if err != nil {
+				return errcode.Wrap(errcode.WorkflowInvalid, err, "the vschema of "+name)
+			}
+			d.Vschema = &text
+			isSpread[name] = doc.Sharded
+		}
+		stored, err := r.Topo.Database(ctx, name)
+		switch {
+		case errors.Is(err, topo.ErrNotFound):
+			d.Create = new(true)
+		case err != nil:
+			return err
+		default:
+			isSpread[name] = isSpread[name] || stored.Resolve(shards).Spread
+			if spec.Home == nil && stored.Keyspace == keyspace {
+				spec.Home = stored.Home()
+			}
+		}
+		spec.Databases = append(spec.Databases, d)
+	}
+	// The ends of the movement have all its shards, and only they can name the first database.
+	rank := func(d *reshardv1.ImportedDatabase) int {
+		return slices.Index([]bool{d.GetName() == keyspace, isSpread[d.GetName()], true}, true)
+	}
+	slices.SortStableFunc(spec.Databases, func(a, b *reshardv1.ImportedDatabase) int {
+		return cmp.Compare(rank(a), rank(b))
+	})
+	if spec.Home == nil {
+		if spec.Home, err = (databases.Client{Topo: r.Topo}).NewHome(ctx, keyspace); err != nil {
+			return err
+		}
+	}
+	atHome := &topo.Database{Record: &topov1.Database{Home: spec.GetHome()}}
+	for _, shard := range shards {
+		hasDatabase := isSpread[spec.GetDatabases()[0].GetName()] || atHome.IsHome(shard.GetName())
+		if shard.GetServing() && hasDatabase {
+			spec.Shards = append(spec.Shards, shard.GetName())
+		}
+	}
+	if len(spec.GetShards()) == 0 {
+		return errcode.New(errcode.RecordMissing, "serving shard in keyspace", keyspace)
+	}
+	return nil
+}
+
+// SetSource gives an import another address, account or password for the same data. The streams
+// continue if that server has their position, and otherwise copy the tables again.
+func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceRequest) (warnings []string, _ error) {
+	rec, err := r.Topo.Import(ctx, req.GetId())
+	if err != nil {
+		return nil, err
+	}
+	w, _, err := r.Topo.Workflow(ctx, req.GetId())
+	if err != nil {
+		return nil, err
+	}
+	spec, err := specOf(w)
+	if err != nil {
+		return nil, err
+	}
+	server, _, err := r.parseLogin(req.GetSource())
+	if err != nil {
+		return nil, err
+	}
+	options := sourcecheck.Options{Databases: rec.GetDatabases(), ReplaceDefiners: spec.GetReplaceDefiners()}
+	if warnings, err = r.inspect(ctx, server, options); err != nil {
+		return nil, err
+	}
+	if server.GetFlavor() != rec.GetSource().GetFlavor() {
+		return nil, errcode.Refused("%s runs %s, and the import's source runs %s; cancel the import and create another",
+			external.Addr(server), server.GetFlavor(), rec.GetSource().GetFlavor())
+	}
+	if req.GetDryRun() {
+		return warnings, nil
+	}
+	return warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
+		// The cutover has blocked the writes of one server, and gateways would find another open.
+		if rec.GetHoldsDdl() && external.Addr(server) != external.Addr(rec.GetSource()) {
+			return errcode.Refused("import %s is switching traffic; repeat the command when that has ended", req.GetId())
+		}
+		rec.Source = server
+		return nil
+	})
+}

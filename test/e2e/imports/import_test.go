@@ -1,0 +1,210 @@
+package imports
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/workload"
+)
+
+// TestImport follows the guide under load: two databases move in, back, and in for good.
+func TestImport(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+		t.Run(flavor, func(t *testing.T) {
+			s := startSource(t, servers.Binary(t, flavor))
+			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas)
+			untouched := s.binlogEnd()
+			fx.Pelorus(createArgs(s, "--dry-run")...)
+			fx.create(s)
+			fx.wantRefused(createArgs(s), "main.legacy")
+			fx.do("verify")
+			if s.binlogEnd() != untouched {
+				t.Error("the import has written to the source before its switch")
+			}
+
+			app := fx.app()
+			if _, err := app.Exec("SELECT * FROM private.secret"); err == nil {
+				t.Error("the application can read a database that it has no grant on")
+			}
+			last := placeOrder(t, app, "forwarded@example.com")
+			load := workload.StartAtRate(t, app, 2, 50)
+			for _, operation := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
+				must(t, load.WaitProgress(5, progressTimeout))
+				fx.do(operation)
+				id := placeOrder(t, app, fmt.Sprint(operation, last, "@example.com"))
+				if id <= max(last, 500) {
+					t.Errorf("after %s, a new customer has the ID %d, and the last one had %d", operation, id, last)
+				}
+				last = id
+			}
+			must(t, load.WaitProgress(5, progressTimeout))
+			load.Stop()
+			if stats := load.StatsSince(time.Time{}); len(stats.Errors)+stats.Unknown > 0 {
+				t.Errorf("the application has seen errors: %+v", stats)
+			}
+			checkHistory(t, load, app)
+			if _, err := s.root.Exec("INSERT INTO wiki.page (title) VALUES ('late')"); err == nil {
+				t.Error("the source accepts a direct write after the switch")
+			}
+			fx.awaitEqual(s)
+
+			fx.do("complete")
+			s.Crash()
+			placeOrder(t, app, "alone@example.com")
+			wantSame(t, "the view of both databases", rows(t, app, "SELECT COUNT(*) FROM wiki.titles"), []string{"8"})
+			wantSame(t, "events", rows(t, fx.DB("shop"),
+				"SELECT status FROM information_schema.events WHERE event_name = 'tick'"), []string{"ENABLED"})
+			if out := fx.Pelorus("import", "list"); strings.Contains(out, "legacy") {
+				t.Errorf("the import is still listed: %s", out)
+			}
+			fx.wantNoPasswordInLogs()
+		})
+	}
+}
+
+func (fx *fixture) wantNoPasswordInLogs() {
+	fx.t.Helper()
+	logs, err := filepath.Glob(filepath.Join(fx.Dir, "logs", "*"))
+	if len(logs) == 0 {
+		fx.t.Fatalf("found no logs: %v", err)
+	}
+	for _, path := range logs {
+		if text, _ := os.ReadFile(path); strings.Contains(string(text), adminPassword) {
+			fx.t.Errorf("%s has the source's password", path)
+		}
+	}
+}
+
+// TestSafety covers the refusals and the ways back, with one cluster for each flavor.
+func TestSafety(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := startSource(t, servers.Binary(t, flavor))
+			cluster := startCluster(t, servers.Binary(t, flavor), withoutReplicas)
+			original := s.definitions()
+			wantGone := func(fx *fixture) {
+				fx.t.Helper()
+				if list := rows(fx.t, fx.DB(""), "SHOW DATABASES"); slices.Contains(list, "shop") {
+					fx.t.Errorf("the canceled import has left its database: %v", list)
+				}
+				if out := fx.Pelorus("workflow", "doctor"); strings.Contains(out, "legacy") {
+					fx.t.Errorf("the canceled import has left orphans: %s", out)
+				}
+			}
+
+			t.Run("one report", func(t *testing.T) {
+				fx := cluster.sub(t)
+				exec(t, s.root, "CREATE TABLE wiki.old (id int) ENGINE = MyISAM", "SET GLOBAL binlog_row_image = MINIMAL",
+					"REVOKE PROCESS ON *.* FROM "+adminUser)
+				fx.wantRefused(createArgs(s), "MyISAM", "binlog_row_image")
+				exec(t, s.root, "DROP TABLE wiki.old", "SET GLOBAL binlog_row_image = FULL",
+					"GRANT PROCESS ON *.* TO "+adminUser)
+				wantGone(fx)
+			})
+
+			t.Run("cancel", func(t *testing.T) {
+				fx := cluster.sub(t)
+				untouched := s.binlogEnd()
+				fx.create(s)
+				fx.do("cancel")
+				if s.binlogEnd() != untouched {
+					t.Error("the import has written to the source")
+				}
+				wantGone(fx)
+			})
+
+			t.Run("direct clients", func(t *testing.T) {
+				fx := cluster.sub(t)
+				fx.create(s)
+				stop := writeDirectly(t, s)
+				fx.wantRefused([]string{"import", "switch-traffic", "legacy", "--wait"}, appUser+"@", "wiki.page")
+				stop()
+				wantSame(t, "the source after a refused switch", s.definitions(), original)
+
+				fx.do("switch-traffic")
+				// A trigger cannot stop this.
+				exec(t, s.root, "TRUNCATE shop.setting")
+				fx.WaitFor("the report of the direct write", func() error {
+					out := fx.Pelorus("import", "show", "legacy")
+					if !strings.Contains(out, "the keyspace lacks these changes") {
+						return errors.New(out)
+					}
+					return nil
+				})
+				fx.wantRefused([]string{"import", "cancel", "legacy", "--wait"}, "reverse-traffic")
+			})
+
+			t.Run("migrations and back", func(t *testing.T) {
+				fx := cluster.sub(t)
+				app := fx.app()
+				exec(t, app, "ALTER TABLE customer ADD name varchar(20)", "CREATE TABLE coupon (id int PRIMARY KEY)",
+					"INSERT INTO coupon VALUES (1), (2)")
+				placeOrder(t, app, "sharded@example.com")
+				fx.do("reverse-traffic")
+				wantSame(t, "the truncated table", rows(t, s.root, "SELECT name FROM shop.setting"), []string{"ticks"})
+				wantSame(t, "the new table", rows(t, s.root, "SELECT id FROM shop.coupon ORDER BY id"), []string{"1", "2"})
+				exec(t, app, "ALTER TABLE customer DROP name", "DROP TABLE coupon")
+				placeOrder(t, app, "back@example.com")
+				fx.do("cancel")
+				wantGone(fx)
+				wantSame(t, "the source after a cancel", withoutDefiners(s.definitions()), withoutDefiners(original))
+				placeOrder(t, open(t, s.Addr, appUser, appPassword, "shop"), "direct@example.com")
+			})
+
+			t.Run("rotation and a lost source", func(t *testing.T) {
+				fx := cluster.sub(t)
+				fx.create(s)
+				fx.Pelorus("credentials", "rotate", filepath.Join(fx.Dir, "credentials.yaml"))
+				fx.Pelorus("local", "restart", "gateway-1", "--dir", fx.Dir)
+				placeOrder(t, fx.app(), "rotated@example.com")
+				fx.do("switch-traffic")
+				s.Crash()
+				placeOrder(t, fx.app(), "alone@example.com")
+				fx.do("complete", "--force-unreachable")
+			})
+		})
+	}
+}
+
+// withoutDefiners hides what --replace-definers allows to change.
+func withoutDefiners(definitions []string) []string {
+	text := strings.NewReplacer("owner@%", "", adminUser+"@%", "").Replace(strings.Join(definitions, "\n"))
+	return strings.Split(text, "\n")
+}
+
+// writeDirectly writes to the source as the application until stop is called.
+func writeDirectly(t *testing.T, s *source) (stop func()) {
+	db := open(t, s.Addr, appUser, appPassword, "wiki")
+	done := make(chan struct{})
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for retry.Sleep(t.Context(), 200*time.Millisecond) == nil {
+			select {
+			case <-done:
+				return
+			default:
+			}
+			if _, err := db.Exec("INSERT INTO page (title) VALUES ('direct')"); err != nil {
+				t.Errorf("a direct write before the switch: %v", err)
+			}
+		}
+	})
+	stop = sync.OnceFunc(func() {
+		close(done)
+		writer.Wait()
+	})
+	t.Cleanup(stop)
+	return stop
+}
