@@ -100,10 +100,10 @@ func (a *app) importID(ctx context.Context, name string) (string, error) {
 	return "", errcode.New(errcode.RecordMissing, "import", name)
 }
 
-// sourceFlags holds the flags that say how to reach a source.
-type sourceFlags struct{ url, passwordFile, caFile string }
+// importSourceFlags holds the flags that say how to reach a source.
+type importSourceFlags struct{ url, passwordFile, caFile string }
 
-func (f *sourceFlags) register(cmd *cobra.Command) {
+func (f *importSourceFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.url, "source", "",
 		"mysql://USER@HOST:PORT/DATABASE,... (required); ?ssl-mode= takes the modes of the mysql client, and "+
 			"defaults to VERIFY_IDENTITY unless the host is a loopback address")
@@ -112,7 +112,7 @@ func (f *sourceFlags) register(cmd *cobra.Command) {
 		"PEM file with the CAs of the source's certificate (default: those of each host's system)")
 }
 
-func (f *sourceFlags) login() (*controlv1.SourceLogin, error) {
+func (f *importSourceFlags) login() (*controlv1.SourceLogin, error) {
 	if f.url == "" {
 		return nil, usagef("--source is required")
 	}
@@ -144,7 +144,7 @@ func (a *app) printWarnings(warnings []string) {
 }
 
 func (a *app) importCreate() *cobra.Command {
-	var source sourceFlags
+	var source importSourceFlags
 	var opts operationFlags
 	var keyspace string
 	var vschemaFiles []string
@@ -221,7 +221,7 @@ func readVSchemas(values []string, url string) (map[string]string, error) {
 }
 
 func (a *app) importSetSource() *cobra.Command {
-	var source sourceFlags
+	var source importSourceFlags
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "set-source NAME --source URL --password-file FILE",

@@ -48,13 +48,13 @@ func coveredElsewhere() map[string]string {
 		"ResumeTopology": "../topo/rebuild:TestInterruptedImport", // both publish a plan in the same way
 		"RestoreBackup":  ".:TestRepeatedRestore",
 		// The agents do the work of these.
-		"CreateDatabase": "../../test/e2e/databases:TestOperations",
-		"AdoptDatabase":  "../../test/e2e/databases:TestOperations",
-		"DropDatabase":   "../../test/e2e/databases:TestOperations",
-		"CreateImport":   "../../test/e2e/imports:TestImport", // it needs a source
+		"CreateDatabase":  "../../test/e2e/databases:TestOperations",
+		"AdoptDatabase":   "../../test/e2e/databases:TestOperations",
+		"DropDatabase":    "../../test/e2e/databases:TestOperations",
+		"CreateImport":    "../../test/e2e/imports:TestImport", // it needs a source
 		"SetImportSource": "../../test/e2e/imports:TestReplicaAndFailover",
-		"RestoreDropped": "../../test/e2e/trash:TestTrash",
-		"PurgeDropped":   "../../test/e2e/trash:TestTrash",
+		"RestoreDropped":  "../../test/e2e/trash:TestTrash",
+		"PurgeDropped":    "../../test/e2e/trash:TestTrash",
 	}
 }
 

@@ -214,7 +214,7 @@ func (t *Topo) PutDirectWrites(
 	if rev != 0 {
 		return t.write(ctx, "direct writes of "+workflow, directWritesPrefix+workflow, rec, rev)
 	}
-	exists, err := t.ImportChange(ctx, workflow, func(*topov1.Import) {})
+	exists, err := t.ImportChange(ctx, workflow, func(*topov1.Import) error { return nil })
 	if err != nil {
 		return 0, err
 	}

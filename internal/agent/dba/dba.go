@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
