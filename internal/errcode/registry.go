@@ -41,6 +41,7 @@ func areas() []area {
 		{2100, "The orchestrator", recoveryErrors()},
 		{2300, "Backups", backupErrors()},
 		{2400, "Undoing mistakes", slices.Concat(trashErrors(), partialRestoreErrors(), undoErrors())},
+		{2500, "Imports", forwardErrors()},
 	}
 	for _, a := range all {
 		for i := range a.entries {

@@ -168,7 +168,7 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.audit.Close()
 	g.undoSessions = undoSessions{g: g, ctx: workCtx, open: map[string]*undoSession{}}
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
-		NewPool: g.newPool, Cell: g.cfg.Cell, Log: g.log,
+		NewPool: g.newPool, NewSourcePool: g.newSourcePool, Login: g.creds.App, Cell: g.cfg.Cell, Log: g.log,
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
@@ -312,7 +312,18 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	if g.cfg.TCPOnly {
 		socket = ""
 	}
-	return pool.New(pool.Config{
+	return pool.New(g.poolConfig(addr, socket, db))
+}
+
+// newSourcePool creates the connection pool for the source of an import.
+func (g *gateway) newSourcePool(addr string, account *pool.External) *pool.Pool {
+	cfg := g.poolConfig(addr, "", pool.NoDatabase().Name)
+	cfg.External = account
+	return pool.New(cfg)
+}
+
+func (g *gateway) poolConfig(addr, socket, db string) pool.Config {
+	return pool.Config{
 		Dial: client.Config{
 			Addr: addr, Socket: socket, Database: db,
 			LocalFiles: true, ConnectTimeout: 5 * time.Second, MaxPacket: 1 << 30, TLSPolicy: g.node.ServerPolicy,
@@ -320,7 +331,7 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 		},
 		Max: g.cfg.PoolSize, Shared: true, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
 		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, PeerTimeout: serverPeerTimeout, Log: g.log,
-	})
+	}
 }
 
 // serverPeerTimeout is how long a server waits for the gateway to read a result or to send the next

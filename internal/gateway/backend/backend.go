@@ -419,6 +419,9 @@ func (b *Backend) Get(
 func (b *Backend) BufferIfUnreachable(
 	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
 ) (*discovery.Endpoint, bool) {
+	if errcode.Has(err, errcode.SourceDenied) { // the server is not at fault
+		return nil, false
+	}
 	// A read on a replica need not wait if another server can answer it.
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
 		return next, true
@@ -430,8 +433,7 @@ func (b *Backend) BufferIfUnreachable(
 	if next := b.substitute(waitCtx, h, sh, err); next != nil {
 		return next, true
 	}
-	// Connecting has already waited for the account.
-	if !route.IsUnreachable(err) || errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err) {
+	if !route.IsUnreachable(err) || isRefusal(err) {
 		return nil, false
 	}
 	return b.Route.Buffer(waitCtx, h, sh, ep)
@@ -458,7 +460,7 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if stall := pool.StallCause(err); stall != nil {
 		return errcode.Wrap(errcode.ServerStalled, stall)
 	}
-	if errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err) {
+	if isRefusal(err) {
 		return err
 	}
 	if busy := BusyError(ep, err); busy != nil {
@@ -469,6 +471,13 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 		return err
 	}
 	return errcode.Wrap(errcode.ServerUnreachable, err, ep.String())
+}
+
+// isRefusal reports whether an error from Get is final, and already explains itself. Connecting has
+// waited for a user's account.
+func isRefusal(err error) bool {
+	isSources := errcode.Has(err, errcode.SourceLoginFailed) || errcode.Has(err, errcode.SourceDenied)
+	return isSources || errcode.Has(err, errcode.AccountNotReady) || planfence.IsRefusal(err)
 }
 
 // BusyError returns the client's error if err means that a working server had no connection to

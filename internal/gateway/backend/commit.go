@@ -49,6 +49,12 @@ func (b *Backend) commit() error {
 		b.Rollback()
 		return errcode.New(errcode.MultiShardInSingle, writers[0].name(), writers[1].name())
 	}
+	for i := 1; i < len(writers); i++ {
+		if err := checkOneSide(writers[0].shard, writers[i].shard); err != nil {
+			b.Rollback()
+			return err
+		}
+	}
 	// No shard has committed yet, so a stalled server can still fail the transaction as a whole.
 	for _, p := range writers {
 		if err := p.server.AdmitWrite(b.ctx); err != nil {

@@ -40,6 +40,9 @@ func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
 // mayEnter reports whether the user's server account can have db as its default database.
 func (b *Backend) mayEnter(db *discovery.Database) bool {
 	bound := b.binding(db.Keyspace.Name)
+	if bound != nil && db.OnSource() {
+		return bound.account.Grants.Sees(db.Name)
+	}
 	// The server account also has the privileges that the gateway needs for the user's statements,
 	// such as those on the copies of a reference table.
 	return bound == nil || bound.server.Sees(db.Name)
@@ -146,6 +149,9 @@ func (b *Backend) departed(databases []*discovery.Database) *discovery.Database 
 // hasMoved reports whether a database has been moved to another shard between two snapshots. That
 // excludes a reshard, which keeps the home, and a new database of the same name.
 func hasMoved(before, after *discovery.Database) bool {
+	if before.OnSource() || after.OnSource() {
+		return after.ChangedSides(before)
+	}
 	if before.Record.GetId() != after.Record.GetId() || bytes.Equal(before.Home(), after.Home()) {
 		return false
 	}

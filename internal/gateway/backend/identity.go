@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
@@ -71,6 +72,10 @@ func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.
 	id := &pool.Identity{
 		User: account.Name.SQL(), NoDatabase: hasNoDatabase, ReadOnly: account.Grants.ReadOnly(),
 		Account: server.Name, Version: server.Version(), Guarded: server.Guarded,
+	}
+	// The source of an import has one account for all users.
+	if topo.IsSourceKeyspace(keyspace) {
+		id = &pool.Identity{User: id.User, ReadOnly: id.ReadOnly}
 	}
 	// Pools compare identities by pointer. New links that do not affect this user keep its
 	// connections.
@@ -146,6 +151,9 @@ func (b *Backend) connectWithin(
 	ctx context.Context, briefWait time.Duration, sh *discovery.Shard, ep *discovery.Endpoint,
 	use pool.Use, as identify, settings *pool.Settings, write bool,
 ) (c *pool.Conn, err error) {
+	if err := checkSettings(sh, settings); err != nil {
+		return nil, err
+	}
 	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
 		request := pool.Request{
 			Use: use, Identity: id, Class: b.Class, Settings: settings, Holder: &b.holder, BriefWait: briefWait,
@@ -256,6 +264,9 @@ func (b *Backend) awaitAccount(
 		id := as(ep.Keyspace)
 		err := login(id)
 		noteLogin(ctx, ep, err)
+		if err != nil && topo.IsSourceKeyspace(ep.Keyspace) {
+			return sourceLoginError(ep, err)
+		}
 		// The gateway's own account does not change with grants, so its refusal is final.
 		if err == nil || id == nil || !errno.IsLoginDenied(err) {
 			return err

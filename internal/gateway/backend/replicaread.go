@@ -77,7 +77,7 @@ func (b *Backend) freshReplica(sh *discovery.Shard) *discovery.Endpoint {
 
 // EndpointFor is Endpoint with read/write splitting, for a plan that runs on one shard.
 func (b *Backend) EndpointFor(sh *discovery.Shard, p *plan.Plan) (*discovery.Endpoint, error) {
-	if req, ok := b.replicaRequest(p); ok {
+	if req, ok := b.replicaRequest(p); ok && !sh.Keyspace.IsSource() {
 		// Without a suitable replica, the primary answers.
 		if ep := b.cfg.Replicas.Pick(b.WaitContext(), sh, req); ep != nil {
 			return ep, nil
@@ -111,7 +111,7 @@ func (r *Statement) AllowReplicas(p *plan.Plan) { r.request, r.onReplicas = r.b.
 // endpoint selects the shard's server for a query outside a transaction.
 func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
 	r.b.noteWrite(write)
-	if r.onReplicas && !write {
+	if r.onReplicas && !write && !sh.Keyspace.IsSource() {
 		if ep := r.b.cfg.Replicas.Pick(ctx, sh, r.request); ep != nil {
 			r.usedReplica.Store(true)
 			return ep, nil

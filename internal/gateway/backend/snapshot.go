@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
@@ -105,6 +106,11 @@ func (b *Backend) startSnapshot() error {
 	// mysqldump selects its database afterwards, so nothing shows yet what the session will read,
 	// unless it has no choice.
 	usable := slices.DeleteFunc(snap.KeyspaceNames(), func(name string) bool { return !b.mayUse(name) })
+	for name, ks := range snap.Keyspaces {
+		if ks.IsSource() && len(ks.Shards) > 0 && b.mayUse(name) {
+			usable = append(usable, name)
+		}
+	}
 	if len(usable) > 1 && !b.pausesAllKeyspaces() {
 		return nil
 	}
@@ -151,6 +157,9 @@ func (b *Backend) pausesAllKeyspaces() bool {
 // vindex.
 func (b *Backend) mayUse(keyspace string) bool {
 	bound := b.binding(keyspace)
+	if ks := b.cfg.Targets.Current().Keyspaces[keyspace]; bound != nil && ks != nil && ks.IsSource() {
+		return slices.ContainsFunc(ks.Import.GetDatabases(), bound.account.Grants.Sees)
+	}
 	if bound == nil || len(bound.server.Grants) > 0 {
 		return true
 	}
@@ -213,7 +222,7 @@ func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 	}
 	start := wanted
 	if b.pausesAllKeyspaces() {
-		start = a.snap.KeyspaceNames()
+		start = append(a.snap.KeyspaceNames(), wanted...)
 	}
 	a.group = groupOf(start, pairs, a.canJoin)
 	for _, name := range a.group {
@@ -361,14 +370,19 @@ func mayReturn(sh *discovery.Shard, waited time.Duration) bool {
 // needsPause reports whether the snapshot could otherwise see a part of a transaction.
 func (a *snapshotAttempt) needsPause() bool {
 	// Pausing commits would not align replicas.
-	if !a.b.Route.Scope.Primary() || len(a.sessions) == 0 {
+	if !a.b.Route.Scope.Primary() {
+		return false
+	}
+	// No transaction writes both to the source of an import and to another server.
+	sessions := slices.DeleteFunc(slices.Clone(a.sessions), (*ShardSession).isSource)
+	if len(sessions) == 0 {
 		return false
 	}
 	// Even one shard needs it if the transaction can read another keyspace, because only the pause
 	// finds the markers.
-	own := a.sessions[0].shard.Keyspace.Name
+	own := sessions[0].shard.Keyspace.Name
 	isOther := func(name string) bool { return name != own && a.b.mayUse(name) }
-	return len(a.sessions) > 1 || slices.ContainsFunc(a.snap.KeyspaceNames(), isOther)
+	return len(sessions) > 1 || slices.ContainsFunc(a.snap.KeyspaceNames(), isOther)
 }
 
 // beginInPause calls begin while the group's cross-shard commits are paused.
@@ -377,13 +391,14 @@ func (a *snapshotAttempt) beginInPause() error {
 	// A shard that the transaction does not read can still coordinate a commit on those that it
 	// does.
 	primaries := txn.Primaries{}
-	for _, sh := range a.shardsOf(a.group) {
+	paused := slices.DeleteFunc(slices.Clone(a.group), topo.IsSourceKeyspace)
+	for _, sh := range a.shardsOf(paused) {
 		if sh.Primary != nil {
 			primaries[shardName(sh)] = sh.Primary.Pool
 		}
 	}
 	var peerErr error
-	err := b.cfg.Committer.Quiesce(b.WaitContext(), a.group, primaries, func(pause txn.Pause) {
+	err := b.cfg.Committer.Quiesce(b.WaitContext(), paused, primaries, func(pause txn.Pause) {
 		peerErr = a.checkPeers(pause.Peers)
 		if peerErr == nil {
 			a.begin(pause)
@@ -421,7 +436,7 @@ func (a *snapshotAttempt) begin(pause txn.Pause) {
 	b := a.b
 	var requests []request
 	for _, p := range a.sessions {
-		if err := pause.Check(p.name(), p.server); err != nil {
+		if err := pause.Check(p.name(), p.server); err != nil && !p.isSource() {
 			a.failed[p.name()] = err
 			continue
 		}

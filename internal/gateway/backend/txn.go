@@ -207,6 +207,9 @@ func (b *Backend) ReserveConn() { b.Tx.reserved = true }
 // line with b.Settings.
 func (b *Backend) ApplySettings(sql string) error {
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
+		if err := checkSettings(p.shard, b.Settings); err != nil {
+			return err
+		}
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
 			return err
 		}
@@ -217,6 +220,9 @@ func (b *Backend) ApplySettings(sql string) error {
 				_ = p.Conn.Kill() // it may be closed already
 				return err
 			}
+		}
+		if err := p.Conn.RenewMark(b.ctx); err != nil {
+			return err
 		}
 		// A replay must run the later statements with the same settings.
 		if p.mayBeInTxn() {
@@ -418,6 +424,11 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 			return b.abortErr
 		}
 		wroteElsewhere := p.wrote && !p.shard.Is(sh)
+		if write && wroteElsewhere {
+			if err := checkOneSide(p.shard, sh); err != nil {
+				return err
+			}
+		}
 		if write && wroteElsewhere && b.Tx.Mode == txn.Single {
 			return errcode.New(errcode.MultiShardInSingle, p.name(), sh.Keyspace.Name+"/"+sh.Name)
 		}
@@ -428,7 +439,13 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 	ks := b.cfg.Targets.CurrentKeyspace(sh)
 	// The pointer comparison answers the usual case, in which the topology has not changed.
-	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
+	if ks == sh.Keyspace {
+		return false
+	}
+	if sh.Keyspace.IsSource() {
+		return ks == nil || len(ks.Shards) == 0
+	}
+	return ks != nil && ks.Replaced(sh)
 }
 
 // HandleError calls RollbackIfAborted and returns the error for the client. If the client's

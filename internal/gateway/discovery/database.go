@@ -17,10 +17,13 @@ import (
 type Keyspace struct {
 	Name   string
 	Shards []*Shard // serving shards, sorted by key range
-	// First is the database with the keyspace's name. It has the same Shards.
+	// First is the database with the keyspace's name. It has the same Shards. It is a placeholder,
+	// which Snapshot.Databases lacks, if there is none or the source of an import serves it.
 	First *Database
 	// Renamed has the databases with another name on the servers. Most keyspaces have none.
 	Renamed rewrite.Databases
+	// Import is set if the keyspace stands for the source of that import.
+	Import *topov1.Import
 
 	index        map[string]int // positions in Shards by name; nil if there are few
 	nonServing   []*Shard       // all other shards
@@ -39,8 +42,11 @@ type Database struct {
 	// Record has the home, the ID and the options. For a first database without a record, it has
 	// the defaults. Snapshot.VSchema has the generation.
 	Record *topov1.Database
+	// Import is the import that has the database, whichever side serves it, or nil.
+	Import *topov1.Import
 
-	onlyAtHome bool // it is compact, and not a first database
+	placeholder bool // see Keyspace.First
+	onlyAtHome  bool // it is compact, and not a first database
 	// moving is vschema.Document.Moving.
 	moving map[string]vschema.MoveDoc
 }
@@ -176,6 +182,9 @@ func (db *Database) Is(other *Database) bool {
 
 // OnServers returns db as the default database of a connection.
 func (db *Database) OnServers() pool.Database {
+	if db.placeholder {
+		return pool.NoDatabase()
+	}
 	return pool.Database{Name: db.DBName, ID: db.Record.GetId()}
 }
 
@@ -207,8 +216,11 @@ func (db *Database) On(sh *Shard) *Shard {
 }
 
 // Replaced reports whether sh no longer serves the database, because other shards do in its place.
-// That follows a reshard, or the move of a compact database.
+// That follows a reshard, the move of a compact database, or the switch of an import.
 func (db *Database) Replaced(sh *Shard) bool {
+	if db.OnSource() != sh.Keyspace.IsSource() {
+		return true
+	}
 	if db.onlyAtHome {
 		return len(db.Shards) > 0 && db.On(sh) == nil
 	}
@@ -223,7 +235,7 @@ func (db *Database) IsReadView() bool { return db.Keyspace.tabletType != "" }
 // same home and routing rules, and no table has switched its placement since other.
 func (db *Database) sameRouting(other *Database) bool {
 	sameRules := db.Keyspace.rulesVersion == other.Keyspace.rulesVersion
-	if !db.Is(other) || !sameRules {
+	if !db.Is(other) || !sameRules || db.ChangedSides(other) {
 		return false
 	}
 	for table, m := range db.moving {

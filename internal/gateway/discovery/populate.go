@@ -15,16 +15,27 @@ const replica, rdonly = "replica", "rdonly"
 
 // populate sets the keyspaces, databases and vschemas of the snapshot for a tablet type, which is
 // "" for writes. shards has all shards by keyspace, and serves selects those that serve the type.
-// The caller must hold w.mu.
-func (w *Watcher) populate(snap *Snapshot, tabletType string, shards map[string][]*Shard, serves func(*Shard) bool) {
+// It returns the stored vschemas. The caller must hold w.mu.
+func (w *Watcher) populate(
+	snap *Snapshot, tabletType string, shards map[string][]*Shard, serves func(*Shard) bool,
+) map[string]vschema.Input {
 	snap.Keyspaces = make(map[string]*Keyspace, len(w.views))
 	inputs := make(map[string]vschema.Input, len(w.Current().Databases))
 	requireEntries := !upgrade.Placement.Active(w.clusterVersion)
-	for name, view := range w.views {
+	addKeyspace := func(name string) *Keyspace {
 		ks := newKeyspace(name, shards[name], serves)
 		ks.tabletType = tabletType
 		ks.rulesVersion = w.rulesVersion
 		snap.Keyspaces[name] = ks
+		return ks
+	}
+	for name, view := range w.views {
+		for _, rec := range view.Record.GetImports() {
+			source := addKeyspace(topo.SourceKeyspace(rec.GetWorkflow()))
+			source.Import = rec
+			source.addPlaceholder()
+		}
+		ks := addKeyspace(name)
 		var serving []string
 		for _, sh := range ks.Shards {
 			serving = append(serving, sh.Name)
@@ -44,13 +55,34 @@ func (w *Watcher) populate(snap *Snapshot, tabletType string, shards map[string]
 			inputs[stored.Name] = in
 		}
 	}
-	snap.VSchema, snap.Problems = w.compile(tabletType, inputs)
+
+	served := inputs
+	if len(w.sources) > 0 {
+		served = maps.Clone(inputs)
+		for name, in := range inputs {
+			if rec := topo.ImportOf(w.views[in.Keyspace].Record, name); w.servesFromSource(rec) {
+				served[name] = onSource(in, rec)
+				snap.HasSource = true
+			}
+		}
+	}
+	snap.VSchema, snap.Problems = w.compile(tabletType, served)
 	snap.Databases = make(map[string]*Database, len(inputs))
 	for name, in := range inputs {
-		stored := w.views[in.Keyspace].Databases[name]
-		snap.Databases[name] = snap.Keyspaces[in.Keyspace].addDatabase(stored, snap.VSchema.Database(name).Sharded)
-		snap.Databases[name].moving = snap.VSchema.Database(name).Document().Moving
+		view := w.views[in.Keyspace]
+		stored := view.Databases[name]
+		if keyspace := served[name].Keyspace; keyspace != in.Keyspace {
+			if stored.IsFirst() {
+				snap.Keyspaces[in.Keyspace].addPlaceholder()
+			}
+			stored = &topo.Database{Name: name, Keyspace: keyspace, DBName: name, Record: stored.Record}
+		}
+		db := snap.Keyspaces[stored.Keyspace].addDatabase(stored, snap.VSchema.Database(name).Sharded)
+		db.moving = snap.VSchema.Database(name).Document().Moving
+		db.Import = topo.ImportOf(view.Record, name)
+		snap.Databases[name] = db
 	}
+	return inputs
 }
 
 // compiledVSchema is a compiled vschema.Cluster with its arguments and problems. It is immutable.

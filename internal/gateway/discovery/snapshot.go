@@ -185,6 +185,8 @@ type Snapshot struct {
 	// Managed is true if that primary is run by Pelorus. Such servers take precedence, because an
 	// adopted server may only be a migration source.
 	Managed bool
+	// HasSource is true if the source of an import serves some database.
+	HasSource bool
 
 	byTabletType map[string]*Snapshot // see For
 	changes      changes
@@ -210,8 +212,12 @@ func (s *Snapshot) WithCatalog(c *catalog.Catalog) *Snapshot {
 	return &updated
 }
 
-// KeyspaceNames returns the sorted names of the keyspaces.
-func (s *Snapshot) KeyspaceNames() []string { return slices.Sorted(maps.Keys(s.Keyspaces)) }
+// KeyspaceNames returns the sorted names of the keyspaces, without the sources of imports. Work
+// that may run anywhere must not go to those.
+func (s *Snapshot) KeyspaceNames() []string {
+	isSource := func(name string) bool { return s.Keyspaces[name].IsSource() }
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.Keyspaces)), isSource)
+}
 
 // DatabaseNames returns the sorted names of the databases, of which there may be thousands.
 func (s *Snapshot) DatabaseNames() []string { return slices.Sorted(maps.Keys(s.Databases)) }

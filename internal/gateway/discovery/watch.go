@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
@@ -28,6 +29,12 @@ type Config struct {
 	// NewPool creates the connection pool of a server, whose first database is db. socket is the
 	// server's Unix socket path if it is on this machine, and empty otherwise.
 	NewPool func(addr, socket, db string) *pool.Pool
+	// NewSourcePool is NewPool for the source of an import. Login opens the source's password.
+	NewSourcePool func(addr string, account *pool.External) *pool.Pool
+	Login         credentials.Login
+	// SwappedImport is the workflow of an import whose databases the snapshots show on the side
+	// that does not serve them, or "". Clients' statements must not use such a Watcher.
+	SwappedImport string
 	// Cell is the gateway's cell, or "" if it is unknown.
 	Cell string
 	Log  *slog.Logger
@@ -47,6 +54,8 @@ type Watcher struct {
 	rulesChangedAt time.Time                   // time of the last one
 	compiled       map[string]*compiledVSchema // by tablet type; "" for writes
 	endpoints      map[string]*Endpoint        // by address and database
+	sources        map[string]*source          // by keyspace
+	stored         map[string]vschema.Input    // see VSchemas
 	terms          map[string]*termState       // by keyspace/shard
 	linker         privilege.Linker
 	clusterVersion fact.Fact[upgrade.Version]
@@ -307,11 +316,13 @@ func (w *Watcher) rebuild() {
 		shards[name], ended = w.buildShards(view, used, snap)
 		superseded = append(superseded, ended...)
 	}
-	w.populate(snap, "", shards, func(sh *Shard) bool { return sh.Serving })
+	superseded = append(superseded, w.buildSources(shards, used)...)
+	w.stored = w.populate(snap, "", shards, func(sh *Shard) bool { return sh.Serving })
+	w.noteSwitches(before, snap)
 	snap.Links = before.Links
 	if snap.VSchema != before.VSchema {
 		// New links make every session derive its server account again.
-		if links := w.linker.Links(w.compiled[""].inputs, w.rules); !slices.Equal(links, *before.Links) {
+		if links := w.linker.Links(w.stored, w.rules); !slices.Equal(links, *before.Links) {
 			snap.Links = &links
 		}
 	}
@@ -347,7 +358,8 @@ func (w *Watcher) rebuild() {
 // another keyspace.
 const cutoverWindow = 5 * time.Second
 
-// RulesRecentlyChanged reports whether the routing rules changed within the last cutoverWindow.
+// RulesRecentlyChanged reports whether the routing rules changed, or an import switched its
+// traffic, within the last cutoverWindow.
 func (w *Watcher) RulesRecentlyChanged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -362,9 +374,18 @@ func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
 
 // CurrentDatabase is like CurrentKeyspace for sh.Database.
 func (w *Watcher) CurrentDatabase(sh *Shard) *Database {
+	if sh.Database.placeholder {
+		if ks := w.CurrentKeyspace(sh); ks != nil && ks.First.placeholder {
+			return ks.First
+		}
+		return nil
+	}
 	db := w.Current().For(sh.Keyspace.tabletType).Databases[sh.Database.Name]
+	if db == nil {
+		return nil
+	}
 	// A database can be dropped, and its name be used again in another keyspace.
-	if db == nil || db.Keyspace.Name != sh.Keyspace.Name {
+	if db.Keyspace.Name != sh.Keyspace.Name && !db.ChangedSides(sh.Database) {
 		return nil
 	}
 	return db
@@ -547,14 +568,12 @@ func localSocket(t *topov1.Tablet) string {
 	return ""
 }
 
-// VSchemas returns the vschema inputs of the latest snapshot. The caller must not modify them.
+// VSchemas returns the vschema inputs of the latest snapshot as they are stored, and as agents see
+// them, even for a database that the source of an import serves. The caller must not modify them.
 func (w *Watcher) VSchemas() map[string]vschema.Input {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if c := w.compiled[""]; c != nil {
-		return c.inputs
-	}
-	return nil
+	return w.stored
 }
 
 // RoutingRules returns the routing rules as JSON, or "" if there are none.

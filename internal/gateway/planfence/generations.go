@@ -159,7 +159,8 @@ func (f *Fence) isRegistered() bool {
 // readRecords asks the server of c what it requires, unless a fence would tell the gateway anyway.
 // After an error, the caller must discard c.
 func (f *Fence) readRecords(ctx context.Context, ep *discovery.Endpoint, c *pool.Conn) error {
-	isCovered := c.HasReadFence
+	// The source of an import has no records. Its write blocks stop a gateway that is behind.
+	isCovered := c.HasReadFence || c.Pool().IsExternal()
 	if ep.Type != "primary" {
 		// Fences do not visit replicas, whose records arrive at any time. A gateway that a fence
 		// might not wait for therefore asks before each statement.

@@ -36,25 +36,32 @@ func (c *Conn) Identity() *Identity { return c.identity }
 func (c *Conn) ReadOnly() bool { return c.identity != nil && c.identity.ReadOnly }
 
 // dialConfig returns the configuration for a login as id, and all passwords that it may have.
-func (p *Pool) dialConfig(id *Identity) (cfg client.Config, passwords []string) {
+func (p *Pool) dialConfig(id *Identity) (cfg client.Config, passwords []string, err error) {
+	if p.IsExternal() {
+		cfg, err = p.externalConfig()
+		return cfg, []string{cfg.Password}, err
+	}
 	cfg, login := p.cfg.Dial, p.cfg.Login
 	if id != nil && id.Account != "" {
 		login = login.Derive(id.Account, id.Version)
 	}
 	passwords = login.Accepted()
 	cfg.User, cfg.Password = login.User, passwords[0]
-	return cfg, passwords
+	return cfg, passwords, nil
 }
 
 // ownConfig returns the configuration for a login as the gateway.
-func (p *Pool) ownConfig() client.Config {
-	cfg, _ := p.dialConfig(nil)
-	return cfg
+func (p *Pool) ownConfig() (client.Config, error) {
+	cfg, _, err := p.dialConfig(nil)
+	return cfg, err
 }
 
 // loginAs opens a connection. During a rotation, a user's account has either of two passwords.
 func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Database) (c *client.Conn, err error) {
-	cfg, passwords := p.dialConfig(id)
+	cfg, passwords, err := p.dialConfig(id)
+	if err != nil {
+		return nil, err
+	}
 	cfg.Database = db.Name
 	cfg.DeprecateEOF = class&DeprecateEOF != 0
 	cfg.SessionTrack = class&SessionTrack != 0
@@ -74,11 +81,17 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Databa
 // changeUser gives an idle connection to another user, which saves the TCP and TLS handshakes of a
 // new one. If it returns false, the caller must close the connection.
 func (c *Conn) changeUser(ctx context.Context, r *Request) bool {
+	// The account stays the same, so the reset that follows is enough.
+	if c.pool.IsExternal() {
+		c.identity = r.Identity
+		c.Dirty = true
+		return true
+	}
 	const timeout = 250 * time.Millisecond // MariaDB delays a refusal by a second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	cfg, _ := c.pool.dialConfig(r.Identity)
-	if c.ChangeUser(ctx, cfg.User, cfg.Password, r.Database.Name) != nil {
+	cfg, _, err := c.pool.dialConfig(r.Identity)
+	if err != nil || c.ChangeUser(ctx, cfg.User, cfg.Password, r.Database.Name) != nil {
 		return false
 	}
 	c.pool.userChanges.Add(1)
@@ -102,7 +115,7 @@ func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
 		return ErrNeedsLogin
 	}
-	if *id != *c.identity {
+	if *id != *c.identity && !c.pool.IsExternal() {
 		// The login succeeds only once the server has the account's new version.
 		probe, err := c.pool.loginAs(ctx, id, 0, NoDatabase())
 		if err != nil {

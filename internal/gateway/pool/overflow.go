@@ -45,7 +45,10 @@ func (p *Pool) GetOverflow(ctx context.Context) (*Conn, error) {
 // on it. The connection counts against the server's limit for the priority, so the caller should
 // close it as soon as it is idle. If the server stays full, the error wraps ErrFull.
 func (p *Pool) DialUnpooled(ctx context.Context, priority capacity.Priority, initSQL string) (*client.Conn, error) {
-	cfg := p.ownConfig()
+	cfg, err := p.ownConfig()
+	if err != nil {
+		return nil, err
+	}
 	cfg.InitSQL = []string{initSQL}
 	deadline := time.Now().Add(p.cfg.Wait)
 	for refusals := 0; ; refusals++ {
@@ -85,7 +88,11 @@ func (p *Pool) CheckLogin(ctx context.Context) error {
 	if err := p.Hung(); err != nil {
 		return err
 	}
-	c, err := client.Dial(ctx, p.ownConfig())
+	cfg, err := p.ownConfig()
+	if err != nil {
+		return err
+	}
+	c, err := client.Dial(ctx, cfg)
 	if isRefusal(err) {
 		return fmt.Errorf("%w: %v", ErrFull, err)
 	}
@@ -107,9 +114,13 @@ func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	case <-ctx.Done():
 		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
 	}
+	cfg, err := p.ownConfig()
+	if err != nil {
+		return err
+	}
 	// KILL must work when everything else waits. Asking whether the server has room would keep the
 	// connection for as long as the KILL itself.
-	cc, err := client.DialReserved(ctx, p.ownConfig())
+	cc, err := client.DialReserved(ctx, cfg)
 	if err != nil {
 		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
 	}

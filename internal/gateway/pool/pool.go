@@ -59,6 +59,8 @@ type Settings struct {
 	ClientCharset string // empty for utf8mb4
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.
 	SetsDatabaseCharset bool
+	// Restricted names a variable in SQL that only administrators of a server may assign, or is "".
+	Restricted string
 }
 
 // Charset returns the character set of the client's statements. s may be nil.
@@ -89,6 +91,8 @@ type Config struct {
 	Dial client.Config // address, account and first database; the pool sets the class options
 	// Login is the gateway's account. It defaults to the one in Dial.
 	Login credentials.Login
+	// External is set for the source of an import. It replaces Login and the TLS policy of Dial.
+	External *External
 	// Max is how many connections sessions may use at once. The limits of the other uses follow
 	// from it.
 	Max int
@@ -389,7 +393,8 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	if err != nil {
 		return nil, err
 	}
-	if state.Settings != nil || c.ReadOnly() || c.waitsForClients() {
+	hasSettings := state.Settings != nil || c.ReadOnly() || c.waitsForClients()
+	if hasSettings || p.IsExternal() {
 		if err := c.apply(ctx, state.Settings); err != nil {
 			c.Discard()
 			return nil, err
@@ -607,7 +612,11 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 		seconds := int64(c.pool.cfg.PeerTimeout / time.Second)
 		sql += fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
 	}
-	if _, err := c.Exec(ctx, c.restrict(sql)); err != nil {
+	statements := []string{c.restrict(sql)}
+	if c.pool.IsExternal() {
+		statements = append(statements, c.markSQL())
+	}
+	if err := c.ExecAll(ctx, statements...); err != nil {
 		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings

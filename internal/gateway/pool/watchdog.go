@@ -84,7 +84,10 @@ func isSilence(err error) bool {
 }
 
 func (w *watchdog) probe(ctx context.Context) (r probeResult) {
-	cfg := w.pool.ownConfig()
+	cfg, err := w.pool.ownConfig()
+	if err != nil {
+		return probeResult{err: err}
+	}
 	cfg.ConnectTimeout, cfg.Database = w.pool.cfg.StallTimeout, "" // selecting a database can wait for DDL
 	ctx, cancel := context.WithTimeout(ctx, cfg.ConnectTimeout)
 	defer cancel()

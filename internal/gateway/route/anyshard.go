@@ -13,7 +13,7 @@ import (
 // Healthy reports whether the shard has a server for the session's tablet type that is not known to
 // be down.
 func (r *Router) Healthy(sh *discovery.Shard) bool {
-	if r.Scope.Primary() {
+	if r.Scope.Primary() || sh.Keyspace.IsSource() {
 		return sh.Primary != nil && sh.Primary.Healthy()
 	}
 	return slices.ContainsFunc(sh.Replicas, func(ep *discovery.Endpoint) bool {
@@ -111,7 +111,8 @@ func (r *Router) databases(snap *discovery.Snapshot) []*discovery.Database {
 		return visible
 	}
 	for name, db := range snap.Databases {
-		if len(db.Shards) > 0 && r.Visible(name) {
+		// Only statements that were checked for it may go to the source of an import.
+		if len(db.Shards) > 0 && r.Visible(name) && !db.OnSource() {
 			visible = append(visible, db)
 		}
 	}
@@ -184,6 +185,10 @@ func (r *Router) substituteIn(snap *discovery.Snapshot, h *BufferState, sh *disc
 	db := snap.Databases[sh.Database.Name]
 	if db == nil {
 		return nil
+	}
+	// The statement has reached a keyspace through the placeholder for its first database.
+	if db.OnSource() && !sh.Keyspace.IsSource() {
+		db = sh.Database
 	}
 	next := r.healthyShard(snap, db, h.Choice, tried)
 	if next == nil {

@@ -8,6 +8,10 @@ import (
 
 // replica returns a server of the session's tablet type, or nil. It does not allocate.
 func (r *Router) replica(sh *discovery.Shard) *discovery.Endpoint {
+	// The source of an import serves all tablet types.
+	if sh.Primary != nil && sh.Keyspace.IsSource() {
+		return sh.Primary
+	}
 	// A preference for one cell would keep every read on a replica that is down or far behind.
 	// Measuring that costs queries on the servers, so it is done only if there is a choice of cell.
 	if r.FreshReplica != nil && spansCells(sh, r.Scope.Type) {

@@ -39,6 +39,8 @@ type database struct {
 	// id distinguishes the database from a dropped one with the same name.
 	id      uint64
 	isFirst bool
+	// onSource is true if the source of an import serves the database.
+	onSource bool
 	// watch and servers are shared with other databases.
 	watch   *versionWatch
 	servers servers
@@ -76,7 +78,8 @@ type database struct {
 func newDatabase(current *discovery.Database, watch *versionWatch, servers servers) *database {
 	db := &database{
 		name: current.Name, dbName: current.DBName, id: current.Record.GetId(), isFirst: current.IsFirst(),
-		watch: watch, servers: servers, idleSince: time.Now(), fullReads: make(chan struct{}, maxFullReads),
+		onSource: current.OnSource(),
+		watch:    watch, servers: servers, idleSince: time.Now(), fullReads: make(chan struct{}, maxFullReads),
 	}
 	db.estimates.due.All = true
 	return db

@@ -547,8 +547,11 @@ func (t *Tracker) merge(db *database) bool {
 
 func (t *Tracker) publish() {
 	var all []*catalog.Database
+	snap := t.targets.Current()
 	for _, db := range *t.databases.Load() {
-		if db.merged != nil {
+		// Run may not have seen yet that an import has switched its traffic.
+		isOtherSide := db.onSource != snap.Databases[db.name].OnSource()
+		if db.merged != nil && !isOtherSide {
 			all = append(all, db.merged)
 		}
 	}

@@ -87,7 +87,9 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		case <-r.ctx.Done(): // the first query fails
 		}
 	}
-	reader := shardschema.Reader{DBName: db.dbName, Secondary: !db.isFirst, Query: query(queryTimeout)}
+	reader := shardschema.Reader{
+		DBName: db.dbName, Secondary: !db.isFirst, External: db.onSource, Query: query(queryTimeout),
+	}
 	if out.schema, out.err = reader.Update(r.base, changes, r.target); out.err != nil || out.estimated.Empty() {
 		return out
 	}

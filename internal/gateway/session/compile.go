@@ -21,6 +21,8 @@ type text struct {
 	sql   []byte
 	slots []parse.Slot    // its literals and placeholders
 	tree  parse.Statement // nil until a stage needs it; see Session.parse
+	// onlyDescribed is true if servers get sql only after the rewrite stage has changed it.
+	onlyDescribed bool
 }
 
 // query is a statement in the stages parse, rewrite, plan and authorize. It is the client's, or one
@@ -212,7 +214,15 @@ func (s *Session) buildPlan(t *text, env plan.Env) (*plan.Plan, error) {
 			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
 		}
 	}
-	planner.Require(p, needs)
+	snap := s.back.Route.Snapshot()
+	if err := checkSameSides(env.VSchema, snap); err != nil {
+		return nil, err
+	}
+	sourceNeeds, err := s.guardSource(t, needs, p, snap)
+	if err != nil {
+		return nil, err
+	}
+	planner.Require(p, append(needs, sourceNeeds...))
 	return p, nil
 }
 

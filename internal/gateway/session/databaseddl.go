@@ -89,6 +89,7 @@ func (s *Session) admitDatabaseStatement(x *parse.DDLStmt, name string) error {
 		needed |= grant.Drop
 	}
 	what := x.Verb + " DATABASE"
+	imported := s.shared.Targets.Current().SourceDatabase(name)
 	switch {
 	case len(x.Tables) == 0 && x.Verb != "ALTER":
 		return errcode.New(errcode.SyntaxError, what+" needs a name")
@@ -102,6 +103,8 @@ func (s *Session) admitDatabaseStatement(x *parse.DDLStmt, name string) error {
 		return errcode.New(errcode.NoDatabase)
 	case route.SystemSchema(name), !s.user.account.Grants.On(name, "").Has(needed):
 		return errcode.New(errcode.DatabaseDenied, s.user.login.User, name)
+	case imported != nil && (x.Verb != "CREATE" || x.OrReplace):
+		return errcode.New(errcode.NotOnSource, what, imported.Import.GetWorkflow())
 	case !s.back.Route.Scope.Primary():
 		return errcode.New(errcode.NotOnReplica, what)
 	case s.back.Tx.Locked():
@@ -166,7 +169,7 @@ func (s *Session) createDatabase(x *parse.DDLStmt, name string) (wire.OK, error)
 	// A replacement stays where the database is. The name of a keyspace leaves no choice.
 	if beside := cmp.Or(existing, snap.Databases[s.back.Route.Scope.Database]); beside != nil {
 		if def.Keyspace == "" && snap.Keyspaces[name] == nil {
-			def.Keyspace = beside.Keyspace.Name
+			def.Keyspace = beside.Record.GetKeyspace() // the source of an import may serve it
 		}
 	}
 	// Applications send this at every start, which must not depend on etcd. A drop returns only

@@ -50,7 +50,7 @@ func (s *Session) awaitDDLRelease(database string) bool {
 	for ctx.Err() == nil {
 		changed := s.shared.Targets.Changed() // it precedes Current, so that no change is missed
 		db := s.shared.Targets.Current().Databases[database]
-		if db == nil || !db.Record.GetMove().GetHoldsDdl() {
+		if db == nil || !db.Record.GetMove().GetHoldsDdl() && !db.Import.GetHoldsDdl() {
 			return true
 		}
 		discovery.WaitForChange(ctx, changed)

@@ -62,6 +62,9 @@ func (s *Session) usesJournal(q *query) bool {
 	isLeftToHome := p.StaysOnPinnedShard() && (x == nil || x.Verb != "TRUNCATE")
 	// An operator selects a shard in order to repair it.
 	staysOnShard := s.back.Route.Scope.Shard != "" || p.Temporary || isLeftToHome
+	if s.changedOnSource(q) != nil {
+		return false
+	}
 	return !staysOnShard && upgrade.Placement.Require(q.snap.ClusterVersion) == nil && ddljournal.Applies(q.tree)
 }
 

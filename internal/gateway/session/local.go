@@ -47,6 +47,9 @@ func (s *Session) runLocal(local *statement) error {
 	if err := s.authorizeLocal(snap, stmt); err != nil {
 		return s.fail(err)
 	}
+	if err := s.guardLocal(local); err != nil {
+		return s.fail(err)
+	}
 	if grant.IsStatement(stmt) {
 		return s.accountStatement(snap, sql)
 	}

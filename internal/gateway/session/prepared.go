@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -40,6 +41,9 @@ func (s *Session) comPrepare(payload []byte) error {
 	}
 	if err := s.reserveForParse(t); err != nil {
 		return s.fail(err)
+	}
+	if sourceguard.NamesReservedVariable(t.sql, s.back.Mode) {
+		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
 	}
 	if err := s.parse(t); err != nil {
 		return s.fail(err)
@@ -70,6 +74,7 @@ func (s *Session) prepareOnce(t *text) error {
 		return s.fail(err)
 	}
 	uses := rewrite.Statement(t.tree, t.sql, mode, s.Values())
+	t.onlyDescribed = uses.SQL != nil
 	p, err := s.authorizedPlan(t, s.env(snap))
 	if err != nil {
 		return s.fail(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -204,6 +205,9 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.awaitDatabaseMove(st); err != nil {
 		return s.fail(err)
 	}
+	if err := s.admitImportDDL(st); err != nil {
+		return s.fail(err)
+	}
 	if err := s.awaitMoves(st); err != nil {
 		return s.fail(err)
 	}
@@ -332,6 +336,10 @@ func (s *Session) reusePlan(st *statement) bool {
 		if e == nil {
 			return false
 		}
+		// The fingerprint does not show how an older server reads such a comment.
+		if st.snap.HasSource && sourceguard.HasConditionalComment(st.sql) {
+			return false
+		}
 		if e.Stmt != nil {
 			st.tree = e.Stmt
 			st.local = true
@@ -366,6 +374,9 @@ func (s *Session) parseSource(st *statement) error {
 	}
 	if err := s.reserveForParse(st.text); err != nil {
 		return err
+	}
+	if sourceguard.NamesReservedVariable(st.sql, s.back.Mode) {
+		return errcode.New(errcode.ForbiddenObject, rewrite.Sidecar)
 	}
 	if err := s.parse(st.text); err != nil {
 		return s.planUnparsed(st, err)
@@ -434,6 +445,9 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
+	if _, err := s.guardSource(st.text, nil, p, st.snap); err != nil {
+		return err
+	}
 	st.plan = p
 	return nil
 }

@@ -39,6 +39,11 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
 				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
 			}}
+		// mysqldump reads this. The source of an import would show the values in all its databases.
+		case name == "information_schema.column_statistics" && s.isOnSource():
+			rows = &rewrite.Rows{Columns: []string{
+				"SCHEMA_NAME VARCHAR(64)", "TABLE_NAME VARCHAR(64)", "COLUMN_NAME VARCHAR(64)", "HISTOGRAM VARCHAR(64)",
+			}}
 		// Other users have already been refused by checkNeeds.
 		case name == "mysql.user" && s.user.global.Has(grant.CreateUser):
 			rows = userTable(s.shared.Accounts.All())

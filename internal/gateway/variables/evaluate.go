@@ -113,6 +113,9 @@ func (v *Variables) analyze(q string) analysis {
 			a.readsTables = a.readsTables || len(x.From) > 0
 		case *parse.TableStmt:
 			a.readsTables = true
+		// Only a plan is checked before it goes to the source of an import.
+		case *parse.FuncCall:
+			a.readsTables = a.readsTables || props.Call(x).Is(props.Sequence|props.ServerFile)
 		}
 		return true
 	})

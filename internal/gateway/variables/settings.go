@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 )
 
 // SystemVars holds the session's system variables that differ from the defaults of a new
@@ -165,6 +166,11 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		ClientCharset: v.clientCharset(),
 
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
+	}
+	for _, variable := range v.list {
+		if sourceguard.IsRestrictedVariable(variable.name) {
+			s.Restricted = variable.name
+		}
 	}
 	t.m[sql] = s
 	return s

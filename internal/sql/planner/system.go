@@ -44,6 +44,10 @@ func schemaColumn(table string) string {
 	return ""
 }
 
+// DescribesDatabases reports whether the planner restricts the rows that a query reads from a table
+// of information_schema to the databases that the user may see.
+func DescribesDatabases(table string) bool { return schemaColumn(table) != "" }
+
 // databaseColumn returns the column of s that has the database name, or "" unless s is an
 // information_schema table with such a column.
 func databaseColumn(s *semantics.Source) string {

@@ -23,16 +23,18 @@ const batchSize = 1000
 // Reader reads one database in a session that has run SessionSQL.
 type Reader struct {
 	DBName string
-	// Secondary is infoschema.Reader.Secondary.
-	Secondary bool
-	Query     Query
+	// Secondary and External are those of infoschema.Reader.
+	Secondary, External bool
+	Query               Query
 	// HashesOnly makes Update keep only what later updates and summaries need. The tables of the
 	// result then have no indexes, and no columns unless they are views.
 	HashesOnly bool
 }
 
 func (r Reader) infoschema() infoschema.Reader {
-	return infoschema.Reader{DBName: r.DBName, Secondary: r.Secondary, Query: r.Query, Isolation: true}
+	return infoschema.Reader{
+		DBName: r.DBName, Secondary: r.Secondary, External: r.External, Query: r.Query, Isolation: true,
+	}
 }
 
 // Update returns the server's schema. It reads what c lists and, unless target is nil, the parts in

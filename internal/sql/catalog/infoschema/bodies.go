@@ -59,7 +59,7 @@ func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 	var hidden map[[2]string]string
 	for key, routine := range routines {
 		show := r.showCreate(routine.Kind, routine.Name)
-		if routine.Body == "" {
+		if routine.Body == "" && !r.External {
 			if hidden == nil {
 				hidden = map[[2]string]string{}
 				// The procedure is missing until the agent has set up the server. The bodies then

@@ -19,6 +19,8 @@ type Reader struct {
 	// Secondary is true unless DBName is the first database of its keyspace. It matters only for an
 	// account from which the server hides the bodies of routines.
 	Secondary bool
+	// External is true for the source of an import, which has neither of those procedures.
+	External bool
 	// Query runs a query in a utf8mb4 session without NO_BACKSLASH_ESCAPES, and calls row for each
 	// row. NULL is passed as "".
 	Query func(sql string, row func([]string)) error

@@ -1,0 +1,51 @@
+package errcode
+
+import "github.com/pelorusdb/pelorus/internal/mysql/errno"
+
+// Errors about statements that gateways forward to the source of an import.
+const (
+	NotOnSource       Code = 2500 // what, workflow
+	SourceDenied      Code = 2501 // what, workflow
+	SourceNeedsAdmin  Code = 2502 // what, workflow
+	WritesBothSides   Code = 2503 // workflow, shard
+	SourceLoginFailed Code = 2504 // server, workflow
+	ImportSwitching   Code = 2505 // database, workflow
+)
+
+func forwardErrors() []Info {
+	return []Info{
+		{Code: NotOnSource, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text:  "%s is not possible while the source of import %s serves the database",
+			Args:  []string{"statement", "workflow"},
+			Cause: "Until traffic is switched, gateways forward to a server that Pelorus does not manage.",
+			Hint:  "Repeat the statement after the import has been completed or canceled."},
+		{Code: SourceDenied, Errno: errno.TableAccessDenied, RPC: PermissionDenied,
+			Text: "access denied: gateways do not forward %s to the source of import %s",
+			Args: []string{"object", "workflow"},
+			Cause: "All users share one account on the source. Gateways therefore forward only statements on the " +
+				"imported databases.",
+			Hint: "Connect to the source directly, or select a database that is not being imported."},
+		{Code: SourceNeedsAdmin, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
+			Text: "access denied: %s needs ALL PRIVILEGES ON *.* while the source of import %s serves the database",
+			Args: []string{"statement", "workflow"},
+			Cause: "The statement would run with the privileges of the import's account, and the gateway cannot " +
+				"tell what it would use.",
+			Hint: "Run it as an administrator, or after traffic has been switched. Quote a column that is named " +
+				"like a statement."},
+		{Code: WritesBothSides, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text:  "a transaction cannot write both to the source of import %s and to shard %s",
+			Args:  []string{"workflow", "shard"},
+			Cause: "The source has no tables for the records of an atomic commit.",
+			Hint:  "Use separate transactions until traffic has been switched."},
+		{Code: SourceLoginFailed, Errno: errno.Unknown, RPC: Unavailable,
+			Text:  "cannot log in to %s, the source of import %s",
+			Args:  []string{"server", "workflow"},
+			Cause: "The source has refused the import's account, or its access to the database.",
+			Hint:  "Restore the account, or supply its new password with `pelorus import set-source`."},
+		{Code: ImportSwitching, Errno: errno.LockWaitTimeout, RPC: Unavailable, Retry: true,
+			Text:  "DDL in database %s must wait for the cutover of import %s",
+			Args:  []string{"database", "workflow"},
+			Cause: "The other side would miss the change. A gateway waits for up to a minute.",
+			Hint:  "Retry the statement. `pelorus import show` says what delays the cutover."},
+	}
+}

@@ -1,0 +1,68 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// This file has what differs for the source of an import. See docs/design/import.md.
+
+func (p *ShardSession) isSource() bool { return p.shard.Keyspace.IsSource() }
+
+// checkOneSide returns an error unless a transaction may write to two different shards.
+func checkOneSide(a, b *discovery.Shard) error {
+	if b.Keyspace.IsSource() {
+		a, b = b, a
+	}
+	if !a.Keyspace.IsSource() {
+		return nil
+	}
+	return errcode.New(errcode.WritesBothSides, a.Keyspace.Import.GetWorkflow(), shardName(b))
+}
+
+// checkSettings refuses the settings that a shard would refuse, but that the account of an import
+// may be allowed. They could keep writes out of the binlog that the import follows.
+func checkSettings(sh *discovery.Shard, settings *pool.Settings) error {
+	if settings == nil || settings.Restricted == "" || !sh.Keyspace.IsSource() {
+		return nil
+	}
+	return errcode.New(errcode.SourceDenied, "the variable "+settings.Restricted, sh.Keyspace.Import.GetWorkflow())
+}
+
+// sourceLoginError explains a refused login. No agent is about to repair it, and the client must
+// not take it for its own.
+func sourceLoginError(ep *discovery.Endpoint, err error) error {
+	if !errno.IsLoginDenied(err) && !errors.Is(err, external.ErrSealed) {
+		return err
+	}
+	workflow := strings.TrimPrefix(ep.Keyspace, topo.SourceKeyspace(""))
+	return errcode.Wrap(errcode.SourceLoginFailed, errors.New(err.Error()), ep.Addr, workflow)
+}
+
+// SourceDatabases returns the names of all databases that the account of an import sees on its
+// source, which serves db.
+func (b *Backend) SourceDatabases(db *discovery.Database) (names []string, _ error) {
+	sh := db.Shards[0]
+	ctx := b.WaitContext()
+	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, gatewayIdentity, nil, false)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Release()
+	ctx, cancel := context.WithTimeout(ctx, b.cfg.WaitPrimary+b.cfg.AccountWait)
+	defer cancel()
+	// The LIMIT overrides the server's sql_select_limit.
+	const query = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT 18446744073709551615"
+	if err := c.EachRow(ctx, query, func(row []string) { names = append(names, row[0]) }); err != nil {
+		return nil, b.ConnectError(sh.Primary, err)
+	}
+	return names, nil
+}

@@ -1,0 +1,197 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/databases"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// This file admits statements to the source of an import. See docs/design/import.md.
+
+// isOnSource reports whether the source of an import serves the session's database.
+func (s *Session) isOnSource() bool {
+	return s.shared.Targets.Current().SourceDatabase(s.back.Route.Scope.Database) != nil
+}
+
+// sourceOf returns a database through which p may reach the source of an import, or nil.
+func (s *Session) sourceOf(snap *discovery.Snapshot, needs []plan.Need, p *plan.Plan) *discovery.Database {
+	own := s.back.Route.Scope.Database
+	if p.Fast != nil {
+		return snap.SourceDatabase(cmp.Or(p.Fast.Database, own))
+	}
+	var names []string
+	for _, qualified := range p.Tables {
+		database, _, _ := strings.Cut(qualified, ".")
+		names = append(names, database)
+	}
+	for _, n := range needs {
+		names = append(names, n.Database)
+	}
+	// A query of information_schema asks the servers of every database that the user sees.
+	if p.ReadsMetadata || p.Class == plan.Show || len(names) == 0 {
+		names = append(names, slices.DeleteFunc(snap.DatabaseNames(), func(name string) bool {
+			return !s.sees(name)
+		})...)
+	}
+	for _, name := range append(names, own) {
+		if db := snap.SourceDatabase(name); db != nil {
+			return db
+		}
+	}
+	return nil
+}
+
+// checkSameSides fails with planfence.ErrStale if traffic has been switched to or from the source
+// of an import since planning began. A plan for the source would otherwise escape guardSource.
+func checkSameSides(planned *vschema.Cluster, snap *discovery.Snapshot) error {
+	if planned == snap.VSchema || planned == nil {
+		return nil
+	}
+	for _, db := range planned.Databases() {
+		if topo.IsSourceKeyspace(db.Keyspace) != snap.Databases[db.Name].OnSource() {
+			return errcode.Wrap(errcode.VSchemaChanged, planfence.ErrStale, db.Name)
+		}
+	}
+	return nil
+}
+
+// guardSource makes the checks that the source of an import cannot make, if p may reach one. It
+// returns further needs for the plan. t has no tree if the parser does not support the statement.
+func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *discovery.Snapshot) ([]plan.Need, error) {
+	if !snap.HasSource || t.onlyDescribed {
+		return nil, nil
+	}
+	db := s.sourceOf(snap, needs, p)
+	if db == nil {
+		return nil, nil
+	}
+	env := s.guardEnv(snap, db)
+	env.Whole = p.Fast != nil
+	verdict, err := sourceguard.Check(t.sql, t.tree, needs, env)
+	if err != nil {
+		return nil, err
+	}
+	// Only needs are checked again when another user finds the plan.
+	p.NoCache = p.NoCache || verdict.AdminOnly != nil
+	// A change of these catalogs must discard the plan.
+	for _, name := range verdict.Catalogs {
+		if !slices.Contains(p.Databases, name) {
+			p.Databases = append(p.Databases, strings.Clone(name))
+		}
+	}
+	return verdict.Needs, s.unlessAdministrator(verdict.AdminOnly)
+}
+
+// unlessAdministrator returns refusal, which may be nil, unless the user has all privileges.
+func (s *Session) unlessAdministrator(refusal error) error {
+	if s.user.global.Has(grant.GlobalLevel) {
+		return nil
+	}
+	return refusal
+}
+
+// guardEnv describes the source that serves db.
+func (s *Session) guardEnv(snap *discovery.Snapshot, db *discovery.Database) sourceguard.Env {
+	server := db.Import.GetSource()
+	sourceMode := s.back.Mode
+	sourceMode.MariaDB = server.GetFlavor() == "mariadb"
+	sourceMode.Version = rewrite.VersionNumber(server.GetServerVersion())
+	return sourceguard.Env{
+		Workflow: db.Import.GetWorkflow(), Imported: db.Import.GetDatabases(),
+		Database: s.back.Route.Scope.Database, RunsIn: db.Name, Mode: s.back.Mode, SourceMode: sourceMode,
+		IsKnown:      func(name string) bool { return snap.Databases[name] != nil },
+		AllDatabases: func() ([]string, error) { return s.back.SourceDatabases(db) },
+		Catalog: func(name string) (*catalog.Database, error) {
+			err := s.loadDatabase(name, true)
+			return s.shared.Targets.Current().Catalog.Database(name), err
+		},
+	}
+}
+
+// guardLocal is guardSource for a statement without a plan.
+func (s *Session) guardLocal(st *statement) error {
+	if !st.snap.HasSource {
+		return nil
+	}
+	own := s.back.Route.Scope.Database
+	if x, isLoad := st.tree.(*parse.LoadDataStmt); isLoad {
+		p := &plan.Plan{Fast: &plan.Fast{Database: cmp.Or(x.Table.Schema.Name, own)}}
+		needs, err := s.guardSource(st.text, planner.NeedsOf(x, s.env(st.snap)), p, st.snap)
+		return cmp.Or(err, s.checkNeeds(needs))
+	}
+	db := st.snap.SourceDatabase(own)
+	if db == nil {
+		return nil
+	}
+	if _, changesVSchema := st.tree.(*parse.VSchemaStmt); changesVSchema {
+		return errcode.New(errcode.NotOnSource, "ALTER VSCHEMA", db.Import.GetWorkflow())
+	}
+	// The source evaluates the expressions of SET and similar statements.
+	return s.unlessAdministrator(sourceguard.CheckComments(st.sql, s.guardEnv(st.snap, db)))
+}
+
+// changedOnSource returns a database that q changes as DDL and the source of an import serves, or
+// nil.
+func (s *Session) changedOnSource(q *query) *discovery.Database {
+	for _, name := range databases.ChangedBy(ddl.Of(q.tree), s.back.Route.Scope.Database) {
+		if db := q.snap.SourceDatabase(name); db != nil {
+			return db
+		}
+	}
+	return nil
+}
+
+// admitImportDDL refuses DDL that only shards can run, if the source of an import would get it.
+// During a cutover it waits on either side, and then returns errRestart.
+func (s *Session) admitImportDDL(st *statement) error {
+	if st.local || st.plan.Class != plan.DDL || st.plan.Temporary {
+		return nil
+	}
+	x := ddl.Of(st.tree)
+	for _, name := range databases.ChangedBy(x, s.back.Route.Scope.Database) {
+		db := st.snap.Databases[name]
+		if db == nil || !db.Import.GetHoldsDdl() {
+			continue
+		}
+		// The statement would commit anyway, and the cutover must not wait for these locks.
+		if err := s.back.Commit(); err != nil {
+			return err
+		}
+		if s.awaitDDLRelease(name) {
+			return errRestart
+		}
+		return cmp.Or(s.back.Interrupted(), errcode.New(errcode.ImportSwitching, name, db.Import.GetWorkflow()))
+	}
+
+	db := s.changedOnSource(&st.query)
+	if db == nil {
+		return nil
+	}
+	refuse := func(what string) error { return errcode.New(errcode.NotOnSource, what, db.Import.GetWorkflow()) }
+	online, err := s.onlineStatement(st.tree, st.sql)
+	_, fillsInSteps := st.plan.Root.(*plan.CreateSelect)
+	switch {
+	case x.ShardBy != nil:
+		return refuse("SHARD BY")
+	case online != nil || err != nil:
+		return refuse("a schema change with ddl_strategy")
+	case st.plan.Fast == nil && !fillsInSteps:
+		return refuse("DDL that also changes a database on shards")
+	}
+	return nil
+}
