@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -25,7 +27,7 @@ import (
 // app. The second has main, the first database of its keyspace.
 type importFixture struct {
 	*fixture
-	source *servers.Server
+	version string // of the source
 	// root is an administrator's connection to the source.
 	root *client.Conn
 }
@@ -39,10 +41,10 @@ const (
 	noteTable = "CREATE TABLE app.note (id BIGINT PRIMARY KEY AUTO_INCREMENT, v VARCHAR(40))"
 )
 
-func newImportFixture(t *testing.T, flavor string) *importFixture {
+func newImportFixture(t *testing.T, flavor, sourceAddr string) *importFixture {
 	b := &importFixture{fixture: newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})}
-	b.source = borrowServer(t, flavor)
-	b.root = connect(t, b.source.Addr, "")
+	b.root = connect(t, sourceAddr, "")
+	b.version = firstValue(t, b.root, "SELECT VERSION()")
 	runOrRefuse(t, b.root, `SET GLOBAL log_bin_trust_function_creators = 1
 		CREATE USER master IDENTIFIED BY 'first'
 		GRANT `+masterPrivileges+` ON *.* TO master WITH GRANT OPTION
@@ -60,11 +62,11 @@ func newImportFixture(t *testing.T, flavor string) *importFixture {
 		CREATE TABLE side.t (id INT PRIMARY KEY)
 		INSERT INTO side.t VALUES (1)`)
 
-	host, portText, _ := net.SplitHostPort(b.source.Addr)
+	host, portText, _ := net.SplitHostPort(sourceAddr)
 	port, _ := strconv.Atoi(portText)
 	server := &topov1.ExternalServer{
 		Host: &host, Port: new(uint32(port)), User: new("master"), SealedPasswords: b.seal(t, "first"),
-		Tls: topov1.ExternalTls_EXTERNAL_TLS_PREFERRED.Enum(), Flavor: &flavor, ServerVersion: &b.source.Version,
+		Tls: topov1.ExternalTls_EXTERNAL_TLS_PREFERRED.Enum(), Flavor: &flavor, ServerVersion: &b.version,
 	}
 	for workflow, database := range map[string]string{appImport: "app", mainImport: "main"} {
 		b.editKeyspace(t, workflow, func(ks *topov1.Keyspace) {
@@ -123,22 +125,52 @@ func eventually(t *testing.T, what string, isTrue func() bool) {
 func TestSource(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newImportFixture(t, flavor)
-		t.Run("routing", b.routing)
-		t.Run("mark", b.mark)
-		t.Run("refusals", b.refusals)
-		t.Run("privileges", b.privileges)
-		t.Run("stored code", b.storedCode)
-		t.Run("kill and load", b.killAndLoad)
+		b := newImportFixture(t, flavor, borrowServer(t, flavor).Addr)
 		t.Run("like a server", func(t *testing.T) {
 			single := borrowServer(t, flavor)
 			mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE main")
 			b.runScripts(t, "testdata/differential/*.sql", single.Addr, "main")
 		})
-		t.Run("changes of the source", b.sourceChanges)
-		t.Run("DDL waits", b.ddlWaits)
-		t.Run("cutover", b.cutover)
+		b.runAll(t)
 	})
+	for _, binary := range servers.OlderBinaries() {
+		t.Run("older "+servers.FlavorOf(binary), func(t *testing.T) {
+			newImportFixture(t, servers.FlavorOf(binary), servers.StartExternal(t, binary)).runAll(t)
+		})
+	}
+}
+
+// runAll runs subtests that each build on the earlier ones.
+func (b *importFixture) runAll(t *testing.T) {
+	t.Run("routing", b.routing)
+	t.Run("mark", b.mark)
+	t.Run("refusals", b.refusals)
+	t.Run("privileges", b.privileges)
+	t.Run("stored code", b.storedCode)
+	t.Run("kill and load", b.killAndLoad)
+	t.Run("dump", b.dump)
+	t.Run("changes of the source", b.sourceChanges)
+	t.Run("DDL waits", b.ddlWaits)
+	t.Run("cutover", b.cutover)
+}
+
+func (b *importFixture) dump(t *testing.T) {
+	tool := "mariadb-dump"
+	if b.flavor == servers.MySQL {
+		tool = filepath.Join(filepath.Dir(servers.Binary(t, b.flavor)), "mysqldump")
+	}
+	if _, err := exec.LookPath(tool); err != nil {
+		t.Skip(err)
+	}
+	mustExec(t, b.root, "DROP VIEW app.outside")
+	host, port, _ := net.SplitHostPort(b.addr)
+	out, err := exec.CommandContext(t.Context(), tool, "--no-defaults", "-h", host, "-P", port, "-uowner", "-ppw-owner",
+		"--single-transaction", "--routines", "--events", "app").CombinedOutput()
+	for _, want := range []string{"(1,'source')", "NEW.v + 1", "INSERT INTO pay VALUES (1)", "VIEW `notes`"} {
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("the dump lacks %s: %v\n%s", want, err, out[max(0, len(out)-600):])
+		}
+	}
 }
 
 func (b *importFixture) routing(t *testing.T) {
@@ -154,7 +186,9 @@ func (b *importFixture) routing(t *testing.T) {
 	expect(t, c, "SELECT table_schema FROM information_schema.tables WHERE table_name IN ('note', 'secret', 't') "+
 		"ORDER BY 1", "app side")
 	expect(t, c, "SELECT v FROM note JOIN side.t USING (id)", "source")
-	expect(t, c, "WITH w AS (SELECT v FROM note) SELECT v FROM w", "source")
+	if !strings.HasPrefix(b.version, "5.7.") {
+		expect(t, b.dial(t, "side"), "WITH w AS (SELECT v FROM app.note) SELECT v FROM w", "source")
+	}
 	expect(t, b.root, "SELECT GET_LOCK('migrations', 0)", "1")
 	expect(t, c, "SELECT GET_LOCK('migrations', 0)", "0")
 	runOrRefuse(t, c, `CREATE TABLE main.fresh (id INT)
@@ -252,7 +286,7 @@ func (b *importFixture) refusals(t *testing.T) {
 
 func (b *importFixture) privileges(t *testing.T) {
 	runOrRefuse(t, b.root, `CREATE TABLE app.pay (v INT)
-		CREATE FUNCTION app.one() RETURNS INT DETERMINISTIC RETURN 1
+		CREATE FUNCTION app.unity() RETURNS INT DETERMINISTIC RETURN 1
 		CREATE PROCEDURE app.sweep() SQL SECURITY INVOKER DELETE FROM pay
 		CREATE PROCEDURE app.run(q TEXT) SQL SECURITY INVOKER BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END
 		CREATE SQL SECURITY INVOKER VIEW app.through AS SELECT v FROM app.pay
@@ -261,7 +295,7 @@ func (b *importFixture) privileges(t *testing.T) {
 		t.Fatal(err)
 	}
 	// An administrator fills the plan cache first.
-	runOrRefuse(t, b.dial(t, "app"), `SELECT one()
+	runOrRefuse(t, b.dial(t, "app"), `SELECT unity()
 		CALL sweep()
 		CALL run('DO 1')
 		SELECT * FROM through
@@ -270,16 +304,16 @@ func (b *importFixture) privileges(t *testing.T) {
 	b.newUser(t, "narrow", "SELECT, UPDATE, ALTER ON app.note", "CREATE ON app.moved", "SELECT ON app.through")
 	runOrRefuse(t, b.login(t, "narrow", "app"), `SELECT v FROM note
 		SELECT v FROM pay => 1142
-		SELECT one() => 1044
+		SELECT unity() => 1044
 		CALL sweep() => 1044
 		SELECT * FROM through => 1044
 		SHOW CREATE TABLE pay => 1142
 		DESCRIBE pay => 1142
 		RENAME TABLE note TO moved => 1142
-		DROP FUNCTION one => 1044
+		DROP FUNCTION unity => 1044
 		DROP TRIGGER IF EXISTS any_name => 1044`)
 	b.newUser(t, "caller", "SELECT, INSERT, EXECUTE ON app.*")
-	runOrRefuse(t, b.login(t, "caller", "app"), `SELECT one()
+	runOrRefuse(t, b.login(t, "caller", "app"), `SELECT unity()
 		SELECT * FROM through
 		SELECT * FROM outside => PLR2502
 		CALL sweep() => 1044
@@ -296,7 +330,7 @@ func (b *importFixture) privileges(t *testing.T) {
 		version = "100000"
 	}
 	expect(t, c, "SELECT v FROM /*!"+version+" note -- */ private.secret\n*/", "error 1227")
-	b.editImport(t, func(rec *topov1.Import) { rec.Source.ServerVersion = &b.source.Version })
+	b.editImport(t, func(rec *topov1.Import) { rec.Source.ServerVersion = &b.version })
 }
 
 // storedCode uses the objects of privileges.
@@ -313,6 +347,7 @@ func (b *importFixture) storedCode(t *testing.T) {
 		CREATE PROCEDURE bad() CREATE USER intruder => PLR2502
 		CREATE PROCEDURE bad() DROP DATABASE private => PLR2502
 		CREATE PROCEDURE bad() SET @@session.sql_log_bin = 0 => PLR2502
+		CREATE PROCEDURE bad() SET sql_log_bin = 0 => PLR2502
 		CREATE PROCEDURE bad() SET @'_pelorus_bypass' = 1 => PLR1407
 		ALTER PROCEDURE run SQL SECURITY DEFINER => PLR2502`)
 	expect(t, b.root, "SELECT v FROM app.pay", "2")
@@ -349,6 +384,11 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 	expect(t, c, read, "source")
 	mustExec(t, b.root, "SET GLOBAL read_only = 0")
 
+	mustExec(t, b.root, "SET GLOBAL sql_mode = 'NO_BACKSLASH_ESCAPES'")
+	dropConnections()
+	runOrRefuse(t, c, read+" => NO_BACKSLASH_ESCAPES")
+	mustExec(t, b.root, "SET GLOBAL sql_mode = DEFAULT")
+
 	mustExec(t, b.root, "ALTER USER master IDENTIFIED BY 'second'")
 	dropConnections()
 	runOrRefuse(t, c, read+" => PLR2504")
@@ -360,6 +400,16 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 	mustExec(t, c, "UPDATE note SET v = 'lost'")
 	b.editImport(t, func(rec *topov1.Import) { rec.Source.Host = new("localhost") })
 	runOrRefuse(t, c, "COMMIT => PLR")
+	expect(t, c, read, "source")
+
+	// This is how a restart looks to the pool.
+	_, threads, err := b.root.QueryAll(t.Context(), "SELECT id FROM information_schema.processlist WHERE user = 'master'")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, thread := range threads {
+		_, _ = b.root.Exec(t.Context(), "KILL "+thread[0].String()) // it may have ended
+	}
 	expect(t, c, read, "source")
 }
 

@@ -40,7 +40,8 @@ func checkSettings(sh *discovery.Shard, settings *pool.Settings) error {
 // sourceLoginError explains a refused login. No agent is about to repair it, and the client must
 // not take it for its own.
 func sourceLoginError(ep *discovery.Endpoint, err error) error {
-	if !errno.IsLoginDenied(err) && !errors.Is(err, external.ErrSealed) {
+	isMisconfigured := errors.Is(err, external.ErrSealed) || errors.Is(err, pool.ErrSourceMode)
+	if !errno.IsLoginDenied(err) && !isMisconfigured {
 		return err
 	}
 	workflow := strings.TrimPrefix(ep.Keyspace, topo.SourceKeyspace(""))

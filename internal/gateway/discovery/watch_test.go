@@ -56,10 +56,20 @@ func (l *logBuffer) has(s string) bool {
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
+	return newSwappedFixture(t, "")
+}
+
+// newSwappedFixture is newFixture with Config.SwappedImport.
+func newSwappedFixture(t *testing.T, workflow string) *fixture {
+	t.Helper()
 	store := mem.New()
 	x := &fixture{t: t, top: topo.New(store), log: &logBuffer{}}
 	x.w = NewWatcher(x.top, Config{
-		Log: slog.New(slog.NewTextHandler(x.log, nil)),
+		Log:           slog.New(slog.NewTextHandler(x.log, nil)),
+		SwappedImport: workflow,
+		NewSourcePool: func(addr string, account *pool.External) *pool.Pool {
+			return pool.New(pool.Config{Dial: client.Config{Addr: addr}, External: account, Max: 1})
+		},
 		NewPool: func(addr, _, db string) *pool.Pool {
 			p := pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
 			x.mu.Lock()

@@ -2,7 +2,10 @@ package pool
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
@@ -27,6 +30,24 @@ func (p *Pool) externalConfig() (client.Config, error) {
 	cfg.Password = login.Password
 	cfg.TLSPolicy = login.TLSPolicy
 	return cfg, err
+}
+
+// ErrSourceMode means that the source's default sql_mode changes how it divides text into tokens.
+// The gateway, whose checks are the only ones there, would see other names in a statement.
+var ErrSourceMode = errors.New("its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES; remove that, " +
+	"and have the applications set it for their sessions")
+
+// checkMode fails with ErrSourceMode. It must precede the settings of a new connection.
+func (c *Conn) checkMode(ctx context.Context) error {
+	var modes []string
+	const query = "SELECT CAST(@@SESSION.sql_mode AS BINARY) LIMIT 1"
+	if err := c.EachRow(ctx, query, func(row []string) { modes = strings.Split(row[0], ",") }); err != nil {
+		return fmt.Errorf("read sql_mode on %s: %w", c.pool.Addr(), err)
+	}
+	if slices.Contains(modes, "ANSI_QUOTES") || slices.Contains(modes, "NO_BACKSLASH_ESCAPES") {
+		return ErrSourceMode
+	}
+	return nil
 }
 
 // markSQL returns a statement of its own, because a SET statement evaluates all its values before

@@ -393,6 +393,12 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	if err != nil {
 		return nil, err
 	}
+	if p.IsExternal() {
+		if err := c.checkMode(ctx); err != nil {
+			c.Discard()
+			return nil, err
+		}
+	}
 	hasSettings := state.Settings != nil || c.ReadOnly() || c.waitsForClients()
 	if hasSettings || p.IsExternal() {
 		if err := c.apply(ctx, state.Settings); err != nil {

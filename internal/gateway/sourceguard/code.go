@@ -49,10 +49,8 @@ func (c *checker) foreignQualifier(tokens parse.Cursor) string {
 
 func qualifiers(tokens parse.Cursor) (names []string) {
 	for i, token := range tokens {
-		// In a.b.c, b is not a database. The lexer takes the dot of a .1b for part of a number.
-		next := tokens.At(i + 1)
-		isQualifier := next.Word == "." || next.Kind == parse.LexNumber && next.Start == token.End
-		if token.Name != "" && isQualifier && tokens.At(i-1).Word != "." {
+		// In a.b.c, b is not a database.
+		if token.Name != "" && tokens.At(i+1).Word == "." && tokens.At(i-1).Word != "." {
 			names = append(names, token.Name)
 		}
 	}
@@ -86,9 +84,9 @@ func (c *checker) newCode(database string, tokens parse.Cursor) {
 func (c *checker) runCode(database string, tokens parse.Cursor) {
 	for i, token := range tokens {
 		// A word after a dot is only a name, unless it is that of a variable in @@session.name.
-		isQualified := tokens.At(i-1).Word == "." && !strings.HasPrefix(tokens.At(i-2).Word, "@@")
+		isQualified := tokens.At(i-1).Word == "." && tokens.At(i-3).Word != "@@"
 		if !isQualified && reachesServer(tokens[i:]) {
-			c.needAdministrator("code with " + strings.ToUpper(cmp.Or(token.Word, token.Name)))
+			c.needAdministrator("code with " + cmp.Or(token.Name, tokens.At(i+1).Name, token.Value))
 		}
 		if token.Name == "" {
 			continue
@@ -108,15 +106,9 @@ var serverWords = strings.Fields("EXECUTE PREPARE GRANT REVOKE KILL SHOW FLUSH R
 // reachesServer reports whether the first of the tokens may begin such a statement.
 func reachesServer(tokens parse.Cursor) bool {
 	first, rest := tokens[0], tokens[1:]
-	// The token has the @@, and the scope or the name, which can be quoted.
-	if variable, isSystem := strings.CutPrefix(strings.ToLower(first.Word), "@@"); isSystem {
-		variable = strings.Trim(variable, "`\"'")
-		hasOtherScope := strings.HasPrefix(variable, "global") || strings.HasPrefix(variable, "persist")
-		return hasOtherScope || IsRestrictedVariable(variable)
-	}
 	isAssigned := rest.Is("=", ":=")
 	switch {
-	case strings.EqualFold(first.Name, "LOAD_FILE"), isAssigned && IsRestrictedVariable(first.Name):
+	case strings.EqualFold(first.Name, "LOAD_FILE"), isAssigned && IsRestrictedVariable(cmp.Or(first.Name, first.Value)):
 		return true
 	case tokens.Is("CREATE", "ALTER", "DROP", "RENAME"):
 		return !rest.Is("TABLE", "TEMPORARY", "INDEX", "UNIQUE", "KEY", "COLUMN")

@@ -280,8 +280,9 @@ func (c *checker) show(x *parse.ShowStmt) {
 		return
 	case "PROCEDURE STATUS", "FUNCTION STATUS": // the planner adds a condition on the database
 		return
-	case "TABLES", "TABLE STATUS", "CREATE DATABASE", "CREATE SCHEMA", "PACKAGE STATUS", "PACKAGE BODY STATUS":
-		if strings.HasPrefix(x.What, "PACKAGE") && !c.restrictsDatabase(x.Where) {
+	case "TABLES", "TABLE STATUS", "CREATE DATABASE", "CREATE SCHEMA":
+	case "PACKAGE STATUS", "PACKAGE BODY STATUS": // mariadb-dump asks for one database
+		if !c.restrictsDatabase(x.Where) {
 			c.deny("SHOW " + x.What + " of all databases")
 		}
 	case "COLUMNS", "FIELDS", "INDEX", "INDEXES", "KEYS", "CREATE SEQUENCE":
@@ -292,7 +293,6 @@ func (c *checker) show(x *parse.ShowStmt) {
 			anyOf = grant.ShowView
 		}
 	case "TRIGGERS": // mysqldump needs an answer, even for a user who may see none
-		anyOf = grant.Trigger | grant.Select
 	case "CREATE TRIGGER":
 		anyOf = grant.Trigger | grant.Select
 		table = ""
