@@ -168,7 +168,7 @@ func (b *importFixture) dump(t *testing.T) {
 		"--single-transaction", "--routines", "--events", "app").CombinedOutput()
 	for _, want := range []string{"(1,'source')", "NEW.v + 1", "INSERT INTO pay VALUES (1)", "VIEW `notes`"} {
 		if err != nil || !strings.Contains(string(out), want) {
-			t.Fatalf("the dump lacks %s: %v\n%s", want, err, out[max(0, len(out)-600):])
+			t.Fatalf("the dump lacks %s: %v\n%s", want, err, out)
 		}
 	}
 }
@@ -182,6 +182,10 @@ func (b *importFixture) routing(t *testing.T) {
 	}
 	c := b.dial(t, "app")
 	expect(t, c, "SHOW TABLES", "note")
+	expect(t, c, "SHOW DATABASES WHERE `Database` = 'app'", "app")
+	if !c.IsMariaDB() {
+		mustExec(t, c, "SET NAMES utf8mb4 COLLATE utf8mb4_0900_ai_ci")
+	}
 	expect(t, c, "SHOW DATABASES", "app information_schema main performance_schema shop side")
 	expect(t, c, "SELECT table_schema FROM information_schema.tables WHERE table_name IN ('note', 'secret', 't') "+
 		"ORDER BY 1", "app side")
@@ -281,7 +285,7 @@ func (b *importFixture) refusals(t *testing.T) {
 	expect(t, c, "SELECT v FROM note", "source")
 	expect(t, c, "SELECT id FROM side.t", "1")
 	expect(t, c, "@exec SELECT * FROM mysql.db", "error 1142")
-	expect(t, c, "@exec SELECT COUNT(*) > 0 FROM information_schema.processlist", "1")
+	expect(t, c, "@exec SELECT user FROM information_schema.processlist WHERE id = CONNECTION_ID()", "root")
 }
 
 func (b *importFixture) privileges(t *testing.T) {
@@ -400,6 +404,7 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 	mustExec(t, c, "UPDATE note SET v = 'lost'")
 	b.editImport(t, func(rec *topov1.Import) { rec.Source.Host = new("localhost") })
 	runOrRefuse(t, c, "COMMIT => PLR")
+	c = b.dial(t, "app") // an unknown outcome ends the session
 	expect(t, c, read, "source")
 
 	// This is how a restart looks to the pool.

@@ -204,13 +204,13 @@ func (b *Backend) Close() {
 func (b *Backend) ReserveConn() { b.Tx.reserved = true }
 
 // ApplySettings runs sql on every connection that the session holds. sql must bring a connection in
-// line with b.Settings.
-func (b *Backend) ApplySettings(sql string) error {
+// line with b.Settings. older is as for pool.Conn.ExecSettings.
+func (b *Backend) ApplySettings(sql, older string) error {
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		if err := checkSettings(p.shard, b.Settings); err != nil {
 			return err
 		}
-		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
+		if err := p.Conn.ExecSettings(b.ctx, sql, older); err != nil {
 			return err
 		}
 		// The settings may have lifted the access mode of a read-only user. A connection on which

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // External describes the source of an import, on which all identities share one account.
@@ -48,6 +49,17 @@ func (c *Conn) checkMode(ctx context.Context) error {
 		return ErrSourceMode
 	}
 	return nil
+}
+
+// ExecSettings runs the SET statement sql. If the source of an import is too old for that, it runs
+// older instead. Clients choose their settings for the version that the gateway has announced.
+func (c *Conn) ExecSettings(ctx context.Context, sql, older string) error {
+	_, err := c.Exec(ctx, sql)
+	isTooOld := c.pool.IsExternal() && errno.Is(err, errno.UnknownVariable, errno.UnknownCollation)
+	if isTooOld && older != sql {
+		_, err = c.Exec(ctx, older)
+	}
+	return err
 }
 
 // markSQL returns a statement of its own, because a SET statement evaluates all its values before

@@ -15,6 +15,7 @@
 package pool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,8 @@ const (
 type Settings struct {
 	// SQL is one SET statement that brings a freshly reset connection into this state.
 	SQL string
+	// OlderSQL is SQL without the defaults of clients that MySQL 5.7 lacks; see Conn.ExecSettings.
+	OlderSQL string
 	// Key identifies the settings in logs.
 	Key string
 
@@ -610,19 +613,21 @@ func (c *Conn) SettingsSQL() string {
 // apply applies settings to a new or freshly reset connection. A reset restores the server's
 // default character set, so a character set is applied even for nil settings.
 func (c *Conn) apply(ctx context.Context, settings *Settings) error {
-	sql := baseSQL
+	sql, older := baseSQL, baseSQL
 	if settings != nil {
 		sql = settings.SQL
+		older = cmp.Or(settings.OlderSQL, sql)
 	}
+	var timeouts string
 	if c.waitsForClients() {
 		seconds := int64(c.pool.cfg.PeerTimeout / time.Second)
-		sql += fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
+		timeouts = fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
 	}
-	statements := []string{c.restrict(sql)}
-	if c.pool.IsExternal() {
-		statements = append(statements, c.markSQL())
+	err := c.ExecSettings(ctx, c.restrict(sql+timeouts), c.restrict(older+timeouts))
+	if err == nil && c.pool.IsExternal() {
+		_, err = c.Exec(ctx, c.markSQL())
 	}
-	if err := c.ExecAll(ctx, statements...); err != nil {
+	if err != nil {
 		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings

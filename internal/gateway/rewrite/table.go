@@ -14,6 +14,8 @@ import (
 type Rows struct {
 	Columns []string // each a name and an SQL type
 	Values  [][]any  // strings, integers and nil
+	// AsUnion avoids JSON_TABLE, which the source of an import may be too old for.
+	AsUnion bool
 }
 
 // systemTable returns a derived table to replace ref with, if the gateway provides its rows.
@@ -30,6 +32,9 @@ func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
 
 // Table returns a derived table that has the rows.
 func (rows *Rows) Table(alias string) string {
+	if rows.AsUnion {
+		return "(" + rows.union() + ") AS " + value.Ident(alias)
+	}
 	doc, _ := json.Marshal(append([][]any{}, rows.Values...)) // these types always encode
 	columns := make([]string, len(rows.Columns))
 	for i, c := range rows.Columns {
@@ -41,4 +46,33 @@ func (rows *Rows) Table(alias string) string {
 	}
 	return fmt.Sprintf("(SELECT * FROM JSON_TABLE(_utf8mb4 x'%x', '$[*]' COLUMNS (%s)) AS j) AS %s",
 		doc, strings.Join(columns, ", "), value.Ident(alias))
+}
+
+// union returns a query for the rows. Its first part has none, and only defines the columns.
+func (rows *Rows) union() string {
+	var items []string
+	for _, c := range rows.Columns {
+		name, sqlType, _ := strings.Cut(c, " ")
+		castType := "SIGNED"
+		if length, isText := strings.CutPrefix(sqlType, "VARCHAR"); isText {
+			castType = "CHAR" + length + " CHARACTER SET utf8mb4"
+		}
+		items = append(items, "CAST(NULL AS "+castType+") AS "+value.Ident(name))
+	}
+	parts := []string{"SELECT " + strings.Join(items, ", ") + " FROM DUAL WHERE FALSE"}
+	for _, row := range rows.Values {
+		items = items[:0]
+		for i, v := range row {
+			text := fmt.Sprintf("_utf8mb4 x'%x'", fmt.Sprint(v))
+			switch {
+			case v == nil:
+				text = "NULL"
+			case !strings.Contains(rows.Columns[i], " VARCHAR"):
+				text = "CAST(" + text + " AS SIGNED)"
+			}
+			items = append(items, text)
+		}
+		parts = append(parts, "SELECT "+strings.Join(items, ", "))
+	}
+	return strings.Join(parts, " UNION ALL ")
 }

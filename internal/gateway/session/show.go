@@ -49,7 +49,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 // filterDatabases replaces SHOW DATABASES WHERE with a query, by which any server evaluates the
 // condition on the names in all.
 func (s *Session) filterDatabases(all *textResult, condition []byte) error {
-	rows := rewrite.Rows{Columns: []string{"Database VARCHAR(64)"}}
+	rows := rewrite.Rows{Columns: []string{"Database VARCHAR(64)"}, AsUnion: s.isOnSource()}
 	for _, row := range all.Rows {
 		rows.Values = append(rows.Values, []any{row[0].Text})
 	}

@@ -51,6 +51,7 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 			return nil
 		}
 		uses++
+		rows.AsUnion = s.isOnSource()
 		return rows
 	}
 }

@@ -142,5 +142,5 @@ func (v *Variables) restore(next SystemVars) error {
 		return nil
 	}
 	v.back.Settings = settings
-	return v.back.ApplySettings(before.ChangeSQL(&next))
+	return v.applyToHeldConns(&before, &next)
 }

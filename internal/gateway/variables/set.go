@@ -268,8 +268,13 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	before := v.system
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
-	// The connections of an open transaction cannot be reset, so they get only the difference.
-	return v.back.ApplySettings(before.ChangeSQL(next))
+	return v.applyToHeldConns(&before, next)
+}
+
+// applyToHeldConns gives the session's connections only the difference, because those of an open
+// transaction cannot be reset.
+func (v *Variables) applyToHeldConns(before, next *SystemVars) error {
+	return v.back.ApplySettings(before.ChangeSQL(next), before.forOlderServer().ChangeSQL(next.forOlderServer()))
 }
 
 // collectWarnings repeats the changed assignments on c, which already has the settings next, and
@@ -322,7 +327,7 @@ func (v *Variables) setAutocommit(on bool) error {
 	v.back.Tx.Autocommit = on
 	v.system = next
 	v.back.Settings = v.cfg.Settings.Intern(&next)
-	return v.back.ApplySettings(sql)
+	return v.back.ApplySettings(sql, sql)
 }
 
 // setMode sets transaction_mode, which controls how multi-shard transactions commit.

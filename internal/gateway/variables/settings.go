@@ -120,6 +120,19 @@ func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 	return b.String()
 }
 
+// forOlderServer returns v without what clients of MySQL 8 set by default and MySQL 5.7 lacks. That
+// server would also replace an unknown collation in a handshake, and does not cache statistics.
+func (v *SystemVars) forOlderServer() *SystemVars {
+	replace := func(text string) string { return strings.ReplaceAll(text, "utf8mb4_0900_ai_ci", "utf8mb4_general_ci") }
+	older := &SystemVars{names: replace(v.names)}
+	for _, s := range v.list {
+		if s.name != "information_schema_stats_expiry" {
+			older.list = append(older.list, systemVar{s.name, replace(s.value)})
+		}
+	}
+	return older
+}
+
 // isSetByNames reports whether SET NAMES changes the variable.
 func isSetByNames(name string) bool {
 	switch name {
@@ -158,7 +171,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		t.m = map[string]*pool.Settings{}
 	}
 	s := &pool.Settings{
-		SQL: sql, Key: sql,
+		SQL: sql, Key: sql, OlderSQL: v.forOlderServer().SQL(),
 		SetsTimestamp: v.Value("timestamp") != "",
 		Isolation:     v.isolation(),
 		ReadOnly:      v.isReadOnly(),
