@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
@@ -36,6 +37,8 @@ type Config struct {
 	User, Password string
 	// Passwords replaces Password if it is set. Each login tries its results in order.
 	Passwords func() []string
+	// Dial replaces all other fields if it is set.
+	Dial func(context.Context) (*client.Conn, error)
 }
 
 // Column describes a column of a result, in the protocol's terms.

@@ -15,6 +15,7 @@
 package pool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,8 @@ const (
 type Settings struct {
 	// SQL is one SET statement that brings a freshly reset connection into this state.
 	SQL string
+	// OlderSQL is SQL without the defaults of clients that MySQL 5.7 lacks; see Conn.ExecSettings.
+	OlderSQL string
 	// Key identifies the settings in logs.
 	Key string
 
@@ -59,6 +62,8 @@ type Settings struct {
 	ClientCharset string // empty for utf8mb4
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.
 	SetsDatabaseCharset bool
+	// Restricted names a variable in SQL that only administrators of a server may assign, or is "".
+	Restricted string
 }
 
 // Charset returns the character set of the client's statements. s may be nil.
@@ -89,6 +94,8 @@ type Config struct {
 	Dial client.Config // address, account and first database; the pool sets the class options
 	// Login is the gateway's account. It defaults to the one in Dial.
 	Login credentials.Login
+	// External is set for the source of an import. It replaces Login and the TLS policy of Dial.
+	External *External
 	// Max is how many connections sessions may use at once. The limits of the other uses follow
 	// from it.
 	Max int
@@ -389,7 +396,14 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 	if err != nil {
 		return nil, err
 	}
-	if state.Settings != nil || c.ReadOnly() || c.waitsForClients() {
+	if p.IsExternal() {
+		if err := c.checkMode(ctx); err != nil {
+			c.Discard()
+			return nil, err
+		}
+	}
+	hasSettings := state.Settings != nil || c.ReadOnly() || c.waitsForClients()
+	if hasSettings || p.IsExternal() {
 		if err := c.apply(ctx, state.Settings); err != nil {
 			c.Discard()
 			return nil, err
@@ -599,15 +613,21 @@ func (c *Conn) SettingsSQL() string {
 // apply applies settings to a new or freshly reset connection. A reset restores the server's
 // default character set, so a character set is applied even for nil settings.
 func (c *Conn) apply(ctx context.Context, settings *Settings) error {
-	sql := baseSQL
+	sql, older := baseSQL, baseSQL
 	if settings != nil {
 		sql = settings.SQL
+		older = cmp.Or(settings.OlderSQL, sql)
 	}
+	var timeouts string
 	if c.waitsForClients() {
 		seconds := int64(c.pool.cfg.PeerTimeout / time.Second)
-		sql += fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
+		timeouts = fmt.Sprintf(", SESSION net_write_timeout = %[1]d, SESSION wait_timeout = %[1]d", seconds)
 	}
-	if _, err := c.Exec(ctx, c.restrict(sql)); err != nil {
+	err := c.ExecSettings(ctx, c.restrict(sql+timeouts), c.restrict(older+timeouts))
+	if err == nil && c.pool.IsExternal() {
+		_, err = c.Exec(ctx, c.markSQL())
+	}
+	if err != nil {
 		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings

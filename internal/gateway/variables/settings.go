@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 )
 
 // SystemVars holds the session's system variables that differ from the defaults of a new
@@ -119,6 +120,19 @@ func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 	return b.String()
 }
 
+// forOlderServer returns v without what clients of MySQL 8 set by default and MySQL 5.7 lacks. That
+// server would also replace an unknown collation in a handshake, and does not cache statistics.
+func (v *SystemVars) forOlderServer() *SystemVars {
+	replace := func(text string) string { return strings.ReplaceAll(text, "utf8mb4_0900_ai_ci", "utf8mb4_general_ci") }
+	older := &SystemVars{names: replace(v.names)}
+	for _, s := range v.list {
+		if s.name != "information_schema_stats_expiry" {
+			older.list = append(older.list, systemVar{s.name, replace(s.value)})
+		}
+	}
+	return older
+}
+
 // isSetByNames reports whether SET NAMES changes the variable.
 func isSetByNames(name string) bool {
 	switch name {
@@ -157,7 +171,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		t.m = map[string]*pool.Settings{}
 	}
 	s := &pool.Settings{
-		SQL: sql, Key: sql,
+		SQL: sql, Key: sql, OlderSQL: v.forOlderServer().SQL(),
 		SetsTimestamp: v.Value("timestamp") != "",
 		Isolation:     v.isolation(),
 		ReadOnly:      v.isReadOnly(),
@@ -165,6 +179,11 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		ClientCharset: v.clientCharset(),
 
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
+	}
+	for _, variable := range v.list {
+		if sourceguard.IsRestrictedVariable(variable.name) {
+			s.Restricted = variable.name
+		}
 	}
 	t.m[sql] = s
 	return s
