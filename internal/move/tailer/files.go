@@ -18,8 +18,8 @@ import (
 const (
 	// visibilityTimeout limits the wait for the commits that are in the binlog.
 	visibilityTimeout = time.Minute
-	// eventsPerCommit is the size of a small transaction in events. maxListedEvents limits the events
-	// that one query lists.
+	// eventsPerCommit is the size of a small transaction in events. maxListedEvents limits the
+	// events that one query lists.
 	eventsPerCommit = 8
 	maxListedEvents = 1 << 16
 	// groupsPerCommit is how many anonymous transactions one commit can log. A statement that also
@@ -29,8 +29,8 @@ const (
 
 var errGTIDsEnabled = fmt.Errorf("the server's gtid_mode is no longer OFF: %w", dump.ErrDiverged)
 
-// Describe returns a position for display. A file position has the form FILE:OFFSET, with a star for
-// the part of the name that all binlog files share.
+// Describe returns a position for display. A file position has the form FILE:OFFSET, with a star
+// for the part of the name that all binlog files share.
 func Describe(p gtid.Position) string {
 	if place, ok := dump.PlaceOf(p); ok {
 		return fmt.Sprintf("*.%06d:%d", place.File, place.Offset)
@@ -89,8 +89,8 @@ func (tl *Tailer[T]) pollVisibleEnd(ctx context.Context) error {
 //
 // The server counts a session in Ongoing_anonymous_transaction_count from before it writes to the
 // binlog until its commit is visible. A busy server never shows zero. But it commits in binlog
-// order, so the counted transactions are the last ones. Once enough transactions follow end, none of
-// those before it can be among them.
+// order, so the counted transactions are the last ones. Once enough transactions follow end, none
+// of those before it can be among them.
 func waitVisible(ctx context.Context, conn *client.Conn, end event.Coordinates) error {
 	_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_mode, @@GLOBAL.binlog_order_commits")
 	if err != nil {

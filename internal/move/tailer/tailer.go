@@ -65,8 +65,8 @@ func (*RollbackError) Error() string {
 
 // Origin is what the binlog tells about the session that made a transaction.
 type Origin struct {
-	// Server is the ID of the originating server, and Thread the connection ID there. MariaDB before
-	// 11.5 logs the latter only with statements, so it may be 0.
+	// Server is the ID of the originating server, and Thread the connection ID there. MariaDB
+	// before 11.5 logs the latter only with statements, so it may be 0.
 	Server, Thread uint32
 	// TimeNames is described at event.Query, and SkipsParallel at event.MariaDBGTID.
 	TimeNames     uint16
@@ -523,7 +523,9 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 			if err != nil {
 				return err
 			}
-			txn = tl.begin(Txn[T]{ID: id, Origin: Origin{Server: e.Server}, PendingXA: txn.PendingXA, Size: int(e.Size)})
+			txn = tl.begin(Txn[T]{
+				ID: id, Origin: Origin{Server: e.Server}, PendingXA: txn.PendingXA, Size: int(e.Size),
+			})
 		case *event.PreviousGTIDs:
 			// This event ends the header of a file, where the binlog of an idle server ends too.
 			if tl.files != nil {
@@ -537,7 +539,8 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		case *event.MariaDBGTID:
 			txn = tl.begin(Txn[T]{
 				ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone,
-				prepared: b.Prepared, Origin: Origin{Server: e.Server, Thread: b.Thread, SkipsParallel: b.SkipsParallel},
+				prepared: b.Prepared,
+				Origin:   Origin{Server: e.Server, Thread: b.Thread, SkipsParallel: b.SkipsParallel},
 			})
 		case *event.Annotation:
 			if tl.cfg.Annotate != nil {

@@ -110,8 +110,8 @@ func (f *Flavor) IsMigrationOnly() bool {
 	return f.version.Compare(oldestManagedMySQL) < 0
 }
 
-// IsImportable reports whether the server can be the source of an import: MySQL 5.7 to 9, or MariaDB
-// 10.5 to 11.8.
+// IsImportable reports whether the server can be the source of an import: MySQL 5.7 to 9, or
+// MariaDB 10.5 to 11.8.
 func (f *Flavor) IsImportable() bool {
 	if f.IsMariaDB() {
 		return f.mariaDBAtLeast(10, 5, 0) && !f.mariaDBAtLeast(11, 9, 0)

@@ -1,6 +1,6 @@
 // Package hosted creates accounts that imitate the administrators of hosted services, on ordinary
-// servers. The grants follow the services' documentation. The services themselves were not tried, and
-// their servers differ in other ways too.
+// servers. The grants follow the services' documentation. The services themselves were not tried,
+// and their servers differ in other ways too.
 package hosted
 
 import (
@@ -27,9 +27,9 @@ const common = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, RELOAD, PROCESS, R
 	"SHOW DATABASES, CREATE TEMPORARY TABLES, LOCK TABLES, EXECUTE, REPLICATION SLAVE, REPLICATION CLIENT, " +
 	"CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, CREATE USER, EVENT, TRIGGER"
 
-// CreateAccount creates user@'%' as the service creates its administrator. root needs all privileges.
-// For RDS and Aurora it also creates the procedures for the binlog's retention, which they report
-// as 72 hours instead of the services' NULL. Nothing is written to the binlog.
+// CreateAccount creates user@'%' as the service creates its administrator. root needs all
+// privileges. For RDS and Aurora it also creates the procedures for the binlog's retention, which
+// they report as 72 hours instead of the services' NULL. Nothing is written to the binlog.
 func CreateAccount(t testing.TB, root *sql.DB, service Service, user, password string) {
 	t.Helper()
 	known := privilegesOf(t, root)

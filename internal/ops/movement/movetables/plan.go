@@ -189,7 +189,8 @@ func (j *job) tables(
 	}
 	// PlanSchema checks the objects of the database itself.
 	inDatabase := func(object []string) bool { return object[1] == database }
-	return out, errors.Join(append(errs, preflight.CheckGTIDs(ctx, conn), preflight.CheckTables(ctx, conn, database, names),
+	return out, errors.Join(append(errs, preflight.CheckGTIDs(ctx, conn),
+		preflight.CheckTables(ctx, conn, database, names),
 		j.checkDependents(ctx, p, database, names, inDatabase),
 		j.checkAutoIncrement(ctx, conn, database, out, from.Doc, to.Doc),
 		preflight.CheckForeignKeys(j.AdminSchema(ctx, p, database), out, to.Doc))...)

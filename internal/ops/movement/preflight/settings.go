@@ -68,8 +68,8 @@ func (s Settings) HowToSet(name, want string) string {
 	return statement + "a hosted service has a parameter or flag for it"
 }
 
-// requiredBinlogSettings lists the variables needed for a binlog with complete row changes. A server
-// that does not have a variable already behaves as required.
+// requiredBinlogSettings lists the variables needed for a binlog with complete row changes. A
+// server that does not have a variable already behaves as required.
 var requiredBinlogSettings = []struct {
 	name, want, purpose string
 	// perSession is true if a session keeps the value that it started with.
@@ -124,8 +124,8 @@ func (s Settings) CheckBinlog() error {
 	return errors.Join(errs...)
 }
 
-// CheckGTIDs returns an Obstacle if a tablet's server has no GTIDs. Streams can do without them, but
-// agents report positions as GTIDs.
+// CheckGTIDs returns an Obstacle if a tablet's server has no GTIDs. Streams can do without them,
+// but agents report positions as GTIDs.
 func CheckGTIDs(ctx context.Context, conn *client.Conn) error {
 	if conn.IsMariaDB() {
 		return nil

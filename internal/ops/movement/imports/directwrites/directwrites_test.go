@@ -168,7 +168,7 @@ func TestWatcher(t *testing.T) {
 		t.Log("the writes of Pelorus, and those to other databases")
 		gateway := f.dial(addr, "importer", mark, insert, "BEGIN", insert, insert, "COMMIT",
 			"CREATE TABLE shop.new (n INT)", "CREATE VIEW shop.v AS SELECT 1")
-		f.dial(addr, "importer", "SET lc_time_names = 'de_DE'", mark, insert)
+		f.dial(addr, "importer", "SET lc_time_names = 'en_GB'", mark, insert)
 		agent, err := external.Dial(t.Context(), f.source(addr), stream, client.Config{InitSQL: []string{insert}})
 		f.check(err)
 		agent.Close()
@@ -191,7 +191,7 @@ func TestWatcher(t *testing.T) {
 		t.Log("a short event, and one that runs a slow procedure")
 		const once = " ON SCHEDULE EVERY 1 DAY DO "
 		f.run(gateway, "CREATE EVENT shop.quick"+once+"INSERT INTO shop.audit VALUES (2)")
-		f.until("the event", func() bool { return f.value(f.root, "SELECT COUNT(*) FROM shop.audit WHERE n = 2") == "1" })
+		f.until("the event", func() bool { return f.value(f.root, "SELECT MAX(n) FROM shop.audit") == "2" })
 		events := f.want(1, "event shop.quick")
 		f.run(gateway, "CREATE PROCEDURE shop.work() BEGIN DECLARE x INT DEFAULT 3; DO SLEEP(4); "+
 			"INSERT INTO shop.new VALUES (x); END", "CREATE EVENT shop.slow"+once+"CALL shop.work()")
@@ -265,11 +265,12 @@ func TestReplica(t *testing.T) {
 		}
 		onReplica := f.dial(replica.Addr, "root", start...)
 		f.until("the replica", func() bool {
-			return f.value(onReplica, "SELECT COUNT(*) FROM mysql.user WHERE user = 'importer' AND process_priv = 'Y'") == "1"
+			return f.value(onReplica, "SELECT MAX(process_priv = 'Y') FROM mysql.user WHERE user = 'importer'") == "1"
 		})
 		f.edit(func(rec *topov1.Import) { rec.Source = f.source(replica.Addr) })
 		f.want(0)
-		f.dial(f.server.Addr, "importer", "SET "+external.Mark(f.mariaDB), insert, "CREATE TABLE shop.new (n INT)", insert)
+		f.dial(f.server.Addr, "importer", "SET "+external.Mark(f.mariaDB),
+			insert, "CREATE TABLE shop.new (n INT)", insert)
 		f.dial(f.server.Addr, "billing", insert)
 		f.until("the rows", func() bool { return f.value(onReplica, "SELECT COUNT(*) FROM shop.item") == "3" })
 		f.want(1, "a client of the source's primary")

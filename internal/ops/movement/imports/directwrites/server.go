@@ -25,7 +25,8 @@ const (
 	slack = 2 * time.Second
 	// maxSuspects limits the clients that are named for a write whose thread is unknown.
 	maxSuspects = 3
-	// maxObjects limits the events and the routines that are read, and maxBody the characters of each.
+	// maxObjects limits the events and the routines that are read, and maxBody the characters of
+	// each.
 	maxObjects = 1000
 	maxBody    = 64 << 10
 )
@@ -115,7 +116,8 @@ func (s *server) readThreads(ctx context.Context) error {
 		if port := strings.LastIndexByte(host, ':'); port >= 0 {
 			host = host[:port]
 		}
-		// A worker never gets a command from a client, so it keeps the one that every thread starts with.
+		// A worker never gets a command from a client, so it keeps the one that every thread starts
+		// with.
 		t := thread{
 			user: row[1], client: row[1] + "@" + host, database: row[3], runsEvent: row[4] == "Connect" && row[3] != "",
 			activeAt: now, seenAt: now,
@@ -191,7 +193,8 @@ func (s *server) readRoutines(ctx context.Context) error {
 	return s.conn.EachRow(ctx, query, func(row []string) { s.routines[row[0]] += " " + row[1] })
 }
 
-// withRoutines appends to some code the bodies of the routines that it mentions, also through others.
+// withRoutines appends to some code the bodies of the routines that it mentions, also through
+// others.
 func withRoutines(code string, routines map[string]string) string {
 	used := map[string]bool{}
 	bodies := []string{code}
@@ -261,8 +264,8 @@ func (s *server) guess(at time.Time, hasLeft bool) string {
 	return text
 }
 
-// findEvent returns the event that has probably made a transaction. The binlog does not say so, and a
-// worker is often gone before it can be looked up. The event must have been running, and have the
+// findEvent returns the event that has probably made a transaction. The binlog does not say so, and
+// a worker is often gone before it can be looked up. The event must have been running, and have the
 // statement, or else the name of a changed table.
 func (s *server) findEvent(at time.Time, changed changes) (scheduledEvent, bool) {
 	// A server may replace a local variable with NAME_CONST when it logs a statement.
@@ -286,8 +289,8 @@ func (s *server) findEvent(at time.Time, changed changes) (scheduledEvent, bool)
 
 func withoutSpaces(text string) string { return strings.Join(strings.Fields(text), "") }
 
-// suspects returns the clients that were active at a time, the most likely first. hasLeft is true if
-// the writer has disconnected, which makes other short-lived sessions the only evidence.
+// suspects returns the clients that were active at a time, the most likely first. hasLeft is true
+// if the writer has disconnected, which makes other short-lived sessions the only evidence.
 func (s *server) suspects(at time.Time, hasLeft bool) []string {
 	// Lower ranks are more likely. Gateways have the import's account, and are always active.
 	const inDatabase, elsewhere, sameAccount = 0, 1, 2

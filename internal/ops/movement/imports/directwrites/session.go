@@ -32,8 +32,9 @@ const (
 	roundInterval = time.Second
 	// idleSaveInterval is how often a record without a new write is saved.
 	idleSaveInterval = 2 * time.Second
-	// readInterval is the pause between reads of the binlog, which each query the committed position.
-	// busyInterval replaces it after direct writes, which also cost a look at the process list.
+	// readInterval is the pause between reads of the binlog, which each query the committed
+	// position. busyInterval replaces it after direct writes, which also cost a look at the process
+	// list.
 	readInterval = 50 * time.Millisecond
 	busyInterval = 250 * time.Millisecond
 	heartbeat    = 250 * time.Millisecond

@@ -104,7 +104,8 @@ func (c *check) judgeRetention(kept time.Duration, setting, fix string) {
 	}
 }
 
-// checkReplication finds out whether the server is a replica, and checks that it logs what it applies.
+// checkReplication finds out whether the server is a replica, and checks that it logs what it
+// applies.
 func (c *check) checkReplication(ctx context.Context) error {
 	channels, _, err := c.records(ctx, c.flavor.ReplicaStatusQuery())
 	if err != nil {
@@ -122,7 +123,9 @@ func (c *check) checkReplication(ctx context.Context) error {
 		for name, text := range channel {
 			name = strings.ToLower(name)
 			namesObjects := strings.HasSuffix(name, "_db") || strings.HasSuffix(name, "_table")
-			hasFilter = hasFilter || strings.HasPrefix(name, "replicate_") && namesObjects && text != ""
+			if strings.HasPrefix(name, "replicate_") && namesObjects && text != "" {
+				hasFilter = true
+			}
 		}
 	}
 	readOnly := c.settings.Variables["read_only"] != "OFF" || c.settings.Variables["innodb_read_only"] == "ON"
@@ -147,8 +150,8 @@ func (c *check) checkReplication(ctx context.Context) error {
 	return nil
 }
 
-// checkConnections checks the limits of the account and the server, and looks for other clients that
-// have the account.
+// checkConnections checks the limits of the account and the server, and looks for other clients
+// that have the account.
 func (c *check) checkConnections(ctx context.Context) error {
 	// The session's value is the account's limit, or else the server's default.
 	_, rows, err := c.conn.QueryAll(ctx, "SELECT @@SESSION.max_user_connections")

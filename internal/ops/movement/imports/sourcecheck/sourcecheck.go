@@ -1,5 +1,6 @@
-// Package sourcecheck finds the privileges and settings that the source of an import lacks, each with
-// its fix. It writes nothing, and needs no privilege itself. See docs/reference/import-source.md.
+// Package sourcecheck finds the privileges and settings that the source of an import lacks, each
+// with its fix. It writes nothing, and needs no privilege itself. See
+// docs/reference/import-source.md.
 package sourcecheck
 
 import (
@@ -24,8 +25,8 @@ type Options struct {
 
 // Result describes a source.
 type Result struct {
-	// Flavor and ServerVersion are as in topov1.Tablet. They are empty if the check could not run, or
-	// if the server is neither MySQL nor MariaDB.
+	// Flavor and ServerVersion are as in topov1.Tablet. They are empty if the check could not run,
+	// or if the server is neither MySQL nor MariaDB.
 	Flavor, ServerVersion string
 	// IsReplica is true if the server is read-only or applies the changes of another. It can serve
 	// the copy, but not the switch.
@@ -46,8 +47,9 @@ type check struct {
 	obstacles []error
 }
 
-// Check inspects the server and the account of a session. The error joins one preflight.Obstacle for
-// each finding, and the Result is then valid too. Any other error means that the check could not run.
+// Check inspects the server and the account of a session. The error joins one preflight.Obstacle
+// for each finding, and the Result is then valid too. Any other error means that the check could
+// not run.
 func Check(ctx context.Context, conn *client.Conn, o Options) (Result, error) {
 	const supported = "use a server of MySQL 5.7.20 to 9 or MariaDB 10.5 to 11.8"
 	version := conn.ServerVersion()

@@ -117,8 +117,8 @@ func TestCheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer s.root.Close()
-		s.run("CREATE DATABASE my_shop", "CREATE DATABASE quiet", "CREATE USER owner", "GRANT ALL ON my_shop.* TO owner",
-			"CREATE TABLE my_shop.item (id INT PRIMARY KEY)",
+		s.run("CREATE DATABASE my_shop", "CREATE DATABASE quiet", "CREATE USER owner",
+			"GRANT ALL ON my_shop.* TO owner", "CREATE TABLE my_shop.item (id INT PRIMARY KEY)",
 			"CREATE DEFINER = owner PROCEDURE my_shop.p() SELECT 1",
 			"CREATE DEFINER = owner TRIGGER my_shop.tr BEFORE INSERT ON my_shop.item FOR EACH ROW DO 1",
 			"CREATE USER humble IDENTIFIED BY '"+password+"' WITH MAX_USER_CONNECTIONS 9 MAX_QUERIES_PER_HOUR 9999")
