@@ -194,7 +194,8 @@ func classify(err error) error {
 	}
 	// A crash has cut off the end of a file, or gtid_mode has changed since a position was taken.
 	if strings.Contains(mysqlErr.Message, "position > file size") ||
-		strings.Contains(mysqlErr.Message, "Cannot replicate ") ||
+		strings.Contains(mysqlErr.Message, "Cannot replicate anonymous") ||
+		strings.Contains(mysqlErr.Message, "Cannot replicate GTID") ||
 		strings.Contains(mysqlErr.Message, "GTID_MODE = OFF instead") {
 		failure = flavor.Diverged
 	}

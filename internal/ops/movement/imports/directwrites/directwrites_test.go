@@ -89,7 +89,10 @@ func (f *fixture) source(addr string) *topov1.ExternalServer {
 }
 
 func (f *fixture) edit(change func(*topov1.Import)) {
-	c, err := f.topo.ImportChange(f.t.Context(), workflow, change)
+	c, err := f.topo.ImportChange(f.t.Context(), workflow, func(rec *topov1.Import) error {
+		change(rec)
+		return nil
+	})
 	f.check(err)
 	f.check(f.topo.Commit(f.t.Context(), c))
 }
