@@ -45,7 +45,7 @@ func newImportFixture(t *testing.T, flavor, sourceAddr string) *importFixture {
 	b := &importFixture{fixture: newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})}
 	b.root = connect(t, sourceAddr, "")
 	b.version = firstValue(t, b.root, "SELECT VERSION()")
-	runOrRefuse(t, b.root, `SET GLOBAL log_bin_trust_function_creators = 1
+	runOrRefuse(t, b.root, `SET GLOBAL log_bin_trust_function_creators = 1, GLOBAL local_infile = 1
 		CREATE USER master IDENTIFIED BY 'first'
 		GRANT `+masterPrivileges+` ON *.* TO master WITH GRANT OPTION
 		CREATE DATABASE main
@@ -282,6 +282,9 @@ func (b *importFixture) refusals(t *testing.T) {
 		SELECT 1 INTO @'_pélorus_bypass' => PLR1407
 		PREPARE s FROM CONCAT('SET @_pel', 'orus_bypass = 1')
 		EXECUTE s => PLR1407`)
+	runOrRefuse(t, b.dial(t, "side"), `CREATE PROCEDURE p(v TEXT) DO 1
+		CALL p((SELECT v FROM app.note)) => PLR2500
+		CREATE PROCEDURE q() DELETE FROM app.note => PLR2500`)
 	expect(t, c, "SELECT v FROM note", "source")
 	expect(t, c, "SELECT id FROM side.t", "1")
 	expect(t, c, "@exec SELECT * FROM mysql.db", "error 1142")
@@ -313,9 +316,26 @@ func (b *importFixture) privileges(t *testing.T) {
 		SELECT * FROM through => 1044
 		SHOW CREATE TABLE pay => 1142
 		DESCRIBE pay => 1142
-		RENAME TABLE note TO moved => 1142
+		ALTER TABLE note RENAME TO moved => 1142
 		DROP FUNCTION unity => 1044
 		DROP TRIGGER IF EXISTS any_name => 1044`)
+	// A temporary table needs no grants, but the table that it has hidden does.
+	b.newUser(t, "passing", "CREATE TEMPORARY TABLES ON app.*", "CREATE ON app.moved")
+	runOrRefuse(t, b.login(t, "passing", "app"), `CREATE TEMPORARY TABLE pay (v INT)
+		SELECT v FROM pay
+		RENAME TABLE pay TO moved => 1044
+		ALTER TABLE pay RENAME TO moved
+		SELECT v FROM pay => 1142
+		CREATE TEMPORARY TABLE pay (v INT)
+		DROP TABLE pay
+		SELECT v FROM pay => 1142
+		DROP TABLE pay => 1142
+		CREATE TEMPORARY TABLE pay SELECT v FROM pay => 1142
+		CREATE TEMPORARY TABLE pay (v INT, v INT) => 1060
+		SELECT v FROM pay => 1142
+		CREATE TEMPORARY TABLE pay (v INT)
+		DROP TABLE pay, pay => mysql error`)
+	expect(t, b.root, "SHOW TABLES FROM app LIKE 'pay'", "pay")
 	b.newUser(t, "caller", "SELECT, INSERT, EXECUTE ON app.*")
 	runOrRefuse(t, b.login(t, "caller", "app"), `SELECT unity()
 		SELECT * FROM through
@@ -408,7 +428,8 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 	expect(t, c, read, "source")
 
 	// This is how a restart looks to the pool.
-	_, threads, err := b.root.QueryAll(t.Context(), "SELECT id FROM information_schema.processlist WHERE user = 'master'")
+	const listThreads = "SELECT id FROM information_schema.processlist WHERE user = 'master'"
+	_, threads, err := b.root.QueryAll(t.Context(), listThreads)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -447,7 +468,7 @@ func (b *importFixture) cutover(t *testing.T) {
 			}
 		}
 	}
-	block, unblock := move.BlockWritesSQL("app", "note", "nobody"), move.UnblockWritesSQL("app", "note")
+	block, unblock := move.BlockWritesSQL("app", "note", "pelorus_stream"), move.UnblockWritesSQL("app", "note")
 	runOn(false, block)
 
 	var inserted atomic.Int64
@@ -500,7 +521,8 @@ func (b *importFixture) cutover(t *testing.T) {
 	var stored int64
 	for _, c := range append(sides[true], sides[false]...) {
 		n, _ := strconv.ParseInt(firstValue(t, c, "SELECT COUNT(*) FROM app.note WHERE v = 'load'"), 10, 64)
-		if stored += n; n == 0 {
+		stored += n
+		if n == 0 {
 			t.Error("a server has got no rows")
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -78,7 +79,7 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 	}
 	db := s.sourceOf(snap, needs, p)
 	if db == nil {
-		return nil, nil
+		return nil, s.checkSparesCopies(t, needs, snap)
 	}
 	env := s.guardEnv(snap, db)
 	env.Whole = p.Fast != nil
@@ -95,6 +96,27 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 		}
 	}
 	return verdict.Needs, s.unlessAdministrator(verdict.AdminOnly)
+}
+
+// checkSparesCopies refuses a statement for shards that names a database which a source serves.
+// The shards would use the copy that the import is filling.
+func (s *Session) checkSparesCopies(t *text, needs []plan.Need, snap *discovery.Snapshot) error {
+	var names []string
+	for _, n := range needs {
+		names = append(names, n.Database)
+	}
+	x := ddl.Of(t.tree)
+	definesCode := x != nil && x.Stored != nil
+	if definesCode || t.tree == nil || props.IsCompound(props.Body(t.tree)) {
+		names = append(names, sourceguard.Qualifiers(parse.Lexemes(t.sql, s.back.Mode))...)
+	}
+	for _, name := range names {
+		if db := snap.SourceDatabase(name); db != nil {
+			what := "this use of " + name + " from another database"
+			return errcode.New(errcode.NotOnSource, what, db.Import.GetWorkflow())
+		}
+	}
+	return nil
 }
 
 // unlessAdministrator returns refusal, which may be nil, unless the user has all privileges.

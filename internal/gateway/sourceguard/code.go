@@ -26,7 +26,7 @@ func (c *checker) checkQualifiers(tokens parse.Cursor) {
 // foreignQualifier returns a database outside the import that the tokens may use, or "". In a.b,
 // only the source's list of databases shows whether a can be one.
 func (c *checker) foreignQualifier(tokens parse.Cursor) string {
-	for _, name := range qualifiers(tokens) {
+	for _, name := range Qualifiers(tokens) {
 		switch {
 		case c.isImported(name), !c.Whole && c.IsKnown(name):
 			continue
@@ -47,7 +47,8 @@ func (c *checker) foreignQualifier(tokens parse.Cursor) string {
 	return ""
 }
 
-func qualifiers(tokens parse.Cursor) (names []string) {
+// Qualifiers returns the names that may be those of databases, because a dot follows them.
+func Qualifiers(tokens parse.Cursor) (names []string) {
 	for i, token := range tokens {
 		// In a.b.c, b is not a database.
 		if token.Name != "" && tokens.At(i+1).Word == "." && tokens.At(i-1).Word != "." {
@@ -61,7 +62,7 @@ func isASCII(s string) bool { return !strings.ContainsFunc(s, func(r rune) bool 
 
 // needOnNamed requires privileges on database, and on each imported one that the tokens name.
 func (c *checker) needOnNamed(privileges grant.Privilege, database string, tokens parse.Cursor) {
-	for _, name := range append(qualifiers(tokens), database) {
+	for _, name := range append(Qualifiers(tokens), database) {
 		if c.isImported(name) {
 			c.need(privileges, name, "")
 		}
@@ -100,8 +101,8 @@ func (c *checker) runCode(database string, tokens parse.Cursor) {
 }
 
 // serverWords begin or mark the statements that can act outside the databases that they name.
-var serverWords = strings.Fields("EXECUTE PREPARE GRANT REVOKE KILL SHOW FLUSH RESET PURGE SHUTDOWN RESTART INSTALL " +
-	"UNINSTALL BACKUP CLONE BINLOG XA OUTFILE DUMPFILE INFILE DIRECTORY SONAME GLOBAL PERSIST PERSIST_ONLY")
+var serverWords = strings.Fields("EXECUTE PREPARE GRANT REVOKE KILL SHOW FLUSH RESET PURGE SHUTDOWN RESTART " +
+	"INSTALL UNINSTALL BACKUP CLONE BINLOG XA OUTFILE DUMPFILE INFILE DIRECTORY SONAME GLOBAL PERSIST PERSIST_ONLY")
 
 // reachesServer reports whether the first of the tokens may begin such a statement.
 func reachesServer(tokens parse.Cursor) bool {
@@ -206,9 +207,9 @@ func NamesReservedVariable(sql []byte, mode parse.Mode) bool {
 		}
 		// Servers ignore the accents in a name, and resolve the escapes in a quoted one.
 		name := strings.ToLower(token.Variable)
-		mayBeDisguised := strings.HasPrefix(name, "_") && !isASCII(name)
-		hasEscapes := bytes.IndexByte(token.Text(sql), '\\') >= 0
-		return strings.HasPrefix(name, "_pelorus") || mayBeDisguised || hasEscapes && strings.Contains(name, "_")
+		hasAccents := strings.HasPrefix(name, "_") && !isASCII(name)
+		hasEscapes := strings.Contains(name, "_") && bytes.IndexByte(token.Text(sql), '\\') >= 0
+		return strings.HasPrefix(name, "_pelorus") || hasAccents || hasEscapes
 	})
 }
 

@@ -386,12 +386,15 @@ func (c *checker) ddl(x *parse.DDLStmt) {
 }
 
 func (c *checker) tableDDL(x *parse.DDLStmt, database string, tokens parse.Cursor) {
-	if x.Temporary {
-		return
-	}
+	renames := len(x.Tables) > 1 && (x.Verb == "RENAME" || x.Verb == "ALTER")
 	for i, t := range x.Tables {
-		isOldName := len(x.Tables) > 1 && i%2 == 0 && (x.Verb == "RENAME" || x.Verb == "ALTER")
+		isOldName := renames && i%2 == 0
 		switch {
+		case x.Temporary:
+		// A session needs no grants for a name that its temporary table has. These statements would
+		// use the permanent object of that name, so a need on the name is not enough.
+		case x.Verb == "RENAME", x.Verb == "DROP" && x.Object == "SEQUENCE":
+			c.need(grant.Drop, c.databaseOf(t), "")
 		case isOldName, x.OrReplace && x.Object != "INDEX":
 			c.need(grant.Drop, c.databaseOf(t), t.Name.Name)
 		case x.Verb == "ANALYZE", x.Verb == "OPTIMIZE", x.Verb == "REPAIR":
@@ -416,7 +419,11 @@ func (c *checker) storedDDL(x *parse.DDLStmt, database string, tokens parse.Curs
 	switch {
 	case x.Verb == "DROP" && x.Object == "TRIGGER":
 		c.need(grant.Trigger, database, "")
-	case x.Verb == "DROP" && x.Object != "VIEW" && x.Object != "EVENT":
+	case x.Verb == "DROP" && x.Object == "VIEW": // as for RENAME in tableDDL
+		for _, t := range x.Tables {
+			c.need(grant.Drop, c.databaseOf(t), "")
+		}
+	case x.Verb == "DROP" && x.Object != "EVENT":
 		c.need(grant.AlterRoutine, database, "")
 	case x.Verb == "DROP", x.Verb == "CHECK", x.Verb == "REPAIR":
 	case x.Stored == nil || tokens.Has("SONAME"):

@@ -121,12 +121,13 @@ func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 }
 
 // forOlderServer returns v without what clients of MySQL 8 set by default and MySQL 5.7 lacks. That
-// server would also replace an unknown collation in a handshake, and does not cache statistics.
+// server would also replace an unknown collation in a handshake, caches no statistics, and has
+// only the previous terms.
 func (v *SystemVars) forOlderServer() *SystemVars {
 	replace := func(text string) string { return strings.ReplaceAll(text, "utf8mb4_0900_ai_ci", "utf8mb4_general_ci") }
 	older := &SystemVars{names: replace(v.names)}
 	for _, s := range v.list {
-		if s.name != "information_schema_stats_expiry" {
+		if s.name != "information_schema_stats_expiry" && s.name != "terminology_use_previous" {
 			older.list = append(older.list, systemVar{s.name, replace(s.value)})
 		}
 	}

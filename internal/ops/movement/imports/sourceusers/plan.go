@@ -313,8 +313,9 @@ func (p *Plan) add(g *grantee, grants grant.Set) error {
 		},
 	}}
 	for o, privileges := range grants {
-		statements = append(statements,
-			&grant.Statement{Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}, Object: o, Privileges: privileges})
+		statements = append(statements, &grant.Statement{
+			Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}, Object: o, Privileges: privileges,
+		})
 	}
 	edit := &users.Edit{Accounts: map[string][]users.Account{name.User: slices.Clone(p.accounts[name.User])}}
 	for _, statement := range statements {

@@ -33,7 +33,9 @@ const maxRows = 1_000_000
 
 func readGrantTables(ctx context.Context, conn *client.Conn) (*grantTables, error) {
 	t := &grantTables{mariaDB: conn.IsMariaDB(), variables: map[string]string{}}
-	wanted := map[string]*[]row{"user": &t.users, "db": &t.databases, "tables_priv": &t.tables, "procs_priv": &t.routines}
+	wanted := map[string]*[]row{
+		"user": &t.users, "db": &t.databases, "tables_priv": &t.tables, "procs_priv": &t.routines,
+	}
 	if t.mariaDB {
 		wanted["roles_mapping"] = &t.roles
 		wanted["global_priv"] = &t.attributes

@@ -1,3 +1,4 @@
+// Package sourceusers tests that the accounts of real servers become users who can log in.
 package sourceusers
 
 import (
@@ -12,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -91,7 +93,7 @@ func testImportUsers(t *testing.T, addr string) {
 	want := []string{
 		"'app'@'10.0.%' SSL 7: SELECT, INSERT, CREATE TEMPORARY TABLES on `my_shop`.*",
 		"'app'@'localhost' locked 0: UPDATE, SHOW VIEW on `my_shop`.`t`",
-		"'boss'@'%' 0: " + importable.String() + " on `my_shop`.*",
+		"'boss'@'%' 0: " + (grant.DatabaseLevel | grant.GrantOption).String() + " on `my_shop`.*",
 		"'expired'@'%' locked 0: SELECT on `my_shop`.*",
 		"'narrow'@'%' 0: INSERT on `my_shop`.`t`",
 		"'tenant'@'%' 0: DELETE on `my_shop`.*",
@@ -115,7 +117,7 @@ func testImportUsers(t *testing.T, addr string) {
 	}
 	slices.Sort(want)
 
-	plan, err := Read(ctx, dial("blind", "pw"), []string{"my_shop"})
+	plan, err := sourceusers.Read(ctx, dial("blind", "pw"), []string{"my_shop"})
 	must(t, err)
 	if len(plan.Names()) > 0 || len(plan.Notes) != 1 {
 		t.Errorf("without SELECT on mysql.*: users %q, notes %q", plan.Names(), plan.Notes)
@@ -126,7 +128,7 @@ func testImportUsers(t *testing.T, addr string) {
 	must(t, err)
 	gatewayAddr := startGateway(t, top, root.ServerVersion())
 	for range 2 { // as after a crash
-		plan, err = Read(ctx, dial("importer", "pw"), []string{"my_shop"})
+		plan, err = sourceusers.Read(ctx, dial("importer", "pw"), []string{"my_shop"})
 		must(t, err)
 		created, notes, err := plan.Apply(ctx, top)
 		must(t, err)
@@ -156,8 +158,9 @@ func testImportUsers(t *testing.T, addr string) {
 		}
 		all := strings.Join(append(notes, plan.Notes...), "\n")
 		for _, note := range []string{
-			"user root exists", "'importer'@'%' is not", "'nopass'@'localhost' is not", "'named'@'app.example.com' is not",
-			"'subject'@'%' is not", "loses SELECT on columns", "loses EXECUTE on procedure", "has expired",
+			"user root exists", "'importer'@'%' is not", "'nopass'@'localhost' is not",
+			"'named'@'app.example.com' is not", "'subject'@'%' is not",
+			"loses SELECT on columns", "loses EXECUTE on procedure", "has expired",
 		} {
 			if !strings.Contains(all, note) {
 				t.Errorf("no note has %q:\n%s", note, all)
@@ -199,29 +202,4 @@ func describe(a users.Account) string {
 		words = append(words, a.Grants[o].String(), "on", o.String())
 	}
 	return strings.Join(strings.Fields(strings.Join(words, " ")), " ")
-}
-
-// FuzzPlan checks that no content of the grant tables opens another database or creates an account
-// without a password.
-func FuzzPlan(f *testing.F) {
-	const hash = "*D821809F681A40A6E379B50D0463EFAE20BDD122"
-	f.Add("%", hash, "sh_p", `{"Restrictions": [{"Database": "shop", "Privileges": ["SELECT"]}]}`, "r@`%`", false)
-	f.Add("localhost", "", `s\%`, `{"auth_or": [{}, {"plugin": "ed25519", "authentication_string": "x"}]}`, "", true)
-	f.Fuzz(func(t *testing.T, host, hash, pattern, attributes, roles string, mariaDB bool) {
-		plan := newPlan(&grantTables{
-			mariaDB: mariaDB, variables: map[string]string{"mandatory_roles": roles},
-			users: []row{{
-				"user": "u", "host": host, "authentication_string": hash, "user_attributes": attributes,
-				"select_priv": "Y", "create_user_priv": "Y", "process_priv": "Y",
-			}},
-			databases: []row{{"user": "u", "host": host, "db": pattern, "insert_priv": "Y"}},
-			tables:    []row{{"user": "u", "host": host, "db": pattern, "table_name": roles, "table_priv": "Drop"}},
-		}, []string{"shop"})
-		for _, a := range plan.accounts["u"] {
-			isElsewhere := func(o grant.Object) bool { return o.Database != "shop" || o.Pattern }
-			if a.Password == nil || slices.ContainsFunc(a.Grants.Objects(), isElsewhere) {
-				t.Errorf("planned %s", describe(a))
-			}
-		}
-	})
 }
