@@ -49,7 +49,7 @@ const (
 type Settings struct {
 	// SQL is one SET statement that brings a freshly reset connection into this state.
 	SQL string
-	// OlderSQL is SQL without the defaults of clients that MySQL 5.7 lacks; see Conn.ExecSettings.
+	// OlderSQL is SQL without the defaults of clients that MySQL 5.7 lacks, or "" if it has none.
 	OlderSQL string
 	// Key identifies the settings in logs.
 	Key string

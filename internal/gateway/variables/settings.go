@@ -172,7 +172,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		t.m = map[string]*pool.Settings{}
 	}
 	s := &pool.Settings{
-		SQL: sql, Key: sql, OlderSQL: v.forOlderServer().SQL(),
+		SQL: sql, Key: sql,
 		SetsTimestamp: v.Value("timestamp") != "",
 		Isolation:     v.isolation(),
 		ReadOnly:      v.isReadOnly(),
@@ -180,6 +180,9 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		ClientCharset: v.clientCharset(),
 
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
+	}
+	if older := v.forOlderServer().SQL(); older != sql {
+		s.OlderSQL = older
 	}
 	for _, variable := range v.list {
 		if sourceguard.IsRestrictedVariable(variable.name) {
