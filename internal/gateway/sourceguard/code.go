@@ -101,9 +101,9 @@ func (c *checker) runCode(database string, tokens parse.Cursor) {
 }
 
 // serverWords begin or mark the statements that can act outside the databases that they name.
-var serverWords = strings.Fields("EXECUTE PREPARE GRANT REVOKE KILL SHOW FLUSH RESET PURGE SHUTDOWN RESTART " +
-	"INSTALL UNINSTALL BACKUP CLONE BINLOG XA OUTFILE DUMPFILE INFILE DIRECTORY SONAME " +
-	"GLOBAL PERSIST PERSIST_ONLY")
+var serverWords = strings.Fields(`
+	EXECUTE PREPARE GRANT REVOKE KILL SHOW FLUSH RESET PURGE SHUTDOWN RESTART INSTALL UNINSTALL BACKUP CLONE
+	BINLOG XA OUTFILE DUMPFILE INFILE DIRECTORY SONAME GLOBAL PERSIST PERSIST_ONLY`)
 
 // reachesServer reports whether the first of the tokens may begin such a statement.
 func reachesServer(tokens parse.Cursor) bool {
