@@ -108,9 +108,9 @@ var serverWords = strings.Fields(`
 // reachesServer reports whether the first of the tokens may begin such a statement.
 func reachesServer(tokens parse.Cursor) bool {
 	first, rest := tokens[0], tokens[1:]
-	isAssigned := rest.Is("=", ":=")
+	setsRestricted := rest.Is("=", ":=") && IsRestrictedVariable(cmp.Or(first.Name, first.Value))
 	switch {
-	case strings.EqualFold(first.Name, "LOAD_FILE"), isAssigned && IsRestrictedVariable(cmp.Or(first.Name, first.Value)):
+	case strings.EqualFold(first.Name, "LOAD_FILE"), setsRestricted:
 		return true
 	case tokens.Is("CREATE", "ALTER", "DROP", "RENAME"):
 		return !rest.Is("TABLE", "TEMPORARY", "INDEX", "UNIQUE", "KEY", "COLUMN")
