@@ -107,10 +107,15 @@ func TestSafety(t *testing.T) {
 			t.Run("one report", func(t *testing.T) {
 				fx := cluster.sub(t)
 				exec(t, s.root, "CREATE TABLE wiki.old (id int) ENGINE = MyISAM", "SET GLOBAL binlog_row_image = MINIMAL",
-					"REVOKE PROCESS ON *.* FROM "+adminUser)
-				fx.wantRefused(createArgs(s), "MyISAM", "binlog_row_image")
+					"REVOKE PROCESS ON *.* FROM "+adminUser, "SET GLOBAL sql_mode = ANSI")
+				fx.wantRefused(createArgs(s), "MyISAM", "binlog_row_image", "ANSI_QUOTES")
 				exec(t, s.root, "DROP TABLE wiki.old", "SET GLOBAL binlog_row_image = FULL",
-					"GRANT PROCESS ON *.* TO "+adminUser)
+					"GRANT PROCESS ON *.* TO "+adminUser, "SET GLOBAL sql_mode = NO_ENGINE_SUBSTITUTION")
+				out := fx.Pelorus(createArgs(s, "--dry-run")...)
+				if !strings.Contains(out, `sql_mode is "NO_ENGINE_SUBSTITUTION" on the source`) || strings.Contains(out, "zone") {
+					t.Errorf("the report does not name the one default that differs:\n%s", out)
+				}
+				exec(t, s.root, "SET GLOBAL sql_mode = DEFAULT")
 				wantGone(fx)
 			})
 

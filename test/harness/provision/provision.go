@@ -145,7 +145,7 @@ func AnnounceSchema(t testing.TB, srv *servers.Server, top *topo.Topo, tablet *t
 	return stop
 }
 
-// AdoptionGrants returns the statements that the import guide gives for a flavor, for the default
+// AdoptionGrants returns the statements that the adoption guide gives for a flavor, for the default
 // DBA account and the given database.
 func AdoptionGrants(t testing.TB, flavor, database string) (statements []string) {
 	t.Helper()
@@ -153,7 +153,7 @@ func AdoptionGrants(t testing.TB, flavor, database string) (statements []string)
 	if err != nil {
 		t.Fatalf("find the module's directory: %v", err)
 	}
-	guide, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(root)), "docs/guides/import.md"))
+	guide, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(root)), "docs/guides/adopt.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func (j *job) check(ctx context.Context, w *run.Work) error {
 	early.Switcher = early
 	early.AssumePrimary(&movement.Primary{Shard: topo.SourceShardRecord(rec), Tablet: tablet})
 
-	ofServer := early.checkSource(ctx)
+	ofServer := errors.Join(early.checkSource(ctx), early.checkDefaults(ctx, w))
 	m, ofTables := early.Planned(ctx, w)
 	err = preflight.Report(ofServer, ofTables)
 	// A missing privilege also keeps the tables from being read.

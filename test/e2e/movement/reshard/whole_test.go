@@ -29,7 +29,7 @@ type wholeFixture struct {
 	imported bool
 }
 
-// TestImportWholeSchema follows docs/guides/import.md with a schema that has views, routines,
+// TestImportWholeSchema follows docs/guides/adopt.md with a schema that has views, routines,
 // triggers, events, cascades, tables without a key and typed JSON. It then reshards the result. A
 // twin database on the external server gets the same writes, and must give the same answers.
 func TestImportWholeSchema(t *testing.T) {
