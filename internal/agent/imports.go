@@ -92,8 +92,8 @@ func (a *Agent) newSourceStreamer(rec *topov1.Import) *sourceStreamer {
 	s.Streamer = streamer.New(streamer.Config{
 		Keyspace: topo.SourceKeyspace(rec.GetWorkflow()), Shard: topo.SourceShard,
 		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases(), Topo: a.topo, Login: a.creds.Stream,
-		// The next primary's agent continues from the positions on the targets, so a demoted one has
-		// nothing to finish.
+		// The next primary's agent continues from the positions on the targets, so a demoted one
+		// has nothing to finish.
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: func() bool { return false },
 		DialSource: dial, DialCleanup: dial, Agent: a.peers.Client, Sealer: a.creds.Sealer(),
 		Log: a.log.With("import", rec.GetWorkflow()),
@@ -180,7 +180,8 @@ func (s sourceService) ReadObjects(
 			return err
 		}
 		// A replica's scheduler says nothing about its primary's.
-		dormant, err := db.Query(ctx, "SELECT 1 FROM DUAL WHERE @@event_scheduler <> 'ON' AND @@read_only IN ('0', 'OFF')")
+		dormant, err := db.Query(ctx,
+			"SELECT 1 FROM DUAL WHERE @@event_scheduler <> 'ON' AND @@read_only IN ('0', 'OFF')")
 		if err == nil && len(dormant.Rows) > 0 {
 			disableEvents(out)
 		}

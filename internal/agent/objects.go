@@ -40,7 +40,8 @@ func (s *service) ReadObjects(
 	return connect.NewResponse(resp), nil
 }
 
-// disableEvents describes the events of a server whose scheduler is off. A move must not start them.
+// disableEvents describes the events of a server whose scheduler is off. A move must not start
+// them.
 func disableEvents(resp *tabletv1.ReadObjectsResponse) {
 	for _, o := range resp.GetObjects() {
 		if o.GetEnabled() {

@@ -147,7 +147,8 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 	case move.Reshards(m):
 		return []string{fmt.Sprintf("reshard %s is not restored; %s has the shards that took its writes", id, serving)}
 	case move.Imports(m) && hasServing:
-		return []string{fmt.Sprintf("import %s is not restored; the keyspace took the writes and has the rows, and its "+
+		return []string{fmt.Sprintf("import %s is not restored; the keyspace took the writes "+
+			"and has the rows, and its "+
 			"source is no longer kept up to date", id)}
 	case move.Imports(m):
 		return []string{fmt.Sprintf("import %s is not restored; its source took the writes, so its databases are "+

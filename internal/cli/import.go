@@ -72,8 +72,8 @@ func (a *app) byImportName(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// importID returns the ID of the workflow that NAME or KEYSPACE.NAME stands for. An unfinished import
-// hides the finished ones of that name.
+// importID returns the ID of the workflow that NAME or KEYSPACE.NAME stands for. An unfinished
+// import hides the finished ones of that name.
 func (a *app) importID(ctx context.Context, name string) (string, error) {
 	if strings.Contains(name, ".") {
 		return name, nil
@@ -229,7 +229,7 @@ func (a *app) importSetSource() *cobra.Command {
 		Long: "Give an import another address, account or password for the same data: after a failover\n" +
 			"to a new address, or to turn from a replica to its primary. With GTIDs the streams continue.\n" +
 			"Without them, another server's tables are copied again.",
-		Example: "  pelorus import set-source legacy --source mysql://admin@db2.example.com --password-file password.txt",
+		Example: "  pelorus import set-source legacy --source mysql://admin@db2 --password-file password.txt",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			login, err := source.login()
 			if err != nil {
@@ -314,8 +314,8 @@ func (a *app) importShow() *cobra.Command {
 			return err
 		}
 		source := status.GetRecord().GetSource()
-		fmt.Fprintf(a.Out, "\nsource\n  %s@%s (%s %s)\n  served by the %s: %s\n", source.GetUser(), external.Addr(source),
-			source.GetFlavor(), source.GetServerVersion(), servingSide(status),
+		fmt.Fprintf(a.Out, "\nsource\n  %s@%s (%s %s)\n  served by the %s: %s\n", source.GetUser(),
+			external.Addr(source), source.GetFlavor(), source.GetServerVersion(), servingSide(status),
 			strings.Join(status.GetRecord().GetDatabases(), ", "))
 		_, err = fmt.Fprintln(a.Out, "\nwrites to the source without a gateway\n  "+
 			strings.Join(directWriteLines(status.GetDirectWrites()), "\n  "))

@@ -12,12 +12,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// importHeader makes an agent answer a call for the source of an import, in place of its own server.
-// It has the whole record, because the preflight needs the agent before one is stored.
+// importHeader makes an agent answer a call for the source of an import, in place of its own
+// server. It has the whole record, because the preflight needs the agent before one is stored.
 const importHeader = "Pelorus-Import"
 
-// CallOption returns the option for a client of a tablet's agent. It has no effect unless the tablet
-// stands for the source of an import.
+// CallOption returns the option for a client of a tablet's agent. It has no effect unless the
+// tablet stands for the source of an import.
 func CallOption(t *topov1.Tablet) connect.ClientOption {
 	rec := t.GetSourceOf().GetImport()
 	if rec == nil {

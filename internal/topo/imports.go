@@ -11,9 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// The source of an import appears to movements as the only shard of a keyspace of its own. Shard and
-// Tablet derive its records from the Import. They are not stored, so nothing that lists keyspaces or
-// tablets can take the server for one to repair, back up or upgrade.
+// The source of an import appears to movements as the only shard of a keyspace of its own. Shard
+// and Tablet derive its records from the Import. They are not stored, so nothing that lists
+// keyspaces or tablets can take the server for one to repair, back up or upgrade.
 
 const (
 	// sourcePrefix has a character that no keyspace's name may have.
@@ -124,7 +124,8 @@ func (t *Topo) DeleteImport(ctx context.Context, workflow string, conds ...Cmp) 
 		if err != nil {
 			return err
 		}
-		ks.Imports = slices.DeleteFunc(ks.Imports, func(rec *topov1.Import) bool { return rec.GetWorkflow() == workflow })
+		isDeleted := func(rec *topov1.Import) bool { return rec.GetWorkflow() == workflow }
+		ks.Imports = slices.DeleteFunc(ks.Imports, isDeleted)
 		change, err := KeyspaceChange(ks, rev)
 		if err != nil {
 			return err
@@ -174,8 +175,8 @@ func (t *Topo) sourceTablet(ctx context.Context, keyspace string) (*topov1.Table
 	return tablet, 0, err
 }
 
-// SourceTablet is SourceTabletRecord with the address of the agent that reads the source. The import
-// need not be stored.
+// SourceTablet is SourceTabletRecord with the address of the agent that reads the source. The
+// import need not be stored.
 func (t *Topo) SourceTablet(ctx context.Context, rec *topov1.Import) (*topov1.Tablet, error) {
 	keyspace, _, _ := strings.Cut(rec.GetWorkflow(), ".")
 	shard, _, err := t.Shard(ctx, keyspace, rec.GetHostShard())
@@ -195,8 +196,8 @@ func (t *Topo) SourceTablet(ctx context.Context, rec *topov1.Import) (*topov1.Ta
 	return tablet, nil
 }
 
-// DirectWrites returns what is known of the direct writes to an import's source, and the revision of
-// that record. Before the first write they are nil and 0.
+// DirectWrites returns what is known of the direct writes to an import's source, and the revision
+// of that record. Before the first write they are nil and 0.
 func (t *Topo) DirectWrites(ctx context.Context, workflow string) (*reshardv1.DirectWrites, int64, error) {
 	rec := new(reshardv1.DirectWrites)
 	rev, err := t.read(ctx, "direct writes of "+workflow, directWritesPrefix+workflow, rec)

@@ -197,7 +197,8 @@ func (j *Job) pinPrimaries(ctx context.Context, m *reshardv1.Movement) {
 	j.pinned = pinned
 }
 
-// AssumePrimary makes Primary and Finder return p for its shard, which the topology may not have yet.
+// AssumePrimary makes Primary and Finder return p for its shard, which the topology may not have
+// yet.
 func (j *Job) AssumePrimary(p *Primary) { j.pinned = map[string]*Primary{p.Path(): p} }
 
 // Primary is FindPrimary, without a request to etcd during a cutover.

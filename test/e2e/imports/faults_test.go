@@ -117,8 +117,8 @@ func (fx *fixture) reach(stage, operation string) {
 	})
 }
 
-// TestReplicaAndFailover copies from a replica, turns to the primary, and follows a failover back to
-// that replica.
+// TestReplicaAndFailover copies from a replica, turns to the primary, and follows a failover back
+// to that replica.
 func TestReplicaAndFailover(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -130,7 +130,8 @@ func TestReplicaAndFailover(t *testing.T) {
 			fx := startCluster(t, binary, withoutReplicas)
 			awaitReplica := func() {
 				fx.WaitFor("the replica", func() error {
-					const query = "SELECT (SELECT COUNT(*) FROM wiki.page), COUNT(*) FROM mysql.user WHERE user = 'admin'"
+					const query = "SELECT (SELECT COUNT(*) FROM wiki.page), " +
+						"COUNT(*) FROM mysql.user WHERE user = 'admin'"
 					var pages, accounts [2]int
 					err := errors.Join(primary.root.QueryRow(query).Scan(&pages[0], &accounts[0]),
 						replica.root.QueryRow(query).Scan(&pages[1], &accounts[1]))
@@ -177,7 +178,8 @@ func (s *source) follow(primary *source, flavor string) {
 	change := "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '%s', SOURCE_PORT = %s, SOURCE_USER = 'root', " +
 		"SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1"
 	if flavor == servers.MariaDB {
-		change = "CHANGE MASTER TO MASTER_HOST = '%s', MASTER_PORT = %s, MASTER_USER = 'root', MASTER_USE_GTID = slave_pos"
+		change = "CHANGE MASTER TO MASTER_HOST = '%s', MASTER_PORT = %s, MASTER_USER = 'root', " +
+			"MASTER_USE_GTID = slave_pos"
 	}
 	exec(s.t, s.root, fmt.Sprintf(change, host, port), "START REPLICA")
 }

@@ -26,8 +26,8 @@ const (
 	progressTimeout          = 3 * time.Minute
 )
 
-// sourceSchema has two databases that use each other, and one that stays behind. Their objects belong
-// to the account owner.
+// sourceSchema has two databases that use each other, and one that stays behind. Their objects
+// belong to the account owner.
 func sourceSchema() []string {
 	return []string{
 		"CREATE DATABASE shop CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci",
@@ -52,12 +52,14 @@ func sourceSchema() []string {
 		"CREATE DEFINER = owner@'%' TRIGGER log_order AFTER INSERT ON orders FOR EACH ROW " +
 			"INSERT INTO order_log VALUES (NEW.customer_id, NEW.total)",
 		"CREATE DEFINER = owner@'%' VIEW big_order AS SELECT id, customer_id FROM orders WHERE total > 50",
-		"CREATE DEFINER = owner@'%' VIEW wiki.titles AS SELECT title FROM wiki.page UNION ALL SELECT name FROM shop.setting",
+		"CREATE DEFINER = owner@'%' VIEW wiki.titles AS " +
+			"SELECT title FROM wiki.page UNION ALL SELECT name FROM shop.setting",
 		"CREATE DEFINER = owner@'%' FUNCTION twice(n int) RETURNS int DETERMINISTIC RETURN 2 * n",
 		"CREATE DEFINER = owner@'%' EVENT tick ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' " +
 			"DO UPDATE setting SET n = n + 1",
 		"INSERT INTO setting VALUES ('ticks', 0)",
-		"INSERT INTO customer (email) VALUES ('a@example.com'), ('b@example.com'), ('c@example.com'), ('d@example.com')",
+		"INSERT INTO customer (email) VALUES " +
+			"('a@example.com'), ('b@example.com'), ('c@example.com'), ('d@example.com')",
 		"INSERT INTO orders (customer_id, total) SELECT id, 25 * id FROM customer",
 		// The counter is then ahead of the rows.
 		"INSERT INTO customer VALUES (500, 'gone@example.com')",
@@ -65,7 +67,8 @@ func sourceSchema() []string {
 	}
 }
 
-const shopVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "numeric": {"type": "numeric"}}, "tables": {
+const shopVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "numeric": {"type": "numeric"}},
+ "tables": {
  "workload": {"column_vindexes": [{"column": "id", "name": "numeric"}]},
  "customer": {"column_vindexes": [{"column": "id", "name": "hash"}]},
  "orders": {"column_vindexes": [{"column": "customer_id", "name": "hash"}]},
@@ -92,6 +95,8 @@ func startEmptySource(t *testing.T, binary string, options ...string) *source {
 func startSource(t *testing.T, binary string, options ...string) *source {
 	t.Helper()
 	s := startEmptySource(t, binary, options...)
+	// The mode that MySQL 5.7 has in addition does not survive a visit to MySQL 8.
+	exec(t, s.root, "SET sql_mode = REPLACE(@@sql_mode, 'NO_AUTO_CREATE_USER', '')")
 	exec(t, s.root, sourceSchema()...)
 	hosted.CreateAccount(t, s.root, hosted.RDS, adminUser, adminPassword)
 	return s

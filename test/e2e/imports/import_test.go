@@ -106,13 +106,15 @@ func TestSafety(t *testing.T) {
 
 			t.Run("one report", func(t *testing.T) {
 				fx := cluster.sub(t)
-				exec(t, s.root, "CREATE TABLE wiki.old (id int) ENGINE = MyISAM", "SET GLOBAL binlog_row_image = MINIMAL",
+				exec(t, s.root, "CREATE TABLE wiki.old (id int) ENGINE = MyISAM",
+					"SET GLOBAL binlog_row_image = MINIMAL",
 					"REVOKE PROCESS ON *.* FROM "+adminUser, "SET GLOBAL sql_mode = ANSI")
 				fx.wantRefused(createArgs(s), "MyISAM", "binlog_row_image", "ANSI_QUOTES")
 				exec(t, s.root, "DROP TABLE wiki.old", "SET GLOBAL binlog_row_image = FULL",
 					"GRANT PROCESS ON *.* TO "+adminUser, "SET GLOBAL sql_mode = NO_ENGINE_SUBSTITUTION")
 				out := fx.Pelorus(createArgs(s, "--dry-run")...)
-				if !strings.Contains(out, `sql_mode is "NO_ENGINE_SUBSTITUTION" on the source`) || strings.Contains(out, "zone") {
+				namesMode := strings.Contains(out, `sql_mode is "NO_ENGINE_SUBSTITUTION" on the source`)
+				if !namesMode || strings.Contains(out, "zone") {
 					t.Errorf("the report does not name the one default that differs:\n%s", out)
 				}
 				exec(t, s.root, "SET GLOBAL sql_mode = DEFAULT")
@@ -159,7 +161,8 @@ func TestSafety(t *testing.T) {
 				placeOrder(t, app, "sharded@example.com")
 				fx.do("reverse-traffic")
 				wantSame(t, "the truncated table", rows(t, s.root, "SELECT name FROM shop.setting"), []string{"ticks"})
-				wantSame(t, "the new table", rows(t, s.root, "SELECT id FROM shop.coupon ORDER BY id"), []string{"1", "2"})
+				wantSame(t, "the new table", rows(t, s.root, "SELECT id FROM shop.coupon ORDER BY id"),
+					[]string{"1", "2"})
 				exec(t, app, "ALTER TABLE customer DROP name", "DROP TABLE coupon")
 				placeOrder(t, app, "back@example.com")
 				fx.do("cancel")

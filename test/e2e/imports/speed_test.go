@@ -12,8 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestSpeed reports the time of a copy beside that of mydumper and myloader, which load into the same
-// server with as many threads as the agent uses on a small machine. No time decides the result.
+// TestSpeed reports the time of a copy beside that of mydumper and myloader, which load into the
+// same server with as many threads as the agent uses on a small machine. No time decides the
+// result.
 func TestSpeed(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	if _, err := osexec.LookPath("mydumper"); err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestTLS imports from a server of the other flavor, whose account requires TLS and whose certificate
-// comes from a CA that the cluster does not know.
+// TestTLS imports from a server of the other flavor, whose account requires TLS and whose
+// certificate comes from a CA that the cluster does not know.
 func TestTLS(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for i, flavor := range servers.Flavors() {

@@ -58,8 +58,8 @@ type External struct {
 }
 
 // StartExternal starts an unmanaged server of MySQL 5.7, MariaDB 10.4 or later. It uses the
-// server's defaults, plus the settings needed for row-based replication, plus options. The server is
-// killed and removed when the test ends.
+// server's defaults, plus the settings needed for row-based replication, plus options. The server
+// is killed and removed when the test ends.
 func StartExternal(t testing.TB, binary string, options ...string) *External {
 	t.Helper()
 	dir, port := TempDir(t), strconv.Itoa(FreePort(t))

@@ -57,8 +57,8 @@ func (j *job) extendCutover(operation string, steps []run.Step) []run.Step {
 	if operation == movement.Switch {
 		return steps
 	}
-	// A gateway that has missed the switch would read the shards, which are now behind. The source has
-	// no fence, so the other direction relies on the gateways' registration.
+	// A gateway that has missed the switch would read the shards, which are now behind. The source
+	// has no fence, so the other direction relies on the gateways' registration.
 	return append(steps, run.Step{
 		Step: workflow.Step{Name: "fence gateways", Changes: "waits until no gateway reads the shards"},
 		Do:   j.fenceGateways,
@@ -128,8 +128,8 @@ func (j *job) checkWritable(ctx context.Context) error {
 	})
 }
 
-// checkNoDirectWrites refuses a switch while a client writes to the source without a gateway. If one
-// has done so lately, it waits to see whether that was the last time.
+// checkNoDirectWrites refuses a switch while a client writes to the source without a gateway. If
+// one has done so lately, it waits to see whether that was the last time.
 func (j *job) checkNoDirectWrites(ctx context.Context, w *run.Work) error {
 	if j.Switching.GetAllowDirectWrites() {
 		return nil
@@ -157,8 +157,8 @@ func (j *job) checkNoDirectWrites(ctx context.Context, w *run.Work) error {
 	}
 }
 
-// activeWriters describes the clients that have written between two records, and returns the time of
-// the last write by any client. Scheduled events move with their databases, and do not count.
+// activeWriters describes the clients that have written between two records, and returns the time
+// of the last write by any client. Scheduled events move with their databases, and do not count.
 func activeWriters(before, after *reshardv1.DirectWrites) (active []string, last time.Time) {
 	var recent []string
 	hasNewWrites := false

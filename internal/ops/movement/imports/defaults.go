@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// This file compares the settings that a session gets if its client chooses none. They change at the
-// switch, and a rehearsal cannot show what that does to writes.
+// This file compares the settings that a session gets if its client chooses none. They change at
+// the switch, and a rehearsal cannot show what that does to writes.
 
 const defaultsQuery = "SHOW GLOBAL VARIABLES WHERE Variable_name IN " +
 	"('sql_mode', 'time_zone', 'system_time_zone', 'transaction_isolation', 'tx_isolation')"
@@ -58,7 +58,8 @@ func differences(source, target sessionDefaults) (notes []string) {
 	} {
 		if v.source != v.target {
 			notes = append(notes, fmt.Sprintf("%s is %q on the source and %q in the keyspace; unless the applications "+
-				"set their own, add it to the keyspace's server_options before the switch", v.option, v.source, v.target))
+				"set their own, add it to the keyspace's server_options before the switch",
+				v.option, v.source, v.target))
 		}
 	}
 	return notes
@@ -76,7 +77,7 @@ func (j *job) checkDefaults(ctx context.Context, w *run.Work) error {
 	source := parseDefaults(rows)
 	if slices.Contains(source.modes, "ANSI_QUOTES") || slices.Contains(source.modes, "NO_BACKSLASH_ESCAPES") {
 		return preflight.Obstacle("the server",
-			"its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES, so gateways would read statements differently",
+			"its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES, which gateways cannot forward to",
 			"remove those modes and ANSI from the global sql_mode; an application can set them for its sessions")
 	}
 	target, err := j.Primary(ctx, j.spec.GetIntoKeyspace(), j.spec.GetShards()[0])

@@ -1,6 +1,6 @@
 // Package imports implements the workflow that moves whole databases from an external server into a
-// keyspace. The common steps are in package movement. This package adds the record by which gateways
-// forward to the source, the databases and users, and the checks that replace a fence. See
+// keyspace. The common steps are in package movement. This package adds the record by which
+// gateways forward to the source, the databases and users, and the checks that replace a fence. See
 // docs/design/import.md.
 package imports
 
@@ -176,7 +176,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		unblock.Done = movement.Repeatable
 	}
 	steps = append(steps, run.Step{
-		Step: workflow.Step{Name: "clean source", Changes: "drops the database _pelorus on the source, if it was created"},
+		Step: workflow.Step{Name: "clean source", Changes: "drops the source's database _pelorus, if any"},
 		Do:   j.dropSidecar,
 	})
 	if operation == run.CancelOperation {
@@ -214,7 +214,8 @@ func (j *job) extendCreate(steps []run.Step) []run.Step {
 		Do: j.createRecord, Undo: j.removeRecord,
 	}, {
 		Step: workflow.Step{
-			Name: "create databases", Changes: "creates the databases and stores their vschemas", Tries: maxStepAttempts,
+			Name: "create databases", Changes: "creates the databases and stores their vschemas",
+			Tries: maxStepAttempts,
 		},
 		Do: j.createDatabases, Undo: j.dropDatabases,
 	}}

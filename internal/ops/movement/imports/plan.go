@@ -119,8 +119,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	return m, preflight.Report(append(found, j.checkForeignKeys(ctx, m, ""), planner.PlanSchema(ctx, m))...)
 }
 
-// plannedDatabases returns the databases by name, as they are once the workflow has created them and
-// stored their vschemas. A *preflight.ReportError lists those that cannot be imported.
+// plannedDatabases returns the databases by name, as they are once the workflow has created them
+// and stored their vschemas. A *preflight.ReportError lists those that cannot be imported.
 func (j *job) plannedDatabases(ctx context.Context) (map[string]*movement.Database, *vschema.Cluster, error) {
 	keyspace := j.spec.GetIntoKeyspace()
 	ks, _, err := j.Topo.Keyspace(ctx, keyspace)
@@ -158,6 +158,7 @@ func (j *job) plannedDatabases(ctx context.Context) (map[string]*movement.Databa
 		refuse := func(problem, fix string) {
 			obstacles = append(obstacles, preflight.Obstacle("database "+name, problem, fix))
 		}
+		needsMoreShards := db.Spread && !wasSpread && !db.IsFirst()
 		const dropIt = "drop it, so that the import creates it"
 		isOnHomeShard := slices.ContainsFunc(j.spec.GetShards(), func(shard string) bool {
 			return db.IsHome(shard) && (&topo.Database{Record: &topov1.Database{Home: j.spec.GetHome()}}).IsHome(shard)
@@ -171,7 +172,7 @@ func (j *job) plannedDatabases(ctx context.Context) (map[string]*movement.Databa
 			refuse("its name on the servers is "+db.DBName, "import it into another keyspace")
 		case !isNew && (!db.IsVisible() || db.IsDropped()):
 			refuse("it has been dropped, or is being created or dropped", "run CREATE DATABASE "+value.Ident(name))
-		case !isNew && db.Spread && !wasSpread && !db.IsFirst():
+		case !isNew && needsMoreShards:
 			refuse("it exists on only one shard, and the vschema needs all", dropIt)
 		case !isOnHomeShard:
 			refuse("its home is on another shard than that of the other databases", dropIt)
@@ -205,7 +206,8 @@ func (j *job) checkEmpty(ctx context.Context, part *reshardv1.Movement) error {
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		return preflight.Obstacle("the target", "database "+e.GetDatabase()+" is not empty in keyspace "+e.GetKeyspace(),
+		return preflight.Obstacle("the target",
+			"database "+e.GetDatabase()+" is not empty in keyspace "+e.GetKeyspace(),
 			"drop that database or all that it has")
 	})...)
 }
@@ -255,7 +257,8 @@ func checkVSchema(db *movement.Database) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Doc.Vindexes)) {
 		if db.Doc.Vindexes[name].Owner != "" {
-			errs = append(errs, preflight.Obstacle("lookup vindex "+name, "it would have no entries for the imported rows",
+			errs = append(errs, preflight.Obstacle("lookup vindex "+name,
+				"it would have no entries for the imported rows",
 				"remove it; unique keys get global indexes after the switch"))
 		}
 	}

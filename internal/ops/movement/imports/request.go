@@ -30,7 +30,8 @@ import (
 const (
 	// maxDatabases limits an import. Its cutover blocks the databases one after the other.
 	maxDatabases = 200
-	// maxCABytes limits the certificates, which are in a record that every gateway and agent watches.
+	// maxCABytes limits the certificates, which are in a record that every gateway and agent
+	// watches.
 	maxCABytes = 32 << 10
 )
 
@@ -42,7 +43,8 @@ type Requests struct {
 }
 
 // Create returns the workflow for a request, and the warnings about its source. The error is a
-// *preflight.ReportError if the source cannot be reached. The workflow's first step reports all else.
+// *preflight.ReportError if the source cannot be reached. The workflow's first step reports all
+// else.
 func (r Requests) Create(
 	ctx context.Context, req *controlv1.CreateImportRequest,
 ) (_ run.Request, warnings []string, _ error) {
@@ -65,7 +67,8 @@ func (r Requests) Create(
 	if err := r.place(ctx, spec, names, req.GetVschemas()); err != nil {
 		return run.Request{}, nil, err
 	}
-	warnings, err = r.inspect(ctx, server, sourcecheck.Options{Databases: names, ReplaceDefiners: req.GetReplaceDefiners()})
+	options := sourcecheck.Options{Databases: names, ReplaceDefiners: req.GetReplaceDefiners()}
+	warnings, err = r.inspect(ctx, server, options)
 	// The workflow lists these together with the obstacles of the tables.
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
 		err = nil
@@ -116,7 +119,9 @@ func (r Requests) inspect(
 }
 
 // place completes a spec with its databases, their home and their shards.
-func (r Requests) place(ctx context.Context, spec *reshardv1.ImportSpec, names []string, vschemas map[string]string) error {
+func (r Requests) place(
+	ctx context.Context, spec *reshardv1.ImportSpec, names []string, vschemas map[string]string,
+) error {
 	keyspace := spec.GetIntoKeyspace()
 	if _, _, err := r.Topo.Keyspace(ctx, keyspace); errors.Is(err, topo.ErrNotFound) {
 		return errcode.Wrap(errcode.RecordMissing, err, "keyspace", keyspace)
@@ -216,7 +221,7 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 	return warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
 		// The cutover has blocked the writes of one server, and gateways would find another open.
 		if rec.GetHoldsDdl() && external.Addr(server) != external.Addr(rec.GetSource()) {
-			return errcode.Refused("import %s is switching traffic; repeat the command when that has ended", req.GetId())
+			return errcode.Refused("import %s is switching traffic; try again when that has ended", req.GetId())
 		}
 		rec.Source = server
 		return nil

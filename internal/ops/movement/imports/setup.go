@@ -260,13 +260,16 @@ func (j *job) dropSidecar(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// removeWriteBlocks ends the protection of the side that does not serve. A cancel also removes what a
-// failed switch may have left on the source, which no agent will read much longer.
+// removeWriteBlocks ends the protection of the side that does not serve. A cancel also removes what
+// a failed switch may have left on the source, which no agent will read much longer.
 func (j *job) removeWriteBlocks(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
-	touched, _ := w.Facts().Flag(factTouched)
-	if m == nil || !touched || err != nil || j.Completing.GetKeepWriteBlock() {
+	if m == nil || err != nil {
 		return err
+	}
+	touched, _ := w.Facts().Flag(factTouched)
+	if !touched || j.Completing.GetKeepWriteBlock() {
+		return nil
 	}
 	if err := j.blocker().UnblockTargets(ctx, w, m); err != nil || j.Completing != nil {
 		return err
