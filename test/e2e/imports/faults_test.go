@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/hosted"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
@@ -126,16 +127,16 @@ func TestReplicaAndFailover(t *testing.T) {
 			binary := servers.Binary(t, flavor)
 			primary := startSource(t, binary)
 			replica := startEmptySource(t, binary, "--server-id=2", "--read-only", "--event-scheduler=OFF")
+			hosted.CreateAccount(t, replica.root, hosted.RDS, adminUser, adminPassword)
 			replica.follow(primary, flavor)
 			fx := startCluster(t, binary, withoutReplicas)
 			awaitReplica := func() {
 				fx.WaitFor("the replica", func() error {
-					const query = "SELECT (SELECT COUNT(*) FROM wiki.page), " +
-						"COUNT(*) FROM mysql.user WHERE user = 'admin'"
-					var pages, accounts [2]int
-					err := errors.Join(primary.root.QueryRow(query).Scan(&pages[0], &accounts[0]),
-						replica.root.QueryRow(query).Scan(&pages[1], &accounts[1]))
-					if err == nil && (pages[0] != pages[1] || accounts[0] != accounts[1]) {
+					const query = "SELECT COUNT(*) FROM wiki.page"
+					var pages [2]int
+					err := errors.Join(primary.root.QueryRow(query).Scan(&pages[0]),
+						replica.root.QueryRow(query).Scan(&pages[1]))
+					if err == nil && pages[0] != pages[1] {
 						err = errors.New("it is behind")
 					}
 					return err
