@@ -39,7 +39,8 @@ type dumpConn struct {
 	searching bool
 	// needsFormat is true until a stream that starts within a file has its format description.
 	needsFormat bool
-	// skipTo is the end of the events that the consumer has, if the dump had to start before it.
+	// skipTo is the end of the events that the consumer has, until a dump that had to start
+	// before it gets there.
 	skipTo event.Coordinates
 }
 
@@ -206,7 +207,12 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 		}
 		if err == nil && event.ParseHeader(p[1:]).Type == event.TypeFormat {
 			l.needsFormat = false
-		} else if err == nil && origin == event.OriginBinlog && !l.skipTo.Before(l.locator.Coordinates()) {
+		} else if err == nil && origin == event.OriginBinlog && l.skipTo.File != "" {
+			if at := l.locator.Coordinates(); at == l.skipTo {
+				l.skipTo = event.Coordinates{}
+			} else if l.skipTo.Before(at) { // no event ends there
+				return nil, 0, ErrDiverged
+			}
 			continue
 		}
 		if err != nil || origin != event.OriginArtificial || !l.resumed {

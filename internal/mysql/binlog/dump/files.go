@@ -122,6 +122,8 @@ func openAtFilePosition(ctx context.Context, conn *client.Conn, cfg Config) (*du
 		return nil, err
 	}
 	l.needsFormat = true
-	l.skipTo = from
+	if start != from {
+		l.skipTo = from
+	}
 	return l, nil
 }
