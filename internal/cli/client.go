@@ -7,28 +7,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 )
 
 // controlClient bundles the service clients of the control API.
 type controlClient struct {
-	Cluster   controlv1connect.ClusterServiceClient
-	Keyspaces controlv1connect.KeyspaceServiceClient
-	Databases controlv1connect.DatabaseServiceClient
-	Shards    controlv1connect.ShardServiceClient
-	Fleet     controlv1connect.FleetServiceClient
-	Users     controlv1connect.UserServiceClient
-	Workflows controlv1connect.WorkflowServiceClient
-	Queries   controlv1connect.QueryServiceClient
-	Activity  activityv1connect.ActivityServiceClient
-	Undo      undov1connect.UndoServiceClient
-	Advisor   controlv1connect.AdvisorServiceClient
-	Topology  controlv1connect.TopologyServiceClient
-	Upgrade   controlv1connect.UpgradeServiceClient
-	Hosts     hostv1connect.HostServiceClient
-	Trash     controlv1connect.TrashServiceClient
-	Spec      controlv1connect.SpecServiceClient
-	Backups   controlv1connect.BackupServiceClient
+	Cluster    controlv1connect.ClusterServiceClient
+	Keyspaces  controlv1connect.KeyspaceServiceClient
+	Databases  controlv1connect.DatabaseServiceClient
+	Shards     controlv1connect.ShardServiceClient
+	Fleet      controlv1connect.FleetServiceClient
+	Users      controlv1connect.UserServiceClient
+	Workflows  controlv1connect.WorkflowServiceClient
+	Queries    controlv1connect.QueryServiceClient
+	Activity   activityv1connect.ActivityServiceClient
+	Rehearsals rehearsalv1connect.RehearsalServiceClient
+	Undo       undov1connect.UndoServiceClient
+	Advisor    controlv1connect.AdvisorServiceClient
+	Topology   controlv1connect.TopologyServiceClient
+	Upgrade    controlv1connect.UpgradeServiceClient
+	Hosts      hostv1connect.HostServiceClient
+	Trash      controlv1connect.TrashServiceClient
+	Spec       controlv1connect.SpecServiceClient
+	Backups    controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
 	Orchestrator controlv1connect.OrchestratorServiceClient
 	// Reshards covers the workflows that move rows between shards.
@@ -61,6 +63,7 @@ func (a *app) control() *controlClient {
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, apierr.Typed()),
 		Queries:      controlv1connect.NewQueryServiceClient(h, base, apierr.Typed()),
 		Activity:     activityv1connect.NewActivityServiceClient(h, base, apierr.Typed()),
+		Rehearsals:   rehearsalv1connect.NewRehearsalServiceClient(h, base, apierr.Typed()),
 		Undo:         undov1connect.NewUndoServiceClient(h, base, apierr.Typed()),
 		Advisor:      controlv1connect.NewAdvisorServiceClient(h, base, apierr.Typed()),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base, apierr.Typed()),

@@ -202,7 +202,8 @@ func (a *app) migrationCommand() *cobra.Command {
 			"Start one with `pelorus schema apply --strategy auto|online`, or with SET ddl_strategy.\n" +
 			"ALTER TABLE ... SHARD BY, and a plain ALTER TABLE that copies a large table, start one too.",
 	}
-	cmd.AddCommand(a.migrationList(), a.schemaChangeShow())
+	cmd.AddCommand(a.migrationList(), a.schemaChangeShow(),
+		a.rehearseWorkflow("the new placement of a SHARD BY", "pelorus migration rehearse commerce.customer-k3x9qa"))
 	type verb = func(context.Context, *string, *string, *bool, *migrationv1.CutoverArgs) (migrationResponse, error)
 	add := func(name, short string, send verb) { cmd.AddCommand(a.migrationVerb(name, short, send)) }
 	add("pause", "Stop copying and applying changes", func(
@@ -249,11 +250,16 @@ func (a *app) migrationVerb(
 	send func(ctx context.Context, id, by *string, dryRun *bool, args *migrationv1.CutoverArgs) (migrationResponse,
 		error),
 ) *cobra.Command {
-	var wait, dryRun, unverified, force bool
+	var wait, dryRun, unverified, force, rehearsed bool
 	cmd := &cobra.Command{
 		Use: name + " KEYSPACE.NAME", Short: short, Args: exactArgs("KEYSPACE.NAME"),
 		Example: "  pelorus migration " + name + " commerce.customer-k3x9qa",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if rehearsed {
+				if err := a.requireCleanRehearsal(cmd.Context(), args[0]); err != nil {
+					return err
+				}
+			}
 			res, err := send(cmd.Context(), &args[0], new(currentUser()), &dryRun,
 				&migrationv1.CutoverArgs{Unverified: &unverified, Force: &force})
 			if err != nil {
@@ -272,6 +278,10 @@ func (a *app) migrationVerb(
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without running them")
 	if name != "pause" {
 		cmd.Flags().BoolVar(&wait, "wait", false, "wait until the operation has finished")
+	}
+	if name == "cutover" {
+		cmd.Flags().BoolVar(&rehearsed, "require-rehearsal", false,
+			"refuse unless the last rehearsal of this SHARD BY is clean")
 	}
 	if name == "cutover" || name == "revert" {
 		cmd.Flags().BoolVar(&unverified, "no-verify", false, "do not compare all rows again first")

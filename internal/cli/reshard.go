@@ -33,7 +33,7 @@ func (a *app) reshardCommand() *cobra.Command {
 			"workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as " +
 			"KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
 	}
-	cmd.AddCommand(a.reshardCreate())
+	cmd.AddCommand(a.reshardCreate(), a.rehearseWorkflow("the new shards", "pelorus reshard rehearse commerce.split"))
 	cmd.AddCommand(a.movementCommands(reshardHelp)...)
 	return cmd
 }
@@ -580,7 +580,7 @@ func (a *app) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) err
 func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.SwitchArgs {
 	var types []string
 	var lag time.Duration
-	var unverified, force bool
+	var unverified, force, rehearsed bool
 	cmd.Flags().StringSliceVar(&types, "tablet-types", nil,
 		"comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
 	cmd.Flags().DurationVar(&lag, "max-lag", movement.DefaultLag,
@@ -589,10 +589,13 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 		"skip the row comparison before the switch (differences go undetected)")
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
 		"finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
+	cmd.Flags().BoolVar(&rehearsed, "require-rehearsal", false,
+		"refuse unless the last rehearsal of this switch is clean")
 	opts.register(cmd, "wait until traffic has been switched")
 	return func() *reshardv1.SwitchArgs {
 		return &reshardv1.SwitchArgs{
 			Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified,
+			RequireRehearsal: flagIfSet(cmd, "require-rehearsal", rehearsed),
 			ForceUnreachable: flagIfSet(cmd, "force-unreachable", force),
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 func (a *app) tabletCommand() *cobra.Command {
 	cmd := a.tabletRole()
+	cmd.AddCommand(a.tabletRehearse())
 	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSet(), a.tabletSetType(),
 		a.tabletStart(), a.tabletStop(),
 		a.tabletDelete(), a.tabletClone(), a.tabletErrant())

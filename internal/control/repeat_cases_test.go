@@ -51,6 +51,8 @@ func coveredElsewhere() map[string]string {
 		"CreateDatabase": "../../test/e2e/databases:TestOperations",
 		"AdoptDatabase":  "../../test/e2e/databases:TestOperations",
 		"DropDatabase":   "../../test/e2e/databases:TestOperations",
+		"StartRehearsal": "../../test/e2e/rehearsal:TestRehearsal",
+		"StopRehearsal":  "../../test/e2e/rehearsal:TestRehearsal",
 		"RestoreDropped": "../../test/e2e/trash:TestTrash",
 		"PurgeDropped":   "../../test/e2e/trash:TestTrash",
 	}

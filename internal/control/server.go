@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/health"
@@ -186,6 +187,7 @@ func (s *Server) Handler() http.Handler {
 	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{
 		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways, ClusterVersion: s.ClusterVersion,
 	}), opts...))
+	mount(rehearsalv1connect.NewRehearsalServiceHandler(s.rehearsals(gateways), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))
 	mount(controlv1connect.NewAdvisorServiceHandler(advisorService{s, advisor.Advisor{
 		Client: s.schemas(), Definitions: s.Agents.Definitions, Gateways: gateways,

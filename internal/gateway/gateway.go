@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/mirror"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -145,6 +146,7 @@ type gateway struct {
 	started        time.Time
 	insightKey     string // see package insight
 	undoSessions   undoSessions
+	rehearsals     mirror.Service
 	digests        *digests.Recorder
 	hotKeys        *hotkeys.Tracker
 	rules          rules.Set
@@ -201,6 +203,7 @@ func (g *gateway) run(ctx context.Context) error {
 		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)
 	}
 	wg.Go(func() { g.watchRules(workCtx) })
+	wg.Go(func() { g.rehearsals.Run(workCtx, g.mirrorConfig()) })
 	wg.Go(func() { g.digests.Run(workCtx) })
 	wg.Go(func() { g.hotKeys.Run(workCtx) })
 	wg.Go(func() { g.shared.Clients.Run(workCtx) })
@@ -309,10 +312,14 @@ func (g *gateway) drain(sessions *sync.WaitGroup, timeout time.Duration, disconn
 
 // newPool creates the connection pool for one database on one server.
 func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
+	return pool.New(g.poolConfig(addr, socket, db))
+}
+
+func (g *gateway) poolConfig(addr, socket, db string) pool.Config {
 	if g.cfg.TCPOnly {
 		socket = ""
 	}
-	return pool.New(pool.Config{
+	return pool.Config{
 		Dial: client.Config{
 			Addr: addr, Socket: socket, Database: db,
 			LocalFiles: true, ConnectTimeout: 5 * time.Second, MaxPacket: 1 << 30, TLSPolicy: g.node.ServerPolicy,
@@ -320,7 +327,7 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 		},
 		Max: g.cfg.PoolSize, Shared: true, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
 		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, PeerTimeout: serverPeerTimeout, Log: g.log,
-	})
+	}
 }
 
 // serverPeerTimeout is how long a server waits for the gateway to read a result or to send the next

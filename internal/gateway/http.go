@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -32,6 +33,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/undo"
 )
+
+// maxRehearsalRequest is the limit of a request to a control node, which passes statements on.
+const maxRehearsalRequest = 16 << 20
 
 // serveHTTP starts the server for metrics, health checks and query statistics. The returned
 // function stops it.
@@ -58,6 +62,9 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 	mux.Handle(path, insight.RequireKey(g.insightKey, service))
 	path, service = undov1connect.NewGatewayUndoServiceHandler(&g.undoSessions, apierr.Typed(),
 		rpc.WithReadMaxBytes(undo.MaxMessageBytes), rpc.WithInterceptors(access.Interceptor{Audit: g.audit}))
+	mux.Handle(path, insight.RequireKey(g.insightKey, service))
+	path, service = rehearsalv1connect.NewGatewayRehearsalServiceHandler(&g.rehearsals, apierr.Typed(),
+		rpc.WithReadMaxBytes(maxRehearsalRequest))
 	mux.Handle(path, insight.RequireKey(g.insightKey, service))
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)

@@ -55,15 +55,19 @@ type internalConn struct {
 
 func (c internalConn) RemoteAddr() net.Addr { return c.addr }
 
-// undoAccount returns the account that an undo runs as, or nil. It prefers root.
-func undoAccount(all []*users.Account) (chosen *users.Account) {
+// superuser returns the account for an undo, or for the statements of a log. It prefers root.
+func superuser(all []*users.Account) (chosen *users.Account, _ error) {
 	for _, a := range all {
 		suits := !a.Locked && a.Grants.Global().Has(grant.DatabaseLevel)
 		if suits && (chosen == nil || a.Name.User == "root") {
 			chosen = a
 		}
 	}
-	return chosen
+	if chosen == nil {
+		return nil, rpc.NewError(rpc.CodeFailedPrecondition, errors.New(
+			"no unlocked account has ALL PRIVILEGES ON *.*; create one, whose password need not be known"))
+	}
+	return chosen, nil
 }
 
 // OpenSession implements the API.
@@ -73,10 +77,9 @@ func (u *undoSessions) OpenSession(
 	if reason := u.g.notReadyReason(); reason != "" {
 		return nil, rpc.NewError(rpc.CodeUnavailable, errors.New(reason))
 	}
-	account := undoAccount(u.g.accounts.All())
-	if account == nil {
-		return nil, rpc.NewError(rpc.CodeFailedPrecondition, errors.New(
-			"no unlocked account has ALL PRIVILEGES ON *.*; create one, whose password need not be known"))
+	account, err := superuser(u.g.accounts.All())
+	if err != nil {
+		return nil, err
 	}
 	near, far := net.Pipe()
 	id := rand.Text()
@@ -96,7 +99,6 @@ func (u *undoSessions) OpenSession(
 		defer u.g.recoverPanic(far)
 		session.Serve(u.ctx, u.ctx, internalConn{far, &logins.InternalAddr{Account: account.Name}}, u.g.shared)
 	}()
-	var err error
 	if s.conn, err = client.NewConn(ctx, near, client.Config{User: account.Name.User, DeprecateEOF: true}); err != nil {
 		u.close(id)
 		return nil, fmt.Errorf("log in as %s: %w", account.Name.User, err)

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -64,8 +65,10 @@ type Gateway struct {
 	Activity activityv1connect.GatewayActivityServiceClient
 	// Undo is nil for the caller itself too.
 	Undo undov1connect.GatewayUndoServiceClient
-	id   string // see bus.Gateway.ID; empty for the caller itself
-	hint string // added to the reason for a failure
+	// Rehearsal is nil for the caller itself too.
+	Rehearsal rehearsalv1connect.GatewayRehearsalServiceClient
+	id        string // see bus.Gateway.ID; empty for the caller itself
+	hint      string // added to the reason for a failure
 }
 
 // Cluster reads the statistics of all registered gateways. It is safe for concurrent use.
@@ -147,6 +150,8 @@ func (c *Cluster) dial(info bus.Gateway) Gateway {
 	g.Undo = undov1connect.NewGatewayUndoServiceClient(c.client, "http://"+info.HTTP,
 		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(undo.MaxMessageBytes),
 		connect.WithAcceptCompression("gzip", nil, nil))
+	g.Rehearsal = rehearsalv1connect.NewGatewayRehearsalServiceClient(c.client, "http://"+info.HTTP,
+		apierr.Typed(), connect.WithInterceptors(addKey), connect.WithReadMaxBytes(maxResponseBytes))
 	if transport.IsLoopback(info.HTTP) {
 		g.hint = "; its --http address " + info.HTTP + " is reachable only from its own host"
 	}

@@ -64,6 +64,11 @@ func ClassOf(method string) Class {
 		return Reads
 	case "EndSession":
 		return Deletes
+	// RehearsalService. RehearseStatements runs only reads.
+	case "GetRehearsal", "ListRehearsals", "RehearseStatements":
+		return Reads
+	case "StartRehearsal", "StopRehearsal":
+		return Converges
 	// UndoService.
 	case "ListUndoable":
 		return Reads

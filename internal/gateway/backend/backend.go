@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -60,6 +61,8 @@ type Config struct {
 	Fence       *planfence.Fence // may be nil
 	// ClusterVersion determines the grants of the users' server accounts.
 	ClusterVersion *clusterversion.Tracker
+	// Shadow is set only for the other side of the rehearsal of a SHARD BY.
+	Shadow *rewrite.Shadow
 	// ReloadCatalog returns when Targets has the current schema of a database.
 	ReloadCatalog func(ctx context.Context, database string) error
 

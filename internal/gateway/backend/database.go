@@ -16,6 +16,12 @@ import (
 // ForServer translates database names in sql to their names on the servers. Plans contain only
 // the clients' names, so every statement must pass through it exactly once.
 func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
+	if shadow := b.cfg.Shadow; shadow != nil {
+		var err error
+		if sql, err = shadow.Apply(sql, b.Mode, sh.Database.Name, b.cfg.Targets.Current().Catalog); err != nil {
+			return nil, err
+		}
+	}
 	d := sh.Keyspace.Renamed
 	if !d.Affects(sql) {
 		return sql, nil

@@ -31,6 +31,9 @@ type Config struct {
 	// Cell is the gateway's cell, or "" if it is unknown.
 	Cell string
 	Log  *slog.Logger
+	// Hypothesis, unless it is nil, replaces each view with that of a cluster after some change. Such
+	// snapshots are only for reading, and a replica may stand for a primary.
+	Hypothesis func(*topo.KeyspaceView) *topo.KeyspaceView
 }
 
 // Watcher watches the topology and publishes snapshots of it.
@@ -187,6 +190,9 @@ func (w *Watcher) Run(ctx context.Context) {
 
 func (w *Watcher) watchKeyspace(ctx context.Context, ks string) {
 	for view := range w.topo.WatchKeyspace(ctx, ks) {
+		if w.cfg.Hypothesis != nil {
+			view = w.cfg.Hypothesis(view)
+		}
 		if !w.updateKeyspace(ctx, ks, view) {
 			return
 		}
@@ -432,6 +438,9 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 	var primary *pool.Pool
 	if sh.Primary != nil {
 		primary = sh.Primary.Pool
+	}
+	// Without a term, an endpoint is not checked for being writable.
+	if sh.Primary != nil && w.cfg.Hypothesis == nil {
 		sh.Primary.term, sh.Primary.latestTerm = sh.Term, &seen.term
 	}
 	before := seen.term.Load()

@@ -111,6 +111,9 @@ func (s *Session) end(st *statement, err error) {
 		span.End(d)
 	}
 	s.shared.Digests.Record(d)
+	if taps := s.shared.Taps.Load(); taps != nil {
+		s.offerSample(st, *taps)
+	}
 	s.back.Visits.Reset()
 }
 

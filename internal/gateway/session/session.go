@@ -36,7 +36,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
@@ -103,6 +102,9 @@ type Shared struct {
 	DDL *ddljournal.Runner
 
 	FingerprintSeed uint64 // random; see parse.Mode
+
+	// Taps are the rehearsals that take samples of statements.
+	Taps atomic.Pointer[[]Tap]
 
 	// LingerUntil is the time, in Unix nanoseconds, until which draining sessions run statements.
 	LingerUntil atomic.Int64
@@ -309,10 +311,8 @@ func (s *Session) reset() {
 	s.temporary = nil
 	// On a server, this capability turns on the sql_mode of the same name.
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
-	s.back.Mode = parse.Mode{
-		MariaDB: s.shared.MariaDB, Version: rewrite.VersionNumber(s.shared.Version), IgnoreSpace: ignoreSpace,
-		Seed: s.shared.FingerprintSeed,
-	}
+	s.back.Mode = s.shared.defaultMode()
+	s.back.Mode.IgnoreSpace = ignoreSpace
 	s.vars.Reset(variables.HandshakeNames(s.user.login.Charset, s.shared.MariaDB), ignoreSpace)
 	s.last = diagnostics{rowCount: -1}
 	s.counts = commandCounts{}

@@ -94,6 +94,19 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	v.back.Settings = v.cfg.Settings.Intern(&v.system)
 }
 
+// System returns the session's system variables. Later changes do not affect the result.
+func (v *Variables) System() SystemVars { return v.system }
+
+// AdoptSystem replaces the system variables with another session's. The caller sets the parser mode.
+func (v *Variables) AdoptSystem(system SystemVars) {
+	// Most sessions of an application have the same, and interning builds their SET statement.
+	if system.names == v.system.names && slices.Equal(system.list, v.system.list) {
+		return
+	}
+	v.system = system
+	v.back.Settings = v.cfg.Settings.Intern(&v.system)
+}
+
 // SkipsForeignKeyChecks reports whether the session has turned foreign_key_checks off.
 func (v *Variables) SkipsForeignKeyChecks() bool {
 	return v.system.isSetTo("foreign_key_checks", "0", "OFF", "FALSE")

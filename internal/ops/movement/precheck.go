@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
+	"github.com/pelorusdb/pelorus/internal/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -55,6 +56,11 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	}
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
+	}
+	if j.Switching.GetRequireRehearsal() {
+		if err := rehearsal.RequireClean(ctx, j.Topo, j.ID, m.GetGeneration()); err != nil {
+			return run.Permanent(err)
+		}
 	}
 	if err := j.checkPlacementsUnchanged(ctx, m); err != nil {
 		return err

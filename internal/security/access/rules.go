@@ -161,9 +161,14 @@ func ControlRules() Rules {
 	r.add(activity, quiet(certs.Admin, certs.Control), "ListAudit")
 	const undo = "/pelorus.undo.v1.UndoService/"
 	r.add(undo, allow(certs.Admin), "ListUndoable Undo")
+	const rehearsals = "/pelorus.rehearsal.v1.RehearsalService/"
+	r.add(rehearsals, quiet(certs.UserRoles()...), "ListRehearsals GetRehearsal") // only admins get examples
+	r.add(rehearsals, allow(certs.Operator, certs.Admin), "StartRehearsal StopRehearsal")
+	r.add(rehearsals, allow(certs.Admin), "RehearseStatements")
 	for path, rule := range r {
 		isControl := strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
-		hasOwnPage := strings.HasPrefix(path, activity) || strings.HasPrefix(path, undo)
+		hasOwnPage := strings.HasPrefix(path, activity) || strings.HasPrefix(path, undo) ||
+			strings.HasPrefix(path, rehearsals)
 		rule.Console = path == "/audit" || isControl || hasOwnPage
 		r[path] = rule
 	}
@@ -208,6 +213,7 @@ func GatewayRules() Rules {
 	const activity = "/pelorus.activity.v1.GatewayActivityService/"
 	r.add(activity, quiet(certs.Control), "ReadClients ReadGatewayAudit")
 	r.add(activity, allow(certs.Control), "EndClient ExplainRoutes")
+	r.add("/pelorus.rehearsal.v1.GatewayRehearsalService/", quiet(certs.Control), "SyncRehearsal MirrorStatements")
 	const undo = "/pelorus.undo.v1.GatewayUndoService/"
 	r.add(undo, allow(certs.Control), "OpenSession")
 	r.add(undo, quiet(certs.Control), "RunStatement CloseSession") // they need an audited session
