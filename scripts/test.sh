@@ -22,9 +22,11 @@ declare -A areas=(
   [sim]="./test/sim/..."
   [movement]="./test/e2e/advisor ./internal/move/... ./internal/ops/movement/... ./test/e2e/movement/...
     ./test/e2e/manyshards ./test/e2e/databases"
+  [import]="./internal/external ./test/e2e/imports"
   [onlineddl]="./internal/move/shadow ./internal/ops/onlineddl ./test/e2e/onlineddl ./test/e2e/placement
     ./internal/ops/trash ./test/e2e/trash"
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
+  [rehearsal]="./internal/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
   [undo]="./internal/undo/... ./internal/agent/cascades ./test/e2e/undo"
   [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"

@@ -69,6 +69,13 @@ func ClassOf(method string) Class {
 		return Reads
 	case "StartRehearsal", "StopRehearsal":
 		return Converges
+	// ImportService.
+	case "ListImports":
+		return Reads
+	case "CreateImport":
+		return ChangesWorkflow
+	case "SetImportSource":
+		return Converges
 	// UndoService.
 	case "ListUndoable":
 		return Reads

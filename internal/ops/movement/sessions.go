@@ -160,11 +160,7 @@ func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) e
 	var g errgroup.Group
 	for i, c := range from {
 		g.Go(func() (err error) {
-			// A demoted primary may lack the latest writes, so reaching its position would prove
-			// nothing.
-			if _, err = ExecutedPosition(ctx, c, true); err == nil {
-				positions[i], err = tailer.Position(ctx, c)
-			}
+			positions[i], err = currentPosition(ctx, c, s.Movement.GetSources()[i])
 			return err
 		})
 	}
@@ -210,7 +206,7 @@ func waitForStreams(
 			}
 			if err := retry.Sleep(ctx, PollInterval(streamPollInterval, len(m.GetTargets()))); err != nil {
 				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
-					id, at, want[source], err)
+					id, tailer.Describe(at), tailer.Describe(want[source]), err)
 			}
 		}
 	}

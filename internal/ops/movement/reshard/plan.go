@@ -67,7 +67,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	for _, name := range slices.Sorted(maps.Keys(obstacles)) {
 		found = append(found, obstacles[name])
 	}
-	found = append(found, j.CheckReshardTablets(ctx, m, sources, targets))
+	found = append(found, j.CheckPartTablets(ctx, m, sources, targets))
 
 	byShard := map[string]*movement.Primary{}
 	for _, p := range sources {
@@ -198,7 +198,7 @@ func (j *job) tables(ctx context.Context, p *movement.Primary, db *movement.Data
 		return nil, err
 	}
 	var out []*reshardv1.MovedTable
-	errs := []error{preflight.CheckTables(ctx, conn, db.DBName, nil)}
+	errs := []error{preflight.CheckGTIDs(ctx, conn), preflight.CheckTables(ctx, conn, db.DBName, nil)}
 	for _, t := range list {
 		if move.IsHelperTable(t.Name) {
 			continue
