@@ -1,0 +1,2 @@
+// Package rehearsal tests the rehearse commands on real clusters. Package imports has that of an import.
+package rehearsal
