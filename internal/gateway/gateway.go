@@ -170,7 +170,7 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.audit.Close()
 	g.undoSessions = undoSessions{g: g, ctx: workCtx, open: map[string]*undoSession{}}
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
-		NewPool: g.newPool, Cell: g.cfg.Cell, Log: g.log,
+		NewPool: g.newPool, NewSourcePool: g.newSourcePool, Login: g.creds.App, Cell: g.cfg.Cell, Log: g.log,
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
@@ -313,6 +313,13 @@ func (g *gateway) drain(sessions *sync.WaitGroup, timeout time.Duration, disconn
 // newPool creates the connection pool for one database on one server.
 func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	return pool.New(g.poolConfig(addr, socket, db))
+}
+
+// newSourcePool creates the connection pool for the source of an import.
+func (g *gateway) newSourcePool(addr string, account *pool.External) *pool.Pool {
+	cfg := g.poolConfig(addr, "", pool.NoDatabase().Name)
+	cfg.External = account
+	return pool.New(cfg)
 }
 
 func (g *gateway) poolConfig(addr, socket, db string) pool.Config {

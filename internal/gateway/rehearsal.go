@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 func (g *gateway) mirrorConfig() mirror.Config {
@@ -31,16 +30,16 @@ func (g *gateway) mirrorConfig() mirror.Config {
 	}
 }
 
-func (g *gateway) newRehearsalWatcher(edit func(*topo.KeyspaceView) *topo.KeyspaceView) *discovery.Watcher {
-	return discovery.NewWatcher(g.topo, discovery.Config{
-		NewPool: func(addr, socket, db string) *pool.Pool {
-			cfg := g.poolConfig(addr, socket, db)
-			cfg.Max = mirror.Connections
-			return pool.New(cfg)
-		},
-		// The gateway's own watcher logs the same problems.
-		Hypothesis: edit, Log: slog.New(slog.DiscardHandler),
-	})
+func (g *gateway) newRehearsalWatcher(cfg discovery.Config) *discovery.Watcher {
+	cfg.NewPool = func(addr, socket, db string) *pool.Pool {
+		small := g.poolConfig(addr, socket, db)
+		small.Max = mirror.Connections
+		return pool.New(small)
+	}
+	cfg.NewSourcePool = g.newSourcePool
+	cfg.Login = g.creds.App
+	cfg.Log = slog.New(slog.DiscardHandler) // the gateway's own watcher logs the same problems
+	return discovery.NewWatcher(g.topo, cfg)
 }
 
 // newRehearsalShared returns the state for the sessions of one side of a rehearsal. They have the

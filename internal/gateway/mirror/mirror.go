@@ -27,7 +27,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
@@ -47,8 +46,8 @@ const (
 type Config struct {
 	// Clients is the state of the clients' sessions.
 	Clients *session.Shared
-	// NewWatcher returns a watcher with pools of its own, whose views pass through edit.
-	NewWatcher func(edit func(*topo.KeyspaceView) *topo.KeyspaceView) *discovery.Watcher
+	// NewWatcher returns a watcher with pools of its own, and completes its configuration for that.
+	NewWatcher func(discovery.Config) *discovery.Watcher
 	// NewShared returns the state for mirrors that use targets. shadow may be nil.
 	NewShared func(targets *discovery.Watcher, shadow *rewrite.Shadow) *session.Shared
 	// Superuser returns the account for the statements of a log.

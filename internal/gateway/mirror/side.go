@@ -7,26 +7,26 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1"
-	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/rehearsal"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// otherSide returns a keyspace as it would be after the change that rec rehearses. It does not
+// otherSide returns the configuration of a watcher that shows the other side.
+func otherSide(rec *rehearsalv1.Rehearsal) discovery.Config {
+	if rec.GetKind() == rehearsal.KindImport {
+		return discovery.Config{SwappedImport: rec.GetName()}
+	}
+	return discovery.Config{Hypothesis: func(view *topo.KeyspaceView) *topo.KeyspaceView { return after(rec, view) }}
+}
+
+// after returns a keyspace as it would be after the change that rec rehearses. It does not
 // modify view.
-func otherSide(rec *rehearsalv1.Rehearsal, view *topo.KeyspaceView) *topo.KeyspaceView {
-	if view.Name != rec.GetKeyspace() || view.Record == nil {
+func after(rec *rehearsalv1.Rehearsal, view *topo.KeyspaceView) *topo.KeyspaceView {
+	if view.Name != rec.GetKeyspace() {
 		return view
 	}
 	edited := *view
-
-	// Without its import, a database is served by its own shards.
-	if rec.GetKind() == rehearsal.KindImport {
-		edited.Record = proto.CloneOf(view.Record)
-		edited.Record.Imports = slices.DeleteFunc(edited.Record.Imports, func(x *topov1.Import) bool {
-			return x.GetWorkflow() == rec.GetName()
-		})
-	}
 
 	edited.Shards = maps.Clone(view.Shards)
 	for name, shard := range view.Shards {

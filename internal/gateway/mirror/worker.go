@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
-	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // Limits of one statement on one side.
@@ -32,7 +31,7 @@ const (
 
 // work runs the workers until ctx is done.
 func (r *run) work(ctx context.Context, cfg Config) {
-	targets := cfg.NewWatcher(func(view *topo.KeyspaceView) *topo.KeyspaceView { return otherSide(r.record, view) })
+	targets := cfg.NewWatcher(otherSide(r.record))
 	defer targets.Close()
 	var wg sync.WaitGroup
 	defer wg.Wait()
