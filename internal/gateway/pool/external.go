@@ -2,9 +2,13 @@ package pool
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
 // External describes the source of an import, on which all identities share one account.
@@ -27,6 +31,35 @@ func (p *Pool) externalConfig() (client.Config, error) {
 	cfg.Password = login.Password
 	cfg.TLSPolicy = login.TLSPolicy
 	return cfg, err
+}
+
+// ErrSourceMode means that the source's default sql_mode changes how it divides text into tokens.
+// The gateway, whose checks are the only ones there, would see other names in a statement.
+var ErrSourceMode = errors.New("its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES; remove that, " +
+	"and have the applications set it for their sessions")
+
+// checkMode fails with ErrSourceMode. It must precede the settings of a new connection.
+func (c *Conn) checkMode(ctx context.Context) error {
+	var modes []string
+	const query = "SELECT CAST(@@SESSION.sql_mode AS BINARY) LIMIT 1"
+	if err := c.EachRow(ctx, query, func(row []string) { modes = strings.Split(row[0], ",") }); err != nil {
+		return fmt.Errorf("read sql_mode on %s: %w", c.pool.Addr(), err)
+	}
+	if slices.Contains(modes, "ANSI_QUOTES") || slices.Contains(modes, "NO_BACKSLASH_ESCAPES") {
+		return ErrSourceMode
+	}
+	return nil
+}
+
+// ExecSettings runs the SET statement sql. If the source of an import is too old for that, it runs
+// older instead. Clients choose their settings for the version that the gateway has announced.
+func (c *Conn) ExecSettings(ctx context.Context, sql, older string) error {
+	_, err := c.Exec(ctx, sql)
+	isTooOld := c.pool.IsExternal() && errno.Is(err, errno.UnknownVariable, errno.UnknownCollation)
+	if isTooOld && older != sql {
+		_, err = c.Exec(ctx, older)
+	}
+	return err
 }
 
 // markSQL returns a statement of its own, because a SET statement evaluates all its values before

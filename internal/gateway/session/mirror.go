@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -230,7 +231,7 @@ func (m *Mirror) assume(sample *Sample) error {
 // plan takes st through the stages from parse to authorize.
 func (m *Mirror) plan(st *statement) error {
 	s := m.s
-	if rewrite.ReferencesSidecar(st.sql, st.slots) {
+	if rewrite.ReferencesSidecar(st.sql, st.slots) || sourceguard.NamesReservedVariable(st.sql, s.back.Mode) {
 		return errcode.New(errcode.ForbiddenObject, rewrite.Sidecar)
 	}
 	if err := s.parse(st.text); err != nil {
