@@ -164,6 +164,24 @@ const scenarios = {
     await screenshot("audit");
   },
 
+  // The application reads customer 7, whose name is wrong on the new shards.
+  async rehearsal() {
+    await section("Rehearsals");
+    await button("Start a rehearsal").click();
+    await dialog.getByLabel("Workflow").fill("shop.split");
+    await button("Dry run", dialog).click();
+    await dialog.getByText("the new shards").waitFor();
+    await confirm("Start");
+    await page.getByRole("link", { name: "shop.split" }).click();
+    const digest = page.getByRole("row", { name: /SELECT name FROM customer .* different/ });
+    await digest.getByText("Example").click();
+    await digest.getByText('("wrong")').waitFor();
+    await plan("Stop", "stop mirroring");
+    await confirm("Stop rehearsal");
+    await page.getByText(/Not clean: \d+ statements were different/).waitFor();
+    await screenshot("report");
+  },
+
   async undo() {
     await page.setViewportSize({ width: 1280, height: 800 });
     await section("Undo");

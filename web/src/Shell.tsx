@@ -9,6 +9,7 @@ import {
   Database,
   FileCog,
   Gauge,
+  GitCompare,
   Keyboard,
   LifeBuoy,
   LogOut,
@@ -38,6 +39,7 @@ import { Databases } from "./pages/Databases";
 import { Overview } from "./pages/Overview";
 import { Queries } from "./pages/Queries";
 import { Recoveries } from "./pages/Recoveries";
+import { Rehearsals } from "./pages/Rehearsals";
 import { Schema } from "./pages/Schema";
 import { Topology } from "./pages/Topology";
 import { Undo } from "./pages/Undo";
@@ -56,6 +58,7 @@ const sections = [
   { path: "queries", key: "q", label: "Queries", icon: Activity, page: Queries },
   { path: "recoveries", key: "r", label: "Recoveries", icon: LifeBuoy, page: Recoveries },
   { path: "workflows", key: "w", label: "Workflows", icon: Split, page: Workflows },
+  { path: "rehearsals", key: "h", label: "Rehearsals", icon: GitCompare, page: Rehearsals },
   { path: "databases", key: "d", label: "Databases", icon: Database, page: Databases },
   { path: "schema", key: "s", label: "Schema", icon: Table2, page: Schema },
   { path: "undo", key: "z", label: "Undo", icon: Undo2, page: Undo },

@@ -130,6 +130,34 @@ func TestBlocker(t *testing.T) {
 	runScenario(t, "runningReshard", link, nil)
 }
 
+// TestRehearsal finds a wrong row on the new shards of a reshard.
+func TestRehearsal(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := startShop(t, servers.MariaDB)
+	c.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=1", "--dir", c.Dir)
+	c.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
+	for _, p := range c.Processes() {
+		if p.Role == "mysqld" && p.TabletType == "primary" && p.Shard != "-" {
+			_, err := c.QueryServer(p, "UPDATE shop.customer SET name = 'wrong' WHERE id = 7")
+			must(t, err)
+		}
+	}
+	db := c.DB("shop")
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	read := make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil && retry.Sleep(ctx, 100*time.Millisecond) == nil {
+			_, err = db.Exec("SELECT name FROM customer WHERE id = 7")
+		}
+		read <- err
+	}()
+	runScenario(t, "rehearsal", signInLink(c), nil)
+	stop()
+	must(t, <-read)
+}
+
 // TestUndo reverses a DELETE on two shards while a client writes, and brings a table back.
 func TestUndo(t *testing.T) {
 	testenv.Require(t, testenv.Full)
