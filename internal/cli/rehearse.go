@@ -58,8 +58,8 @@ func (a *app) tabletRehearse() *cobra.Command {
 	cmd := &cobra.Command{Use: "rehearse ALIAS...", Args: cobra.MinimumNArgs(1)}
 	return a.rehearseCommand(cmd, "replicas, such as upgraded ones", "pelorus tablet rehearse zone1-101 zone1-201",
 		func(ctx context.Context, args []string) (string, *rehearsalv1.StartRehearsalRequest, error) {
-			res, err := call(ctx, a, a.control().Tablets.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
-			return res.GetTablet().GetKeyspace(), &rehearsalv1.StartRehearsalRequest{Tablets: args}, err
+			res, err := call(ctx, a, a.control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
+			return res.GetTablet().GetTablet().GetKeyspace(), &rehearsalv1.StartRehearsalRequest{Tablets: args}, err
 		})
 }
 
@@ -237,7 +237,7 @@ func (a *app) printRehearsal(res *rehearsalv1.GetRehearsalResponse) error {
 		fmt.Fprintln(a.Out)
 	}
 	for _, d := range shown {
-		a.printFindings(d)
+		a.explainDigest(d)
 	}
 	totals := res.GetReport().GetTotals()
 	fmt.Fprintf(a.Out, "%d equal, %d different, %d refused, %d planned, %d skipped, %d unconfirmed, %d dropped\n",
@@ -259,8 +259,8 @@ func formatQuantiles(l *rehearsalv1.Latency) string {
 	return fmt.Sprintf("%.1f/%.1fms", l.GetP50().AsDuration().Seconds()*1000, l.GetP99().AsDuration().Seconds()*1000)
 }
 
-// printFindings explains a digest that needs attention.
-func (a *app) printFindings(d *rehearsalv1.Digest) {
+// explainDigest explains a digest that needs attention.
+func (a *app) explainDigest(d *rehearsalv1.Digest) {
 	c := d.GetCounts()
 	var findings []string
 	if c.GetDifferent() > 0 {

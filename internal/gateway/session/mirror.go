@@ -87,7 +87,7 @@ func (s *Session) sample(st *statement) *Sample {
 	size := len(st.source.sql)
 	if st.prepared != nil {
 		for i := range s.buf.execute.Params {
-			size += len(s.buf.execute.Params[i].Value)
+			size += len(s.buf.execute.Params[i].Raw)
 		}
 	}
 	switch {

@@ -18,6 +18,7 @@ func rulesOf(t *testing.T, query string) Rules {
 		"t (id bigint primary key, n bigint, s varchar(9), f double, code varchar(9), unique (code))",
 		"u (id bigint primary key, t_id bigint)",
 		"some_rows (id bigint) as select id from t limit 2",
+		"stamped (id bigint, at datetime) as select id, now() from t",
 	}})}
 	stmt, err := parse.Parse([]byte(query), env.Mode)
 	if err != nil {
@@ -82,6 +83,8 @@ func TestCompare(t *testing.T) {
 		{"SELECT id, n FROM t ORDER BY n LIMIT 1, 2", "1,4 2,5", "3,4 2,5", Equal},
 		{"SELECT SUM(id) FROM (SELECT id FROM t LIMIT 2) x", "1", "2", Open},
 		{"SELECT SUM(id) FROM (SELECT id FROM t ORDER BY id LIMIT 2) x", "1", "2", Different},
+		{"SELECT * FROM stamped", "1,a", "1,b", Equal},
+		{"SELECT * FROM stamped", "1,a", "2,a", Different},
 		{"SELECT id FROM some_rows", "1", "2", Open},
 		{"SELECT id, (SELECT id FROM u LIMIT 1) FROM t", "1,1", "1,2", Equal},
 		{"SELECT id FROM t WHERE EXISTS (SELECT 1 FROM u LIMIT 1)", "1", "2", Different},

@@ -58,7 +58,7 @@ func RulesOf(src []byte, stmt parse.Statement, env semantics.Env, selectLimit pl
 	if err != nil || bound.Root == nil {
 		return Rules{openRows: true}
 	}
-	a := analysis{mode: env.Mode, done: map[*semantics.Query]*Rules{}}
+	a := analysis{env: env, done: map[*semantics.Query]*Rules{}, views: map[*semantics.Source]*Rules{}}
 	rules := *a.query(bound.Root)
 	if selectLimit.Set && !rules.limit.exists {
 		rules.limit = limit{exists: true, rows: selectLimit.Rows}
@@ -80,8 +80,32 @@ func (r *Rules) choosesRows() bool { return r.openRows || r.limit.exists && !r.t
 
 // analysis derives the rules of the queries in one statement.
 type analysis struct {
-	mode parse.Mode
-	done map[*semantics.Query]*Rules
+	env   semantics.Env
+	done  map[*semantics.Query]*Rules
+	views map[*semantics.Source]*Rules
+}
+
+// source returns the rules of the query behind a source, or nil for a table.
+func (a *analysis) source(s *semantics.Source) *Rules {
+	if s.Query != nil {
+		return a.query(s.Query)
+	}
+	if s.Def == nil || s.Def.View == nil {
+		return nil
+	}
+	// The binder expands only the views that no single server can evaluate.
+	if a.views[s] == nil {
+		env := a.env
+		env.Database = s.Schema
+		env.Mode = parse.Mode{MariaDB: env.Mode.MariaDB, Version: env.Mode.Version}
+		rules := Rules{openRows: true}
+		definition := []byte(s.Def.View.Definition)
+		if stmt, err := parse.Parse(definition, env.Mode); err == nil {
+			rules = RulesOf(definition, stmt, env, plan.SelectLimit{})
+		}
+		a.views[s] = &rules
+	}
+	return a.views[s]
 }
 
 func (a *analysis) query(q *semantics.Query) *Rules {
@@ -185,7 +209,7 @@ func representative(t semantics.Type) freedom {
 func (a *analysis) block(b *semantics.Block, r *Rules) {
 	rows := scope{analysis: a, block: b, unit: b.Unit}
 	for _, s := range b.Sources {
-		if s.Query != nil && a.query(s.Query).choosesRows() {
+		if inner := a.source(s); inner != nil && inner.choosesRows() {
 			r.openRows = true
 		}
 	}

@@ -37,11 +37,11 @@ func (s scope) ofTerm(term semantics.Term) freedom {
 // ofColumn returns the freedom that a column has in its source.
 func (a *analysis) ofColumn(c *semantics.Column) freedom {
 	source := c.Source
-	switch {
-	case source.Kind == semantics.System:
+	if source.Kind == semantics.System {
 		return open
-	case source.Query != nil:
-		return a.query(source.Query).column(slices.Index(source.Columns, c))
+	}
+	if inner := a.source(source); inner != nil {
+		return inner.column(slices.Index(source.Columns, c))
 	}
 	return fixed
 }
@@ -169,7 +169,7 @@ func (s scope) ofCorrelation(q *semantics.Query) (greatest freedom) {
 
 func (s scope) ofCall(f *parse.FuncCall) freedom {
 	// A stored function can call any of the others, whatever it declares.
-	if props.Call(f)&^props.Sleep != 0 || props.IsStored(f, s.mode) {
+	if props.Call(f)&^props.Sleep != 0 || props.IsStored(f, s.env.Mode) {
 		return open
 	}
 	if f.Name == "ANY_VALUE" && s.group == nil {
