@@ -112,6 +112,8 @@ func Obstacle(rec *rehearsalv1.Rehearsal) string {
 		return "it lacks the results of " + prose.List(rec.GetMissingGateways(), 5)
 	case totals.GetEqual() == 0:
 		return "no read was compared"
+	case totals.GetSkipped() > totals.GetEqual():
+		return "most reads could not be compared"
 	}
 	return ""
 }

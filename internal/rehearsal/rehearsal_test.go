@@ -16,6 +16,7 @@ func TestObstacle(t *testing.T) {
 		"":            func(*rehearsalv1.Rehearsal) {},
 		"running":     func(r *rehearsalv1.Rehearsal) { r.State = Running.Enum() },
 		"no reads":    func(r *rehearsalv1.Rehearsal) { r.Totals.Equal = nil },
+		"skipped":     func(r *rehearsalv1.Rehearsal) { r.Totals.Skipped = new(uint64(2)) },
 		"different":   func(r *rehearsalv1.Rehearsal) { r.Totals.Different = one },
 		"refused":     func(r *rehearsalv1.Rehearsal) { r.Totals.Refused = one },
 		"unconfirmed": func(r *rehearsalv1.Rehearsal) { r.Totals.Unconfirmed = one },

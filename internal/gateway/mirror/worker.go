@@ -293,10 +293,7 @@ func (c *collector) keep(payload []byte) error {
 	if len(c.Rows) == maxResultRows || c.bytes > maxResultBytes {
 		return errTooLarge
 	}
-	row, err := wire.ParseTextRow(payload, make([][]byte, 0, c.Result.Columns))
-	if err == nil && len(row) != c.Result.Columns {
-		err = wire.ErrMalformed
-	}
+	row, err := wire.ParseTextRow(payload, make([][]byte, c.Result.Columns))
 	c.Rows = append(c.Rows, row)
 	return err
 }

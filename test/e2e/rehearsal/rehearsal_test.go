@@ -3,6 +3,7 @@ package rehearsal
 import (
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,11 +13,14 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/storefront"
+	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
 type fixture struct {
@@ -114,7 +118,9 @@ func (f fixture) tablets() {
 	r.Start("100%")
 	storefront.Repeat(f.t, single, "SELECT name AS counted FROM buyer WHERE id = 3")
 	counted := storefront.Digest(f.t, r.Finish("--stop"), "counted")
-	var top struct{ Digests []struct{ Digest, Calls string } }
+	var top struct {
+		Digests []struct{ Digest, Calls string }
+	}
 	must(f.t, json.Unmarshal([]byte(f.Pelorus("queries", "top", "--user=single", "--json")), &top))
 	want := struct{ Digest, Calls string }{counted.GetDigest(), "7"}
 	if counted.GetCounts().GetEqual() != 7 || !slices.Contains(top.Digests, want) {
@@ -126,14 +132,32 @@ func (f fixture) tablets() {
 func (f fixture) log() {
 	primary := f.servers("primary", "-")
 	r := f.rehearsal("tablet", "rehearse", f.servers("replica", "-")[0].Tablet)
-	f.onServers(primary, "SET GLOBAL long_query_time = 0")
+	creds, err := credentials.Load(filepath.Join(f.Dir, "credentials.yaml"))
+	must(f.t, err)
+	server, err := tally.Managed(f.t.Context(), "primary", client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", primary[0].Port), User: creds.DBA.User, Password: creds.DBA.Password,
+	})
+	if errors.Is(err, tally.ErrNeedsRoot) {
+		f.t.Skip(err)
+	}
+	must(f.t, err)
+	conn, err := client.Dial(f.t.Context(), server.Login)
+	must(f.t, err)
+	defer conn.Close()
 	for _, kind := range []string{"general_log", "slow_query_log"} {
-		file := filepath.Join(servers.TempDir(f.t), kind)
-		f.onServers(primary, fmt.Sprintf("SET GLOBAL %s_file = '%s', GLOBAL %s = 1", kind, file, kind))
-		f.onServers(primary, "SELECT name AS logged\nFROM shop.buyer WHERE id = 3")
-		f.onServers(primary, "UPDATE shop.buyer SET score = score + 1 WHERE id = 200")
-		f.onServers(primary, "SELECT name FROM shop.buyer WHERE id = 3 FOR UPDATE")
-		f.onServers(primary, fmt.Sprintf("SET GLOBAL %s = 0", kind))
+		file := filepath.Join(servers.TempDir(f.t), kind+".log")
+		for _, statement := range []string{
+			fmt.Sprintf("SET GLOBAL %s_file = '%s', GLOBAL %s = 1", kind, file, kind),
+			"SET SESSION long_query_time = 0",
+			"USE shop",
+			"SELECT name AS logged\nFROM buyer WHERE id = 3",
+			"UPDATE buyer SET score = score + 1 WHERE id = 200",
+			"SELECT name AS locked FROM buyer WHERE id = 3 FOR UPDATE",
+			fmt.Sprintf("SET GLOBAL %s = 0", kind),
+		} {
+			_, _, err := conn.QueryAll(f.t.Context(), statement)
+			must(f.t, err)
+		}
 		const score = "SELECT score FROM shop.buyer WHERE id = 200"
 		before, err := f.QueryServer(primary[0], score)
 		must(f.t, err)
@@ -144,13 +168,12 @@ func (f fixture) log() {
 			c := storefront.Digest(f.t, res, part).GetCounts()
 			return fmt.Sprint(c.GetEqual(), c.GetPlanned())
 		}
-		got := []string{count("logged"), count("SET score"), count("FOR UPDATE"), after}
+		got := []string{count("logged"), count("SET score"), count("AS locked"), after}
 		if want := []string{"1 0", "0 1", "0 1", before}; !res.GetClean() || !slices.Equal(got, want) {
 			text, _ := os.ReadFile(file)
 			f.t.Errorf("%s: got %q, want %q: %v\n%.3000s", kind, got, want, res, text)
 		}
 	}
-	f.onServers(primary, "SET GLOBAL long_query_time = DEFAULT")
 }
 
 // lag checks that a mismatch is no difference for as long as the streams are behind.
