@@ -40,8 +40,8 @@ type rehearseFlags struct {
 	wait, stop, report   bool
 }
 
-// rehearseSubject resolves a command's arguments to the name of the rehearsal, and to a request that
-// names the other side.
+// rehearseSubject resolves a command's arguments to the name of the rehearsal, and to a request
+// that names the other side.
 type rehearseSubject func(ctx context.Context, args []string) (string, *rehearsalv1.StartRehearsalRequest, error)
 
 // rehearseWorkflow returns the rehearse command of a kind of workflow. otherSide completes "the
@@ -226,7 +226,8 @@ func (a *app) printRehearsal(res *rehearsalv1.GetRehearsalResponse) error {
 	}
 	if len(rows) > 0 {
 		head := []string{
-			"DIGEST", "EQUAL", "DIFFERENT", "REFUSED", "PLANNED", "SKIPPED", "SERVING P50/P99", "OTHER P50/P99", "QUERY",
+			"DIGEST", "EQUAL", "DIFFERENT", "REFUSED", "PLANNED", "SKIPPED",
+			"SERVING P50/P99", "OTHER P50/P99", "QUERY",
 		}
 		if err := a.printTable(head, rows); err != nil {
 			return err

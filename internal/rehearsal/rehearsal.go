@@ -1,6 +1,6 @@
 // Package rehearsal stores rehearsals in the topology, merges the gateways' reports, and decides
-// whether a report is clean. Package gateway/mirror runs the statements, and ops/rehearse drives the
-// gateways. See docs/design/rehearsal.md.
+// whether a report is clean. Package gateway/mirror runs the statements, and ops/rehearse drives
+// the gateways. See docs/design/rehearsal.md.
 package rehearsal
 
 import (

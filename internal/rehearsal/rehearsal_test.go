@@ -42,7 +42,8 @@ func TestStoredReportIsSealed(t *testing.T) {
 	if err := StoreReport(t.Context(), top, sealer("a"), "id", "run", report); err != nil {
 		t.Fatal(err)
 	}
-	if kv, err := top.Get(t.Context(), reportsRange+"id/run"); err != nil || bytes.Contains(kv.Value, []byte("secret")) {
+	kv, err := top.Get(t.Context(), reportsRange+"id/run")
+	if err != nil || bytes.Contains(kv.Value, []byte("secret")) {
 		t.Errorf("the topology has %q, %v", kv.Value, err)
 	}
 	for password, digests := range map[string]int{"a": 1, "replaced": 0} {

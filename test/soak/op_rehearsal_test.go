@@ -7,8 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/rehearsal"
 )
 
-// RehearseReshard mirrors the clients' reads to the new shards of a reshard, and then cancels it. No
-// fault or other operation may make a result look different.
+// RehearseReshard mirrors the clients' reads to the new shards of a reshard, and then cancels it.
+// No fault or other operation may make a result look different.
 func (operations) RehearseReshard() operation {
 	return operation{lane: "movement", run: func(s *soak) {
 		id, _, targets := s.createReshard()

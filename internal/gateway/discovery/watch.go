@@ -38,8 +38,8 @@ type Config struct {
 	// Cell is the gateway's cell, or "" if it is unknown.
 	Cell string
 	Log  *slog.Logger
-	// Hypothesis, unless it is nil, replaces each view with that of a cluster after some change. Such
-	// snapshots are only for reading, and a replica may stand for a primary.
+	// Hypothesis, unless it is nil, replaces each view with that of a cluster after some change.
+	// Such snapshots are only for reading, and a replica may stand for a primary.
 	Hypothesis func(*topo.KeyspaceView) *topo.KeyspaceView
 }
 

@@ -1,8 +1,10 @@
-// Package mirror is the gateway's part of a rehearsal. It takes samples of clients' statements, runs
-// the reads among them on the serving side and on the other side, and counts the outcomes by digest.
+// Package mirror is the gateway's part of a rehearsal. It takes samples of clients' statements,
+// runs the reads among them on the serving side and on the other side, and counts the outcomes by
+// digest.
 //
 // A client's session only copies a sample into a queue, which drops it if it is full. Control nodes
-// start and end rehearsals, and say when the other side has caught up. See docs/design/rehearsal.md.
+// start and end rehearsals, and say when the other side has caught up. See
+// docs/design/rehearsal.md.
 package mirror
 
 import (

@@ -204,8 +204,8 @@ func (w *worker) rulesOf(sample *session.Sample) compare.Rules {
 	}, env.SelectLimit)
 }
 
-// usesStandIn reports whether a read has reached a server of the other side. If only some shards are
-// rehearsed, the rest would be compared with themselves.
+// usesStandIn reports whether a read has reached a server of the other side. If only some shards
+// are rehearsed, the rest would be compared with themselves.
 func (w *worker) usesStandIn(t session.Trial) bool {
 	standIns := w.record.GetTablets()
 	return len(standIns) == 0 || slices.ContainsFunc(t.Shards, func(sh *discovery.Shard) bool {

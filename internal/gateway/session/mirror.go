@@ -40,7 +40,8 @@ type Tap interface {
 
 // Sample is a statement with the session state that gives it its meaning. It is immutable.
 type Sample struct {
-	// SQL has the parameters of a prepared statement as literals. It is nil if there is an Obstacle.
+	// SQL has the parameters of a prepared statement as literals. It is nil if there is an
+	// Obstacle.
 	SQL      []byte
 	Shape    *digests.Shape
 	Database string

@@ -97,7 +97,8 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 // System returns the session's system variables. Later changes do not affect the result.
 func (v *Variables) System() SystemVars { return v.system }
 
-// AdoptSystem replaces the system variables with another session's. The caller sets the parser mode.
+// AdoptSystem replaces the system variables with another session's. The caller sets the parser
+// mode.
 func (v *Variables) AdoptSystem(system SystemVars) {
 	// Most sessions of an application have the same, and interning builds their SET statement.
 	if system.names == v.system.names && slices.Equal(system.list, v.system.list) {

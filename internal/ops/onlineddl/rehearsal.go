@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// OtherSide returns what the cutover of a SHARD BY would make of its table, for a rehearsal. m is the
-// migration's movement. It refuses unless the cutover is postponed and the copy is ready.
+// OtherSide returns what the cutover of a SHARD BY would make of its table, for a rehearsal. m is
+// the migration's movement. It refuses unless the cutover is postponed and the copy is ready.
 func (d Deps) OtherSide(
 	ctx context.Context, w *workflowv1.Workflow, m *reshardv1.Movement,
 ) (*rehearsalv1.Placement, error) {

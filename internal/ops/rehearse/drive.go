@@ -93,7 +93,8 @@ type driver struct {
 
 	// reached has the marks of the last wait for the other side that succeeded.
 	reached map[string]uint64
-	// waiting is nil unless a wait is in progress. It then delivers the marks, or nil after a failure.
+	// waiting is nil unless a wait is in progress. It then delivers the marks, or nil after a
+	// failure.
 	waiting chan map[string]uint64
 	waits   sync.WaitGroup
 }
@@ -272,8 +273,8 @@ func skipUnconfirmed(c *rehearsalv1.Counts) {
 	c.Unconfirmed = nil
 }
 
-// syncAll calls the gateways. It returns the answers of those that have a run, and the names of those
-// that failed.
+// syncAll calls the gateways. It returns the answers of those that have a run, and the names of
+// those that failed.
 func syncAll(
 	ctx context.Context, gateways []insight.Gateway, req *rehearsalv1.SyncRehearsalRequest,
 ) (answers []*rehearsalv1.SyncRehearsalResponse, missing []string) {

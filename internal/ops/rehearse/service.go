@@ -91,7 +91,8 @@ func (s *Service) StartRehearsal(
 	return connect.NewResponse(&rehearsalv1.StartRehearsalResponse{Rehearsal: rec}), nil
 }
 
-// store replaces the last rehearsal of a name with rec, or extends it. It returns what it has stored.
+// store replaces the last rehearsal of a name with rec, or extends it. It returns what it has
+// stored.
 func (s *Service) store(ctx context.Context, rec *rehearsalv1.Rehearsal) (*rehearsalv1.Rehearsal, error) {
 	last, rev, err := rehearsal.Read(ctx, s.Topo, rec.GetName())
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {

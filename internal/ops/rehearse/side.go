@@ -110,8 +110,8 @@ func (s *Service) planWorkflow(ctx context.Context, id string) (*rehearsalv1.Reh
 	return rec, checkCopied(ctx, sessions)
 }
 
-// chooseStandIns picks a replica of each new shard. The primary of a shard that does not serve locks
-// the gateways out, which is what keeps a gateway with old routing from writing to it.
+// chooseStandIns picks a replica of each new shard. The primary of a shard that does not serve
+// locks the gateways out, which is what keeps a gateway with old routing from writing to it.
 func (s *Service) chooseStandIns(ctx context.Context, rec *rehearsalv1.Rehearsal, m *reshardv1.Movement) error {
 	for _, source := range m.GetSources() {
 		rec.ReplacedShards = append(rec.ReplacedShards, source.GetShard())
@@ -152,8 +152,8 @@ func checkCopied(ctx context.Context, sessions *movement.Sessions) error {
 // errSideGone means that the workflow of a rehearsal has switched its traffic or has ended.
 var errSideGone = errors.New("the workflow has switched or ended")
 
-// movementOf returns the movement that keeps the other side current, or nil for the kind tablets. It
-// can fail with errSideGone.
+// movementOf returns the movement that keeps the other side current, or nil for the kind tablets.
+// It can fail with errSideGone.
 func (s *Service) movementOf(ctx context.Context, rec *rehearsalv1.Rehearsal) (*reshardv1.Movement, error) {
 	if rec.GetKind() == rehearsal.KindTablets {
 		return nil, nil

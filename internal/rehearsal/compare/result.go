@@ -181,7 +181,9 @@ func (v view) determinedRows(res *Result) []Row {
 	first, last := v.position(rows[0]), v.position(rows[len(rows)-1])
 	return slices.DeleteFunc(slices.Clone(rows), func(row Row) bool {
 		at := v.position(row)
-		return reachesLimit && at == last || v.limit.hasOffset && at == first
+		tiesWithLast := reachesLimit && at == last
+		tiesWithFirst := v.limit.hasOffset && at == first
+		return tiesWithLast || tiesWithFirst
 	})
 }
 

@@ -1,6 +1,6 @@
 // Package compare decides whether two results of one query are different. SQL leaves parts of many
-// results open, such as the order of ties, and two correct servers can disagree about those. RulesOf
-// finds these parts on the bound syntax tree, and Rules.Compare compares the rest.
+// results open, such as the order of ties, and two correct servers can disagree about those.
+// RulesOf finds these parts on the bound syntax tree, and Rules.Compare compares the rest.
 //
 // The analysis errs on the side of calling a part open, so it may miss a difference but does not
 // invent one. The package is pure.
@@ -226,7 +226,8 @@ func (a *analysis) block(b *semantics.Block, r *Rules) {
 	if b.Grouped() {
 		results.group = determinedBy(b, b.Group)
 	}
-	r.openRows = r.openRows || results.of(b.Having()) == open || b.Select != nil && b.Select.Qualify != nil
+	filtersByWindow := b.Select != nil && b.Select.Qualify != nil
+	r.openRows = r.openRows || results.of(b.Having()) == open || filtersByWindow
 	for _, o := range b.Outputs {
 		r.columns = append(r.columns, results.ofOutput(o))
 	}

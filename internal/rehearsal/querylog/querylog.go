@@ -1,8 +1,8 @@
 // Package querylog reads the statements of a slow query log or a general query log, as MySQL and
 // MariaDB write them to a file.
 //
-// Neither format escapes anything, so a line inside a statement can look like the start of an entry.
-// The statement is then cut short. Readers must treat every entry as untrusted text.
+// Neither format escapes anything, so a line inside a statement can look like the start of an
+// entry. The statement is then cut short. Readers must treat every entry as untrusted text.
 package querylog
 
 import (
@@ -65,9 +65,9 @@ type reader struct {
 	tooLong int
 }
 
-// Read calls visit for each statement in r, and stops at its first error. An execution of a prepared
-// statement has its values in the text. tooLong counts the statements that were left out for their
-// length. Read fails with ErrFormat if r has no entry.
+// Read calls visit for each statement in r, and stops at its first error. An execution of a
+// prepared statement has its values in the text. tooLong counts the statements that were left out
+// for their length. Read fails with ErrFormat if r has no entry.
 func Read(r io.Reader, visit func(Entry) error) (tooLong int, _ error) {
 	state := reader{visit: visit, databases: map[string]string{}}
 	lines := bufio.NewReaderSize(r, MaxStatement)

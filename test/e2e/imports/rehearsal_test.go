@@ -49,7 +49,7 @@ func TestRehearsal(t *testing.T) {
 
 			onShards(fmt.Sprintf(storefront.PlantRow, "shop"))
 			onShards(fmt.Sprintf(storefront.PlantSlowness, "shop"))
-			r.WantFindings(db)
+			r.WantFindings(db, storefront.RefusedWrite)
 			fx.wantRefused(switchTraffic, "is not clean")
 
 			onShards("UPDATE shop.buyer SET name = 'buyer 7' WHERE id = 7")

@@ -81,7 +81,8 @@ func TestRehearsal(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			f := start(t, flavor, storefront.Schema("SHARD BY (id)", "SHARD BY (buyer_id)"), "--shards=-", "--replicas=1")
+			schema := storefront.Schema("SHARD BY (id)", "SHARD BY (buyer_id)")
+			f := start(t, flavor, schema, "--shards=-", "--replicas=1")
 			f.run("tablets", fixture.tablets)
 			f.run("log", fixture.log)
 			f.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=1", "--dir", f.Dir)
@@ -107,7 +108,8 @@ func (f fixture) tablets() {
 		f.t.Error("a repeated stop has changed the report")
 	}
 
-	// The user needs all connections that it may have, and the digests count only its own statements.
+	// The user needs all connections that it may have, and the digests count only its own
+	// statements.
 	_, err := f.db.Exec("CREATE USER single IDENTIFIED BY 'Secret-1' WITH MAX_USER_CONNECTIONS 1")
 	must(f.t, err)
 	_, err = f.db.Exec("GRANT SELECT ON shop.buyer TO single")
@@ -146,8 +148,13 @@ func (f fixture) log() {
 	defer conn.Close()
 	for _, kind := range []string{"general_log", "slow_query_log"} {
 		file := filepath.Join(servers.TempDir(f.t), kind+".log")
+		_, err := conn.Exec(f.t.Context(), fmt.Sprintf("SET GLOBAL %s_file = '%s', GLOBAL %s = 1", kind, file, kind))
+		must(f.t, err)
+		// On MariaDB, only later sessions write to the slow log.
+		logged, err := client.Dial(f.t.Context(), server.Login)
+		must(f.t, err)
+		defer logged.Close()
 		for _, statement := range []string{
-			fmt.Sprintf("SET GLOBAL %s_file = '%s', GLOBAL %s = 1", kind, file, kind),
 			"SET SESSION long_query_time = 0",
 			"USE shop",
 			"SELECT name AS logged\nFROM buyer WHERE id = 3",
@@ -155,7 +162,7 @@ func (f fixture) log() {
 			"SELECT name AS locked FROM buyer WHERE id = 3 FOR UPDATE",
 			fmt.Sprintf("SET GLOBAL %s = 0", kind),
 		} {
-			_, _, err := conn.QueryAll(f.t.Context(), statement)
+			_, _, err := logged.QueryAll(f.t.Context(), statement)
 			must(f.t, err)
 		}
 		const score = "SELECT score FROM shop.buyer WHERE id = 200"
@@ -212,7 +219,7 @@ func (f fixture) reshard() {
 		}
 		return fmt.Errorf("none has it")
 	})
-	r.WantFindings(f.db)
+	r.WantFindings(f.db) // the planner refuses nothing that it accepted for one shard
 	out, _ := f.Try("reshard", "rehearse", "shop.split", "--report") // it is not clean
 	f.t.Log(out)
 
@@ -250,7 +257,7 @@ func TestShardBy(t *testing.T) {
 			r.Start("100%")
 			// This write has one shard while buyer is unsharded.
 			storefront.Repeat(t, f.db, storefront.PlantedRead, "UPDATE buyer SET score = score + 1, "+
-				"city = (SELECT MAX(token) FROM visit WHERE visit.id = buyer.score) WHERE name = 'nobody'")
+				"city = (SELECT MAX(token) FROM visit WHERE visit.id = buyer.score) WHERE name = 'absent'")
 			res := r.Finish("--stop")
 			storefront.WantWrongRow(t, res)
 			if d := storefront.Digest(t, res, "UPDATE"); d.GetCounts().GetRefused() != 7 {
@@ -278,8 +285,8 @@ func TestShardBy(t *testing.T) {
 	}
 }
 
-// TestCost prints the p99 of paced reads with and without mirroring a tenth of them. The two alternate,
-// so that both meet the same noise.
+// TestCost prints the p99 of paced reads with and without mirroring a tenth of them. The two
+// alternate, so that both meet the same noise.
 func TestCost(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	f := start(t, servers.MariaDB, storefront.Schema("", ""), "--shards=-", "--replicas=1")

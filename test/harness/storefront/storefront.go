@@ -24,6 +24,7 @@ const (
 	buyers    = 200
 	purchases = 1000
 	visits    = 4000
+	repeats   = 7
 )
 
 // Statements whose findings the tests plant.
@@ -35,7 +36,7 @@ const (
 	SlowRead = "SELECT SUM((SELECT MIN(b.id) FROM visit b WHERE b.token = a.token)) AS slow FROM visit a " +
 		"WHERE a.id <= 200"
 	PlantSlowness = "ALTER TABLE %s.visit DROP KEY token"
-	// RefusedWrite works only while both tables are on one shard.
+	// RefusedWrite works only while the tables are not sharded.
 	RefusedWrite = "UPDATE purchase SET total = total + 1, " +
 		"paid = (SELECT COUNT(*) FROM buyer WHERE buyer.id = purchase.total) WHERE id = 999"
 )
@@ -245,7 +246,7 @@ func (r Rehearsal) WantClean(db *sql.DB, n uint64) {
 func Repeat(t *testing.T, db *sql.DB, statements ...string) {
 	t.Helper()
 	for _, statement := range statements {
-		for range 7 {
+		for range repeats {
 			if _, err := db.ExecContext(t.Context(), statement); err != nil {
 				t.Fatalf("%s: %v", statement, err)
 			}
@@ -275,19 +276,20 @@ func WantWrongRow(t *testing.T, res *rehearsalv1.GetRehearsalResponse) {
 	}
 }
 
-// WantFindings runs the statements whose findings were planted, and fails the test unless the report
-// has all three.
-func (r Rehearsal) WantFindings(db *sql.DB) {
+// WantFindings runs the reads whose findings were planted, and fails the test unless the report has
+// both. It also runs the given writes, which the other side must refuse.
+func (r Rehearsal) WantFindings(db *sql.DB, refused ...string) {
 	t := r.T
 	t.Helper()
 	r.Start("100%")
-	Repeat(t, db, PlantedRead, SlowRead, RefusedWrite)
+	Repeat(t, db, PlantedRead, SlowRead)
+	Repeat(t, db, refused...)
 	res := r.Finish("--stop")
 	WantWrongRow(t, res)
 	if d := Digest(t, res, "slow"); !d.GetSlower() || d.GetCounts().GetEqual() == 0 {
 		t.Errorf("the slow query is reported as %v", d)
 	}
-	if d := Digest(t, res, "UPDATE"); d.GetCounts().GetRefused() == 0 || !strings.HasPrefix(d.GetError(), "PLR") {
-		t.Errorf("the refused write is reported as %v", d)
+	if got := res.GetReport().GetTotals().GetRefused(); got != uint64(repeats*len(refused)) {
+		t.Errorf("%d statements are reported as refused: %v", got, res)
 	}
 }
