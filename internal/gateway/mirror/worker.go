@@ -120,8 +120,14 @@ func (w *worker) try(sample *session.Sample) attempt {
 	}
 	var expected, actual collector
 	first, err := w.serving.Try(sample, nil, timeLimit)
-	// A log also has statements such as BEGIN, and those of other databases.
-	if errors.Is(err, session.ErrNoRows) || err == nil && !w.concerns(w.real.Current(), first.Plan) {
+	// A log also has statements such as BEGIN, and those of databases that stay behind.
+	snap := w.real.Current()
+	lacksDatabase := sample.Database != "" && snap.Databases[sample.Database] == nil
+	isOutside := errors.Is(err, session.ErrNoRows) || errcode.Has(err, errcode.NoSuchDatabase) || lacksDatabase
+	if err == nil {
+		isOutside = !w.concerns(snap, first.Plan)
+	}
+	if isOutside {
 		return attempt{}
 	}
 	if err == nil {

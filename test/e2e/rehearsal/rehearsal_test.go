@@ -223,6 +223,12 @@ func (f fixture) reshard() {
 	out, _ := f.Try("reshard", "rehearse", "shop.split", "--report") // it is not clean
 	f.t.Log(out)
 
+	forViewer, _ := f.Try("reshard", "rehearse", "shop.split", "--report", "--token="+f.Access().ViewerToken)
+	hidesRows := strings.Contains(out, "wrong") && !strings.Contains(forViewer, "wrong")
+	if !hidesRows || !strings.Contains(forViewer, "is different") {
+		f.t.Errorf("a viewer gets:\n%s", forViewer)
+	}
+
 	// The report outlasts the gateway.
 	f.Kill("gateway-1")
 	f.Up()
@@ -237,8 +243,7 @@ func (f fixture) reshard() {
 }
 
 func TestShardBy(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			f := start(t, flavor, storefront.Schema("", "SHARD BY (buyer_id)"), "--replicas=0")
 			out := f.Pelorus("schema", "apply", "shop", "--strategy=online", "--postpone", "--wait", "--json",
@@ -266,20 +271,7 @@ func TestShardBy(t *testing.T) {
 			f.wantRefused("is not clean", cutover...)
 
 			f.onServers(primaries, "UPDATE shop."+shadow+" SET name = 'buyer 7' WHERE id = 7")
-			r.Start("100%")
-			rng := testenv.Rand(t)
-			for i := range 1000 {
-				must(t, storefront.Read(t.Context(), f.db, rng))
-				if i%10 == 0 {
-					_, err := f.db.Exec("UPDATE buyer SET score = -score WHERE id = ?", 1+i%30)
-					must(t, err)
-				}
-			}
-			res = r.Finish("--stop")
-			totals := res.GetReport().GetTotals()
-			if !res.GetClean() || totals.GetEqual() < 3*totals.GetSkipped() || totals.GetPlanned() == 0 {
-				t.Fatalf("the report is %v", res)
-			}
+			r.WantClean(f.db, 500)
 			f.Pelorus(cutover...)
 		})
 	}

@@ -55,7 +55,7 @@ func Schema(buyerClause, purchaseClause string) []string {
 	cities := []string{"Oslo", "OSLO", "Lima", "lima", "Pune", "Köln", "Koln"}
 	return []string{
 		"CREATE TABLE buyer (id bigint PRIMARY KEY, name varchar(30) NOT NULL, city varchar(20), score double, " +
-			"KEY (city)) " + buyerClause,
+			"KEY (city), UNIQUE (name)) " + buyerClause,
 		"CREATE TABLE purchase (id bigint NOT NULL, buyer_id bigint NOT NULL, total int NOT NULL, paid int NOT NULL, " +
 			"PRIMARY KEY (buyer_id, id), KEY (id)) " + purchaseClause,
 		"CREATE TABLE visit (id int PRIMARY KEY, token int NOT NULL, KEY token (token))",
@@ -74,6 +74,7 @@ func reads() []string {
 	return []string{
 		"SELECT * FROM buyer WHERE id = ?",
 		"SELECT * FROM buyer WHERE id = ? LIMIT 1",
+		"SELECT * FROM buyer WHERE name = 'buyer 12' AND id <> ?", // it may use a global index
 		"SELECT 1 FROM purchase WHERE buyer_id = ? LIMIT 1",
 		"SELECT * FROM purchase WHERE buyer_id = ?",
 		"SELECT id, total FROM purchase WHERE buyer_id = ? ORDER BY total DESC, id LIMIT 3",
@@ -126,6 +127,8 @@ func StartWrites(t *testing.T, db *sql.DB) (stop func() (increments int)) {
 			for _, statement := range []string{
 				fmt.Sprint("UPDATE purchase SET paid = 1 - paid WHERE buyer_id = ", 1+rng.IntN(8)),
 				fmt.Sprint("UPDATE purchase SET total = (total + 1) % 17 WHERE buyer_id = ", 1+rng.IntN(buyers)),
+				fmt.Sprintf("INSERT INTO buyer (id, name) VALUES (%d, 'guest')", buyers+1),
+				"DELETE FROM buyer WHERE name = 'guest'",
 				fmt.Sprint("UPDATE visit SET token = token + 1 WHERE id = ", visits),
 			} {
 				// A cancellation would leave the outcome unknown.
