@@ -32,9 +32,9 @@ const (
 	// PlantedRead reads a row that no write changes. PlantRow makes it wrong.
 	PlantedRead = "SELECT name AS planted FROM buyer WHERE id = 7"
 	PlantRow    = "UPDATE %s.buyer SET name = 'wrong' WHERE id = 7"
-	// SlowRead reads 200 rows by an index. After PlantSlowness, it reads 800,000.
+	// SlowRead reads 100 rows by an index. After PlantSlowness, it reads 400,000.
 	SlowRead = "SELECT SUM((SELECT MIN(b.id) FROM visit b WHERE b.token = a.token)) AS slow FROM visit a " +
-		"WHERE a.id <= 200"
+		"WHERE a.id <= 100"
 	PlantSlowness = "ALTER TABLE %s.visit DROP KEY token"
 	// RefusedWrite works only while the tables are not sharded.
 	RefusedWrite = "UPDATE purchase SET total = total + 1, " +
@@ -289,7 +289,7 @@ func (r Rehearsal) WantFindings(db *sql.DB, refused ...string) {
 	Repeat(t, db, refused...)
 	res := r.Finish("--stop")
 	WantWrongRow(t, res)
-	if d := Digest(t, res, "slow"); !d.GetSlower() || d.GetCounts().GetEqual() == 0 {
+	if d := Digest(t, res, "slow"); !d.GetSlower() || d.GetCounts().GetDifferent() > 0 {
 		t.Errorf("the slow query is reported as %v", d)
 	}
 	if got := res.GetReport().GetTotals().GetRefused(); got != uint64(repeats*len(refused)) {
