@@ -34,9 +34,9 @@ const (
 // Ranges of keys in the topology.
 const (
 	// RecordsRange holds the records by name.
-	RecordsRange = "rehearsals/records/"
+	RecordsRange = topo.RehearsalsRange + "records/"
 	// reportsRange holds the sealed report of each gateway, by rehearsal ID and run.
-	reportsRange = "rehearsals/reports/"
+	reportsRange = topo.RehearsalsRange + "reports/"
 )
 
 // Read returns the last rehearsal with a name and its revision, or topo.ErrNotFound.

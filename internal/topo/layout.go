@@ -28,6 +28,10 @@ const DigestHistoryRange = "digest_history/"
 // of the bus, where gateways may write keys that expire.
 const DigestBacklogsRange = BusPrefix + "digests/"
 
+// RehearsalsRange holds the records and reports of package rehearsal. They describe copies that a
+// restored cluster would not have, so nothing copies them.
+const RehearsalsRange = "rehearsals/"
+
 // ClusterVersionKey holds the cluster version; see package clusterversion.
 const ClusterVersionKey = "cluster_version"
 
@@ -63,7 +67,7 @@ var classPrefixes = []struct {
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
-	{directWritesPrefix, ClassTransient},
+	{directWritesPrefix, ClassTransient}, {RehearsalsRange, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},

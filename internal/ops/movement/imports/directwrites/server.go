@@ -25,7 +25,8 @@ const (
 	slack = 2 * time.Second
 	// maxSuspects limits the clients that are named for a write whose thread is unknown.
 	maxSuspects = 3
-	// maxObjects limits the events and the routines that are read, and maxBody the characters of each.
+	// maxObjects limits the events and the routines that are read, and maxBody the characters of
+	// each.
 	maxObjects = 1000
 	maxBody    = 64 << 10
 )
@@ -69,9 +70,9 @@ type server struct {
 	// threadsAt is the seenAt of the threads that were connected at the last look.
 	threadsAt time.Time
 	events    []scheduledEvent
-	// routines has the bodies of stored routines by name, as they were at routinesAt.
-	routines   map[string]string
-	routinesAt time.Time
+	// routines has the bodies of stored routines by name. routinesVersion changes with them.
+	routines        map[string]string
+	routinesVersion string
 }
 
 type guessKey struct {
@@ -115,7 +116,8 @@ func (s *server) readThreads(ctx context.Context) error {
 		if port := strings.LastIndexByte(host, ':'); port >= 0 {
 			host = host[:port]
 		}
-		// A worker never gets a command from a client, so it keeps the one that every thread starts with.
+		// A worker never gets a command from a client, so it keeps the one that every thread starts
+		// with.
 		t := thread{
 			user: row[1], client: row[1] + "@" + host, database: row[3], runsEvent: row[4] == "Connect" && row[3] != "",
 			activeAt: now, seenAt: now,
@@ -141,6 +143,12 @@ func (s *server) readThreads(ctx context.Context) error {
 	return nil
 }
 
+// knows reports whether attribute can name the client of a transaction without a refresh.
+func (s *server) knows(origin tailer.Origin) bool {
+	t, isKnown := s.threads[origin.Thread]
+	return origin.Server != s.id || isKnown && !t.runsEvent
+}
+
 // refresh reads what attribute needs for the transactions that have been read so far.
 func (s *server) refresh(ctx context.Context) error {
 	if err := s.readThreads(ctx); err != nil {
@@ -149,7 +157,7 @@ func (s *server) refresh(ctx context.Context) error {
 	return s.readEvents(ctx)
 }
 
-// readEvents reads the events that have run, and now and then the routines that they may use.
+// readEvents reads the events that have run, and the routines that they may use.
 func (s *server) readEvents(ctx context.Context) error {
 	s.events = nil
 	query := fmt.Sprintf("SELECT event_schema, event_name, UNIX_TIMESTAMP(CONVERT_TZ(last_executed, time_zone, "+
@@ -160,12 +168,8 @@ func (s *server) readEvents(ctx context.Context) error {
 			s.events = append(s.events, scheduledEvent{row[0], row[1], time.Unix(number(row[2]), 0), row[3]})
 		}
 	})
-	if err == nil && len(s.events) > 0 && time.Since(s.routinesAt) > threadMemory {
-		s.routines = map[string]string{}
-		s.routinesAt = time.Now()
-		query = fmt.Sprintf("SELECT routine_name, LEFT(routine_definition, %d) FROM information_schema.routines "+
-			"WHERE routine_schema NOT IN ('sys', 'mysql') LIMIT %d", maxBody, maxObjects)
-		err = s.conn.EachRow(ctx, query, func(row []string) { s.routines[row[0]] += " " + row[1] })
+	if err == nil && len(s.events) > 0 {
+		err = s.readRoutines(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("read the scheduled events: %w", err)
@@ -176,7 +180,21 @@ func (s *server) readEvents(ctx context.Context) error {
 	return nil
 }
 
-// withRoutines appends to some code the bodies of the routines that it mentions, also through others.
+// readRoutines reads the bodies of the routines, if any has changed.
+func (s *server) readRoutines(ctx context.Context) error {
+	const from = " FROM information_schema.routines WHERE routine_schema NOT IN ('sys', 'mysql')"
+	_, rows, err := s.conn.QueryAll(ctx, "SELECT CONCAT_WS(' ', COUNT(*), MAX(last_altered))"+from)
+	if err != nil || rows[0][0].String() == s.routinesVersion {
+		return err
+	}
+	s.routinesVersion = rows[0][0].String()
+	s.routines = map[string]string{}
+	query := fmt.Sprintf("SELECT routine_name, LEFT(routine_definition, %d)%s LIMIT %d", maxBody, from, maxObjects)
+	return s.conn.EachRow(ctx, query, func(row []string) { s.routines[row[0]] += " " + row[1] })
+}
+
+// withRoutines appends to some code the bodies of the routines that it mentions, also through
+// others.
 func withRoutines(code string, routines map[string]string) string {
 	used := map[string]bool{}
 	bodies := []string{code}
@@ -246,8 +264,8 @@ func (s *server) guess(at time.Time, hasLeft bool) string {
 	return text
 }
 
-// findEvent returns the event that has probably made a transaction. The binlog does not say so, and a
-// worker is often gone before it can be looked up. The event must have been running, and have the
+// findEvent returns the event that has probably made a transaction. The binlog does not say so, and
+// a worker is often gone before it can be looked up. The event must have been running, and have the
 // statement, or else the name of a changed table.
 func (s *server) findEvent(at time.Time, changed changes) (scheduledEvent, bool) {
 	// A server may replace a local variable with NAME_CONST when it logs a statement.
@@ -271,8 +289,8 @@ func (s *server) findEvent(at time.Time, changed changes) (scheduledEvent, bool)
 
 func withoutSpaces(text string) string { return strings.Join(strings.Fields(text), "") }
 
-// suspects returns the clients that were active at a time, the most likely first. hasLeft is true if
-// the writer has disconnected, which makes other short-lived sessions the only evidence.
+// suspects returns the clients that were active at a time, the most likely first. hasLeft is true
+// if the writer has disconnected, which makes other short-lived sessions the only evidence.
 func (s *server) suspects(at time.Time, hasLeft bool) []string {
 	// Lower ranks are more likely. Gateways have the import's account, and are always active.
 	const inDatabase, elsewhere, sameAccount = 0, 1, 2
@@ -295,11 +313,7 @@ func (s *server) suspects(at time.Time, hasLeft bool) []string {
 			ranks[t.client] = rank
 		}
 	}
-	names := slices.SortedFunc(maps.Keys(ranks), func(a, b string) int {
+	return slices.SortedFunc(maps.Keys(ranks), func(a, b string) int {
 		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a, b))
 	})
-	if len(names) > 0 && ranks[names[0]] != sameAccount {
-		names = slices.DeleteFunc(names, func(name string) bool { return ranks[name] == sameAccount })
-	}
-	return names
 }
