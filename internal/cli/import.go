@@ -50,6 +50,7 @@ func (a *app) importCommand() *cobra.Command {
 	for _, sub := range []*cobra.Command{
 		a.importShow(), a.movementPause(h), a.movementResume(h), a.movementVerify(h), switchTraffic,
 		a.movementReverse(h), a.importComplete(), cancel, a.importSetSource(),
+		a.rehearseWorkflow("the imported copy", "pelorus import rehearse legacy"),
 	} {
 		cmd.AddCommand(a.byImportName(sub))
 	}

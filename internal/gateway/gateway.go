@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/mirror"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -145,6 +146,7 @@ type gateway struct {
 	started        time.Time
 	insightKey     string // see package insight
 	undoSessions   undoSessions
+	rehearsals     mirror.Service
 	digests        *digests.Recorder
 	hotKeys        *hotkeys.Tracker
 	rules          rules.Set
@@ -201,6 +203,7 @@ func (g *gateway) run(ctx context.Context) error {
 		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)
 	}
 	wg.Go(func() { g.watchRules(workCtx) })
+	wg.Go(func() { g.rehearsals.Run(workCtx, g.mirrorConfig()) })
 	wg.Go(func() { g.digests.Run(workCtx) })
 	wg.Go(func() { g.hotKeys.Run(workCtx) })
 	wg.Go(func() { g.shared.Clients.Run(workCtx) })
@@ -309,9 +312,6 @@ func (g *gateway) drain(sessions *sync.WaitGroup, timeout time.Duration, disconn
 
 // newPool creates the connection pool for one database on one server.
 func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
-	if g.cfg.TCPOnly {
-		socket = ""
-	}
 	return pool.New(g.poolConfig(addr, socket, db))
 }
 
@@ -323,6 +323,9 @@ func (g *gateway) newSourcePool(addr string, account *pool.External) *pool.Pool 
 }
 
 func (g *gateway) poolConfig(addr, socket, db string) pool.Config {
+	if g.cfg.TCPOnly {
+		socket = ""
+	}
 	return pool.Config{
 		Dial: client.Config{
 			Addr: addr, Socket: socket, Database: db,
