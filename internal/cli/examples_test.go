@@ -18,7 +18,7 @@ import (
 
 // readOnlyCommands lists the commands that change no state and therefore need no example.
 var readOnlyCommands = []string{
-	"audit list", "backup show", "database show", "movedatabase show", "token list",
+	"audit list", "backup show", "database show", "movedatabase show", "token list", "import list", "import show",
 	"doctor", "keyspace list", "keyspace show", "local ps", "maintenance list", "materialize show",
 	"movetables show", "orchestrator analyse", "recovery list", "recovery show", "reshard show",
 	"routing-rules show", "schema show", "shard list", "shard show", "status", "stream list", "stream show",

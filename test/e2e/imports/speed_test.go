@@ -44,7 +44,7 @@ func TestSpeed(t *testing.T) {
 	must(t, err)
 	var socket string
 	for _, p := range fx.Processes() {
-		if p.Role == devcluster.RoleTablet {
+		if p.Role == devcluster.RoleMysqld {
 			socket, err = fx.QueryServer(p, "SELECT @@socket")
 			must(t, err)
 		}
