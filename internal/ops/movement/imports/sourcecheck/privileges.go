@@ -82,6 +82,20 @@ func (c *check) checkPrivileges(ctx context.Context) error {
 	return nil
 }
 
+// checkUsers only warns, because some services do not let any account read the grant tables.
+func (c *check) checkUsers(ctx context.Context) error {
+	if !c.CopiesUsers {
+		return nil
+	}
+	_, allowed, err := c.records(ctx, "SELECT 1 FROM mysql.user, mysql.db, mysql.tables_priv LIMIT 0")
+	if err == nil && !allowed {
+		c.warn("the account cannot read the source's users, so the applications cannot log in to a gateway; create "+
+			"their users with `pelorus user set`, or import again after %s",
+			c.grantSQL(privileges{"SELECT"}, "mysql.*"))
+	}
+	return err
+}
+
 func (c *check) needsOnDatabase(database string, wanted privileges, purpose string) {
 	var missing, granted privileges
 	for _, name := range wanted {

@@ -21,6 +21,8 @@ type Options struct {
 	Databases []string
 	// ReplaceDefiners waives the privilege to name another definer for a trigger or an event.
 	ReplaceDefiners bool
+	// CopiesUsers asks for a warning if the account cannot read the source's users.
+	CopiesUsers bool
 }
 
 // Result describes a source.
@@ -31,7 +33,9 @@ type Result struct {
 	// IsReplica is true if the server is read-only or applies the changes of another. It can serve
 	// the copy, but not the switch.
 	IsReplica bool
-	Warnings  []string
+	// Identity is equal for two addresses of one running server.
+	Identity string
+	Warnings []string
 }
 
 // check is the state of one call of Check.
@@ -67,7 +71,7 @@ func Check(ctx context.Context, conn *client.Conn, o Options) (Result, error) {
 	}
 	for _, step := range []func(context.Context) error{
 		c.identify, c.checkDatabases, c.checkPrivileges, c.checkDefiners, c.checkBinlog, c.checkRetention,
-		c.checkReplication, c.checkConnections,
+		c.checkReplication, c.checkConnections, c.checkUsers,
 	} {
 		if err := step(ctx); err != nil {
 			return Result{}, fmt.Errorf("check the source: %w", err)
@@ -82,11 +86,13 @@ func (c *check) identify(ctx context.Context) (err error) {
 		return err
 	}
 	c.result.ServerVersion = c.settings.Variables["version"]
-	_, rows, err := c.conn.QueryAll(ctx, "SELECT CURRENT_USER()")
+	_, rows, err := c.conn.QueryAll(ctx, "SELECT CURRENT_USER(), CONCAT_WS(' ', @@server_id, @@hostname, @@port)")
 	if err != nil {
 		return err
 	}
 	c.account = rows[0][0].String()
+	// This is not server_uuid, which MariaDB lacks and a copy of a data directory keeps.
+	c.result.Identity = rows[0][1].String()
 	c.grants, err = readGrants(ctx, c.conn, c.settings.Variables["partial_revokes"] != "ON")
 	return err
 }

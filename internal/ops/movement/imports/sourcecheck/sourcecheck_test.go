@@ -153,6 +153,11 @@ func TestCheck(t *testing.T) {
 		}
 		s.wantWarning("humble", "other clients use the account humble@%")
 
+		t.Log("an account that cannot read the users")
+		s.options.CopiesUsers = true
+		s.wantWarning("humble", "GRANT SELECT ON mysql.* TO")
+		s.options.CopiesUsers = false
+
 		t.Log("databases")
 		s.run("GRANT ALL ON quiet.* TO humble", "GRANT ALL ON absent.* TO humble")
 		s.options.Databases = []string{"quiet", "absent"}
