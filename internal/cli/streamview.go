@@ -93,7 +93,8 @@ func adaptationLines(m *reshardv1.Movement) (out []string) {
 			out = append(out, fmt.Sprintf("a new copy of table %s was needed: %s", t.GetName(), r.GetReason()))
 		}
 	}
-	if n := len(m.GetDatabases()); n > 0 {
+	// An import lists its databases with its source.
+	if n := len(m.GetDatabases()); n > 0 && m.GetKind() != move.KindImport {
 		out = append(out, fmt.Sprintf("also moves %s with %s", prose.Count(n, "further database"),
 			prose.Count(move.CountTables(m)-len(m.GetTables()), "table")))
 	}
