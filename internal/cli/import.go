@@ -46,6 +46,8 @@ func (a *app) importCommand() *cobra.Command {
 	cancel := a.movementCancel(h)
 	cancel.Long = h.cancel + ".\n\nGateways then no longer forward to the source, so first connect the applications " +
 		"to it again.\nThe copied users remain."
+	cancel.Flags().Lookup("keep-data").Usage = "keep the copy, which gateways then serve; it has no triggers, and " +
+		"its events are disabled"
 	cancel.Flags().Lookup("force-unreachable").Usage = "finish even if the source is unreachable"
 	for _, sub := range []*cobra.Command{
 		a.importShow(), a.movementPause(h), a.movementResume(h), a.movementVerify(h), switchTraffic,
@@ -229,7 +231,9 @@ func (a *app) importSetSource() *cobra.Command {
 		Short: "Give an import another address, account or password",
 		Long: "Give an import another address, account or password for the same data: after a failover\n" +
 			"to a new address, or to turn from a replica to its primary. With GTIDs the streams continue.\n" +
-			"Without them, another server's tables are copied again.",
+			"Without them, another server's tables are copied again.\n\n" +
+			"Another server is refused while the current source accepts writes. If the new one lacks\n" +
+			"transactions that were copied, the copy is replaced with its data; --dry-run warns of that.",
 		Example: "  pelorus import set-source legacy --source mysql://admin@db2 --password-file password.txt",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			login, err := source.login()

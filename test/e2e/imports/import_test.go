@@ -132,6 +132,34 @@ func TestSafety(t *testing.T) {
 				wantGone(fx)
 			})
 
+			t.Run("another server", func(t *testing.T) {
+				fx := cluster.sub(t)
+				staging := startSource(t, servers.Binary(t, flavor))
+				// MariaDB's positions would otherwise be equal on both.
+				exec(t, s.root, "CREATE TABLE wiki.newer (id int)", "DROP TABLE wiki.newer")
+				fx.create(s)
+				setSource := []string{"import", "set-source", "legacy"}
+				fx.wantRefused(slices.Concat(setSource, staging.loginFlags("")), "still accepts writes")
+				const behind = "lacks transactions"
+				out := fx.Pelorus(slices.Concat(setSource, s.loginFlags(""), []string{"--json"})...)
+				if strings.Contains(out, behind) {
+					t.Errorf("the source is said to be behind itself: %s", out)
+				}
+				exec(t, s.root, "SET GLOBAL read_only = ON")
+				dryRun := slices.Concat(setSource, staging.loginFlags(""), []string{"--dry-run", "--json"})
+				fx.WaitFor("the warning", func() error {
+					if out := fx.Pelorus(dryRun...); !strings.Contains(out, behind) {
+						return errors.New(out)
+					}
+					return nil
+				})
+				exec(t, s.root, "SET GLOBAL read_only = OFF")
+				if out := fx.do("cancel", "--keep-data", "--dry-run"); !strings.Contains(out, "has no triggers") {
+					t.Errorf("a cancel does not say what the kept copy lacks:\n%s", out)
+				}
+				fx.do("cancel")
+			})
+
 			t.Run("direct clients", func(t *testing.T) {
 				fx := cluster.sub(t)
 				fx.create(s)

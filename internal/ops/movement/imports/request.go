@@ -8,6 +8,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -18,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -33,6 +37,8 @@ const (
 	// maxCABytes limits the certificates, which are in a record that every gateway and agent
 	// watches.
 	maxCABytes = 32 << 10
+	// formerSourceTimeout limits the wait for a source that is being replaced, and may have failed.
+	formerSourceTimeout = 5 * time.Second
 )
 
 // Requests turns the requests of the API into specs and records.
@@ -67,8 +73,9 @@ func (r Requests) Create(
 	if err := r.place(ctx, spec, names, req.GetVschemas()); err != nil {
 		return run.Request{}, nil, err
 	}
-	options := sourcecheck.Options{Databases: names, ReplaceDefiners: req.GetReplaceDefiners()}
-	warnings, err = r.inspect(ctx, server, options)
+	result, err := r.inspect(ctx, server, sourcecheck.Options{
+		Databases: names, ReplaceDefiners: req.GetReplaceDefiners(), CopiesUsers: !req.GetSkipUsers(),
+	})
 	// The workflow lists these together with the obstacles of the tables.
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
 		err = nil
@@ -76,7 +83,7 @@ func (r Requests) Create(
 	return run.Request{
 		ID: req.GetId(), Kind: Kind, Spec: spec, By: req.GetBy(),
 		Title: fmt.Sprintf("import %s from %s", prose.List(names, 3), external.Addr(server)),
-	}, warnings, err
+	}, result.Warnings, err
 }
 
 // parseLogin returns a server without its flavor, and the databases of its URL.
@@ -98,16 +105,16 @@ func (r Requests) parseLogin(login *controlv1.SourceLogin) (*topov1.ExternalServ
 // *preflight.ReportError lists its obstacles.
 func (r Requests) inspect(
 	ctx context.Context, server *topov1.ExternalServer, options sourcecheck.Options,
-) (warnings []string, _ error) {
+) (sourcecheck.Result, error) {
 	// external.Dial would need the flavor.
 	login, err := external.Config(server, r.Stream)
 	if err != nil {
-		return nil, errcode.New(errcode.WorkflowInvalid, err.Error())
+		return sourcecheck.Result{}, errcode.New(errcode.WorkflowInvalid, err.Error())
 	}
 	login.InitSQL = move.SessionSQL()
 	conn, err := client.Dial(ctx, login)
 	if err != nil {
-		return nil, preflight.Report(sourcecheck.ExplainLogin(server, err))
+		return sourcecheck.Result{}, preflight.Report(sourcecheck.ExplainLogin(server, err))
 	}
 	defer conn.Close()
 	result, err := sourcecheck.Check(ctx, conn, options)
@@ -115,7 +122,7 @@ func (r Requests) inspect(
 		server.Flavor = &result.Flavor
 		server.ServerVersion = &result.ServerVersion
 	}
-	return result.Warnings, preflight.Report(err)
+	return result, preflight.Report(err)
 }
 
 // place completes a spec with its databases, their home and their shards.
@@ -208,17 +215,28 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 		return nil, err
 	}
 	options := sourcecheck.Options{Databases: rec.GetDatabases(), ReplaceDefiners: spec.GetReplaceDefiners()}
-	if warnings, err = r.inspect(ctx, server, options); err != nil {
+	result, err := r.inspect(ctx, server, options)
+	if err != nil {
 		return nil, err
 	}
 	if server.GetFlavor() != rec.GetSource().GetFlavor() {
 		return nil, errcode.Refused("%s runs %s, and the import's source runs %s; cancel the import and create another",
 			external.Addr(server), server.GetFlavor(), rec.GetSource().GetFlavor())
 	}
-	if req.GetDryRun() {
-		return warnings, nil
+	if r.isStillPrimary(ctx, rec.GetSource(), result) {
+		return nil, errcode.Refused("%s is another server than the import's source %s, which still accepts writes; "+
+			"check the URL, or first stop that source or make it read-only",
+			external.Addr(server), external.Addr(rec.GetSource()))
 	}
-	return warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
+	// This is no refusal, because a failover can lose transactions.
+	if rec.GetSourceServes() && r.isBehind(ctx, rec, server) {
+		result.Warnings = append(result.Warnings, external.Addr(server)+" lacks transactions of the current source, "+
+			"or has other binlog positions; as the source, its data replaces the keyspace's copy")
+	}
+	if req.GetDryRun() {
+		return result.Warnings, nil
+	}
+	return result.Warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
 		// The cutover has blocked the writes of one server, and gateways would find another open.
 		if rec.GetHoldsDdl() && external.Addr(server) != external.Addr(rec.GetSource()) {
 			return errcode.Refused("import %s is switching traffic; try again when that has ended", req.GetId())
@@ -226,4 +244,28 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 		rec.Source = server
 		return nil
 	})
+}
+
+// isStillPrimary reports whether the current source takes writes, and is not the server that would
+// replace it. No failover has happened then. Gateways would send the applications to other data,
+// and the streams would replace the copy with it. Positions cannot decide this, because a promoted
+// replica may lack transactions, and has other positions if GTIDs are off.
+func (r Requests) isStillPrimary(ctx context.Context, current *topov1.ExternalServer, next sourcecheck.Result) bool {
+	ctx, cancel := context.WithTimeout(ctx, formerSourceTimeout)
+	defer cancel()
+	// Its obstacles do not matter, and a server that does not answer has no identity.
+	former, _ := r.inspect(ctx, proto.CloneOf(current), sourcecheck.Options{})
+	return former.Identity != "" && former.Identity != next.Identity && !former.IsReplica
+}
+
+// isBehind reports whether a server is known to lack transactions of an import's source. A failure
+// to find out must not delay the recovery from a failover.
+func (r Requests) isBehind(ctx context.Context, rec *topov1.Import, server *topov1.ExternalServer) bool {
+	conn, err := external.Dial(ctx, server, r.Stream, client.Config{InitSQL: move.SessionSQL()})
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	lacks, _ := directwrites.LacksRead(ctx, r.Topo, rec, conn)
+	return lacks
 }

@@ -149,8 +149,14 @@ func (j *job) storeVSchema(ctx context.Context, w *run.Work, d *reshardv1.Import
 // dropDatabases drops the databases that the workflow created, unless a cancel keeps the data.
 func (j *job) dropDatabases(ctx context.Context, w *run.Work) error {
 	args := new(reshardv1.CancelArgs)
-	if _, err := w.CancelArgs(args); err != nil || args.GetKeepData() {
+	if _, err := w.CancelArgs(args); err != nil {
 		return err
+	}
+	if args.GetKeepData() {
+		// Only a switch gives the copy its triggers and enables its events.
+		w.Note("warning", "gateways now serve the copy, which has no triggers and whose events are disabled; "+
+			"it no longer follows the source, and lacks rows unless it was complete")
+		return nil
 	}
 	for _, d := range j.spec.GetDatabases() {
 		stored, err := j.Topo.Database(ctx, d.GetName())

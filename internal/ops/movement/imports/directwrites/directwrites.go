@@ -14,7 +14,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -80,6 +83,21 @@ func Await(ctx context.Context, t *topo.Topo, workflow string, since time.Time) 
 			cmp.Or(last.GetError(), "its end has not been reached"), err)
 	}
 	return last, nil
+}
+
+// LacksRead reports whether a server is known to lack a transaction that the watcher of an import
+// has read from its source. conn is a session of that server.
+func LacksRead(ctx context.Context, t *topo.Topo, rec *topov1.Import, conn *client.Conn) (bool, error) {
+	watched, _, err := t.DirectWrites(ctx, rec.GetWorkflow())
+	if err != nil || watched.GetPosition() == "" {
+		return false, err
+	}
+	read, err := gtid.Parse(flavorOf(rec), watched.GetPosition())
+	if err != nil {
+		return false, err
+	}
+	now, err := tailer.Position(ctx, conn)
+	return err == nil && now.Contains(read).IsFalse(), err
 }
 
 // Describe returns one line about a writer.
