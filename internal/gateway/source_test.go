@@ -135,7 +135,7 @@ func TestSource(t *testing.T) {
 	})
 	for _, binary := range servers.OlderBinaries() {
 		t.Run("older "+servers.FlavorOf(binary), func(t *testing.T) {
-			newImportFixture(t, servers.FlavorOf(binary), servers.StartExternal(t, binary)).runAll(t)
+			newImportFixture(t, servers.FlavorOf(binary), servers.StartExternal(t, binary).Addr).runAll(t)
 		})
 	}
 }

@@ -75,7 +75,7 @@ func TestImportUsers(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) { testImportUsers(t, servers.Start(t, flavor).Addr) })
 	}
 	for i, binary := range servers.OlderBinaries() {
-		t.Run(fmt.Sprint("older ", i), func(t *testing.T) { testImportUsers(t, servers.StartExternal(t, binary)) })
+		t.Run(fmt.Sprint("older ", i), func(t *testing.T) { testImportUsers(t, servers.StartExternal(t, binary).Addr) })
 	}
 }
 
