@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,7 +47,7 @@ func (a *Agent) followImports(ctx context.Context) {
 		_, keyspace := a.shardView()
 		running := map[string]*sourceStreamer{}
 		a.sources.mu.Lock()
-		for _, rec := range keyspace.GetImports() {
+		for _, rec := range keyspace.GetImports().GetList() {
 			if rec.GetHostShard() != a.cfg.Shard {
 				continue
 			}
@@ -80,7 +79,7 @@ func readsSame(a, b *topov1.Import) bool {
 		source.SealedPasswords = nil
 		return source
 	}
-	return slices.Equal(a.GetDatabases(), b.GetDatabases()) && proto.Equal(withoutPassword(a), withoutPassword(b))
+	return proto.Equal(a.GetDatabases(), b.GetDatabases()) && proto.Equal(withoutPassword(a), withoutPassword(b))
 }
 
 func (a *Agent) newSourceStreamer(rec *topov1.Import) *sourceStreamer {
@@ -91,7 +90,7 @@ func (a *Agent) newSourceStreamer(rec *topov1.Import) *sourceStreamer {
 	}
 	s.Streamer = streamer.New(streamer.Config{
 		Keyspace: topo.SourceKeyspace(rec.GetWorkflow()), Shard: topo.SourceShard,
-		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases(), Topo: a.topo, Login: a.creds.Stream,
+		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases().GetList(), Topo: a.topo, Login: a.creds.Stream,
 		// The next primary's agent continues from the positions on the targets, so a demoted one
 		// has nothing to finish.
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: func() bool { return false },

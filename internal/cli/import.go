@@ -225,7 +225,7 @@ func readVSchemas(values []string, url string) (map[string]string, error) {
 
 func (a *app) importSetSource() *cobra.Command {
 	var source importSourceFlags
-	var dryRun bool
+	var dryRun, force bool
 	cmd := &cobra.Command{
 		Use:   "set-source NAME --source URL --password-file FILE",
 		Short: "Give an import another address, account or password",
@@ -241,7 +241,7 @@ func (a *app) importSetSource() *cobra.Command {
 				return err
 			}
 			res, err := call(cmd.Context(), a, a.control().Imports.SetImportSource,
-				&controlv1.SetImportSourceRequest{Id: &args[0], Source: login, DryRun: &dryRun})
+				&controlv1.SetImportSourceRequest{Id: &args[0], Source: login, DryRun: &dryRun, Force: &force})
 			if err != nil {
 				return a.printObstacles(err)
 			}
@@ -255,6 +255,8 @@ func (a *app) importSetSource() *cobra.Command {
 	a.jsonFlag(cmd)
 	source.register(cmd)
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only check the server")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"accept a server that lacks transactions of the current source, and copy its tables again")
 	return cmd
 }
 
@@ -295,7 +297,7 @@ func (a *app) importList() *cobra.Command {
 			for _, status := range res.GetImports() {
 				rec := status.GetRecord()
 				rows = append(rows, []string{
-					rec.GetWorkflow(), external.Addr(rec.GetSource()), strings.Join(rec.GetDatabases(), ","),
+					rec.GetWorkflow(), external.Addr(rec.GetSource()), strings.Join(rec.GetDatabases().GetList(), ","),
 					servingSide(status),
 				})
 			}
@@ -321,7 +323,7 @@ func (a *app) importShow() *cobra.Command {
 		source := status.GetRecord().GetSource()
 		fmt.Fprintf(a.Out, "\nsource\n  %s@%s (%s %s)\n  served by the %s: %s\n", source.GetUser(),
 			external.Addr(source), source.GetFlavor(), source.GetServerVersion(), servingSide(status),
-			strings.Join(status.GetRecord().GetDatabases(), ", "))
+			strings.Join(status.GetRecord().GetDatabases().GetList(), ", "))
 		_, err = fmt.Fprintln(a.Out, "\nwrites to the source without a gateway\n  "+
 			strings.Join(directWriteLines(status.GetDirectWrites()), "\n  "))
 		return err

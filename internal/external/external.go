@@ -30,14 +30,14 @@ func Addr(s *topov1.ExternalServer) string {
 
 // Seal returns the value for ExternalServer.sealed_passwords, which each of the holders can open.
 // Equal arguments give equal results.
-func Seal(password string, holders ...credentials.Login) ([][]byte, error) {
-	var all [][]byte
+func Seal(password string, holders ...credentials.Login) (*topov1.SealedPasswords, error) {
+	all := new(topov1.SealedPasswords)
 	for _, holder := range holders {
 		sealed, ok := rowdata.Sealer{Passwords: holder.Accepted}.SealData([]byte(password))
 		if !ok {
 			return nil, errors.New("cannot encrypt the source's password: start the control node with --credentials")
 		}
-		all = append(all, sealed)
+		all.List = append(all.List, sealed)
 	}
 	return all, nil
 }
@@ -45,7 +45,7 @@ func Seal(password string, holders ...credentials.Login) ([][]byte, error) {
 // Password decrypts the server's password. holder is the cluster's account app or stream. The error
 // is ErrSealed.
 func Password(s *topov1.ExternalServer, holder credentials.Login) (string, error) {
-	for _, sealed := range s.GetSealedPasswords() {
+	for _, sealed := range s.GetSealedPasswords().GetList() {
 		if password, ok := (rowdata.Sealer{Passwords: holder.Accepted}).OpenData(sealed); ok {
 			return string(password), nil
 		}

@@ -57,7 +57,7 @@ func FuzzParseURL(f *testing.F) {
 func TestPasswordFollowsRotation(t *testing.T) {
 	app, stream := credentials.Login{Password: "a"}, credentials.Login{Password: "s"}
 	sealed, err := Seal("secret", app, stream)
-	if err != nil || strings.Contains(fmt.Sprintf("%s", sealed), "secret") {
+	if err != nil || strings.Contains(fmt.Sprintf("%s", sealed.GetList()), "secret") {
 		t.Fatalf("%q, %v", sealed, err)
 	}
 	server := &topov1.ExternalServer{SealedPasswords: sealed}

@@ -70,15 +70,16 @@ func newImportFixture(t *testing.T, flavor, sourceAddr string) *importFixture {
 	}
 	for workflow, database := range map[string]string{appImport: "app", mainImport: "main"} {
 		b.editKeyspace(t, workflow, func(ks *topov1.Keyspace) {
-			ks.Imports = []*topov1.Import{
-				{Workflow: &workflow, Source: server, Databases: []string{database}, SourceServes: new(true)},
-			}
+			ks.Imports = &topov1.Imports{List: []*topov1.Import{{
+				Workflow: &workflow, Source: server, SourceServes: new(true),
+				Databases: &topov1.DatabaseNames{List: []string{database}},
+			}}}
 		})
 	}
 	return b
 }
 
-func (b *importFixture) seal(t *testing.T, password string) [][]byte {
+func (b *importFixture) seal(t *testing.T, password string) *topov1.SealedPasswords {
 	sealed, err := external.Seal(password, b.gw.creds.App)
 	if err != nil {
 		t.Fatal(err)
@@ -109,7 +110,7 @@ func (b *importFixture) editKeyspace(t *testing.T, workflow string, edit func(*t
 
 func (b *importFixture) editImport(t *testing.T, edit func(*topov1.Import)) {
 	t.Helper()
-	b.editKeyspace(t, appImport, func(ks *topov1.Keyspace) { edit(ks.Imports[0]) })
+	b.editKeyspace(t, appImport, func(ks *topov1.Keyspace) { edit(ks.Imports.List[0]) })
 }
 
 func eventually(t *testing.T, what string, isTrue func() bool) {

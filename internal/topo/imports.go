@@ -32,7 +32,7 @@ func IsSourceKeyspace(keyspace string) bool { return strings.HasPrefix(keyspace,
 
 // FindImport returns the keyspace's import with a workflow ID, or nil.
 func FindImport(ks *topov1.Keyspace, workflow string) *topov1.Import {
-	for _, rec := range ks.GetImports() {
+	for _, rec := range ks.GetImports().GetList() {
 		if rec.GetWorkflow() == workflow {
 			return rec
 		}
@@ -42,8 +42,8 @@ func FindImport(ks *topov1.Keyspace, workflow string) *topov1.Import {
 
 // ImportOf returns the keyspace's import that has a database, or nil.
 func ImportOf(ks *topov1.Keyspace, database string) *topov1.Import {
-	for _, rec := range ks.GetImports() {
-		if slices.Contains(rec.GetDatabases(), database) {
+	for _, rec := range ks.GetImports().GetList() {
+		if slices.Contains(rec.GetDatabases().GetList(), database) {
 			return rec
 		}
 	}
@@ -76,7 +76,7 @@ func (t *Topo) Imports(ctx context.Context) ([]*topov1.Import, error) {
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
-		all = append(all, ks.GetImports()...)
+		all = append(all, ks.GetImports().GetList()...)
 	}
 	return all, nil
 }
@@ -125,7 +125,11 @@ func (t *Topo) DeleteImport(ctx context.Context, workflow string, conds ...Cmp) 
 			return err
 		}
 		isDeleted := func(rec *topov1.Import) bool { return rec.GetWorkflow() == workflow }
-		ks.Imports = slices.DeleteFunc(ks.Imports, isDeleted)
+		others := slices.DeleteFunc(ks.GetImports().GetList(), isDeleted)
+		ks.Imports = nil
+		if len(others) > 0 {
+			ks.Imports = &topov1.Imports{List: others}
+		}
 		change, err := KeyspaceChange(ks, rev)
 		if err != nil {
 			return err

@@ -409,8 +409,10 @@ type SetImportSourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	// The databases of source.url are ignored.
-	Source        *SourceLogin `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
-	DryRun        *bool        `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	Source *SourceLogin `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
+	DryRun *bool        `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// force accepts a server that lacks transactions of the current source.
+	Force         *bool `protobuf:"varint,4,opt,name=force" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -462,6 +464,13 @@ func (x *SetImportSourceRequest) GetSource() *SourceLogin {
 func (x *SetImportSourceRequest) GetDryRun() bool {
 	if x != nil && x.DryRun != nil {
 		return *x.DryRun
+	}
+	return false
+}
+
+func (x *SetImportSourceRequest) GetForce() bool {
+	if x != nil && x.Force != nil {
+		return *x.Force
 	}
 	return false
 }
@@ -545,11 +554,12 @@ const file_pelorus_control_v1_import_proto_rawDesc = "" +
 	"\aimports\x18\x01 \x03(\v2 .pelorus.control.v1.ImportStatusR\aimports\"\x86\x01\n" +
 	"\fImportStatus\x12/\n" +
 	"\x06record\x18\x01 \x01(\v2\x17.pelorus.topo.v1.ImportR\x06record\x12E\n" +
-	"\rdirect_writes\x18\x02 \x01(\v2 .pelorus.reshard.v1.DirectWritesR\fdirectWrites\"z\n" +
+	"\rdirect_writes\x18\x02 \x01(\v2 .pelorus.reshard.v1.DirectWritesR\fdirectWrites\"\x90\x01\n" +
 	"\x16SetImportSourceRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x127\n" +
 	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.control.v1.SourceLoginR\x06source\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"5\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\x04 \x01(\bR\x05force\"5\n" +
 	"\x17SetImportSourceResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings2\xbe\x02\n" +
 	"\rImportService\x12a\n" +

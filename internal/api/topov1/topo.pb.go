@@ -509,7 +509,7 @@ type Keyspace struct {
 	TrashPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
 	BackupSchedule *BackupSchedule      `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
 	// imports lists the unfinished imports into the keyspace.
-	Imports       []*Import `protobuf:"bytes,21,rep,name=imports" json:"imports,omitempty"`
+	Imports       *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -593,9 +593,53 @@ func (x *Keyspace) GetBackupSchedule() *BackupSchedule {
 	return nil
 }
 
-func (x *Keyspace) GetImports() []*Import {
+func (x *Keyspace) GetImports() *Imports {
 	if x != nil {
 		return x.Imports
+	}
+	return nil
+}
+
+type Imports struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []*Import              `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Imports) Reset() {
+	*x = Imports{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Imports) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Imports) ProtoMessage() {}
+
+func (x *Imports) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Imports.ProtoReflect.Descriptor instead.
+func (*Imports) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Imports) GetList() []*Import {
+	if x != nil {
+		return x.List
 	}
 	return nil
 }
@@ -608,7 +652,7 @@ type Import struct {
 	Workflow *string         `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
 	Source   *ExternalServer `protobuf:"bytes,2,opt,name=source" json:"source,omitempty"`
 	// databases have the same names on the source and in the keyspace.
-	Databases []string `protobuf:"bytes,3,rep,name=databases" json:"databases,omitempty"`
+	Databases *DatabaseNames `protobuf:"bytes,3,opt,name=databases" json:"databases,omitempty"`
 	// host_shard is the shard whose primary's agent reads the source.
 	HostShard *string `protobuf:"bytes,4,opt,name=host_shard,json=hostShard" json:"host_shard,omitempty"`
 	// source_serves is true while gateways forward the statements on the databases to the source.
@@ -623,7 +667,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +679,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +692,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Import) GetWorkflow() string {
@@ -665,7 +709,7 @@ func (x *Import) GetSource() *ExternalServer {
 	return nil
 }
 
-func (x *Import) GetDatabases() []string {
+func (x *Import) GetDatabases() *DatabaseNames {
 	if x != nil {
 		return x.Databases
 	}
@@ -700,6 +744,94 @@ func (x *Import) GetFinalPosition() string {
 	return ""
 }
 
+type DatabaseNames struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          []string               `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DatabaseNames) Reset() {
+	*x = DatabaseNames{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DatabaseNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DatabaseNames) ProtoMessage() {}
+
+func (x *DatabaseNames) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DatabaseNames.ProtoReflect.Descriptor instead.
+func (*DatabaseNames) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DatabaseNames) GetList() []string {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+type SealedPasswords struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	List          [][]byte               `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SealedPasswords) Reset() {
+	*x = SealedPasswords{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SealedPasswords) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SealedPasswords) ProtoMessage() {}
+
+func (x *SealedPasswords) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SealedPasswords.ProtoReflect.Descriptor instead.
+func (*SealedPasswords) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SealedPasswords) GetList() [][]byte {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
 // ExternalServer is a server that has no agent, and the only account that Pelorus has there.
 type ExternalServer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -708,8 +840,8 @@ type ExternalServer struct {
 	User  *string                `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
 	// sealed_passwords has the password once for each of the accounts app and stream, encrypted with a
 	// key that derives from that account's password.
-	SealedPasswords [][]byte     `protobuf:"bytes,4,rep,name=sealed_passwords,json=sealedPasswords" json:"sealed_passwords,omitempty"`
-	Tls             *ExternalTls `protobuf:"varint,5,opt,name=tls,enum=pelorus.topo.v1.ExternalTls" json:"tls,omitempty"`
+	SealedPasswords *SealedPasswords `protobuf:"bytes,4,opt,name=sealed_passwords,json=sealedPasswords" json:"sealed_passwords,omitempty"`
+	Tls             *ExternalTls     `protobuf:"varint,5,opt,name=tls,enum=pelorus.topo.v1.ExternalTls" json:"tls,omitempty"`
 	// ca has the PEM certificates that the server's must chain to. If it is absent, the system's do.
 	Ca []byte `protobuf:"bytes,6,opt,name=ca" json:"ca,omitempty"`
 	// flavor and server_version are as in Tablet. They are read when the address is recorded.
@@ -721,7 +853,7 @@ type ExternalServer struct {
 
 func (x *ExternalServer) Reset() {
 	*x = ExternalServer{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +865,7 @@ func (x *ExternalServer) String() string {
 func (*ExternalServer) ProtoMessage() {}
 
 func (x *ExternalServer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +878,7 @@ func (x *ExternalServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalServer.ProtoReflect.Descriptor instead.
 func (*ExternalServer) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ExternalServer) GetHost() string {
@@ -770,7 +902,7 @@ func (x *ExternalServer) GetUser() string {
 	return ""
 }
 
-func (x *ExternalServer) GetSealedPasswords() [][]byte {
+func (x *ExternalServer) GetSealedPasswords() *SealedPasswords {
 	if x != nil {
 		return x.SealedPasswords
 	}
@@ -822,7 +954,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +966,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +979,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BackupSchedule) GetWhen() string {
@@ -909,7 +1041,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1053,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1066,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Shard) GetKeyspace() string {
@@ -1030,7 +1162,7 @@ type PromotionPosition struct {
 
 func (x *PromotionPosition) Reset() {
 	*x = PromotionPosition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1174,7 @@ func (x *PromotionPosition) String() string {
 func (*PromotionPosition) ProtoMessage() {}
 
 func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1187,7 @@ func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotionPosition.ProtoReflect.Descriptor instead.
 func (*PromotionPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PromotionPosition) GetTerm() uint64 {
@@ -1083,7 +1215,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1227,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1240,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Reads) GetReplica() bool {
@@ -1138,7 +1270,7 @@ type Switchover struct {
 
 func (x *Switchover) Reset() {
 	*x = Switchover{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1282,7 @@ func (x *Switchover) String() string {
 func (*Switchover) ProtoMessage() {}
 
 func (x *Switchover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1295,7 @@ func (x *Switchover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Switchover.ProtoReflect.Descriptor instead.
 func (*Switchover) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Switchover) GetTerm() uint64 {
@@ -1193,7 +1325,7 @@ type IdleSessions struct {
 
 func (x *IdleSessions) Reset() {
 	*x = IdleSessions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1337,7 @@ func (x *IdleSessions) String() string {
 func (*IdleSessions) ProtoMessage() {}
 
 func (x *IdleSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1350,7 @@ func (x *IdleSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleSessions.ProtoReflect.Descriptor instead.
 func (*IdleSessions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *IdleSessions) GetIds() []uint32 {
@@ -1271,7 +1403,7 @@ type Tablet struct {
 
 func (x *Tablet) Reset() {
 	*x = Tablet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1415,7 @@ func (x *Tablet) String() string {
 func (*Tablet) ProtoMessage() {}
 
 func (x *Tablet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1428,7 @@ func (x *Tablet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablet.ProtoReflect.Descriptor instead.
 func (*Tablet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Tablet) GetAlias() string {
@@ -1451,7 +1583,7 @@ type SourceOf struct {
 
 func (x *SourceOf) Reset() {
 	*x = SourceOf{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1595,7 @@ func (x *SourceOf) String() string {
 func (*SourceOf) ProtoMessage() {}
 
 func (x *SourceOf) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1608,7 @@ func (x *SourceOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceOf.ProtoReflect.Descriptor instead.
 func (*SourceOf) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SourceOf) GetImport() *Import {
@@ -1504,7 +1636,7 @@ type TabletLocator struct {
 
 func (x *TabletLocator) Reset() {
 	*x = TabletLocator{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1648,7 @@ func (x *TabletLocator) String() string {
 func (*TabletLocator) ProtoMessage() {}
 
 func (x *TabletLocator) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1661,7 @@ func (x *TabletLocator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletLocator.ProtoReflect.Descriptor instead.
 func (*TabletLocator) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TabletLocator) GetKeyspace() string {
@@ -1579,7 +1711,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1723,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1736,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Database) GetName() string {
@@ -1710,7 +1842,7 @@ type DatabaseMove struct {
 
 func (x *DatabaseMove) Reset() {
 	*x = DatabaseMove{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1854,7 @@ func (x *DatabaseMove) String() string {
 func (*DatabaseMove) ProtoMessage() {}
 
 func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1867,7 @@ func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseMove.ProtoReflect.Descriptor instead.
 func (*DatabaseMove) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DatabaseMove) GetWorkflow() string {
@@ -1764,7 +1896,7 @@ type DatabaseOption struct {
 
 func (x *DatabaseOption) Reset() {
 	*x = DatabaseOption{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1908,7 @@ func (x *DatabaseOption) String() string {
 func (*DatabaseOption) ProtoMessage() {}
 
 func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1921,7 @@ func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
 func (*DatabaseOption) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DatabaseOption) GetName() string {
@@ -1827,7 +1959,7 @@ type DatabaseOperation struct {
 
 func (x *DatabaseOperation) Reset() {
 	*x = DatabaseOperation{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1971,7 @@ func (x *DatabaseOperation) String() string {
 func (*DatabaseOperation) ProtoMessage() {}
 
 func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1984,7 @@ func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
 func (*DatabaseOperation) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DatabaseOperation) GetId() uint64 {
@@ -1930,7 +2062,7 @@ type DatabaseReport struct {
 
 func (x *DatabaseReport) Reset() {
 	*x = DatabaseReport{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2074,7 @@ func (x *DatabaseReport) String() string {
 func (*DatabaseReport) ProtoMessage() {}
 
 func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2087,7 @@ func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
 func (*DatabaseReport) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DatabaseReport) GetDone() []string {
@@ -2007,7 +2139,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2151,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2164,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VSchema) GetJson() string {
@@ -2066,7 +2198,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2078,7 +2210,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2091,7 +2223,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2113,7 +2245,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2257,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2270,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *User) GetName() string {
@@ -2182,7 +2314,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2326,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2339,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Account) GetHost() string {
@@ -2298,7 +2430,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2442,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2455,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2369,7 +2501,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2513,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2526,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2442,7 +2574,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2454,7 +2586,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2467,7 +2599,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2535,7 +2667,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2547,7 +2679,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2560,7 +2692,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Lease) GetAlias() string {
@@ -2606,7 +2738,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2618,7 +2750,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2631,7 +2763,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -2659,7 +2791,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x95\x03\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x96\x03\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -2670,22 +2802,28 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12)\n" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
-	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x121\n" +
-	"\aimports\x18\x15 \x03(\v2\x17.pelorus.topo.v1.ImportR\aimports\"\x83\x02\n" +
+	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
+	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\"6\n" +
+	"\aImports\x12+\n" +
+	"\x04list\x18\x01 \x03(\v2\x17.pelorus.topo.v1.ImportR\x04list\"\xa3\x02\n" +
 	"\x06Import\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
-	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.topo.v1.ExternalServerR\x06source\x12\x1c\n" +
-	"\tdatabases\x18\x03 \x03(\tR\tdatabases\x12\x1d\n" +
+	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.topo.v1.ExternalServerR\x06source\x12<\n" +
+	"\tdatabases\x18\x03 \x01(\v2\x1e.pelorus.topo.v1.DatabaseNamesR\tdatabases\x12\x1d\n" +
 	"\n" +
 	"host_shard\x18\x04 \x01(\tR\thostShard\x12#\n" +
 	"\rsource_serves\x18\x05 \x01(\bR\fsourceServes\x12\x1b\n" +
 	"\tholds_ddl\x18\x06 \x01(\bR\bholdsDdl\x12%\n" +
-	"\x0efinal_position\x18\a \x01(\tR\rfinalPosition\"\xf6\x01\n" +
+	"\x0efinal_position\x18\a \x01(\tR\rfinalPosition\"#\n" +
+	"\rDatabaseNames\x12\x12\n" +
+	"\x04list\x18\x01 \x03(\tR\x04list\"%\n" +
+	"\x0fSealedPasswords\x12\x12\n" +
+	"\x04list\x18\x01 \x03(\fR\x04list\"\x98\x02\n" +
 	"\x0eExternalServer\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\x12)\n" +
-	"\x10sealed_passwords\x18\x04 \x03(\fR\x0fsealedPasswords\x12.\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12K\n" +
+	"\x10sealed_passwords\x18\x04 \x01(\v2 .pelorus.topo.v1.SealedPasswordsR\x0fsealedPasswords\x12.\n" +
 	"\x03tls\x18\x05 \x01(\x0e2\x1c.pelorus.topo.v1.ExternalTlsR\x03tls\x12\x0e\n" +
 	"\x02ca\x18\x06 \x01(\fR\x02ca\x12\x16\n" +
 	"\x06flavor\x18\a \x01(\tR\x06flavor\x12%\n" +
@@ -2917,7 +3055,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -2928,78 +3066,84 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(DatabaseAction)(0),           // 6: pelorus.topo.v1.DatabaseAction
 	(DatabasePhase)(0),            // 7: pelorus.topo.v1.DatabasePhase
 	(*Keyspace)(nil),              // 8: pelorus.topo.v1.Keyspace
-	(*Import)(nil),                // 9: pelorus.topo.v1.Import
-	(*ExternalServer)(nil),        // 10: pelorus.topo.v1.ExternalServer
-	(*BackupSchedule)(nil),        // 11: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 12: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 13: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 14: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 15: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 16: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 17: pelorus.topo.v1.Tablet
-	(*SourceOf)(nil),              // 18: pelorus.topo.v1.SourceOf
-	(*TabletLocator)(nil),         // 19: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 20: pelorus.topo.v1.Database
-	(*DatabaseMove)(nil),          // 21: pelorus.topo.v1.DatabaseMove
-	(*DatabaseOption)(nil),        // 22: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 23: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 24: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 25: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 26: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 27: pelorus.topo.v1.User
-	(*Account)(nil),               // 28: pelorus.topo.v1.Account
-	(*Password)(nil),              // 29: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 30: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 31: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 32: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 33: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 35: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 36: pelorus.error.v1.Error
+	(*Imports)(nil),               // 9: pelorus.topo.v1.Imports
+	(*Import)(nil),                // 10: pelorus.topo.v1.Import
+	(*DatabaseNames)(nil),         // 11: pelorus.topo.v1.DatabaseNames
+	(*SealedPasswords)(nil),       // 12: pelorus.topo.v1.SealedPasswords
+	(*ExternalServer)(nil),        // 13: pelorus.topo.v1.ExternalServer
+	(*BackupSchedule)(nil),        // 14: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 15: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 16: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 17: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 18: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 19: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 20: pelorus.topo.v1.Tablet
+	(*SourceOf)(nil),              // 21: pelorus.topo.v1.SourceOf
+	(*TabletLocator)(nil),         // 22: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 23: pelorus.topo.v1.Database
+	(*DatabaseMove)(nil),          // 24: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 25: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 26: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 27: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 28: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 29: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 30: pelorus.topo.v1.User
+	(*Account)(nil),               // 31: pelorus.topo.v1.Account
+	(*Password)(nil),              // 32: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 33: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 34: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 35: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 36: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 38: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 39: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	34, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	35, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	11, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	9,  // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Import
-	10, // 5: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
-	3,  // 6: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	35, // 7: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	34, // 8: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	34, // 9: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	15, // 10: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	14, // 11: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	13, // 12: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	16, // 13: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 14: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	34, // 15: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 16: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	33, // 17: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	18, // 18: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	9,  // 19: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
-	5,  // 20: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	4,  // 21: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	34, // 22: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	23, // 23: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	21, // 24: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	6,  // 25: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	7,  // 26: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	22, // 27: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	24, // 28: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	36, // 29: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	36, // 30: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	34, // 31: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	28, // 32: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	29, // 33: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	30, // 34: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	34, // 35: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 36: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	37, // [37:37] is the sub-list for method output_type
-	37, // [37:37] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	37, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	38, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	14, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	9,  // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
+	10, // 5: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
+	13, // 6: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	11, // 7: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
+	12, // 8: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
+	3,  // 9: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
+	38, // 10: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	37, // 11: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	37, // 12: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	18, // 13: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	17, // 14: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	16, // 15: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	19, // 16: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 17: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	37, // 18: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 19: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	36, // 20: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	21, // 21: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	10, // 22: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 23: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 24: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	37, // 25: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	26, // 26: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	24, // 27: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 28: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 29: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	25, // 30: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	27, // 31: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	39, // 32: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	39, // 33: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	37, // 34: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	31, // 35: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	32, // 36: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	33, // 37: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	37, // 38: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 39: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3013,7 +3157,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   26,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

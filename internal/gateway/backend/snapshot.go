@@ -158,7 +158,7 @@ func (b *Backend) pausesAllKeyspaces() bool {
 func (b *Backend) mayUse(keyspace string) bool {
 	bound := b.binding(keyspace)
 	if ks := b.cfg.Targets.Current().Keyspaces[keyspace]; bound != nil && ks != nil && ks.IsSource() {
-		return slices.ContainsFunc(ks.Import.GetDatabases(), bound.account.Grants.Sees)
+		return slices.ContainsFunc(ks.Import.GetDatabases().GetList(), bound.account.Grants.Sees)
 	}
 	if bound == nil || len(bound.server.Grants) > 0 {
 		return true

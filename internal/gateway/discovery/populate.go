@@ -30,7 +30,7 @@ func (w *Watcher) populate(
 		return ks
 	}
 	for name, view := range w.views {
-		for _, rec := range view.Record.GetImports() {
+		for _, rec := range view.Record.GetImports().GetList() {
 			source := addKeyspace(topo.SourceKeyspace(rec.GetWorkflow()))
 			source.Import = rec
 			source.addPlaceholder()

@@ -63,7 +63,7 @@ func (w *Watcher) servesFromSource(rec *topov1.Import) bool {
 func (w *Watcher) buildSources(shards map[string][]*Shard, used map[string]bool) (superseded []*pool.Pool) {
 	sources := map[string]*source{}
 	for _, view := range w.views {
-		for _, rec := range view.Record.GetImports() {
+		for _, rec := range view.Record.GetImports().GetList() {
 			keyspace := topo.SourceKeyspace(rec.GetWorkflow())
 			key := sourceKey(keyspace, rec.GetSource())
 			s := w.sources[keyspace]

@@ -17,10 +17,13 @@ func (x *fixture) setImport(sourceServes bool, user, sealed string) *Snapshot {
 	x.must(err)
 	ks.Imports = nil
 	if user != "" {
-		ks.Imports = []*topov1.Import{{
-			Workflow: ptr("shop.in"), Databases: []string{"shop"}, SourceServes: &sourceServes,
-			Source: &topov1.ExternalServer{Host: ptr("db"), User: &user, SealedPasswords: [][]byte{[]byte(sealed)}},
-		}}
+		ks.Imports = &topov1.Imports{List: []*topov1.Import{{
+			Workflow: ptr("shop.in"), SourceServes: &sourceServes,
+			Databases: &topov1.DatabaseNames{List: []string{"shop"}},
+			Source: &topov1.ExternalServer{
+				Host: ptr("db"), User: &user, SealedPasswords: &topov1.SealedPasswords{List: [][]byte{[]byte(sealed)}},
+			},
+		}}}
 	}
 	change, err := topo.KeyspaceChange(ks, revision)
 	x.must(err)

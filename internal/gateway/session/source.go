@@ -134,7 +134,7 @@ func (s *Session) guardEnv(snap *discovery.Snapshot, db *discovery.Database) sou
 	sourceMode.MariaDB = server.GetFlavor() == "mariadb"
 	sourceMode.Version = rewrite.VersionNumber(server.GetServerVersion())
 	return sourceguard.Env{
-		Workflow: db.Import.GetWorkflow(), Imported: db.Import.GetDatabases(),
+		Workflow: db.Import.GetWorkflow(), Imported: db.Import.GetDatabases().GetList(),
 		Database: s.back.Route.Scope.Database, RunsIn: db.Name, Mode: s.back.Mode, SourceMode: sourceMode,
 		IsKnown:      func(name string) bool { return snap.Databases[name] != nil },
 		AllDatabases: func() ([]string, error) { return s.back.SourceDatabases(db) },

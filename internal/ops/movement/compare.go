@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -337,8 +338,14 @@ func (c *comparison) compareRows(ctx context.Context, s *Sessions, t *move.Table
 		if t.HasKey() { // otherwise there is only one chunk
 			others = append(others, pair(s.Second))
 		}
-		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, s, t, p) },
-			others...); err != nil {
+		record := func(p diff.Progress) error { return c.record(ctx, s, t, p) }
+		err := pair(s).Compare(ctx, t, nil, record, others...)
+		// Streams carry no DDL that ran on the side that did not serve at the time.
+		if errno.Is(err, errno.BadField) {
+			return fmt.Errorf("table %s has other columns on the source than on the target; if it was altered "+
+				"directly on one side, undo that there and repeat it through a gateway: %w", t.Name, err)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -89,7 +89,7 @@ func (s *Service) planWorkflow(ctx context.Context, id string) (*rehearsalv1.Reh
 		rec.Kind = new(rehearsal.KindImport)
 		var imported *topov1.Import
 		imported, err = s.Topo.Import(ctx, id)
-		rec.Databases = imported.GetDatabases()
+		rec.Databases = imported.GetDatabases().GetList()
 	case move.KindReshard:
 		rec.Kind = new(rehearsal.KindReshard)
 		err = s.chooseStandIns(ctx, rec, m)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/hosted"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -193,6 +194,17 @@ func (fx *fixture) wantRefused(args []string, words ...string) {
 
 // app returns the application's connections through the gateway, with the user that came along.
 func (fx *fixture) app() *sql.DB { return open(fx.t, fx.Gateway, appUser, appPassword, "shop") }
+
+// appOnLastGateway is like app, for the cluster's last gateway.
+func (fx *fixture) appOnLastGateway() *sql.DB {
+	var port int
+	for _, p := range fx.Processes() {
+		if p.Role == devcluster.RoleGateway {
+			port = p.Port
+		}
+	}
+	return open(fx.t, fmt.Sprint("127.0.0.1:", port), appUser, appPassword, "shop")
+}
 
 // awaitEqual waits until the source has the rows that the gateway returns.
 func (fx *fixture) awaitEqual(s *source) {

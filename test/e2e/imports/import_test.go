@@ -23,7 +23,7 @@ func TestImport(t *testing.T) {
 	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			s := startSource(t, servers.Binary(t, flavor))
-			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas)
+			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas+"gateways: 2\n")
 			untouched := s.binlogEnd()
 			fx.Pelorus(createArgs(s, "--dry-run")...)
 			fx.create(s)
@@ -38,6 +38,12 @@ func TestImport(t *testing.T) {
 				t.Error("the application can read a database that it has no grant on")
 			}
 			last := placeOrder(t, app, "forwarded@example.com")
+			// This connection stays open on the other gateway while the sides change.
+			reader, err := fx.appOnLastGateway().Conn(t.Context())
+			must(t, err)
+			defer reader.Close()
+			totalOf, err := reader.PrepareContext(t.Context(), "SELECT SUM(total) FROM orders WHERE customer_id = ?")
+			must(t, err)
 			load := workload.StartAtRate(t, app, 2, 50)
 			for _, operation := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
 				must(t, load.WaitProgress(5, progressTimeout))
@@ -47,6 +53,10 @@ func TestImport(t *testing.T) {
 					t.Errorf("after %s, a new customer has the ID %d, and the last one had %d", operation, id, last)
 				}
 				last = id
+				var total int
+				if err := totalOf.QueryRow(id).Scan(&total); err != nil || total != 80 {
+					t.Errorf("after %s, the prepared statement returns %d, %v", operation, total, err)
+				}
 			}
 			must(t, load.WaitProgress(5, progressTimeout))
 			load.Stop()
@@ -140,19 +150,16 @@ func TestSafety(t *testing.T) {
 				fx.create(s)
 				setSource := []string{"import", "set-source", "legacy"}
 				fx.wantRefused(slices.Concat(setSource, staging.loginFlags("")), "still accepts writes")
-				const behind = "lacks transactions"
-				out := fx.Pelorus(slices.Concat(setSource, s.loginFlags(""), []string{"--json"})...)
-				if strings.Contains(out, behind) {
-					t.Errorf("the source is said to be behind itself: %s", out)
-				}
+				fx.Pelorus(slices.Concat(setSource, s.loginFlags(""))...)
 				exec(t, s.root, "SET GLOBAL read_only = ON")
-				dryRun := slices.Concat(setSource, staging.loginFlags(""), []string{"--dry-run", "--json"})
-				fx.WaitFor("the warning", func() error {
-					if out := fx.Pelorus(dryRun...); !strings.Contains(out, behind) {
+				dryRun := slices.Concat(setSource, staging.loginFlags(""), []string{"--dry-run"})
+				fx.WaitFor("the refusal", func() error {
+					if out, err := fx.Try(dryRun...); !strings.Contains(fmt.Sprint(out, err), "lacks transactions") {
 						return errors.New(out)
 					}
 					return nil
 				})
+				fx.Pelorus(append(dryRun, "--force")...)
 				exec(t, s.root, "SET GLOBAL read_only = OFF")
 				if out := fx.do("cancel", "--keep-data", "--dry-run"); !strings.Contains(out, "has no triggers") {
 					t.Errorf("a cancel does not say what the kept copy lacks:\n%s", out)

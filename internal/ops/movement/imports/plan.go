@@ -29,7 +29,7 @@ import (
 // firstRecord returns the import's record as the workflow creates it.
 func (j *job) firstRecord() *topov1.Import {
 	return &topov1.Import{
-		Workflow: &j.ID, Source: j.spec.GetFirstSource(), Databases: j.databaseNames(),
+		Workflow: &j.ID, Source: j.spec.GetFirstSource(), Databases: &topov1.DatabaseNames{List: j.databaseNames()},
 		HostShard: &j.spec.GetShards()[0], SourceServes: new(true),
 	}
 }

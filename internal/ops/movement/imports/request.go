@@ -214,7 +214,7 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 	if err != nil {
 		return nil, err
 	}
-	options := sourcecheck.Options{Databases: rec.GetDatabases(), ReplaceDefiners: spec.GetReplaceDefiners()}
+	options := sourcecheck.Options{Databases: rec.GetDatabases().GetList(), ReplaceDefiners: spec.GetReplaceDefiners()}
 	result, err := r.inspect(ctx, server, options)
 	if err != nil {
 		return nil, err
@@ -228,10 +228,11 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 			"check the URL, or first stop that source or make it read-only",
 			external.Addr(server), external.Addr(rec.GetSource()))
 	}
-	// This is no refusal, because a failover can lose transactions.
-	if rec.GetSourceServes() && r.isBehind(ctx, rec, server) {
-		result.Warnings = append(result.Warnings, external.Addr(server)+" lacks transactions of the current source, "+
-			"or has other binlog positions; as the source, its data replaces the keyspace's copy")
+	// A failover can lose transactions, but a mistyped URL looks the same.
+	protectsCopy := rec.GetSourceServes() && !req.GetForce()
+	if protectsCopy && r.isBehind(ctx, rec, server) {
+		return nil, errcode.Refused("%s lacks transactions of the current source, or has other binlog positions; "+
+			"if its data should replace the keyspace's copy, pass --force", external.Addr(server))
 	}
 	if req.GetDryRun() {
 		return result.Warnings, nil

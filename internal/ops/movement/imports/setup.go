@@ -42,7 +42,7 @@ func (j *job) createRecord(ctx context.Context, w *run.Work) error {
 				return run.Refused("workflow %s imports database %s; complete or cancel it", other.GetWorkflow(), name)
 			}
 		}
-		ks.Imports = append(ks.Imports, j.firstRecord())
+		ks.Imports = &topov1.Imports{List: append(ks.GetImports().GetList(), j.firstRecord())}
 		change, err := topo.KeyspaceChange(ks, revision)
 		if err != nil {
 			return err

@@ -1,12 +1,12 @@
 package imports
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
-	"slices"
 	"sync"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/external"
@@ -83,7 +83,7 @@ func (s Supervisor) whileOwner(ctx context.Context, id string) {
 // reseal encrypts the source's password under the cluster's current passwords, while the previous
 // ones can still open it.
 func (s Supervisor) reseal(ctx context.Context, id string) error {
-	current := func(rec *topov1.Import) ([][]byte, error) {
+	current := func(rec *topov1.Import) (*topov1.SealedPasswords, error) {
 		password, err := external.Password(rec.GetSource(), s.Stream)
 		if err != nil {
 			return nil, err
@@ -95,7 +95,7 @@ func (s Supervisor) reseal(ctx context.Context, id string) error {
 		return err
 	}
 	sealed, err := current(rec)
-	if err != nil || slices.EqualFunc(sealed, rec.GetSource().GetSealedPasswords(), bytes.Equal) {
+	if err != nil || proto.Equal(sealed, rec.GetSource().GetSealedPasswords()) {
 		return err
 	}
 	return s.Topo.UpdateImport(ctx, id, func(rec *topov1.Import) (err error) {

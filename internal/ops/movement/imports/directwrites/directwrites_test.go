@@ -151,9 +151,11 @@ func newFixture(t *testing.T, binary string) *fixture {
 		"CREATE TABLE shop.item (n INT)", "CREATE TABLE shop.audit (n INT)", "CREATE USER importer, billing",
 		"GRANT ALL ON shop.* TO importer, billing", "GRANT ALL ON private.* TO billing",
 		"GRANT SELECT, PROCESS, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO importer")
-	f.check(f.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("commerce"), Imports: []*topov1.Import{{
-		Workflow: new(workflow), Source: f.source(f.server.Addr), Databases: []string{"shop"}, SourceServes: new(true),
-	}}}))
+	imports := &topov1.Imports{List: []*topov1.Import{{
+		Workflow: new(workflow), Source: f.source(f.server.Addr), SourceServes: new(true),
+		Databases: &topov1.DatabaseNames{List: []string{"shop"}},
+	}}}
+	f.check(f.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("commerce"), Imports: imports}))
 	f.watch()
 	f.want(0)
 	return f

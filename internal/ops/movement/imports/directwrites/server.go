@@ -52,6 +52,12 @@ type scheduledEvent struct {
 	code string
 }
 
+// eventRun is one execution of an event.
+type eventRun struct {
+	startedAt time.Time
+	thread    uint32
+}
+
 // server finds out who has made a transaction.
 type server struct {
 	conn  *client.Conn
@@ -70,6 +76,8 @@ type server struct {
 	// threadsAt is the seenAt of the threads that were connected at the last look.
 	threadsAt time.Time
 	events    []scheduledEvent
+	// runs has the latest run of each event to which a write was attributed, by DATABASE.NAME.
+	runs map[string]eventRun
 	// routines has the bodies of stored routines by name. routinesVersion changes with them.
 	routines        map[string]string
 	routinesVersion string
@@ -88,7 +96,7 @@ func newServer(ctx context.Context, conn *client.Conn, user string, databases []
 	s := &server{
 		conn: conn, scope: newScope(databases, rows[0][1].String() != "0"), user: user,
 		id: uint32(number(rows[0][0].String())), threads: map[uint32]thread{},
-		workers: map[string]time.Time{}, guesses: map[guessKey]string{},
+		workers: map[string]time.Time{}, guesses: map[guessKey]string{}, runs: map[string]eventRun{},
 	}
 	now := time.Unix(number(rows[0][2].String()), 0)
 	s.clockAhead = time.Until(now)
@@ -229,7 +237,8 @@ func (s *server) attribute(origin tailer.Origin, at time.Time, changed changes) 
 		w.client = t.client
 		return w, !mayBeGateway || t.user != s.user
 	}
-	if e, ok := s.findEvent(at, changed); ok {
+	e, fitsEvent := s.findEvent(at, changed)
+	if fitsEvent && (isKnown || s.claimRun(e, origin.Thread, at)) {
 		w.client = "event " + e.database + "." + e.name
 		w.isEvent = true
 		return w, true
@@ -285,6 +294,20 @@ func (s *server) findEvent(at time.Time, changed changes) (scheduledEvent, bool)
 		}
 	}
 	return scheduledEvent{}, false
+}
+
+// claimRun reports whether a thread that has left can have been the worker of an event. A run has
+// one worker, so any further thread is a client's. thread is 0 if the binlog does not name it.
+func (s *server) claimRun(e scheduledEvent, thread uint32, at time.Time) bool {
+	// The server remembers only the latest run.
+	if thread == 0 || at.Before(e.startedAt) {
+		return true
+	}
+	name := e.database + "." + e.name
+	if !s.runs[name].startedAt.Equal(e.startedAt) {
+		s.runs[name] = eventRun{e.startedAt, thread}
+	}
+	return s.runs[name].thread == thread
 }
 
 func withoutSpaces(text string) string { return strings.Join(strings.Fields(text), "") }

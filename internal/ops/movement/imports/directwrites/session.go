@@ -115,7 +115,7 @@ func (s *session) connectAndFollow(ctx context.Context) (err error) {
 		return err
 	}
 	defer conn.Close()
-	if s.server, err = newServer(ctx, conn, source.GetUser(), s.current.GetDatabases()); err != nil {
+	if s.server, err = newServer(ctx, conn, source.GetUser(), s.current.GetDatabases().GetList()); err != nil {
 		return err
 	}
 	s.scope = s.server.scope
