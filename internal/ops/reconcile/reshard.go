@@ -231,6 +231,9 @@ func (k *keyspace) prepareReshard(r *reconcilev1.Reshard) {
 	}, "copy the rows to %s", describeShards(r.GetTargets()))
 }
 
+// obstacleRetryDelay is the pause between the checks of a reshard that has an obstacle.
+const obstacleRetryDelay = time.Minute
+
 // endReshard retires the side that has lost. w is nil if its record has been pruned.
 func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 	hasFailed := w.GetState() == workflowv1.State_STATE_FAILED
@@ -243,6 +246,11 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 		hadConflict = hadConflict || step.GetFailed() && step.GetName() == movement.RegisterStep
 	}
 	mayPass := isRetryable || hadConflict
+	// The first step only checks, and the journal does not say which of its obstacles end by
+	// themselves, as an online schema change does. So each is reported, and checked again.
+	steps := w.GetOperation().GetSteps()
+	metObstacle := len(steps) > 0 && steps[0].GetFailed()
+	repeats := isStillWanted && (mayPass || metObstacle)
 	switch {
 	case w.GetState() == workflowv1.State_STATE_DONE:
 		k.state.Retiring = r.GetSources()
@@ -250,7 +258,11 @@ func (k *keyspace) endReshard(r *reconcilev1.Reshard, w *workflowv1.Workflow) {
 		k.note(working, k.name, "the reshard was rolled back and will be repeated: %s",
 			w.GetOperation().GetError()).Workflow = w.Id
 		return
-	case isStillWanted && mayPass:
+	case repeats && !mayPass && !k.elapsed(w.GetOperation().GetEndedAt(), obstacleRetryDelay):
+		k.note(failed, k.name, "the reshard cannot start, and is checked again every minute: %s",
+			w.GetOperation().GetError()).Workflow = w.Id
+		return
+	case repeats:
 		k.event(k.name, "repeat the reshard, because workflow %s has failed", w.GetId())
 		r.Workflow = k.newWorkflowID()
 		r.Started = nil

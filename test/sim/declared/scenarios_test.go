@@ -79,10 +79,12 @@ func TestOnlyAPassingFailureRepeatsTheReshard(t *testing.T) {
 	w.failedStarts = []*workflowv1.Operation{
 		{ErrorClass: workflowv1.ErrorClass_ERROR_CLASS_RETRYABLE.Enum()},
 		{ErrorClass: permanent, Steps: []*workflowv1.Step{{Name: new(movement.RegisterStep), Failed: new(true)}}},
+		{ErrorClass: permanent, Steps: []*workflowv1.Step{{Name: new("check"), Failed: new(true)}}},
 	}
 	w.apply(file("shards: 2"))
+	w.until("the obstacle", func() bool { return strings.Contains(w.rec.GetStatus().String(), "cannot start") })
 	w.settle()
-	w.require(w.count("repeat the reshard") == 2, "the reshard was not repeated twice")
+	w.require(w.count("repeat the reshard") == 3, "the reshard was not repeated three times")
 
 	w.failedStarts = []*workflowv1.Operation{{ErrorClass: permanent}}
 	w.apply(file("shards: 4"))
