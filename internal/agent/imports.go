@@ -90,7 +90,8 @@ func (a *Agent) newSourceStreamer(rec *topov1.Import) *sourceStreamer {
 	}
 	s.Streamer = streamer.New(streamer.Config{
 		Keyspace: topo.SourceKeyspace(rec.GetWorkflow()), Shard: topo.SourceShard,
-		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases().GetList(), Topo: a.topo, Login: a.creds.Stream,
+		Alias: external.Addr(rec.GetSource()), Imported: rec.GetDatabases().GetList(),
+		Topo: a.topo, Login: a.creds.Stream,
 		// The next primary's agent continues from the positions on the targets, so a demoted one
 		// has nothing to finish.
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: func() bool { return false },

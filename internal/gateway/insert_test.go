@@ -95,6 +95,7 @@ func TestInsertWithIndexes(t *testing.T) {
 }
 
 func (p *insertPair) runAll(t *testing.T) {
+	t.Run("duplicate of another parent", p.duplicateOfAnotherParent)
 	t.Run("script", p.script)
 	t.Run("random", p.random)
 	t.Run("found rows", func(t *testing.T) { p.foundRows(t, p.singleAddr) })
@@ -172,6 +173,17 @@ func (p *insertPair) findsRows(t *testing.T, table, column string) {
 	for _, v := range values {
 		p.same(t, fmt.Sprintf("SELECT COUNT(*) FROM %s WHERE %s <=> %s", table, column, v[0].String()))
 	}
+}
+
+// duplicateOfAnotherParent inserts a child whose key exists on a shard that lacks its parent.
+func (p *insertPair) duplicateOfAnotherParent(t *testing.T) {
+	p.createTable(t, "s", "(k BIGINT PRIMARY KEY)")
+	p.createTable(t, "t", "(k BIGINT, id INT PRIMARY KEY, n INT, FOREIGN KEY (k) REFERENCES s (k))")
+	p.same(t, "INSERT INTO s VALUES (1), (4)")
+	p.same(t, "INSERT IGNORE INTO t VALUES (1, 1, 0), (99, 2, 0), (4, 1, 0), (4, 2, 0)")
+	p.same(t, "INSERT IGNORE INTO t VALUES (4, 1, 0)")
+	p.same(t, "INSERT INTO t VALUES (4, 1, 0) ON DUPLICATE KEY UPDATE n = n + 1")
+	p.same(t, "DROP TABLE t")
 }
 
 // script runs testdata/insert.sql. It has the directives of TestDifferential for flavors, and:

@@ -131,9 +131,15 @@ func (ins *inserter) resolve(ctx context.Context, row *insertRow) error {
 	}
 	existing := conflicts[0]
 	ins.auto.skip()
-	if ins.needsUpdate(row, existing) {
+	// Such a server looks for the new row's parents before it finds the duplicate, and they are on
+	// the new row's shard.
+	checksParentsFirst := len(ins.def.ForeignKeys) > 0 && ins.checksKeysInSQL()
+	missesParents := checksParentsFirst && existing.shard != row.shard
+	if ins.needsUpdate(row, existing) || missesParents && ins.op.Upsert != nil {
 		return ins.update(ctx, row, existing)
 	}
+	row.awayFromParents = missesParents
+	defer func() { row.awayFromParents = false }()
 
 	// The statement goes to the shard of the existing row. Its server finds the locked row and does
 	// not insert the new one, but it fires BEFORE INSERT triggers, which must not use the tables of

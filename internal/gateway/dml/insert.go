@@ -38,15 +38,16 @@ type inserter struct {
 // columns if the row is staged.
 type insertRow struct {
 	storedRow
-	number     int      // in the statement, from 1
-	texts      [][]byte // SQL for each of inserter.columns
-	staged     bool
-	keyspaceID []byte
-	sources    [][]byte     // SQL for each of the plan's Upsert.Sources and Upsert.Calls
-	requested  vindex.Value // the client's value for the AUTO_INCREMENT column
-	generated  uint64       // 0 if the client's value is used
-	unchecked  bool         // its parents must be checked after it has been written
-	counted    bool         // as a use of its key; a row can be placed several times
+	number          int      // in the statement, from 1
+	texts           [][]byte // SQL for each of inserter.columns
+	staged          bool
+	keyspaceID      []byte
+	sources         [][]byte     // SQL for each of the plan's Upsert.Sources and Upsert.Calls
+	requested       vindex.Value // the client's value for the AUTO_INCREMENT column
+	generated       uint64       // 0 if the client's value is used
+	unchecked       bool         // its parents must be checked after it has been written
+	awayFromParents bool         // it goes to another row's shard, only to be skipped there
+	counted         bool         // as a use of its key; a row can be placed several times
 	// ambiguous is true if a staged TIMESTAMP would change on its way through the session's time
 	// zone, because it is in the hour that repeats when daylight saving time ends.
 	ambiguous bool

@@ -236,7 +236,11 @@ func (ins *inserter) insertSQL(table *vschema.Table, rows []*insertRow) []byte {
 	if ins.storesInUTC(rows) {
 		sql = []byte("SET STATEMENT time_zone = '+00:00' FOR ")
 	}
-	sql = ins.render(sql, ins.op.Head)
+	if rows[0].awayFromParents {
+		sql = append(sql, ins.verbWith("INSERT", noForeignKeyChecks)+" IGNORE INTO "...)
+	} else {
+		sql = ins.render(sql, ins.op.Head)
+	}
 	sql = value.AppendIdent(sql, table.Name)
 	sql = ins.render(sql, ins.op.Partition)
 	sql = appendNames(sql, ins.columns)

@@ -219,7 +219,8 @@ func (f fixture) reshard() {
 		}
 		return fmt.Errorf("none has it")
 	})
-	r.WantFindings(f.db)                                             // the planner refuses nothing that it accepted for one shard
+	// The planner refuses nothing that it accepted for one shard.
+	r.WantFindings(f.db)
 	out, _ := f.Try("reshard", "rehearse", "shop.split", "--report") // it is not clean
 	f.t.Log(out)
 
