@@ -111,11 +111,11 @@ func procedures() map[certs.Role][]string {
 		}
 		for i := range f.Services().Len() {
 			switch f.Services().Get(i).Name() { // these share a file
-			case "ActivityService", "UndoService":
+			case "ActivityService", "UndoService", "RehearsalService":
 				role = certs.Control
 			case "AgentActivityService", "AgentUndoService":
 				role = certs.Tablet
-			case "GatewayActivityService", "GatewayUndoService":
+			case "GatewayActivityService", "GatewayUndoService", "GatewayRehearsalService":
 				role = certs.Gateway
 			}
 			for s, j := f.Services().Get(i), 0; j < s.Methods().Len(); j++ {
