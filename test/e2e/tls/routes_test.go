@@ -188,7 +188,8 @@ func (fx *fixture) checkRoutes() {
 	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$` +
 		`|HostService/(GetTrust|JoinHost)$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
-	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/(ListHosts|GetActivity)$`
+	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)|/(ListHosts|GetActivity)$` +
+		`|/(ListRehearsals|GetRehearsal)$`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
 	callers := map[string]struct {
 		caller
@@ -208,7 +209,8 @@ func (fx *fixture) checkRoutes() {
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
 		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
 		"plaintext console token": {caller{token: fx.Access().ConsoleToken},
-			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])|^/pelorus.(activity.v1.Activity|undo.v1.Undo)Service/`},
+			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])|^/pelorus.(activity.v1.Activity|undo.v1.Undo)Service/` +
+				`|^/pelorus.rehearsal.v1.RehearsalService/`},
 	}
 	pages := scan(fx.t, "internal", ".go", `(?:Handle|HandleFunc|mount)\("(?:[A-Z]+ )?(/[^"{]*)`)
 	if !slices.Contains(pages, "/debug/pprof/trace") {
