@@ -172,6 +172,8 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 		must(clusterversion.Create(ctx, top, upgrade.Own()))
 	}
 	uid := uint32(100)
+	// main/- and shop/-80 share a server, and so its table of redo records. A transaction that
+	// writes to both and to shop/80- fails if the last becomes its coordinator.
 	usual := []keyspaceLayout{{"main", mainVSchema, []string{"-"}}, {"shop", shopVSchema, []string{"-80", "80-"}}}
 	for _, ks := range append(usual, l.keyspaces...) {
 		must(top.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr(ks.name)}))

@@ -192,7 +192,9 @@ func (b *fixture) testWorkOnBehalf(t *testing.T) {
 		"INSERT INTO badge_seq VALUES (0, 1, 10)",
 		"CREATE TABLE badge_idx (code INT PRIMARY KEY, keyspace_id VARBINARY(16))",
 		"USE shop", "CREATE TABLE badge (id BIGINT PRIMARY KEY, code INT)")
-	expectAll(t, clerk.gateway, "INSERT INTO badge (code) VALUES (2), (3), (4), (5)",
+	// The IDs 1 to 3 are on -80, and 4 is on 80-. One statement for all would need three servers;
+	// see populateTopo.
+	expectAll(t, clerk.gateway, "INSERT INTO badge (code) VALUES (2), (3), (4)", "INSERT INTO badge (code) VALUES (5)",
 		"DELETE FROM badge WHERE code = 3",
 		"0 SELECT * FROM main.badge_idx", "0 SELECT * FROM main.badge_seq")
 	expectAll(t, clerk.server, "1142 SELECT * FROM w")
