@@ -22,6 +22,7 @@
 package redo
 
 import (
+	"cmp"
 	"encoding/binary"
 	enchex "encoding/hex"
 	"errors"
@@ -92,6 +93,10 @@ type Record struct {
 	Statements []Statement
 	// Manifest replaces Statements if they have been saved in parts. Otherwise it is nil.
 	Manifest *Manifest
+	// Branches is the number of the transaction's shards in the participant's keyspace, or 0 if the
+	// coordinator is one of them. A reader of that keyspace's binlogs cannot see the decision, and
+	// needs the number to know when it has the whole transaction.
+	Branches int
 	// Key is the signing key (see the function Key). If it is nil, the record is unsigned.
 	Key []byte
 }
@@ -105,12 +110,12 @@ const (
 	Abort  Decision = "abort"
 )
 
-// Table is the name of the redo table in the sidecar database.
-const Table = "redo"
+// Table and DecisionTable are the names of the redo and decision tables in the sidecar database.
+const Table, DecisionTable = "redo", "decision"
 
 const (
 	redoTable     = "_pelorus." + Table
-	decisionTable = "_pelorus.decision"
+	decisionTable = "_pelorus." + DecisionTable
 )
 
 // InsertRecord returns the statement that saves a record.
@@ -118,17 +123,39 @@ func InsertRecord(r *Record) []byte { return AppendRecord(nil, RecordValues(r)) 
 
 // RecordValues encodes a record for AppendRecord.
 func RecordValues(r *Record) []byte {
-	packed, settings := pack(r.Statements, r.Database), r.Settings
+	packed := pack(r.Statements, r.Database)
+	settings := r.Settings
+	if r.Branches > 1 {
+		settings = cmp.Or(settings, noSettings) + branchesBegin + strconv.Itoa(r.Branches) + signEnd
+	}
 	if r.Manifest != nil {
 		packed = r.Manifest.pack()
 	}
 	if r.Key != nil {
-		settings = r.signedSettings(packed)
+		settings = r.sign(settings, packed)
 	}
 	b := fmt.Appendf(make([]byte, 0, 2*(len(packed)+len(settings))+256), "(%s, 0, %d, %s, %s, %d, %d, %s, %s, x'",
 		hex(r.TxnID), r.Term, hex(r.Participant), hex(r.Coordinator), r.ConnID, r.CoordConnID, hex(r.Database),
 		hex(settings))
 	return append(enchex.AppendEncode(b, packed), "')"...)
+}
+
+// branchesBegin starts the comment after the settings that has Record.Branches.
+const branchesBegin = " /* branches "
+
+// Branches returns Record.Branches from the settings column of a record whose coordinator is in
+// another keyspace.
+func Branches(settings string) int {
+	// The settings can have a client's strings, so only their end counts.
+	if at := strings.LastIndex(settings, signBegin); at >= 0 {
+		settings = settings[:at]
+	}
+	at := strings.LastIndex(settings, branchesBegin)
+	if at < 0 {
+		return 1
+	}
+	n, _ := strconv.Atoi(strings.TrimSuffix(settings[at+len(branchesBegin):], signEnd)) // 0 if it is no number
+	return max(n, 1)
 }
 
 // AppendRecord adds a record to a statement that saves records. An empty insert starts a new one.

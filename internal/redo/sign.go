@@ -25,8 +25,7 @@ func Key(password string) []byte {
 	return sum[:]
 }
 
-func (r *Record) signedSettings(packed []byte) string {
-	settings := r.Settings
+func (r *Record) sign(settings string, packed []byte) string {
 	if settings == "" {
 		settings = noSettings
 	}

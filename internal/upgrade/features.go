@@ -107,6 +107,10 @@ var Import = Feature{Name: "an import", Since: Version{0, 4}}
 // clean.
 var Rehearsal = Feature{Name: "a rehearsal", Since: Version{0, 4}}
 
+// MergedBinlog allows a keyspace's merged binlog. A 0.3 gateway would not stamp its transactions,
+// and a 0.3 agent could not send them.
+var MergedBinlog = Feature{Name: "a merged binlog", Since: Version{0, 4}}
+
 // Features lists the features that some cluster may lack. Declare each as a variable in this file,
 // and delete it, with its checks, once Own().Oldest() has reached its version.
 func Features() []Feature {
@@ -114,7 +118,7 @@ func Features() []Feature {
 		FeedRole, RequestIDs, GuardedLookups, ShardPrivilege, SealedCheckpoints, LargeClusters,
 		CachedCounters, GlobalIndexes, KeyspaceSnapshots, SchemaVersions, ExtendedMigrations, Databases,
 		Placement, RedoParts, Trash, DeclaredClusters, CompactArchive, BackupLimits, Undo, DigestHistory,
-		PartialRestore, Import, Rehearsal,
+		PartialRestore, Import, Rehearsal, MergedBinlog,
 	}
 }
 

@@ -323,17 +323,17 @@ func (t *openTxn) addStatement(text, defaultDatabase []byte) (last bool) {
 // indexSidecar records heartbeats and the steps of cross-shard transactions.
 func (r *reader) indexSidecar(t *openTxn, rows *event.Rows) error {
 	for rows.Next() {
-		row := &namedRow{Row: rows.After()}
+		row := &namedRow{event.NamedRow{Row: rows.After()}}
 		switch table := rows.Table.Name; {
 		case table == "heartbeat" && rows.Change != event.Delete:
 			r.heartbeat = max(r.heartbeat, row.micros("ts"))
 			if t.time == 0 {
 				t.time = r.heartbeat
 			}
-		case table == "decision" && rows.Change == event.Insert && row.text("state") == string(redo.Commit):
+		case table == "decision" && rows.Change == event.Insert && row.Text("state") == string(redo.Commit):
 			t.marks = append(t.marks, &backupv1.Mark{
-				Kind: backupv1.MarkKind_MARK_KIND_DECIDE.Enum(), TxnId: []byte(row.text("txn_id")),
-				Shards: strings.Split(row.text("participants"), ","),
+				Kind: backupv1.MarkKind_MARK_KIND_DECIDE.Enum(), TxnId: []byte(row.Text("txn_id")),
+				Shards: strings.Split(row.Text("participants"), ","),
 			})
 		case table == redo.Table && rows.Change == event.Insert:
 			if row.isRecord() {
@@ -345,44 +345,30 @@ func (r *reader) indexSidecar(t *openTxn, rows *event.Rows) error {
 				t.deletedRedo = append(t.deletedRedo, row.redoMark(backupv1.MarkKind_MARK_KIND_COMMIT))
 			}
 		}
-		if row.err != nil {
+		if row.Err != nil {
 			return fmt.Errorf("read a row of %s.%s; binlog_row_image and binlog_row_metadata must be FULL: %w",
-				flavor.Sidecar, rows.Table.Name, row.err)
+				flavor.Sidecar, rows.Table.Name, row.Err)
 		}
 	}
 	return rows.Err()
 }
 
-// namedRow reads columns by name and keeps the first error.
-type namedRow struct {
-	*event.Row
-	err error
-}
-
-func (r *namedRow) text(column string) string {
-	i := slices.IndexFunc(r.Table().Columns, func(c event.Column) bool { return c.Name == column })
-	if i < 0 || !r.Has(i) {
-		r.err = errors.Join(r.err, fmt.Errorf("column %s is missing", column))
-		return ""
-	}
-	text, err := r.AppendText(nil, i)
-	r.err = errors.Join(r.err, err)
-	return string(text)
-}
+// namedRow is a row of the sidecar database.
+type namedRow struct{ event.NamedRow }
 
 func (r *namedRow) micros(column string) int64 {
-	t, err := time.Parse(time.DateTime, r.text(column))
-	r.err = errors.Join(r.err, err)
+	t, err := time.Parse(time.DateTime, r.Text(column))
+	r.Err = errors.Join(r.Err, err)
 	return t.UnixMicro()
 }
 
 // isRecord reports whether a row of the redo table is a record, and not one of its parts.
-func (r *namedRow) isRecord() bool { return r.text("seq") == "0" }
+func (r *namedRow) isRecord() bool { return r.Text("seq") == "0" }
 
 func (r *namedRow) redoMark(kind backupv1.MarkKind) *backupv1.Mark {
-	m := &backupv1.Mark{Kind: &kind, TxnId: []byte(r.text("txn_id")), SavedAt: new(r.micros("created_at"))}
+	m := &backupv1.Mark{Kind: &kind, TxnId: []byte(r.Text("txn_id")), SavedAt: new(r.micros("created_at"))}
 	// A record that a restore has left is its own coordinator, and has no decision in this log.
-	if coordinator := r.text("coordinator"); coordinator != r.text("participant") {
+	if coordinator := r.Text("coordinator"); coordinator != r.Text("participant") {
 		m.Shards = []string{coordinator}
 	}
 	return m

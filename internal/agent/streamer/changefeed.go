@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -31,6 +32,9 @@ const (
 	maxFeeds, feedReadAheadBytes = 32, 2 << 20
 	// feedHeartbeatInterval is how often an idle feed reports its position.
 	feedHeartbeatInterval = 500 * time.Millisecond
+	// loggedBatchDelay is the pause after a small batch for a merged binlog. Each batch costs the
+	// server a query, which would otherwise follow nearly every commit.
+	loggedBatchDelay = 40 * time.Millisecond
 	// maxRolledBackRanges limits how many rolled-back ranges of large transactions are retained.
 	maxRolledBackRanges = 1000
 )
@@ -89,10 +93,15 @@ func (m *Streamer) readChanges(
 	m.mu.Lock()
 	rolledBack := m.rolledBack
 	m.mu.Unlock()
-	f, err := tailer.Open(ctx, tailer.Config[cdc.Changes]{
+	cfg := tailer.Config[cdc.Changes]{
 		Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode,
 		ReadAhead: feedReadAheadBytes, RolledBack: rolledBack, Acks: m.cfg.Acks,
-	})
+	}
+	if req.GetAsLogged() {
+		cfg.Annotate = cdc.Annotate
+		cfg.Savepoint = cdc.Savepoint
+	}
+	f, err := tailer.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
@@ -100,7 +109,7 @@ func (m *Streamer) readChanges(
 	// Next would block while nothing is written, and the client takes silence for a failure.
 	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
 	defer heartbeat.Stop()
-	s := &feedSender{filter: filter, tracker: tailer.NewTracker(from)}
+	s := &feedSender{filter: filter, tracker: tailer.NewTracker(from), asLogged: req.GetAsLogged()}
 	s.send = func(r *changev1.ReadChangesResponse) error {
 		if !m.canStream() { // commits after the primary term may be errant
 			return errNotPrimary
@@ -120,6 +129,9 @@ func (m *Streamer) readChanges(
 			err = reader.step(ctx)
 		} else {
 			err = reader.forward(ctx)
+		}
+		if err == nil && s.asLogged && s.lastBatchBytes < feedReadAheadBytes/4 {
+			err = retry.Sleep(ctx, loggedBatchDelay)
 		}
 	}
 	return err
@@ -192,36 +204,25 @@ type feedSender struct {
 	// hides is true from the start of a hidden transaction to its last part.
 	hides    bool
 	lastSent time.Time
+	// asLogged is that of the request. lastBatchBytes is the size of the last batch.
+	asLogged       bool
+	lastBatchBytes int
 }
 
 // sendTxns sends the changes that match the filter, and periodically the feed's position. A
 // transaction that names a successor shard, or has a marker, ends the current response.
 func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 	out := &changev1.ReadChangesResponse{}
+	s.lastBatchBytes = 0
 	for _, t := range txns {
-		next := &changev1.Transaction{Committed: timestamppb.New(t.Time), Rows: t.Rows.Rows, More: proto.Bool(t.More)}
-		if s.hides || t.Rows.Hidden {
-			next.Rows = nil
-			s.hides = t.More
-		}
-		for _, q := range t.Statements {
-			if text := s.filter.Statement(q.Database, q.Text); text != "" {
-				if err := s.filter.CheckStatement(text, s.snapshot.Running()); err != nil {
-					return err
-				}
-				next.Statements = append(next.Statements, strings.ToValidUTF8(text, "\uFFFD"))
-				s.snapshot.Statement(q.Database, text)
-			}
-		}
-		var err error
-		if next.Rows, err = s.snapshot.Admit(next.Rows); err != nil {
-			return err
-		}
-		// The last part of a transaction is sent even if it is empty, because it tells the client
-		// of the end.
-		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
-			out.Transactions = append(out.Transactions, next)
+		s.lastBatchBytes += t.Size
+		isHidden := s.hides || t.Rows.Hidden
+		s.hides = isHidden && t.More
+		if s.asLogged {
+			out.Logged = append(out.Logged, cdc.Logged(&t, isHidden))
 			s.inTxn = t.More
+		} else if err := s.addChanges(out, &t, isHidden); err != nil {
+			return err
 		}
 		if !t.More {
 			s.tracker.Add(t.ID)
@@ -235,10 +236,38 @@ func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 			out = &changev1.ReadChangesResponse{}
 		}
 	}
-	if len(out.Transactions) == 0 && time.Since(s.lastSent) < feedHeartbeatInterval {
+	if len(out.Transactions)+len(out.Logged) == 0 && time.Since(s.lastSent) < feedHeartbeatInterval {
 		return nil
 	}
 	return s.flush(out)
+}
+
+// addChanges adds what the filter selects of a transaction to a response.
+func (s *feedSender) addChanges(out *changev1.ReadChangesResponse, t *tailer.Txn[cdc.Changes], isHidden bool) error {
+	next := &changev1.Transaction{Committed: timestamppb.New(t.Time), More: proto.Bool(t.More)}
+	if !isHidden {
+		next.Rows = t.Rows.Rows
+	}
+	for _, q := range t.Statements {
+		if text := s.filter.Statement(q.Database, q.Text); text != "" {
+			if err := s.filter.CheckStatement(text, s.snapshot.Running()); err != nil {
+				return err
+			}
+			next.Statements = append(next.Statements, strings.ToValidUTF8(text, "\uFFFD"))
+			s.snapshot.Statement(q.Database, text)
+		}
+	}
+	var err error
+	if next.Rows, err = s.snapshot.Admit(next.Rows); err != nil {
+		return err
+	}
+	// The last part of a transaction is sent even if it is empty, because it tells the client of
+	// the end.
+	if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
+		out.Transactions = append(out.Transactions, next)
+		s.inTxn = t.More
+	}
+	return nil
 }
 
 func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {

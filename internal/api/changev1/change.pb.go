@@ -43,7 +43,10 @@ type ReadChangesRequest struct {
 	Snapshot []*SnapshotProgress `protobuf:"bytes,6,rep,name=snapshot" json:"snapshot,omitempty"`
 	// skips_copies leaves out of the snapshot the unsharded tables that are being moved to this shard. It
 	// is set if the reader also reads the shard that they come from.
-	SkipsCopies   *bool `protobuf:"varint,7,opt,name=skips_copies,json=skipsCopies" json:"skips_copies,omitempty"`
+	SkipsCopies *bool `protobuf:"varint,7,opt,name=skips_copies,json=skipsCopies" json:"skips_copies,omitempty"`
+	// as_logged asks for the transactions of all databases in the format of the binlog, as
+	// ReadChangesResponse.logged. Of the other fields, only position applies.
+	AsLogged      *bool `protobuf:"varint,8,opt,name=as_logged,json=asLogged" json:"as_logged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +130,13 @@ func (x *ReadChangesRequest) GetSkipsCopies() bool {
 	return false
 }
 
+func (x *ReadChangesRequest) GetAsLogged() bool {
+	if x != nil && x.AsLogged != nil {
+		return *x.AsLogged
+	}
+	return false
+}
+
 type ReadChangesResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Transactions []*Transaction         `protobuf:"bytes,1,rep,name=transactions" json:"transactions,omitempty"`
@@ -140,7 +150,9 @@ type ReadChangesResponse struct {
 	// snapshot.
 	Snapshot *Snapshot `protobuf:"bytes,4,opt,name=snapshot" json:"snapshot,omitempty"`
 	// marker is set if a workflow has written one for the database just before position.
-	Marker        *Marker `protobuf:"bytes,5,opt,name=marker" json:"marker,omitempty"`
+	Marker *Marker `protobuf:"bytes,5,opt,name=marker" json:"marker,omitempty"`
+	// logged replaces transactions if the request has as_logged. It has every transaction of the server.
+	Logged        []*Logged `protobuf:"bytes,6,rep,name=logged" json:"logged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -210,6 +222,424 @@ func (x *ReadChangesResponse) GetMarker() *Marker {
 	return nil
 }
 
+func (x *ReadChangesResponse) GetLogged() []*Logged {
+	if x != nil {
+		return x.Logged
+	}
+	return nil
+}
+
+// Logged is all or part of one commit on one shard, as far as it concerns a merged binlog. Rows and
+// statements that are known to be Pelorus' own are left out. See docs/design/merged-binlog.md.
+type Logged struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// source_id and number are a MySQL GTID; the former has 16 bytes of UUID and then any tag. domain,
+	// server and number are a MariaDB GTID.
+	SourceId []byte  `protobuf:"bytes,1,opt,name=source_id,json=sourceId" json:"source_id,omitempty"`
+	Domain   *uint32 `protobuf:"varint,2,opt,name=domain" json:"domain,omitempty"`
+	Server   *uint32 `protobuf:"varint,3,opt,name=server" json:"server,omitempty"`
+	Number   *uint64 `protobuf:"varint,4,opt,name=number" json:"number,omitempty"`
+	// committed is the commit time by the server's clock, in seconds since 1970.
+	Committed *uint32 `protobuf:"varint,5,opt,name=committed" json:"committed,omitempty"`
+	// more is true if the commit continues in the next Logged.
+	More       *bool        `protobuf:"varint,6,opt,name=more" json:"more,omitempty"`
+	Rows       []*RowEvents `protobuf:"bytes,7,rep,name=rows" json:"rows,omitempty"`
+	Statements []*Statement `protobuf:"bytes,8,rep,name=statements" json:"statements,omitempty"`
+	// stamp is the latest time that a gateway has written into the transaction, in microseconds.
+	Stamp *int64 `protobuf:"varint,9,opt,name=stamp" json:"stamp,omitempty"`
+	// saved has the IDs of the cross-shard transactions whose redo records the commit has saved.
+	Saved []string `protobuf:"bytes,10,rep,name=saved" json:"saved,omitempty"`
+	// branch is set if the commit is part of a cross-shard transaction.
+	Branch        *Branch `protobuf:"bytes,11,opt,name=branch" json:"branch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Logged) Reset() {
+	*x = Logged{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Logged) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Logged) ProtoMessage() {}
+
+func (x *Logged) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Logged.ProtoReflect.Descriptor instead.
+func (*Logged) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Logged) GetSourceId() []byte {
+	if x != nil {
+		return x.SourceId
+	}
+	return nil
+}
+
+func (x *Logged) GetDomain() uint32 {
+	if x != nil && x.Domain != nil {
+		return *x.Domain
+	}
+	return 0
+}
+
+func (x *Logged) GetServer() uint32 {
+	if x != nil && x.Server != nil {
+		return *x.Server
+	}
+	return 0
+}
+
+func (x *Logged) GetNumber() uint64 {
+	if x != nil && x.Number != nil {
+		return *x.Number
+	}
+	return 0
+}
+
+func (x *Logged) GetCommitted() uint32 {
+	if x != nil && x.Committed != nil {
+		return *x.Committed
+	}
+	return 0
+}
+
+func (x *Logged) GetMore() bool {
+	if x != nil && x.More != nil {
+		return *x.More
+	}
+	return false
+}
+
+func (x *Logged) GetRows() []*RowEvents {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *Logged) GetStatements() []*Statement {
+	if x != nil {
+		return x.Statements
+	}
+	return nil
+}
+
+func (x *Logged) GetStamp() int64 {
+	if x != nil && x.Stamp != nil {
+		return *x.Stamp
+	}
+	return 0
+}
+
+func (x *Logged) GetSaved() []string {
+	if x != nil {
+		return x.Saved
+	}
+	return nil
+}
+
+func (x *Logged) GetBranch() *Branch {
+	if x != nil {
+		return x.Branch
+	}
+	return nil
+}
+
+// Branch ties the commit on one shard to its cross-shard transaction.
+type Branch struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Transaction *string                `protobuf:"bytes,1,opt,name=transaction" json:"transaction,omitempty"`
+	// decides is true on the coordinator.
+	Decides *bool `protobuf:"varint,2,opt,name=decides" json:"decides,omitempty"`
+	// count is the number of branches in this keyspace. It is absent on a participant whose coordinator
+	// is in the same keyspace, because the decision has it.
+	Count *uint32 `protobuf:"varint,3,opt,name=count" json:"count,omitempty"`
+	// lost_locks is true for a replay that other transactions may have preceded on its rows.
+	LostLocks     *bool `protobuf:"varint,4,opt,name=lost_locks,json=lostLocks" json:"lost_locks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Branch) Reset() {
+	*x = Branch{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Branch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Branch) ProtoMessage() {}
+
+func (x *Branch) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Branch.ProtoReflect.Descriptor instead.
+func (*Branch) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Branch) GetTransaction() string {
+	if x != nil && x.Transaction != nil {
+		return *x.Transaction
+	}
+	return ""
+}
+
+func (x *Branch) GetDecides() bool {
+	if x != nil && x.Decides != nil {
+		return *x.Decides
+	}
+	return false
+}
+
+func (x *Branch) GetCount() uint32 {
+	if x != nil && x.Count != nil {
+		return *x.Count
+	}
+	return 0
+}
+
+func (x *Branch) GetLostLocks() bool {
+	if x != nil && x.LostLocks != nil {
+		return *x.LostLocks
+	}
+	return false
+}
+
+// RowEvents has consecutive row events of one statement, with one table, type and set of flags.
+type RowEvents struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is the name on the servers.
+	Database *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Table    *string `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	// table_map is the body of the TABLE_MAP event after the table's name, and table_flags has its flags.
+	TableMap   []byte  `protobuf:"bytes,3,opt,name=table_map,json=tableMap" json:"table_map,omitempty"`
+	TableFlags *uint32 `protobuf:"varint,4,opt,name=table_flags,json=tableFlags" json:"table_flags,omitempty"`
+	// type is the type code of the events. flags has their flags, without the one that ends a statement.
+	Type  *uint32 `protobuf:"varint,5,opt,name=type" json:"type,omitempty"`
+	Flags *uint32 `protobuf:"varint,6,opt,name=flags" json:"flags,omitempty"`
+	// bodies has the body of each event after its flags.
+	Bodies [][]byte `protobuf:"bytes,7,rep,name=bodies" json:"bodies,omitempty"`
+	// stamp is the time at which a gateway sent the statement, in microseconds. It is absent if that is
+	// unknown.
+	Stamp *int64 `protobuf:"varint,8,opt,name=stamp" json:"stamp,omitempty"`
+	// role is a stamp.Role, which says why the gateway sent the statement.
+	Role          *uint32 `protobuf:"varint,9,opt,name=role" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RowEvents) Reset() {
+	*x = RowEvents{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RowEvents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RowEvents) ProtoMessage() {}
+
+func (x *RowEvents) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RowEvents.ProtoReflect.Descriptor instead.
+func (*RowEvents) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RowEvents) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *RowEvents) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *RowEvents) GetTableMap() []byte {
+	if x != nil {
+		return x.TableMap
+	}
+	return nil
+}
+
+func (x *RowEvents) GetTableFlags() uint32 {
+	if x != nil && x.TableFlags != nil {
+		return *x.TableFlags
+	}
+	return 0
+}
+
+func (x *RowEvents) GetType() uint32 {
+	if x != nil && x.Type != nil {
+		return *x.Type
+	}
+	return 0
+}
+
+func (x *RowEvents) GetFlags() uint32 {
+	if x != nil && x.Flags != nil {
+		return *x.Flags
+	}
+	return 0
+}
+
+func (x *RowEvents) GetBodies() [][]byte {
+	if x != nil {
+		return x.Bodies
+	}
+	return nil
+}
+
+func (x *RowEvents) GetStamp() int64 {
+	if x != nil && x.Stamp != nil {
+		return *x.Stamp
+	}
+	return 0
+}
+
+func (x *RowEvents) GetRole() uint32 {
+	if x != nil && x.Role != nil {
+		return *x.Role
+	}
+	return 0
+}
+
+// Statement is a QUERY event other than those that delimit a transaction.
+type Statement struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// database is the session's default database, by its name on the servers.
+	Database *string `protobuf:"bytes,1,opt,name=database" json:"database,omitempty"`
+	Text     []byte  `protobuf:"bytes,2,opt,name=text" json:"text,omitempty"`
+	// status_variables has the session's settings, as the event encodes them.
+	StatusVariables []byte `protobuf:"bytes,3,opt,name=status_variables,json=statusVariables" json:"status_variables,omitempty"`
+	// sql_mode and time_names repeat two of those settings.
+	SqlMode   *uint64 `protobuf:"varint,4,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
+	TimeNames *uint32 `protobuf:"varint,5,opt,name=time_names,json=timeNames" json:"time_names,omitempty"`
+	// thread is the session's connection ID.
+	Thread        *uint32 `protobuf:"varint,6,opt,name=thread" json:"thread,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Statement) Reset() {
+	*x = Statement{}
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Statement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Statement) ProtoMessage() {}
+
+func (x *Statement) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Statement.ProtoReflect.Descriptor instead.
+func (*Statement) Descriptor() ([]byte, []int) {
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Statement) GetDatabase() string {
+	if x != nil && x.Database != nil {
+		return *x.Database
+	}
+	return ""
+}
+
+func (x *Statement) GetText() []byte {
+	if x != nil {
+		return x.Text
+	}
+	return nil
+}
+
+func (x *Statement) GetStatusVariables() []byte {
+	if x != nil {
+		return x.StatusVariables
+	}
+	return nil
+}
+
+func (x *Statement) GetSqlMode() uint64 {
+	if x != nil && x.SqlMode != nil {
+		return *x.SqlMode
+	}
+	return 0
+}
+
+func (x *Statement) GetTimeNames() uint32 {
+	if x != nil && x.TimeNames != nil {
+		return *x.TimeNames
+	}
+	return 0
+}
+
+func (x *Statement) GetThread() uint32 {
+	if x != nil && x.Thread != nil {
+		return *x.Thread
+	}
+	return 0
+}
+
 // Marker tells the feeds of a database that its rows change shards. A workflow writes it into the
 // binlog of a shard. See docs/design/reshard-databases.md.
 type Marker struct {
@@ -229,7 +659,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +671,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[2]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,7 +684,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Marker) GetDatabase() string {
@@ -302,7 +732,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +744,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[3]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -327,7 +757,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Snapshot) GetRemaining() []*SnapshotProgress {
@@ -359,7 +789,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +801,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[4]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +814,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SnapshotProgress) GetKeyRange() string {
@@ -451,7 +881,7 @@ type TableFilter struct {
 
 func (x *TableFilter) Reset() {
 	*x = TableFilter{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -463,7 +893,7 @@ func (x *TableFilter) String() string {
 func (*TableFilter) ProtoMessage() {}
 
 func (x *TableFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[5]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -476,7 +906,7 @@ func (x *TableFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableFilter.ProtoReflect.Descriptor instead.
 func (*TableFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TableFilter) GetName() string {
@@ -527,7 +957,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +969,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[6]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +982,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Transaction) GetCommitted() *timestamppb.Timestamp {
@@ -602,7 +1032,7 @@ type Rows struct {
 
 func (x *Rows) Reset() {
 	*x = Rows{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +1044,7 @@ func (x *Rows) String() string {
 func (*Rows) ProtoMessage() {}
 
 func (x *Rows) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[7]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +1057,7 @@ func (x *Rows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rows.ProtoReflect.Descriptor instead.
 func (*Rows) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Rows) GetTable() string {
@@ -673,7 +1103,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -685,7 +1115,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[8]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -698,7 +1128,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Column) GetName() string {
@@ -755,7 +1185,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +1197,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[9]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +1210,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Change) GetBefore() *Row {
@@ -807,7 +1237,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +1249,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[10]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +1262,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -853,7 +1283,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +1295,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[11]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +1308,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Value) GetText() []byte {
@@ -908,7 +1338,7 @@ type Cursor struct {
 
 func (x *Cursor) Reset() {
 	*x = Cursor{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1350,7 @@ func (x *Cursor) String() string {
 func (*Cursor) ProtoMessage() {}
 
 func (x *Cursor) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[12]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1363,7 @@ func (x *Cursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
 func (*Cursor) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Cursor) GetKeyspace() string {
@@ -1005,7 +1435,7 @@ type ShardPosition struct {
 
 func (x *ShardPosition) Reset() {
 	*x = ShardPosition{}
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1447,7 @@ func (x *ShardPosition) String() string {
 func (*ShardPosition) ProtoMessage() {}
 
 func (x *ShardPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_change_v1_change_proto_msgTypes[13]
+	mi := &file_pelorus_change_v1_change_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1460,7 @@ func (x *ShardPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardPosition.ProtoReflect.Descriptor instead.
 func (*ShardPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_change_v1_change_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ShardPosition) GetShard() string {
@@ -1079,7 +1509,7 @@ var File_pelorus_change_v1_change_proto protoreflect.FileDescriptor
 
 const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xa4\x02\n" +
+	"\x1epelorus/change/v1/change.proto\x12\x11pelorus.change.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pelorus/reshard/v1/reshard.proto\"\xc1\x02\n" +
 	"\x12ReadChangesRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x126\n" +
@@ -1088,13 +1518,55 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"all_tables\x18\x04 \x01(\bR\tallTables\x12\x1b\n" +
 	"\tkey_range\x18\x05 \x01(\tR\bkeyRange\x12?\n" +
 	"\bsnapshot\x18\x06 \x03(\v2#.pelorus.change.v1.SnapshotProgressR\bsnapshot\x12!\n" +
-	"\fskips_copies\x18\a \x01(\bR\vskipsCopies\"\xa1\x02\n" +
+	"\fskips_copies\x18\a \x01(\bR\vskipsCopies\x12\x1b\n" +
+	"\tas_logged\x18\b \x01(\bR\basLogged\"\xd4\x02\n" +
 	"\x13ReadChangesResponse\x12B\n" +
 	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\x12>\n" +
 	"\tsuccessor\x18\x03 \x01(\v2 .pelorus.change.v1.ShardPositionR\tsuccessor\x127\n" +
 	"\bsnapshot\x18\x04 \x01(\v2\x1b.pelorus.change.v1.SnapshotR\bsnapshot\x121\n" +
-	"\x06marker\x18\x05 \x01(\v2\x19.pelorus.change.v1.MarkerR\x06marker\"\xec\x01\n" +
+	"\x06marker\x18\x05 \x01(\v2\x19.pelorus.change.v1.MarkerR\x06marker\x121\n" +
+	"\x06logged\x18\x06 \x03(\v2\x19.pelorus.change.v1.LoggedR\x06logged\"\xee\x02\n" +
+	"\x06Logged\x12\x1b\n" +
+	"\tsource_id\x18\x01 \x01(\fR\bsourceId\x12\x16\n" +
+	"\x06domain\x18\x02 \x01(\rR\x06domain\x12\x16\n" +
+	"\x06server\x18\x03 \x01(\rR\x06server\x12\x16\n" +
+	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x1c\n" +
+	"\tcommitted\x18\x05 \x01(\rR\tcommitted\x12\x12\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\x120\n" +
+	"\x04rows\x18\a \x03(\v2\x1c.pelorus.change.v1.RowEventsR\x04rows\x12<\n" +
+	"\n" +
+	"statements\x18\b \x03(\v2\x1c.pelorus.change.v1.StatementR\n" +
+	"statements\x12\x14\n" +
+	"\x05stamp\x18\t \x01(\x03R\x05stamp\x12\x14\n" +
+	"\x05saved\x18\n" +
+	" \x03(\tR\x05saved\x121\n" +
+	"\x06branch\x18\v \x01(\v2\x19.pelorus.change.v1.BranchR\x06branch\"y\n" +
+	"\x06Branch\x12 \n" +
+	"\vtransaction\x18\x01 \x01(\tR\vtransaction\x12\x18\n" +
+	"\adecides\x18\x02 \x01(\bR\adecides\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\rR\x05count\x12\x1d\n" +
+	"\n" +
+	"lost_locks\x18\x04 \x01(\bR\tlostLocks\"\xe7\x01\n" +
+	"\tRowEvents\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1b\n" +
+	"\ttable_map\x18\x03 \x01(\fR\btableMap\x12\x1f\n" +
+	"\vtable_flags\x18\x04 \x01(\rR\n" +
+	"tableFlags\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\rR\x04type\x12\x14\n" +
+	"\x05flags\x18\x06 \x01(\rR\x05flags\x12\x16\n" +
+	"\x06bodies\x18\a \x03(\fR\x06bodies\x12\x14\n" +
+	"\x05stamp\x18\b \x01(\x03R\x05stamp\x12\x12\n" +
+	"\x04role\x18\t \x01(\rR\x04role\"\xb8\x01\n" +
+	"\tStatement\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\fR\x04text\x12)\n" +
+	"\x10status_variables\x18\x03 \x01(\fR\x0fstatusVariables\x12\x19\n" +
+	"\bsql_mode\x18\x04 \x01(\x04R\asqlMode\x12\x1d\n" +
+	"\n" +
+	"time_names\x18\x05 \x01(\rR\ttimeNames\x12\x16\n" +
+	"\x06thread\x18\x06 \x01(\rR\x06thread\"\xec\x01\n" +
 	"\x06Marker\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x126\n" +
 	"\x05after\x18\x02 \x03(\v2 .pelorus.change.v1.ShardPositionR\x05after\x12=\n" +
@@ -1176,55 +1648,63 @@ func file_pelorus_change_v1_change_proto_rawDescGZIP() []byte {
 	return file_pelorus_change_v1_change_proto_rawDescData
 }
 
-var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_pelorus_change_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_pelorus_change_v1_change_proto_goTypes = []any{
 	(*ReadChangesRequest)(nil),    // 0: pelorus.change.v1.ReadChangesRequest
 	(*ReadChangesResponse)(nil),   // 1: pelorus.change.v1.ReadChangesResponse
-	(*Marker)(nil),                // 2: pelorus.change.v1.Marker
-	(*Snapshot)(nil),              // 3: pelorus.change.v1.Snapshot
-	(*SnapshotProgress)(nil),      // 4: pelorus.change.v1.SnapshotProgress
-	(*TableFilter)(nil),           // 5: pelorus.change.v1.TableFilter
-	(*Transaction)(nil),           // 6: pelorus.change.v1.Transaction
-	(*Rows)(nil),                  // 7: pelorus.change.v1.Rows
-	(*Column)(nil),                // 8: pelorus.change.v1.Column
-	(*Change)(nil),                // 9: pelorus.change.v1.Change
-	(*Row)(nil),                   // 10: pelorus.change.v1.Row
-	(*Value)(nil),                 // 11: pelorus.change.v1.Value
-	(*Cursor)(nil),                // 12: pelorus.change.v1.Cursor
-	(*ShardPosition)(nil),         // 13: pelorus.change.v1.ShardPosition
-	(*reshardv1.Placement)(nil),   // 14: pelorus.reshard.v1.Placement
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*Logged)(nil),                // 2: pelorus.change.v1.Logged
+	(*Branch)(nil),                // 3: pelorus.change.v1.Branch
+	(*RowEvents)(nil),             // 4: pelorus.change.v1.RowEvents
+	(*Statement)(nil),             // 5: pelorus.change.v1.Statement
+	(*Marker)(nil),                // 6: pelorus.change.v1.Marker
+	(*Snapshot)(nil),              // 7: pelorus.change.v1.Snapshot
+	(*SnapshotProgress)(nil),      // 8: pelorus.change.v1.SnapshotProgress
+	(*TableFilter)(nil),           // 9: pelorus.change.v1.TableFilter
+	(*Transaction)(nil),           // 10: pelorus.change.v1.Transaction
+	(*Rows)(nil),                  // 11: pelorus.change.v1.Rows
+	(*Column)(nil),                // 12: pelorus.change.v1.Column
+	(*Change)(nil),                // 13: pelorus.change.v1.Change
+	(*Row)(nil),                   // 14: pelorus.change.v1.Row
+	(*Value)(nil),                 // 15: pelorus.change.v1.Value
+	(*Cursor)(nil),                // 16: pelorus.change.v1.Cursor
+	(*ShardPosition)(nil),         // 17: pelorus.change.v1.ShardPosition
+	(*reshardv1.Placement)(nil),   // 18: pelorus.reshard.v1.Placement
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
 }
 var file_pelorus_change_v1_change_proto_depIdxs = []int32{
-	5,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
-	4,  // 1: pelorus.change.v1.ReadChangesRequest.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
-	6,  // 2: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
-	13, // 3: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
-	3,  // 4: pelorus.change.v1.ReadChangesResponse.snapshot:type_name -> pelorus.change.v1.Snapshot
-	2,  // 5: pelorus.change.v1.ReadChangesResponse.marker:type_name -> pelorus.change.v1.Marker
-	13, // 6: pelorus.change.v1.Marker.after:type_name -> pelorus.change.v1.ShardPosition
-	13, // 7: pelorus.change.v1.Marker.spread_to:type_name -> pelorus.change.v1.ShardPosition
-	13, // 8: pelorus.change.v1.Marker.moved_to:type_name -> pelorus.change.v1.ShardPosition
-	4,  // 9: pelorus.change.v1.Snapshot.remaining:type_name -> pelorus.change.v1.SnapshotProgress
-	14, // 10: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
-	15, // 11: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
-	7,  // 12: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
-	8,  // 13: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
-	9,  // 14: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
-	10, // 15: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
-	10, // 16: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
-	11, // 17: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
-	13, // 18: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
-	13, // 19: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
-	4,  // 20: pelorus.change.v1.ShardPosition.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
-	13, // 21: pelorus.change.v1.ShardPosition.awaits:type_name -> pelorus.change.v1.ShardPosition
-	0,  // 22: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
-	1,  // 23: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
-	23, // [23:24] is the sub-list for method output_type
-	22, // [22:23] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	9,  // 0: pelorus.change.v1.ReadChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
+	8,  // 1: pelorus.change.v1.ReadChangesRequest.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	10, // 2: pelorus.change.v1.ReadChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
+	17, // 3: pelorus.change.v1.ReadChangesResponse.successor:type_name -> pelorus.change.v1.ShardPosition
+	7,  // 4: pelorus.change.v1.ReadChangesResponse.snapshot:type_name -> pelorus.change.v1.Snapshot
+	6,  // 5: pelorus.change.v1.ReadChangesResponse.marker:type_name -> pelorus.change.v1.Marker
+	2,  // 6: pelorus.change.v1.ReadChangesResponse.logged:type_name -> pelorus.change.v1.Logged
+	4,  // 7: pelorus.change.v1.Logged.rows:type_name -> pelorus.change.v1.RowEvents
+	5,  // 8: pelorus.change.v1.Logged.statements:type_name -> pelorus.change.v1.Statement
+	3,  // 9: pelorus.change.v1.Logged.branch:type_name -> pelorus.change.v1.Branch
+	17, // 10: pelorus.change.v1.Marker.after:type_name -> pelorus.change.v1.ShardPosition
+	17, // 11: pelorus.change.v1.Marker.spread_to:type_name -> pelorus.change.v1.ShardPosition
+	17, // 12: pelorus.change.v1.Marker.moved_to:type_name -> pelorus.change.v1.ShardPosition
+	8,  // 13: pelorus.change.v1.Snapshot.remaining:type_name -> pelorus.change.v1.SnapshotProgress
+	18, // 14: pelorus.change.v1.TableFilter.placement:type_name -> pelorus.reshard.v1.Placement
+	19, // 15: pelorus.change.v1.Transaction.committed:type_name -> google.protobuf.Timestamp
+	11, // 16: pelorus.change.v1.Transaction.rows:type_name -> pelorus.change.v1.Rows
+	12, // 17: pelorus.change.v1.Rows.columns:type_name -> pelorus.change.v1.Column
+	13, // 18: pelorus.change.v1.Rows.changes:type_name -> pelorus.change.v1.Change
+	14, // 19: pelorus.change.v1.Change.before:type_name -> pelorus.change.v1.Row
+	14, // 20: pelorus.change.v1.Change.after:type_name -> pelorus.change.v1.Row
+	15, // 21: pelorus.change.v1.Row.values:type_name -> pelorus.change.v1.Value
+	17, // 22: pelorus.change.v1.Cursor.shards:type_name -> pelorus.change.v1.ShardPosition
+	17, // 23: pelorus.change.v1.ShardPosition.successors:type_name -> pelorus.change.v1.ShardPosition
+	8,  // 24: pelorus.change.v1.ShardPosition.snapshot:type_name -> pelorus.change.v1.SnapshotProgress
+	17, // 25: pelorus.change.v1.ShardPosition.awaits:type_name -> pelorus.change.v1.ShardPosition
+	0,  // 26: pelorus.change.v1.ChangeService.ReadChanges:input_type -> pelorus.change.v1.ReadChangesRequest
+	1,  // 27: pelorus.change.v1.ChangeService.ReadChanges:output_type -> pelorus.change.v1.ReadChangesResponse
+	27, // [27:28] is the sub-list for method output_type
+	26, // [26:27] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_change_v1_change_proto_init() }
@@ -1238,7 +1718,7 @@ func file_pelorus_change_v1_change_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_change_v1_change_proto_rawDesc), len(file_pelorus_change_v1_change_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

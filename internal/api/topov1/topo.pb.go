@@ -509,7 +509,9 @@ type Keyspace struct {
 	TrashPeriod    *durationpb.Duration `protobuf:"bytes,6,opt,name=trash_period,json=trashPeriod" json:"trash_period,omitempty"`
 	BackupSchedule *BackupSchedule      `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
 	// imports lists the unfinished imports into the keyspace.
-	Imports       *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
+	Imports *Imports `protobuf:"bytes,21,opt,name=imports" json:"imports,omitempty"`
+	// binlog is present while the keyspace has a merged binlog.
+	Binlog        *MergedBinlog `protobuf:"bytes,22,opt,name=binlog" json:"binlog,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -600,6 +602,111 @@ func (x *Keyspace) GetImports() *Imports {
 	return nil
 }
 
+func (x *Keyspace) GetBinlog() *MergedBinlog {
+	if x != nil {
+		return x.Binlog
+	}
+	return nil
+}
+
+// MergedBinlog has the identity and the settings of a keyspace's merged binlog. Enabling the log again
+// gives it a new identity, so no position of an earlier one is valid in it.
+type MergedBinlog struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// uuid is the source ID in MySQL's GTIDs, and names the log's directory in the storage.
+	Uuid *string `protobuf:"bytes,1,opt,name=uuid" json:"uuid,omitempty"`
+	// server_id is in the header of every event. It and domain_id are also in MariaDB's GTIDs.
+	ServerId *uint32 `protobuf:"varint,2,opt,name=server_id,json=serverId" json:"server_id,omitempty"`
+	DomainId *uint32 `protobuf:"varint,3,opt,name=domain_id,json=domainId" json:"domain_id,omitempty"`
+	// storage_url locates the repository, as a control node's --backup-url does.
+	StorageUrl *string `protobuf:"bytes,4,opt,name=storage_url,json=storageUrl" json:"storage_url,omitempty"`
+	// The oldest files are deleted after retention, or once all together exceed max_bytes.
+	Retention     *durationpb.Duration   `protobuf:"bytes,5,opt,name=retention" json:"retention,omitempty"`
+	MaxBytes      *uint64                `protobuf:"varint,6,opt,name=max_bytes,json=maxBytes" json:"max_bytes,omitempty"`
+	EnabledAt     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=enabled_at,json=enabledAt" json:"enabled_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MergedBinlog) Reset() {
+	*x = MergedBinlog{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MergedBinlog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MergedBinlog) ProtoMessage() {}
+
+func (x *MergedBinlog) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MergedBinlog.ProtoReflect.Descriptor instead.
+func (*MergedBinlog) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *MergedBinlog) GetUuid() string {
+	if x != nil && x.Uuid != nil {
+		return *x.Uuid
+	}
+	return ""
+}
+
+func (x *MergedBinlog) GetServerId() uint32 {
+	if x != nil && x.ServerId != nil {
+		return *x.ServerId
+	}
+	return 0
+}
+
+func (x *MergedBinlog) GetDomainId() uint32 {
+	if x != nil && x.DomainId != nil {
+		return *x.DomainId
+	}
+	return 0
+}
+
+func (x *MergedBinlog) GetStorageUrl() string {
+	if x != nil && x.StorageUrl != nil {
+		return *x.StorageUrl
+	}
+	return ""
+}
+
+func (x *MergedBinlog) GetRetention() *durationpb.Duration {
+	if x != nil {
+		return x.Retention
+	}
+	return nil
+}
+
+func (x *MergedBinlog) GetMaxBytes() uint64 {
+	if x != nil && x.MaxBytes != nil {
+		return *x.MaxBytes
+	}
+	return 0
+}
+
+func (x *MergedBinlog) GetEnabledAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EnabledAt
+	}
+	return nil
+}
+
 type Imports struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	List          []*Import              `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
@@ -609,7 +716,7 @@ type Imports struct {
 
 func (x *Imports) Reset() {
 	*x = Imports{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +728,7 @@ func (x *Imports) String() string {
 func (*Imports) ProtoMessage() {}
 
 func (x *Imports) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +741,7 @@ func (x *Imports) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Imports.ProtoReflect.Descriptor instead.
 func (*Imports) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Imports) GetList() []*Import {
@@ -667,7 +774,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -679,7 +786,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -692,7 +799,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Import) GetWorkflow() string {
@@ -753,7 +860,7 @@ type DatabaseNames struct {
 
 func (x *DatabaseNames) Reset() {
 	*x = DatabaseNames{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +872,7 @@ func (x *DatabaseNames) String() string {
 func (*DatabaseNames) ProtoMessage() {}
 
 func (x *DatabaseNames) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +885,7 @@ func (x *DatabaseNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseNames.ProtoReflect.Descriptor instead.
 func (*DatabaseNames) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *DatabaseNames) GetList() []string {
@@ -797,7 +904,7 @@ type SealedPasswords struct {
 
 func (x *SealedPasswords) Reset() {
 	*x = SealedPasswords{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +916,7 @@ func (x *SealedPasswords) String() string {
 func (*SealedPasswords) ProtoMessage() {}
 
 func (x *SealedPasswords) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +929,7 @@ func (x *SealedPasswords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealedPasswords.ProtoReflect.Descriptor instead.
 func (*SealedPasswords) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SealedPasswords) GetList() [][]byte {
@@ -853,7 +960,7 @@ type ExternalServer struct {
 
 func (x *ExternalServer) Reset() {
 	*x = ExternalServer{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +972,7 @@ func (x *ExternalServer) String() string {
 func (*ExternalServer) ProtoMessage() {}
 
 func (x *ExternalServer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +985,7 @@ func (x *ExternalServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExternalServer.ProtoReflect.Descriptor instead.
 func (*ExternalServer) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ExternalServer) GetHost() string {
@@ -954,7 +1061,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1073,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1086,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BackupSchedule) GetWhen() string {
@@ -1041,7 +1148,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1160,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1173,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Shard) GetKeyspace() string {
@@ -1162,7 +1269,7 @@ type PromotionPosition struct {
 
 func (x *PromotionPosition) Reset() {
 	*x = PromotionPosition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1281,7 @@ func (x *PromotionPosition) String() string {
 func (*PromotionPosition) ProtoMessage() {}
 
 func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1294,7 @@ func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotionPosition.ProtoReflect.Descriptor instead.
 func (*PromotionPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PromotionPosition) GetTerm() uint64 {
@@ -1215,7 +1322,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1334,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1347,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Reads) GetReplica() bool {
@@ -1270,7 +1377,7 @@ type Switchover struct {
 
 func (x *Switchover) Reset() {
 	*x = Switchover{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1389,7 @@ func (x *Switchover) String() string {
 func (*Switchover) ProtoMessage() {}
 
 func (x *Switchover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1402,7 @@ func (x *Switchover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Switchover.ProtoReflect.Descriptor instead.
 func (*Switchover) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Switchover) GetTerm() uint64 {
@@ -1325,7 +1432,7 @@ type IdleSessions struct {
 
 func (x *IdleSessions) Reset() {
 	*x = IdleSessions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1444,7 @@ func (x *IdleSessions) String() string {
 func (*IdleSessions) ProtoMessage() {}
 
 func (x *IdleSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1457,7 @@ func (x *IdleSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleSessions.ProtoReflect.Descriptor instead.
 func (*IdleSessions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *IdleSessions) GetIds() []uint32 {
@@ -1403,7 +1510,7 @@ type Tablet struct {
 
 func (x *Tablet) Reset() {
 	*x = Tablet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1415,7 +1522,7 @@ func (x *Tablet) String() string {
 func (*Tablet) ProtoMessage() {}
 
 func (x *Tablet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1428,7 +1535,7 @@ func (x *Tablet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablet.ProtoReflect.Descriptor instead.
 func (*Tablet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Tablet) GetAlias() string {
@@ -1583,7 +1690,7 @@ type SourceOf struct {
 
 func (x *SourceOf) Reset() {
 	*x = SourceOf{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1702,7 @@ func (x *SourceOf) String() string {
 func (*SourceOf) ProtoMessage() {}
 
 func (x *SourceOf) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1715,7 @@ func (x *SourceOf) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceOf.ProtoReflect.Descriptor instead.
 func (*SourceOf) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SourceOf) GetImport() *Import {
@@ -1636,7 +1743,7 @@ type TabletLocator struct {
 
 func (x *TabletLocator) Reset() {
 	*x = TabletLocator{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1648,7 +1755,7 @@ func (x *TabletLocator) String() string {
 func (*TabletLocator) ProtoMessage() {}
 
 func (x *TabletLocator) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1661,7 +1768,7 @@ func (x *TabletLocator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletLocator.ProtoReflect.Descriptor instead.
 func (*TabletLocator) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TabletLocator) GetKeyspace() string {
@@ -1711,7 +1818,7 @@ type Database struct {
 
 func (x *Database) Reset() {
 	*x = Database{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1830,7 @@ func (x *Database) String() string {
 func (*Database) ProtoMessage() {}
 
 func (x *Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1843,7 @@ func (x *Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Database.ProtoReflect.Descriptor instead.
 func (*Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Database) GetName() string {
@@ -1842,7 +1949,7 @@ type DatabaseMove struct {
 
 func (x *DatabaseMove) Reset() {
 	*x = DatabaseMove{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +1961,7 @@ func (x *DatabaseMove) String() string {
 func (*DatabaseMove) ProtoMessage() {}
 
 func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +1974,7 @@ func (x *DatabaseMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseMove.ProtoReflect.Descriptor instead.
 func (*DatabaseMove) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DatabaseMove) GetWorkflow() string {
@@ -1896,7 +2003,7 @@ type DatabaseOption struct {
 
 func (x *DatabaseOption) Reset() {
 	*x = DatabaseOption{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +2015,7 @@ func (x *DatabaseOption) String() string {
 func (*DatabaseOption) ProtoMessage() {}
 
 func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2028,7 @@ func (x *DatabaseOption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOption.ProtoReflect.Descriptor instead.
 func (*DatabaseOption) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DatabaseOption) GetName() string {
@@ -1959,7 +2066,7 @@ type DatabaseOperation struct {
 
 func (x *DatabaseOperation) Reset() {
 	*x = DatabaseOperation{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2078,7 @@ func (x *DatabaseOperation) String() string {
 func (*DatabaseOperation) ProtoMessage() {}
 
 func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2091,7 @@ func (x *DatabaseOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseOperation.ProtoReflect.Descriptor instead.
 func (*DatabaseOperation) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DatabaseOperation) GetId() uint64 {
@@ -2062,7 +2169,7 @@ type DatabaseReport struct {
 
 func (x *DatabaseReport) Reset() {
 	*x = DatabaseReport{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2181,7 @@ func (x *DatabaseReport) String() string {
 func (*DatabaseReport) ProtoMessage() {}
 
 func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2194,7 @@ func (x *DatabaseReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseReport.ProtoReflect.Descriptor instead.
 func (*DatabaseReport) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DatabaseReport) GetDone() []string {
@@ -2139,7 +2246,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2258,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2271,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VSchema) GetJson() string {
@@ -2198,7 +2305,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2317,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2330,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2245,7 +2352,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2257,7 +2364,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2270,7 +2377,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *User) GetName() string {
@@ -2314,7 +2421,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2433,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2446,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Account) GetHost() string {
@@ -2430,7 +2537,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2442,7 +2549,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2455,7 +2562,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2501,7 +2608,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2620,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2633,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2574,7 +2681,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2586,7 +2693,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2599,7 +2706,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2667,7 +2774,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2786,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2799,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Lease) GetAlias() string {
@@ -2738,7 +2845,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2857,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2870,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -2791,7 +2898,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\x96\x03\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpelorus/error/v1/error.proto\"\xcd\x03\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -2803,7 +2910,18 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x10default_priority\x18\x05 \x01(\x04R\x0fdefaultPriority\x12<\n" +
 	"\ftrash_period\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\vtrashPeriod\x12H\n" +
 	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\x122\n" +
-	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\"6\n" +
+	"\aimports\x18\x15 \x01(\v2\x18.pelorus.topo.v1.ImportsR\aimports\x125\n" +
+	"\x06binlog\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.MergedBinlogR\x06binlog\"\x8e\x02\n" +
+	"\fMergedBinlog\x12\x12\n" +
+	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\rR\bserverId\x12\x1b\n" +
+	"\tdomain_id\x18\x03 \x01(\rR\bdomainId\x12\x1f\n" +
+	"\vstorage_url\x18\x04 \x01(\tR\n" +
+	"storageUrl\x127\n" +
+	"\tretention\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\tretention\x12\x1b\n" +
+	"\tmax_bytes\x18\x06 \x01(\x04R\bmaxBytes\x129\n" +
+	"\n" +
+	"enabled_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tenabledAt\"6\n" +
 	"\aImports\x12+\n" +
 	"\x04list\x18\x01 \x03(\v2\x17.pelorus.topo.v1.ImportR\x04list\"\xa3\x02\n" +
 	"\x06Import\x12\x1a\n" +
@@ -3055,7 +3173,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3066,84 +3184,88 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(DatabaseAction)(0),           // 6: pelorus.topo.v1.DatabaseAction
 	(DatabasePhase)(0),            // 7: pelorus.topo.v1.DatabasePhase
 	(*Keyspace)(nil),              // 8: pelorus.topo.v1.Keyspace
-	(*Imports)(nil),               // 9: pelorus.topo.v1.Imports
-	(*Import)(nil),                // 10: pelorus.topo.v1.Import
-	(*DatabaseNames)(nil),         // 11: pelorus.topo.v1.DatabaseNames
-	(*SealedPasswords)(nil),       // 12: pelorus.topo.v1.SealedPasswords
-	(*ExternalServer)(nil),        // 13: pelorus.topo.v1.ExternalServer
-	(*BackupSchedule)(nil),        // 14: pelorus.topo.v1.BackupSchedule
-	(*Shard)(nil),                 // 15: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 16: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 17: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 18: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 19: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 20: pelorus.topo.v1.Tablet
-	(*SourceOf)(nil),              // 21: pelorus.topo.v1.SourceOf
-	(*TabletLocator)(nil),         // 22: pelorus.topo.v1.TabletLocator
-	(*Database)(nil),              // 23: pelorus.topo.v1.Database
-	(*DatabaseMove)(nil),          // 24: pelorus.topo.v1.DatabaseMove
-	(*DatabaseOption)(nil),        // 25: pelorus.topo.v1.DatabaseOption
-	(*DatabaseOperation)(nil),     // 26: pelorus.topo.v1.DatabaseOperation
-	(*DatabaseReport)(nil),        // 27: pelorus.topo.v1.DatabaseReport
-	(*VSchema)(nil),               // 28: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 29: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 30: pelorus.topo.v1.User
-	(*Account)(nil),               // 31: pelorus.topo.v1.Account
-	(*Password)(nil),              // 32: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 33: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 34: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 35: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 36: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 37: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 38: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 39: pelorus.error.v1.Error
+	(*MergedBinlog)(nil),          // 9: pelorus.topo.v1.MergedBinlog
+	(*Imports)(nil),               // 10: pelorus.topo.v1.Imports
+	(*Import)(nil),                // 11: pelorus.topo.v1.Import
+	(*DatabaseNames)(nil),         // 12: pelorus.topo.v1.DatabaseNames
+	(*SealedPasswords)(nil),       // 13: pelorus.topo.v1.SealedPasswords
+	(*ExternalServer)(nil),        // 14: pelorus.topo.v1.ExternalServer
+	(*BackupSchedule)(nil),        // 15: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 16: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 17: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 18: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 19: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 20: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 21: pelorus.topo.v1.Tablet
+	(*SourceOf)(nil),              // 22: pelorus.topo.v1.SourceOf
+	(*TabletLocator)(nil),         // 23: pelorus.topo.v1.TabletLocator
+	(*Database)(nil),              // 24: pelorus.topo.v1.Database
+	(*DatabaseMove)(nil),          // 25: pelorus.topo.v1.DatabaseMove
+	(*DatabaseOption)(nil),        // 26: pelorus.topo.v1.DatabaseOption
+	(*DatabaseOperation)(nil),     // 27: pelorus.topo.v1.DatabaseOperation
+	(*DatabaseReport)(nil),        // 28: pelorus.topo.v1.DatabaseReport
+	(*VSchema)(nil),               // 29: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 30: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 31: pelorus.topo.v1.User
+	(*Account)(nil),               // 32: pelorus.topo.v1.Account
+	(*Password)(nil),              // 33: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 34: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 35: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 36: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 37: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 40: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	37, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	38, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
-	14, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	9,  // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
-	10, // 5: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
-	13, // 6: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
-	11, // 7: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
-	12, // 8: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
-	3,  // 9: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	38, // 10: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	37, // 11: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	37, // 12: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	18, // 13: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	17, // 14: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	16, // 15: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	19, // 16: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 17: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	37, // 18: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 19: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	36, // 20: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	21, // 21: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
-	10, // 22: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
-	5,  // 23: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
-	4,  // 24: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	37, // 25: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
-	26, // 26: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
-	24, // 27: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
-	6,  // 28: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
-	7,  // 29: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
-	25, // 30: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
-	27, // 31: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	39, // 32: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	39, // 33: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	37, // 34: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	31, // 35: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	32, // 36: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	33, // 37: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	37, // 38: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 39: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	38, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	39, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	15, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	10, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
+	9,  // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
+	39, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	38, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	11, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
+	14, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
+	12, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
+	13, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
+	3,  // 12: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
+	39, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	38, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	38, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	19, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	18, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	17, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	20, // 19: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 20: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	38, // 21: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 22: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	37, // 23: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	22, // 24: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
+	11, // 25: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
+	5,  // 26: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
+	4,  // 27: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
+	38, // 28: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	27, // 29: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
+	25, // 30: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
+	6,  // 31: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
+	7,  // 32: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
+	26, // 33: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
+	28, // 34: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
+	40, // 35: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	40, // 36: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	38, // 37: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	32, // 38: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	33, // 39: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	34, // 40: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	38, // 41: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 42: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	43, // [43:43] is the sub-list for method output_type
+	43, // [43:43] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3157,7 +3279,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -250,6 +250,13 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Manifest: p.manifest,
 			Key: p.Conn.Pool().RecordKey(),
 		}
+		if p.Keyspace != parts[0].Keyspace {
+			for i := range parts {
+				if parts[i].Keyspace == p.Keyspace {
+					r.Branches++
+				}
+			}
+		}
 		if err := c.saver.save(ctx, p.Conn.Pool(), &r); err != nil {
 			return prepareError(p, err)
 		}

@@ -45,6 +45,8 @@ type Changes struct {
 	Marker *changev1.Marker
 	// Hidden is true if the transaction only copies rows between the shards of their database.
 	Hidden bool
+	// logged replaces Rows if the request has as_logged.
+	logged loggedChanges
 }
 
 // Filter selects changes. Only MatchesStatement is safe for concurrent use.
@@ -97,6 +99,9 @@ func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, boo
 func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
 	// Workflows tell feeds what they do through the rows of this table.
 	isNote := rows.Change != event.Delete && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
+	if f.req.GetAsLogged() && !isNote {
+		return f.keepLogged(changes, rows)
+	}
 	spec, wanted := f.tableFilter(rows.Table.Database, rows.Table.Name)
 	if !wanted && !isNote {
 		return changes, 0, nil
@@ -157,7 +162,7 @@ func (f *Filter) readNote(changes *Changes, rows *changev1.Rows) {
 		changes.Successor = &changev1.ShardPosition{Shard: &shard, Position: new(string(row["position"])),
 			Since: &note.Since}
 	case note.Marker != nil && proto.Unmarshal(note.Marker, marker) == nil:
-		if marker.GetDatabase() == f.req.GetDatabase() {
+		if f.req.GetAsLogged() || marker.GetDatabase() == f.req.GetDatabase() {
 			changes.Marker = marker
 		}
 	}

@@ -180,6 +180,9 @@ type Config[T any] struct {
 	// Annotate, if not nil, receives the text of each statement before its rows, if the server has
 	// logged it. The rules of Decode apply.
 	Annotate func(decoded T, statement []byte) T
+	// Savepoint, if not nil, receives the name of each savepoint as it is logged, with its quotes.
+	// The rules of Decode apply.
+	Savepoint func(decoded T, name string) T
 	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means
 	// 32 MB. A larger transaction is delivered in parts of about this size.
 	ReadAhead int
@@ -576,7 +579,7 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		case *event.XID:
 			end = true
 		case *event.Query:
-			if end, err = txn.addStatement(b); err != nil {
+			if end, err = txn.addStatement(b, tl.cfg.Savepoint); err != nil {
 				return err
 			}
 		case *event.Unknown:
@@ -658,7 +661,7 @@ func (t *Txn[T]) skips(from, to int) bool {
 }
 
 // addStatement processes a query event and reports whether it ends the transaction.
-func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
+func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (end bool, err error) {
 	if t.Origin.Thread == 0 {
 		t.Origin.Thread = q.Thread
 		t.Origin.TimeNames = q.TimeNames
@@ -670,6 +673,9 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 		t.open = true
 		return false, nil
 	case "SAVEPOINT":
+		if onSavepoint != nil {
+			t.Rows = onSavepoint(t.Rows, rest)
+		}
 		t.savepoints = append(t.savepoints, savepoint[T]{
 			name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events,
 		})
@@ -687,6 +693,7 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 	session.Database = nil
 	session.Text = nil
 	session.TimeZone = slices.Clone(q.TimeZone)
+	session.StatusVariables = slices.Clone(q.StatusVariables)
 	t.Statements = append(t.Statements, Statement{
 		Database: string(q.Database), Text: text, Session: session, MariaDB: t.ID.Number == 0,
 	})

@@ -14,7 +14,7 @@ func buildTxn(t *testing.T, statements ...string) (txn Txn[[]int], end bool) {
 	t.Helper()
 	for i, text := range statements {
 		var err error
-		if end, err = txn.addStatement(&event.Query{Text: []byte(text)}); err != nil {
+		if end, err = txn.addStatement(&event.Query{Text: []byte(text)}, nil); err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
 		if i == 0 {

@@ -238,8 +238,8 @@ func (d *Decoder) readBody(e *Event, data []byte, inner bool) (err error) {
 		}
 		d.inner, err = d.zip.transaction(&c, e.End)
 	default:
-		if change, v2, compressed := rowsType(e.Type); change != 0 {
-			e.Body, err = d.readRows(&c, change, v2, compressed)
+		if change, _, _ := rowsType(e.Type); change != 0 {
+			e.Body, err = d.readRows(&c, e.Type)
 			return err
 		}
 		e.Body = &Unknown{Data: data, Skip: e.Flags&flagIgnorable != 0 || isSkippable(e.Type)}

@@ -26,6 +26,8 @@ type Query struct {
 	TimeZone []byte
 	// TimeNames is the number of the session's lc_time_names. 0 is en_US.
 	TimeNames uint16
+	// StatusVariables has all settings of the session, as the event encodes them.
+	StatusVariables []byte
 }
 
 func (*Query) body() {}
@@ -39,6 +41,7 @@ func (d *Decoder) readQuery(c *cursor, compressed bool) (*Query, error) {
 	name := c.u8()
 	b.Error = c.u16()
 	vars := cursor{p: c.take(uint64(c.u16()))}
+	b.StatusVariables = vars.p
 	b.Database = c.take(uint64(name))
 	c.u8()
 	b.Text = c.rest()

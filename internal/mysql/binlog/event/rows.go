@@ -1,7 +1,9 @@
 package event
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 )
@@ -57,6 +59,8 @@ type Rows struct {
 	// LogsCascades is true if the rows that foreign keys changed have events of their own. MySQL
 	// 9.6 and later decide that for each session.
 	LogsCascades bool
+	// Encoded is the event as it was logged.
+	Encoded EncodedRows
 
 	before, after Row
 	remaining     []byte
@@ -65,13 +69,32 @@ type Rows struct {
 
 func (*Rows) body() {}
 
+// EncodedRows has what is needed to log a rows event again, with another table ID.
+type EncodedRows struct {
+	Type Type
+	// Flags lacks FlagStatementEnded.
+	Flags uint16
+	// Body is what follows the flags.
+	Body []byte
+}
+
+// Flags of a rows event.
+const (
+	FlagStatementEnded     = 1
+	FlagNoForeignKeyChecks = 2
+	// FlagSQLForeignKeys is described at Rows.LogsCascades.
+	FlagSQLForeignKeys = 16
+)
+
 // readRows parses a rows event: table ID (6 bytes), flags (2), column count, column bitmaps of the
 // before and after images, and row data. In v2 the flags are followed by extra data, whose 2-byte
 // length prefix counts itself.
-func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body, error) {
+func (d *Decoder) readRows(c *cursor, eventType Type) (Body, error) {
+	change, v2, compressed := rowsType(eventType)
 	id := c.num(6)
 	flags := c.u16()
-	last := flags&flagStatementEnded != 0
+	encoded := EncodedRows{Type: eventType, Flags: flags &^ FlagStatementEnded, Body: c.p}
+	last := flags&FlagStatementEnded != 0
 	if v2 {
 		extra := uint64(c.u16())
 		if extra < 2 {
@@ -95,8 +118,8 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	r := &d.rows
 	*r = Rows{
 		Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]},
-		after: Row{zip: &d.zip, fields: r.after.fields[:0]}, NoForeignKeyChecks: flags&flagNoForeignKeyChecks != 0,
-		LogsCascades: flags&flagSQLForeignKeys != 0,
+		after: Row{zip: &d.zip, fields: r.after.fields[:0]}, NoForeignKeyChecks: flags&FlagNoForeignKeyChecks != 0,
+		LogsCascades: flags&FlagSQLForeignKeys != 0, Encoded: encoded,
 	}
 	first := c.take((n + 7) / 8)
 	second := first
@@ -269,4 +292,23 @@ func (r *Row) Raw(i int) []byte {
 		return nil
 	}
 	return r.data[f.start:f.end:f.end]
+}
+
+// NamedRow reads the columns of a row by name, which needs binlog_row_metadata = FULL or Define.
+type NamedRow struct {
+	*Row
+	// Err collects the errors of Text.
+	Err error
+}
+
+// Text is like AppendText. It returns "" on an error.
+func (r *NamedRow) Text(column string) string {
+	i := slices.IndexFunc(r.table.Columns, func(c Column) bool { return c.Name == column })
+	if i < 0 || !r.Has(i) {
+		r.Err = errors.Join(r.Err, fmt.Errorf("column %s is missing", column))
+		return ""
+	}
+	text, err := r.AppendText(nil, i)
+	r.Err = errors.Join(r.Err, err)
+	return string(text)
 }

@@ -30,6 +30,16 @@ type Table struct {
 	unsized bool
 }
 
+// Encoded returns the flags of the table map, and its body after the table's name. The caller must
+// not modify the body.
+func (t *Table) Encoded() (flags uint16, body []byte) {
+	c := cursor{p: t.raw}
+	c.num(6)
+	flags = c.u16()
+	c.take(uint64(len(t.Database) + len(t.Name) + 4)) // each name has a length and a NUL
+	return flags, c.rest()
+}
+
 // KeyPart is a column of a key.
 type KeyPart struct {
 	Column int
@@ -118,43 +128,40 @@ const (
 
 // Binlog column type codes, which differ from those in result sets, and related limits.
 const (
-	codeTiny               = 1
-	codeShort              = 2
-	codeLong               = 3
-	codeFloat              = 4
-	codeDouble             = 5
-	codeTimestamp          = 7
-	codeLongLong           = 8
-	codeInt24              = 9
-	codeDate               = 10
-	codeTime               = 11
-	codeDateTime           = 12
-	codeYear               = 13
-	codeNewDate            = 14
-	codeVarchar            = 15
-	codeBit                = 16
-	codeTimestamp2         = 17
-	codeDateTime2          = 18
-	codeTime2              = 19
-	codeBlobZip            = 140 // MariaDB: COMPRESSED
-	codeVarcharZip         = 141
-	codeVector             = 242
-	codeJSON               = 245
-	codeDecimal            = 246
-	codeEnum               = 247
-	codeSet                = 248
-	codeBlob               = 252
-	codeVarString          = 253
-	codeString             = 254
-	codeGeometry           = 255
-	notFixed               = 31
-	maxFractionDigits      = 6 // fractional seconds precision
-	maxColumns             = 4096
-	tableCacheBytes        = 8 << 20 // table maps cached between statements
-	dummyTable             = 1<<24 - 1
-	flagStatementEnded     = 1
-	flagNoForeignKeyChecks = 2
-	flagSQLForeignKeys     = 16
+	codeTiny          = 1
+	codeShort         = 2
+	codeLong          = 3
+	codeFloat         = 4
+	codeDouble        = 5
+	codeTimestamp     = 7
+	codeLongLong      = 8
+	codeInt24         = 9
+	codeDate          = 10
+	codeTime          = 11
+	codeDateTime      = 12
+	codeYear          = 13
+	codeNewDate       = 14
+	codeVarchar       = 15
+	codeBit           = 16
+	codeTimestamp2    = 17
+	codeDateTime2     = 18
+	codeTime2         = 19
+	codeBlobZip       = 140 // MariaDB: COMPRESSED
+	codeVarcharZip    = 141
+	codeVector        = 242
+	codeJSON          = 245
+	codeDecimal       = 246
+	codeEnum          = 247
+	codeSet           = 248
+	codeBlob          = 252
+	codeVarString     = 253
+	codeString        = 254
+	codeGeometry      = 255
+	notFixed          = 31
+	maxFractionDigits = 6 // fractional seconds precision
+	maxColumns        = 4096
+	tableCacheBytes   = 8 << 20 // table maps cached between statements
+	dummyTable        = 1<<24 - 1
 )
 
 // clearTables drops the cached table maps.

@@ -4,7 +4,8 @@
 // changes to a row are in order.
 //
 // The client holds the cursor, which includes the progress of an initial snapshot. The package
-// stores no state. The feed has no ordering across shards.
+// stores no state. The feed has no ordering across shards. A merged binlog, which has one, reads
+// the shards with the same code; see Progress.
 package changefeed
 
 import (
@@ -232,14 +233,10 @@ func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
 		}
 		snapshotEnded := len(s.GetSnapshot()) > 0 && len(r.GetSnapshot().GetRemaining()) == 0
 		s.Position, s.Snapshot = r.Position, r.GetSnapshot().GetRemaining()
-		done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor())
-		if marker := r.GetMarker(); marker != nil {
-			if done, err = w.cursor.applyMarker(s, marker); err != nil {
-				return false, errcode.New(errcode.RefusedByState, err.Error())
-			}
-			if !done {
-				s.Awaits = nil
-			}
+		if done, err = w.cursor.pass(s, r); err != nil {
+			return false, err
+		}
+		if r.Marker != nil {
 			check.limit = gtid.Position{}
 		}
 		if done {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -73,10 +74,30 @@ func keyRangeOf(s *changev1.ShardPosition) vindex.KeyRange {
 // any of its keys earlier are fully read, to keep the changes to each row in order.
 func (c *cursor) readable() []*changev1.ShardPosition {
 	return slices.DeleteFunc(slices.Clone(c.GetShards()), func(s *changev1.ShardPosition) bool {
-		return c.waits(s) || slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
-			return o.GetSince() < s.GetSince() && keyRangeOf(o).Intersects(keyRangeOf(s))
-		})
+		return c.waits(s) || c.hasPredecessor(s)
 	})
+}
+
+// hasPredecessor reports whether the cursor has a shard that served some keys of s earlier.
+func (c *cursor) hasPredecessor(s *changev1.ShardPosition) bool {
+	return slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
+		return o.GetSince() < s.GetSince() && keyRangeOf(o).Intersects(keyRangeOf(s))
+	})
+}
+
+// pass takes note of the successor or the marker in a response, which s has just passed. It
+// reports whether s must not be read further, now or ever.
+func (c *cursor) pass(s *changev1.ShardPosition, r *changev1.ReadChangesResponse) (stops bool, err error) {
+	if r.Marker == nil {
+		return r.Successor != nil && c.addSuccessor(s, r.GetSuccessor()), nil
+	}
+	if stops, err = c.applyMarker(s, r.GetMarker()); err != nil {
+		return false, errcode.New(errcode.RefusedByState, err.Error())
+	}
+	if !stops {
+		s.Awaits = nil
+	}
+	return stops, nil
 }
 
 // waits reports whether the feed has yet to read another shard as far as a marker of s demands.
