@@ -1,0 +1,2 @@
+// Package binlog tests the merged binlog on real clusters, with real consumers.
+package binlog
