@@ -42,8 +42,8 @@ func clientErrors() []Info {
 			Hint:  "Check that the peer is a MySQL client. If it is, this is a bug in the driver."},
 		{Code: UnknownCommand, Errno: errno.UnknownCommand, RPC: Unimplemented,
 			Text: "unknown command %d", Args: []string{"number"},
-			Cause: "The client sent a protocol command that Pelorus does not implement, such as a binlog dump.",
-			Hint:  "Connect replication clients to a server, not to the gateway. The session remains usable."},
+			Cause: "The client sent a protocol command that Pelorus does not implement.",
+			Hint:  "Use the equivalent SQL statement. The session remains usable."},
 		{Code: ForbiddenObject, Errno: errno.TableAccessDenied, RPC: PermissionDenied,
 			Text: "access to %s is denied: it is reserved for Pelorus", Args: []string{"object"},
 			Cause: "The _pelorus sidecar database stores state that failover and atomic commit rely on. " +

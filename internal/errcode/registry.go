@@ -42,6 +42,7 @@ func areas() []area {
 		{2300, "Backups", backupErrors()},
 		{2400, "Undoing mistakes", slices.Concat(trashErrors(), partialRestoreErrors(), undoErrors())},
 		{2500, "Imports", forwardErrors()},
+		{2600, "The merged binlog", dumpErrors()},
 	}
 	for _, a := range all {
 		for i := range a.entries {

@@ -2,6 +2,7 @@
 // and sends each statement directly to the servers that store its rows. It has no persistent state.
 //
 // The gateway learns each shard's primary from the topology and does not communicate with agents.
+// It calls a control node only to read a merged binlog.
 package gateway
 
 import (
@@ -26,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
@@ -196,8 +198,11 @@ func (g *gateway) run(ctx context.Context) error {
 		return err
 	}
 	defer g.shared.Tracer.Close()
+	g.shared.Name = gatewayName(addr)
+	g.shared.Binlogs = binlogdump.NewClient(g.node, g.creds.App.Secret)
+	wg.Go(func() { g.watchControlNodes(workCtx) })
 	g.shared.Insight = insight.NewCluster(g.topo, g.node,
-		&insight.Gateway{Name: gatewayName(addr), Service: insightService{g}})
+		&insight.Gateway{Name: g.shared.Name, Service: insightService{g}})
 	defer g.shared.Insight.Close()
 	if err := g.reloadRules(ctx); err != nil {
 		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)

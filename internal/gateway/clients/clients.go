@@ -79,6 +79,10 @@ func CommandName(command byte) string {
 		return "Change user"
 	case wire.ComPing:
 		return "Ping"
+	case wire.ComBinlogDump:
+		return "Binlog Dump"
+	case wire.ComBinlogDumpGTID:
+		return "Binlog Dump GTID"
 	}
 	return "Query"
 }

@@ -51,7 +51,8 @@ func topologyChanges(before, after *Snapshot) changes {
 	version, isKnown := after.ClusterVersion.Get()
 	sameVersion := version == wasVersion && isKnown == wasKnown
 	// A new keyspace, a dropped database and new routing rules all change the layout.
-	if !sameVersion || after.Layout != before.Layout {
+	// From the first merged binlog on, @@server_id and similar variables depend on the session.
+	if !sameVersion || after.Layout != before.Layout || len(after.Binlogs) > len(before.Binlogs) {
 		return changes{shared: after.Version}
 	}
 	var names []string

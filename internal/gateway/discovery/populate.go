@@ -21,6 +21,7 @@ func (w *Watcher) populate(
 ) map[string]vschema.Input {
 	snap.Keyspaces = make(map[string]*Keyspace, len(w.views))
 	inputs := make(map[string]vschema.Input, len(w.Current().Databases))
+	snap.Binlogs = w.enabledBinlogs()
 	requireEntries := !upgrade.Placement.Active(w.clusterVersion)
 	addKeyspace := func(name string) *Keyspace {
 		ks := newKeyspace(name, shards[name], serves)
@@ -152,4 +153,15 @@ func changesLayout(before, after *Snapshot) bool {
 		}
 	}
 	return false
+}
+
+// enabledBinlogs returns Snapshot.Binlogs. The caller must hold w.mu.
+func (w *Watcher) enabledBinlogs() map[string]*topov1.MergedBinlog {
+	logs := map[string]*topov1.MergedBinlog{}
+	for name, view := range w.views {
+		if record := view.Record.GetBinlog(); record != nil {
+			logs[name] = record
+		}
+	}
+	return logs
 }

@@ -187,6 +187,8 @@ type Snapshot struct {
 	Managed bool
 	// HasSource is true if the source of an import serves some database.
 	HasSource bool
+	// Binlogs has the merged binlogs that are enabled, by keyspace.
+	Binlogs map[string]*topov1.MergedBinlog
 
 	byTabletType map[string]*Snapshot // see For
 	changes      changes

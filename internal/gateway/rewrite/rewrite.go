@@ -54,6 +54,8 @@ type Values struct {
 	// HasIndexTables reports whether information_schema can list the tables of global indexes. It
 	// may be nil.
 	HasIndexTables func() bool
+	// Binlog is nil unless the cluster has a merged binlog, or the client expects one.
+	Binlog Binlog
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -63,6 +65,8 @@ type Result struct {
 	Locks        Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
+	// Err says why a value of Values.Binlog is missing. The statement must not run then.
+	Err error
 }
 
 // Locks describes how a statement uses named locks.
@@ -98,7 +102,7 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 	if r.SQL != nil {
 		text = r.SQL
 	}
-	return string(text[len(verb):]), r.Locks, nil
+	return string(text[len(verb):]), r.Locks, r.Err
 }
 
 // rewrite performs the substitution and adds an alias to each of items whose column name would
@@ -106,7 +110,7 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode parse.Mode, v *Values) *Result {
 	w := &rewriter{
 		v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}, keys: map[parse.Node]bool{},
-		operands: map[parse.Node]bool{},
+		operands: map[parse.Node]bool{}, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
 	var edits parse.Edits
@@ -188,6 +192,8 @@ func (w *rewriter) lockHolderCases() string {
 type rewriter struct {
 	v            *Values
 	out          *Result
+	sql          []byte
+	mode         parse.Mode
 	mariaDB      bool
 	assigned     []string // lower-case names of user variables that the statement assigns
 	setsInsertID bool
@@ -351,6 +357,11 @@ func topItems(stmt parse.Statement) []parse.SelectItem {
 
 // value returns the replacement text for n if n refers to session state.
 func (w *rewriter) value(n parse.Node) (string, bool) {
+	if w.v.Binlog != nil {
+		if text, ok := w.binlogValue(n); ok {
+			return text, true
+		}
+	}
 	switch x := n.(type) {
 	case *parse.Variable:
 		if x.System {

@@ -110,8 +110,8 @@ func (s *Session) rewrite(q *query) error {
 func (s *Session) substitute(q *query) error {
 	q.text = q.original // this undoes an earlier substitution
 	q.uses = rewrite.Statement(q.tree, q.sql, s.back.Mode, q.values)
-	if q.uses.SQL == nil {
-		return nil
+	if q.uses.SQL == nil || q.uses.Err != nil {
+		return q.uses.Err
 	}
 	// This is a different statement, and needs its own tree. It has literals, by which the planner
 	// can route, where the original has variables. Plans also refer to byte offsets in the text.

@@ -29,7 +29,7 @@ func (s *Session) Values() *rewrite.Values {
 		WriteTimeout: s.resp.Conn.WriteTimeout(),
 		MaxPacket:    s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
-		TypedVars: s.vars.Typed(),
+		TypedVars: s.vars.Typed(), Binlog: s.binlogValues(),
 	}
 	for _, w := range s.last.warnings {
 		if w.Level == "Error" {

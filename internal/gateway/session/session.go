@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -101,6 +102,12 @@ type Shared struct {
 	// DDL may be nil, in which case statements run on all shards at once.
 	DDL *ddljournal.Runner
 
+	// Binlogs reads the merged binlogs, and Consumers lists the clients that are dumping one.
+	Binlogs   *binlogdump.Client
+	Consumers binlogdump.Consumers
+	// Name is the gateway's, as in "pelorus status".
+	Name string
+
 	FingerprintSeed uint64 // random; see parse.Mode
 
 	// Taps are the rehearsals that take samples of statements.
@@ -154,6 +161,8 @@ type Session struct {
 	counts    commandCounts
 	// lastDropped is the record of the last database that the session has dropped, or nil.
 	lastDropped *topov1.Database
+	// registration is the client's COM_REGISTER_SLAVE, or nil.
+	registration *binlogdump.Registration
 
 	stmt statement
 	buf  buffers
@@ -501,6 +510,10 @@ func (s *Session) command(payload []byte) error {
 		return s.applyLogin(login) // OK was already sent, so an error can only end the session
 	case wire.ComSetOption:
 		return s.comSetOption(payload)
+	case wire.ComRegisterReplica:
+		return s.comRegisterReplica(payload)
+	case wire.ComBinlogDump, wire.ComBinlogDumpGTID:
+		return s.comBinlogDump(payload)
 	case wire.ComDebug:
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "SUPER"))
 	case wire.ComStatistics:

@@ -15,9 +15,12 @@ import (
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
 func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte) error {
+	if isReplicationShow(showKind(st)) {
+		return s.showReplication(st, sql)
+	}
 	switch showKind(st) {
 	case "VARIABLES":
-		return s.showVariables(snap)
+		return s.showVariables(snap, st)
 	case "PELORUS CONNECTIONS":
 		return s.showConnections()
 	case "PELORUS DIGESTS":
@@ -27,7 +30,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	case "WARNINGS", "ERRORS":
 		return s.showConditions(st, sql)
 	}
-	result := localShow(st, &showContext{
+	result := showHandlers[showKind(st)](st, &showContext{
 		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: s.visibleClients,
@@ -58,7 +61,7 @@ func (s *Session) filterDatabases(all *textResult, condition []byte) error {
 }
 
 // showVariables returns one server's variables, overriding those that the gateway defines.
-func (s *Session) showVariables(snap *discovery.Snapshot) error {
+func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) error {
 	p, err := s.authorizedPlan(s.stmt.text, s.env(snap))
 	if err != nil {
 		return s.fail(err)
@@ -66,7 +69,7 @@ func (s *Session) showVariables(snap *discovery.Snapshot) error {
 	out := s.rowWriter()
 	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
-		Completion: s.vars.CompletionType(), WriteTimeout: s.resp.Conn.WriteTimeout(),
+		Completion: s.vars.CompletionType(), WriteTimeout: s.resp.Conn.WriteTimeout(), Binlog: s.shownBinlogVariables(st),
 	}
 	q := &query{text: s.stmt.text, snap: snap, plan: p}
 	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {

@@ -23,6 +23,7 @@ import (
 type textResult struct {
 	Names    []string
 	Numeric  []int // positions of INT UNSIGNED columns
+	Big      []int // positions of BIGINT UNSIGNED columns
 	Rows     [][]textValue
 	Warnings uint16
 }
@@ -87,7 +88,7 @@ func showKind(st *parse.ShowStmt) string {
 	return strings.ToUpper(strings.Join(strings.Fields(st.What), " "))
 }
 
-// isLocalShow reports whether localShow handles st.
+// isLocalShow reports whether showHandlers or showReplication handles st.
 func isLocalShow(st *parse.ShowStmt) bool {
 	_, ok := showHandlers[showKind(st)]
 	return ok || isReplicationShow(showKind(st))
@@ -120,24 +121,15 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResu
 	},
 }
 
-// isReplicationShow reports whether a SHOW statement is about binlogs or replication. These apply
-// only to individual servers: the cluster as a whole has no binlog and no replication source.
+// isReplicationShow reports whether a SHOW statement is about binlogs or replication.
 func isReplicationShow(what string) bool {
 	switch what {
 	case "MASTER STATUS", "BINARY LOG STATUS", "BINARY LOGS", "MASTER LOGS", "SLAVE STATUS", "REPLICA STATUS",
-		"ALL SLAVES STATUS", "SLAVE HOSTS", "REPLICAS":
+		"ALL SLAVES STATUS", "SLAVE HOSTS", "REPLICAS", "BINLOG STATUS", "BINLOG EVENTS", "REPLICA HOSTS",
+		"ALL REPLICAS STATUS":
 		return true
 	}
 	return false
-}
-
-// localShow returns the result of a statement for which isLocalShow is true.
-func localShow(st *parse.ShowStmt, f *showContext) *textResult {
-	if show := showHandlers[showKind(st)]; show != nil {
-		return show(st, f)
-	}
-	// A statement about replication gets no rows, as from a server that has no binlog.
-	return newTextResult([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
 }
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {

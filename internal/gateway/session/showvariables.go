@@ -1,6 +1,7 @@
 package session
 
 import (
+	"errors"
 	"strconv"
 	"time"
 
@@ -18,7 +19,13 @@ type showVariablesSink struct {
 	WaitTimeout  time.Duration // the session's idle timeout
 	WriteTimeout time.Duration // the session's net_write_timeout
 	MaxPacket    int           // maximum command size in bytes
+	// Binlog returns the value of a variable that describes the session's merged binlog, or nil. It
+	// is nil if the session has no such log.
+	Binlog func(name string) (*string, error)
 }
+
+// errOmitVariable is the result of showVariablesSink.Binlog for a value that is unknown.
+var errOmitVariable = errors.New("the variable is left out")
 
 // Row forwards one variable, overriding its value if necessary.
 func (v *showVariablesSink) Row(values [][]byte) error {
@@ -26,6 +33,17 @@ func (v *showVariablesSink) Row(values [][]byte) error {
 		name := string(values[0])
 		if text, ok := v.override(name); ok {
 			values[1] = []byte(text)
+		}
+		if v.Binlog != nil {
+			text, err := v.Binlog(name)
+			switch {
+			case errors.Is(err, errOmitVariable):
+				return nil
+			case err != nil:
+				return err
+			case text != nil:
+				values[1] = []byte(*text)
+			}
 		}
 		// A command must pass both the gateway and the server, so the lower limit applies.
 		if n, err := strconv.Atoi(string(values[1])); name == "max_allowed_packet" && err == nil && n > v.MaxPacket {
@@ -37,11 +55,11 @@ func (v *showVariablesSink) Row(values [][]byte) error {
 
 func (v *showVariablesSink) override(name string) (string, bool) {
 	switch name {
-	// The cluster has no single GTID position, and a tool such as mysqldump would record one
-	// shard's.
+	// Without a merged binlog there is no single GTID position, and a tool such as mysqldump would
+	// record one shard's.
 	case "gtid_mode", "read_only", "super_read_only", "offline_mode":
 		return "OFF", true
-	case "gtid_executed", "gtid_purged", "gtid_binlog_pos", "gtid_current_pos", "gtid_slave_pos":
+	case "gtid_executed", "gtid_purged", "gtid_binlog_pos", "gtid_current_pos", "gtid_slave_pos", "gtid_binlog_state":
 		return "", true
 	case "completion_type":
 		return v.Completion, true

@@ -77,6 +77,7 @@ const (
 	WrongArguments         = 1210 // ER_WRONG_ARGUMENTS
 	Deadlock               = 1213 // ER_LOCK_DEADLOCK
 	FulltextUnsupported    = 1214 // ER_TABLE_CANT_HANDLE_FT
+	CommandFailed          = 1220 // ER_ERROR_WHEN_EXECUTING_COMMAND
 	WrongUsage             = 1221 // ER_WRONG_USAGE
 	UserLimitReached       = 1226 // ER_USER_LIMIT_REACHED
 	PrivilegeNeeded        = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR: a global privilege is missing

@@ -211,11 +211,19 @@ func (c *Conn) WritePacket(payload []byte) error {
 // concatenation of parts. Large parts are not copied.
 func (c *Conn) WriteCommand(command byte, parts ...[]byte) error {
 	c.SetSeq(0)
-	left, room := 1, 0 // bytes remaining in the packet and in the current chunk
+	first := [1]byte{command}
+	if err := c.WriteParts(first[:], parts...); err != nil {
+		return err
+	}
+	return c.Flush()
+}
+
+// WriteParts is WritePacket for the concatenation of first and parts. Large parts are not copied.
+func (c *Conn) WriteParts(first []byte, parts ...[]byte) error {
+	left, room := len(first), 0 // bytes remaining in the packet and in the current chunk
 	for _, p := range parts {
 		left += len(p)
 	}
-	first := [1]byte{command}
 	last := false
 	write := func(p []byte) error {
 		for len(p) > 0 {
@@ -234,7 +242,7 @@ func (c *Conn) WriteCommand(command byte, parts ...[]byte) error {
 		}
 		return nil
 	}
-	if err := write(first[:]); err != nil {
+	if err := write(first); err != nil {
 		return err
 	}
 	for _, p := range parts {
@@ -243,11 +251,9 @@ func (c *Conn) WriteCommand(command byte, parts ...[]byte) error {
 		}
 	}
 	if !last { // a packet ends with a chunk that is not full
-		if err := c.writeHeader(0); err != nil {
-			return err
-		}
+		return c.writeHeader(0)
 	}
-	return c.Flush()
+	return nil
 }
 
 func (c *Conn) writeChunk(p []byte) error {

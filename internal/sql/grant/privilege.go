@@ -31,10 +31,12 @@ const (
 	CreateUser // create, change and drop accounts
 	Event
 	Trigger
-	ConnectionAdmin // end the connections of other users
-	VSchemaAdmin    // run ALTER VSCHEMA
-	ShardAdmin      // select a single shard, as in USE `ks:-80`
-	GrantOption     // pass on the other privileges that the account holds on the object
+	ConnectionAdmin   // end the connections of other users
+	VSchemaAdmin      // run ALTER VSCHEMA
+	ShardAdmin        // select a single shard, as in USE `ks:-80`
+	ReplicationSlave  // read a keyspace's merged binlog
+	ReplicationClient // see its position and files
+	GrantOption       // pass on the other privileges that the account holds on the object
 )
 
 // Groups of privileges. None of them includes GrantOption.
@@ -45,8 +47,11 @@ const (
 	// DatabaseLevel is ALL PRIVILEGES on a database. These are the privileges that servers enforce.
 	// The others exist only in the gateway and must never be granted on a server.
 	DatabaseLevel = TableLevel | CreateTemporaryTables | LockTables | Execute | CreateRoutine | AlterRoutine | Event
+	// Replication can be granted on *.*, or on the database that has a keyspace's name. It then
+	// covers all databases of that keyspace, so ALL PRIVILEGES on the database does not include it.
+	Replication = ReplicationSlave | ReplicationClient
 	// GlobalLevel is ALL PRIVILEGES on *.*.
-	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin
+	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin | Replication
 	// Reading is what a read-only user holds. It lacks Execute because a routine can write.
 	Reading = Select | ShowView
 )
@@ -55,13 +60,18 @@ var privilegeNames = []string{
 	"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "PROCESS", "REFERENCES", "INDEX", "ALTER",
 	"CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE",
 	"ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER", "CONNECTION_ADMIN", "VSCHEMA_ADMIN", "SHARD_ADMIN",
-	"GRANT OPTION",
+	"REPLICATION SLAVE", "REPLICATION CLIENT", "GRANT OPTION",
 }
 
 // Named returns the privilege with an upper-case SQL name, or 0 if there is none.
 func Named(name string) Privilege {
-	if name == "CONNECTION ADMIN" { // MariaDB's spelling
+	switch name { // MariaDB's spellings
+	case "CONNECTION ADMIN":
 		return ConnectionAdmin
+	case "REPLICATION REPLICA":
+		return ReplicationSlave
+	case "BINLOG MONITOR":
+		return ReplicationClient
 	}
 	for i, n := range privilegeNames {
 		if n == name {

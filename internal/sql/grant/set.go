@@ -28,6 +28,14 @@ func (o Object) All() Privilege {
 	return TableLevel
 }
 
+// Grantable returns the privileges that exist at the level of o.
+func (o Object) Grantable() Privilege {
+	if o.Table == "" && !o.Pattern {
+		return o.All() | Replication | GrantOption
+	}
+	return o.All() | GrantOption
+}
+
 // String returns the object as SHOW GRANTS prints it.
 func (o Object) String() string {
 	part := func(name string) string {
@@ -48,7 +56,7 @@ func (o Object) String() string {
 type Set map[Object]Privilege
 
 // With returns s plus those privileges of p that exist at the level of o.
-func (s Set) With(o Object, p Privilege) Set { return s.replace(o, s[o]|p&(o.All()|GrantOption)) }
+func (s Set) With(o Object, p Privilege) Set { return s.replace(o, s[o]|p&o.Grantable()) }
 
 // Without returns s minus the privileges p that were granted on exactly o.
 func (s Set) Without(o Object, p Privilege) Set { return s.replace(o, s[o]&^p) }
@@ -79,10 +87,12 @@ func (s Set) On(database, table string) Privilege {
 // databaseLevel returns the grant on a database, or else that of the most specific pattern that
 // matches it. As on a server, these do not add up, so a grant on one database can restrict it.
 func (s Set) databaseLevel(database string) Privilege {
-	if p, isNamed := s[Object{Database: database}]; isNamed {
-		return p
+	named := s[Object{Database: database}]
+	// Replication is about the keyspace of that name, and restricts nothing.
+	if named&^Replication != 0 {
+		return named
 	}
-	return s.bestPattern(func(pattern string) bool { return matches(pattern, database) })
+	return named | s.bestPattern(func(pattern string) bool { return matches(pattern, database) })
 }
 
 // bestPattern returns the grant of the most specific pattern that accept selects, or 0.
@@ -184,7 +194,7 @@ func (s Set) Statements(to Name) []string {
 	for _, o := range objects {
 		list := (s[o] &^ GrantOption).String()
 		if s[o].Has(o.All()) {
-			list = "ALL PRIVILEGES"
+			list = strings.Join(append([]string{"ALL PRIVILEGES"}, (s[o]&^o.All()&^GrantOption).Names()...), ", ")
 		}
 		row := "GRANT " + list + " ON " + o.String() + " TO " + to.SQL()
 		if s[o].Has(GrantOption) {

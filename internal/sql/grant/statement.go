@@ -87,7 +87,7 @@ func Resolve(names []string, on Object) (Privilege, error) {
 			all |= on.All()
 		case p == 0:
 			return 0, errcode.New(errcode.AccountManaged, "the privilege "+name)
-		case (on.All() | GrantOption).Has(p):
+		case on.Grantable().Has(p):
 			all |= p
 		case on.Table != "":
 			return 0, errcode.New(errcode.TablePrivilege, name)

@@ -565,6 +565,9 @@ type ShowStmt struct {
 	HasLike bool
 	Where   Expr
 	Limit   *Limit
+	// File and Position are the IN and FROM of SHOW BINLOG EVENTS. Position is a number, or nil.
+	File     string
+	Position Expr
 }
 
 // TxnStmt is BEGIN, COMMIT, ROLLBACK, SAVEPOINT, RELEASE.

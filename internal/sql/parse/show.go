@@ -22,6 +22,13 @@ func (p *parser) show(start int) Statement {
 			p.next()
 			s.Table = p.tableName()
 		}
+	case s.What == "BINLOG EVENTS":
+		if p.accept("IN") {
+			s.File = p.wordOrString()
+		}
+		if p.accept("FROM") {
+			s.Position = p.expr()
+		}
 	case strings.HasPrefix(s.What, "VSCHEMA"):
 		if p.accept("ON") {
 			s.Table = p.tableName()

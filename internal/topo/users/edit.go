@@ -84,9 +84,9 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 	return nil
 }
 
-// ApplyIn is Apply in a cluster with the given version. Before upgrade.ShardPrivilege is active,
-// SHARD_ADMIN cannot be named, and an account has it exactly if it has all other privileges. Its
-// record then means the same to release 0.3.
+// ApplyIn is Apply in a cluster with the given version. Until release 0.4 is finalized, its new
+// privileges cannot be named, and an account has them exactly if it has all others. Its record then
+// means the same to release 0.3.
 func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) error {
 	// Release 0.3 would take a pattern for a name.
 	if err := upgrade.Databases.Require(cluster); err != nil && st.Object.Pattern {
@@ -96,8 +96,12 @@ func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) 
 	if refusal == nil {
 		return e.Apply(st)
 	}
-	if st.Privileges.Has(grant.ShardAdmin) && !st.Privileges.Has(grant.GlobalLevel) {
+	switch {
+	case st.Privileges.Has(grant.GlobalLevel):
+	case st.Privileges.Has(grant.ShardAdmin):
 		return refusal
+	case st.Privileges&grant.Replication != 0:
+		return upgrade.MergedBinlog.Require(cluster)
 	}
 	if err := e.Apply(st); err != nil {
 		return err
@@ -108,9 +112,9 @@ func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) 
 		switch {
 		case a == nil || !changesGlobal:
 		case a.Grants.Global().Has(allOfRelease03):
-			a.Grants = a.Grants.With(grant.Object{}, grant.ShardAdmin)
+			a.Grants = a.Grants.With(grant.Object{}, newInRelease04)
 		default:
-			a.Grants = a.Grants.Without(grant.Object{}, grant.ShardAdmin)
+			a.Grants = a.Grants.Without(grant.Object{}, newInRelease04)
 		}
 	}
 	return nil

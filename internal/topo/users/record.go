@@ -31,20 +31,22 @@ type Account struct {
 }
 
 // Release 0.3 has stored ALL PRIVILEGES ON *.* as the list allOfRelease03. That list therefore
-// implies SHARD_ADMIN, unless it also has noShardAdmin.
+// implies each privilege of newInRelease04, unless it also has the name after withheldPrefix.
 const (
-	allOfRelease03 = grant.GlobalLevel &^ grant.ShardAdmin
-	noShardAdmin   = "NO SHARD_ADMIN"
+	newInRelease04 = grant.ShardAdmin | grant.Replication
+	allOfRelease03 = grant.GlobalLevel &^ newInRelease04
+	withheldPrefix = "NO "
 )
 
 func storedNames(p grant.Privilege) []string {
-	switch {
-	case !p.Has(allOfRelease03):
+	if !p.Has(allOfRelease03) {
 		return p.Names()
-	case p.Has(grant.ShardAdmin):
-		return (p &^ grant.ShardAdmin).Names()
 	}
-	return append(p.Names(), noShardAdmin)
+	names := (p &^ newInRelease04).Names()
+	for _, name := range (newInRelease04 &^ p).Names() {
+		names = append(names, withheldPrefix+name)
+	}
+	return names
 }
 
 // Accounts decodes a user record. A nil record has no accounts. Privileges that this release does
@@ -56,13 +58,14 @@ func Accounts(rec *topov1.User) []Account {
 		for _, g := range a.GetGrants() {
 			o := grant.Object{Database: g.GetKeyspace(), Table: g.GetTable(), Pattern: g.GetPattern()}
 			for _, name := range g.GetPrivileges() {
-				if p := grant.Named(name) & (o.All() | grant.GrantOption); p != 0 &&
-					(o.Database != "" || o.Table == "") {
+				if p := grant.Named(name) & o.Grantable(); p != 0 && (o.Database != "" || o.Table == "") {
 					grants[o] |= p
 				}
 			}
-			if grants[o].Has(allOfRelease03) && !slices.Contains(g.GetPrivileges(), noShardAdmin) {
-				grants[o] |= grant.ShardAdmin
+			for _, name := range newInRelease04.Names() {
+				if grants[o].Has(allOfRelease03) && !slices.Contains(g.GetPrivileges(), withheldPrefix+name) {
+					grants[o] |= grant.Named(name)
+				}
 			}
 		}
 		accounts = append(accounts, Account{
