@@ -2,6 +2,7 @@ package redo
 
 import (
 	"bytes"
+	enchex "encoding/hex"
 	"errors"
 	"reflect"
 	"strings"
@@ -114,7 +115,7 @@ func TestVerifySignature(t *testing.T) {
 			Statements: []Statement{{SQL: []byte("DELETE FROM t")}}, Key: key,
 		}
 		packed := Pack(r.Statements)
-		signed := r.signedSettings(packed)
+		signed := r.sign(r.Settings, packed)
 		if !VerifySignature(key, "t", "k/0", "k/1", "k", signed, packed) {
 			t.Errorf("valid signature %q was rejected", signed)
 		}
@@ -149,6 +150,19 @@ func TestStatementsCarryNoRawBytes(t *testing.T) {
 		SelectHeaders(1, evil)) {
 		if strings.Contains(sql, "1=1") || strings.Contains(sql, "\x00") {
 			t.Errorf("raw bytes in %q", sql)
+		}
+	}
+}
+
+func TestBranches(t *testing.T) {
+	for _, settings := range []string{"", "SET @a = ' /* branches 9 */'"} {
+		for branches, want := range map[int]int{0: 1, 1: 1, 3: 3} {
+			values := string(RecordValues(&Record{Settings: settings, Branches: branches, Key: Key("k")}))
+			fields := strings.Split(values, ", ")
+			stored, err := enchex.DecodeString(strings.Trim(fields[8], "x'"))
+			if got := Branches(string(stored)); got != want || err != nil {
+				t.Errorf("Branches(%q) = %d, want %d: %v", stored, got, want, err)
+			}
 		}
 	}
 }

@@ -44,6 +44,7 @@ func (s *soak) finishUpgrade() {
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS folder (id bigint PRIMARY KEY) SHARD BY (id)")
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS page (id bigint PRIMARY KEY, folder_id bigint NOT NULL, "+
 		"FOREIGN KEY (folder_id) REFERENCES folder (id) ON DELETE CASCADE) SHARD BY (id)")
+	s.outside.start(s)
 	s.upgradedAt = time.Now()
 	close(s.upgraded)
 }

@@ -85,6 +85,7 @@ type shared struct {
 	backupDir, backupKey string
 	clients              map[string]client
 	feed                 *consumer
+	outside              *outsideReplica
 	// clientsActive is read-locked during each request of a client.
 	clientsActive sync.RWMutex
 	// processes is locked to start, stop or kill processes. Otherwise the nemesis could restart an

@@ -69,13 +69,13 @@ func TestChangesOfTopology(t *testing.T) {
 					for _, name := range []string{"control-1", "control-2"} {
 						fx.Kill(name)
 						load.await(fx)
-						fx.Pelorus("local", "start", "--dir", fx.Dir, name)
+						fx.Pelorus("local", "restart", "--dir", fx.Dir, name)
 					}
 				}},
 				{"crash of the gateway", func(fx fixture) {
 					fx.Kill("gateway-1")
 					fx.replica.Follow(fx.source(1))
-					fx.Pelorus("local", "start", "--dir", fx.Dir, "gateway-1")
+					fx.Pelorus("local", "restart", "--dir", fx.Dir, "gateway-1")
 				}},
 				{"change of placement", func(fx fixture) { fx.exec("ALTER TABLE log SHARD BY (txn)") }},
 				{"move of a database", fixture.moveTenant},
