@@ -17,6 +17,9 @@ const (
 	SessionLost         Code = 1216
 	Deadlock            Code = 1230
 	NoSnapshot          Code = 1231 // reason
+	NoReadLock          Code = 1232 // keyspace, reason
+	ReadLockExpires     Code = 1233 // keyspace, duration
+	ReadLockMissed      Code = 1234 // keyspace, reason
 )
 
 func txnErrors() []Info {
@@ -97,5 +100,23 @@ func txnErrors() []Info {
 			Cause: "The statement needs a shard that was unavailable, or had not finished a cross-shard " +
 				"transaction, when the snapshot was taken. Or it needs another keyspace that can no longer join.",
 			Hint: "Start the transaction again. If the error persists, see `pelorus transaction list`."},
+		{Code: NoReadLock, Errno: errno.Unknown, RPC: Unavailable, Retry: true,
+			Text: "cannot lock keyspace %s at a position of its binlog: %s", Args: []string{"keyspace", "reason"},
+			Cause: "FLUSH TABLES WITH READ LOCK needs etcd, every primary of the keyspace, a merged binlog that is " +
+				"up to date, and a moment without commits.",
+			Hint: "See `pelorus binlog status`, and try again."},
+		{Code: ReadLockExpires, Errno: errno.Unknown, RPC: FailedPrecondition,
+			Text: "a read lock stops the writes to keyspace %s for only %s; after that, only its own session reads " +
+				"the rows at its binlog position",
+			Args: []string{"keyspace", "duration"},
+			Cause: "This is a warning of FLUSH TABLES WITH READ LOCK. UNLOCK TABLES returns it as an error if writes " +
+				"have resumed and the session has read nothing, because the lock was then meant for another program.",
+			Hint: "Dump with --single-transaction --source-data."},
+		{Code: ReadLockMissed, Errno: errno.Unknown, RPC: Aborted, Retry: true,
+			Text: "the snapshot is not at the position of this user's read lock on keyspace %s: %s",
+			Args: []string{"keyspace", "reason"},
+			Cause: "Another session of the user has run FLUSH TABLES WITH READ LOCK. A program such as mydumper then " +
+				"expects all its snapshots to be the same, but a write has committed since.",
+			Hint: "Start the dump again. Give dumps an account of their own."},
 	}
 }

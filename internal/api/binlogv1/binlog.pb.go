@@ -547,7 +547,9 @@ type LocateRequest struct {
 	Uuid     *string                `protobuf:"bytes,2,opt,name=uuid" json:"uuid,omitempty"`
 	// snapshot has the exact position of every serving shard at one moment, at which no cross-shard
 	// transaction was partly committed.
-	Snapshot      []*changev1.ShardPosition `protobuf:"bytes,3,rep,name=snapshot" json:"snapshot,omitempty"`
+	Snapshot []*changev1.ShardPosition `protobuf:"bytes,3,rep,name=snapshot" json:"snapshot,omitempty"`
+	// is_urgent is true while writes are paused for the answer.
+	IsUrgent      *bool `protobuf:"varint,4,opt,name=is_urgent,json=isUrgent" json:"is_urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -603,11 +605,22 @@ func (x *LocateRequest) GetSnapshot() []*changev1.ShardPosition {
 	return nil
 }
 
+func (x *LocateRequest) GetIsUrgent() bool {
+	if x != nil && x.IsUrgent != nil {
+		return *x.IsUrgent
+	}
+	return false
+}
+
 type LocateResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Position      *Position              `protobuf:"bytes,1,opt,name=position" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Position *Position              `protobuf:"bytes,1,opt,name=position" json:"position,omitempty"`
+	// terms has the primary term of each serving shard.
+	Terms map[string]uint64 `protobuf:"bytes,2,rep,name=terms" json:"terms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// has_pending_statement is true if some shards have run a DDL statement that the log still lacks.
+	HasPendingStatement *bool `protobuf:"varint,3,opt,name=has_pending_statement,json=hasPendingStatement" json:"has_pending_statement,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *LocateResponse) Reset() {
@@ -645,6 +658,20 @@ func (x *LocateResponse) GetPosition() *Position {
 		return x.Position
 	}
 	return nil
+}
+
+func (x *LocateResponse) GetTerms() map[string]uint64 {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
+func (x *LocateResponse) GetHasPendingStatement() bool {
+	if x != nil && x.HasPendingStatement != nil {
+		return *x.HasPendingStatement
+	}
+	return false
 }
 
 // Checkpoint says how far the shards' binlogs have been merged. It is stored with the events that
@@ -773,13 +800,20 @@ const file_pelorus_binlog_v1_binlog_proto_rawDesc = "" +
 	"\fReadResponse\x121\n" +
 	"\x05start\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\x05start\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\fR\x06events\x12\x16\n" +
-	"\x06format\x18\x03 \x01(\fR\x06format\"}\n" +
+	"\x06format\x18\x03 \x01(\fR\x06format\"\x9a\x01\n" +
 	"\rLocateRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12<\n" +
-	"\bsnapshot\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\bsnapshot\"I\n" +
+	"\bsnapshot\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\bsnapshot\x12\x1b\n" +
+	"\tis_urgent\x18\x04 \x01(\bR\bisUrgent\"\xfb\x01\n" +
 	"\x0eLocateResponse\x127\n" +
-	"\bposition\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\bposition\"\xf1\x02\n" +
+	"\bposition\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\bposition\x12B\n" +
+	"\x05terms\x18\x02 \x03(\v2,.pelorus.binlog.v1.LocateResponse.TermsEntryR\x05terms\x122\n" +
+	"\x15has_pending_statement\x18\x03 \x01(\bR\x13hasPendingStatement\x1a8\n" +
+	"\n" +
+	"TermsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xf1\x02\n" +
 	"\n" +
 	"Checkpoint\x121\n" +
 	"\x06cursor\x18\x01 \x01(\v2\x19.pelorus.change.v1.CursorR\x06cursor\x12>\n" +
@@ -814,7 +848,7 @@ func file_pelorus_binlog_v1_binlog_proto_rawDescGZIP() []byte {
 	return file_pelorus_binlog_v1_binlog_proto_rawDescData
 }
 
-var file_pelorus_binlog_v1_binlog_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_pelorus_binlog_v1_binlog_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_pelorus_binlog_v1_binlog_proto_goTypes = []any{
 	(*Position)(nil),               // 0: pelorus.binlog.v1.Position
 	(*File)(nil),                   // 1: pelorus.binlog.v1.File
@@ -826,35 +860,37 @@ var file_pelorus_binlog_v1_binlog_proto_goTypes = []any{
 	(*LocateRequest)(nil),          // 7: pelorus.binlog.v1.LocateRequest
 	(*LocateResponse)(nil),         // 8: pelorus.binlog.v1.LocateResponse
 	(*Checkpoint)(nil),             // 9: pelorus.binlog.v1.Checkpoint
-	nil,                            // 10: pelorus.binlog.v1.Checkpoint.AheadEntry
-	nil,                            // 11: pelorus.binlog.v1.Checkpoint.BehindEntry
-	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
-	(*changev1.ShardPosition)(nil), // 13: pelorus.change.v1.ShardPosition
-	(*changev1.Cursor)(nil),        // 14: pelorus.change.v1.Cursor
+	nil,                            // 10: pelorus.binlog.v1.LocateResponse.TermsEntry
+	nil,                            // 11: pelorus.binlog.v1.Checkpoint.AheadEntry
+	nil,                            // 12: pelorus.binlog.v1.Checkpoint.BehindEntry
+	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
+	(*changev1.ShardPosition)(nil), // 14: pelorus.change.v1.ShardPosition
+	(*changev1.Cursor)(nil),        // 15: pelorus.change.v1.Cursor
 }
 var file_pelorus_binlog_v1_binlog_proto_depIdxs = []int32{
-	12, // 0: pelorus.binlog.v1.File.created:type_name -> google.protobuf.Timestamp
+	13, // 0: pelorus.binlog.v1.File.created:type_name -> google.protobuf.Timestamp
 	1,  // 1: pelorus.binlog.v1.DescribeResponse.files:type_name -> pelorus.binlog.v1.File
 	0,  // 2: pelorus.binlog.v1.DescribeResponse.end:type_name -> pelorus.binlog.v1.Position
 	0,  // 3: pelorus.binlog.v1.ReadRequest.at:type_name -> pelorus.binlog.v1.Position
 	5,  // 4: pelorus.binlog.v1.ReadRequest.consumer:type_name -> pelorus.binlog.v1.Consumer
 	0,  // 5: pelorus.binlog.v1.ReadResponse.start:type_name -> pelorus.binlog.v1.Position
-	13, // 6: pelorus.binlog.v1.LocateRequest.snapshot:type_name -> pelorus.change.v1.ShardPosition
+	14, // 6: pelorus.binlog.v1.LocateRequest.snapshot:type_name -> pelorus.change.v1.ShardPosition
 	0,  // 7: pelorus.binlog.v1.LocateResponse.position:type_name -> pelorus.binlog.v1.Position
-	14, // 8: pelorus.binlog.v1.Checkpoint.cursor:type_name -> pelorus.change.v1.Cursor
-	10, // 9: pelorus.binlog.v1.Checkpoint.ahead:type_name -> pelorus.binlog.v1.Checkpoint.AheadEntry
-	11, // 10: pelorus.binlog.v1.Checkpoint.behind:type_name -> pelorus.binlog.v1.Checkpoint.BehindEntry
-	2,  // 11: pelorus.binlog.v1.LogService.Describe:input_type -> pelorus.binlog.v1.DescribeRequest
-	4,  // 12: pelorus.binlog.v1.LogService.Read:input_type -> pelorus.binlog.v1.ReadRequest
-	7,  // 13: pelorus.binlog.v1.LogService.Locate:input_type -> pelorus.binlog.v1.LocateRequest
-	3,  // 14: pelorus.binlog.v1.LogService.Describe:output_type -> pelorus.binlog.v1.DescribeResponse
-	6,  // 15: pelorus.binlog.v1.LogService.Read:output_type -> pelorus.binlog.v1.ReadResponse
-	8,  // 16: pelorus.binlog.v1.LogService.Locate:output_type -> pelorus.binlog.v1.LocateResponse
-	14, // [14:17] is the sub-list for method output_type
-	11, // [11:14] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	10, // 8: pelorus.binlog.v1.LocateResponse.terms:type_name -> pelorus.binlog.v1.LocateResponse.TermsEntry
+	15, // 9: pelorus.binlog.v1.Checkpoint.cursor:type_name -> pelorus.change.v1.Cursor
+	11, // 10: pelorus.binlog.v1.Checkpoint.ahead:type_name -> pelorus.binlog.v1.Checkpoint.AheadEntry
+	12, // 11: pelorus.binlog.v1.Checkpoint.behind:type_name -> pelorus.binlog.v1.Checkpoint.BehindEntry
+	2,  // 12: pelorus.binlog.v1.LogService.Describe:input_type -> pelorus.binlog.v1.DescribeRequest
+	4,  // 13: pelorus.binlog.v1.LogService.Read:input_type -> pelorus.binlog.v1.ReadRequest
+	7,  // 14: pelorus.binlog.v1.LogService.Locate:input_type -> pelorus.binlog.v1.LocateRequest
+	3,  // 15: pelorus.binlog.v1.LogService.Describe:output_type -> pelorus.binlog.v1.DescribeResponse
+	6,  // 16: pelorus.binlog.v1.LogService.Read:output_type -> pelorus.binlog.v1.ReadResponse
+	8,  // 17: pelorus.binlog.v1.LogService.Locate:output_type -> pelorus.binlog.v1.LocateResponse
+	15, // [15:18] is the sub-list for method output_type
+	12, // [12:15] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_binlog_v1_binlog_proto_init() }
@@ -872,7 +908,7 @@ func file_pelorus_binlog_v1_binlog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_binlog_v1_binlog_proto_rawDesc), len(file_pelorus_binlog_v1_binlog_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -355,6 +355,95 @@ func (*ReloadQueryRules) Descriptor() ([]byte, []int) {
 	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{6}
 }
 
+// ReadLock replaces what a gateway knows about one FLUSH TABLES WITH READ LOCK. It is answered with Done.
+type ReadLock struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
+	// user is the account that holds the lock, as in SQL.
+	User *string `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
+	// ttl is how long the lock lasts without another message. It is absent once the lock is released.
+	Ttl *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl" json:"ttl,omitempty"`
+	// pause is how long commits wait from now on.
+	Pause *durationpb.Duration `protobuf:"bytes,5,opt,name=pause" json:"pause,omitempty"`
+	// transactions is the lock's position in the merged binlog. It is absent until the lock is granted.
+	Transactions  *uint64 `protobuf:"varint,6,opt,name=transactions" json:"transactions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadLock) Reset() {
+	*x = ReadLock{}
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadLock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadLock) ProtoMessage() {}
+
+func (x *ReadLock) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadLock.ProtoReflect.Descriptor instead.
+func (*ReadLock) Descriptor() ([]byte, []int) {
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ReadLock) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *ReadLock) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *ReadLock) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *ReadLock) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+func (x *ReadLock) GetPause() *durationpb.Duration {
+	if x != nil {
+		return x.Pause
+	}
+	return nil
+}
+
+func (x *ReadLock) GetTransactions() uint64 {
+	if x != nil && x.Transactions != nil {
+		return *x.Transactions
+	}
+	return 0
+}
+
 // ConnectionFilter selects client connections. An absent field matches every connection.
 type ConnectionFilter struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -367,7 +456,7 @@ type ConnectionFilter struct {
 
 func (x *ConnectionFilter) Reset() {
 	*x = ConnectionFilter{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +468,7 @@ func (x *ConnectionFilter) String() string {
 func (*ConnectionFilter) ProtoMessage() {}
 
 func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[7]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +481,7 @@ func (x *ConnectionFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConnectionFilter.ProtoReflect.Descriptor instead.
 func (*ConnectionFilter) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ConnectionFilter) GetId() uint32 {
@@ -426,7 +515,7 @@ type ListConnections struct {
 
 func (x *ListConnections) Reset() {
 	*x = ListConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +527,7 @@ func (x *ListConnections) String() string {
 func (*ListConnections) ProtoMessage() {}
 
 func (x *ListConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[8]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +540,7 @@ func (x *ListConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnections.ProtoReflect.Descriptor instead.
 func (*ListConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListConnections) GetFilter() *ConnectionFilter {
@@ -473,7 +562,7 @@ type KillConnections struct {
 
 func (x *KillConnections) Reset() {
 	*x = KillConnections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +574,7 @@ func (x *KillConnections) String() string {
 func (*KillConnections) ProtoMessage() {}
 
 func (x *KillConnections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[9]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +587,7 @@ func (x *KillConnections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KillConnections.ProtoReflect.Descriptor instead.
 func (*KillConnections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KillConnections) GetFilter() *ConnectionFilter {
@@ -526,7 +615,7 @@ type Connections struct {
 
 func (x *Connections) Reset() {
 	*x = Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +627,7 @@ func (x *Connections) String() string {
 func (*Connections) ProtoMessage() {}
 
 func (x *Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[10]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +640,7 @@ func (x *Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connections.ProtoReflect.Descriptor instead.
 func (*Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Connections) GetConnections() []*topov1.ClientConnection {
@@ -582,7 +671,7 @@ type BuildIndexes struct {
 
 func (x *BuildIndexes) Reset() {
 	*x = BuildIndexes{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +683,7 @@ func (x *BuildIndexes) String() string {
 func (*BuildIndexes) ProtoMessage() {}
 
 func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[11]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +696,7 @@ func (x *BuildIndexes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildIndexes.ProtoReflect.Descriptor instead.
 func (*BuildIndexes) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BuildIndexes) GetKeyspace() string {
@@ -644,7 +733,7 @@ type IndexBuild struct {
 
 func (x *IndexBuild) Reset() {
 	*x = IndexBuild{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +745,7 @@ func (x *IndexBuild) String() string {
 func (*IndexBuild) ProtoMessage() {}
 
 func (x *IndexBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[12]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +758,7 @@ func (x *IndexBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexBuild.ProtoReflect.Descriptor instead.
 func (*IndexBuild) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *IndexBuild) GetWorkflow() string {
@@ -698,7 +787,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +799,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[13]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +812,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Fence) GetDatabases() []*Fence_Database {
@@ -753,7 +842,7 @@ type FenceReply struct {
 
 func (x *FenceReply) Reset() {
 	*x = FenceReply{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -765,7 +854,7 @@ func (x *FenceReply) String() string {
 func (*FenceReply) ProtoMessage() {}
 
 func (x *FenceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[14]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -778,7 +867,7 @@ func (x *FenceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply.ProtoReflect.Descriptor instead.
 func (*FenceReply) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FenceReply) GetOldStatements() uint32 {
@@ -814,7 +903,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +915,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[15]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +928,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SchemaChange) GetKeyspace() string {
@@ -920,7 +1009,7 @@ type SchemaVersions struct {
 
 func (x *SchemaVersions) Reset() {
 	*x = SchemaVersions{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -932,7 +1021,7 @@ func (x *SchemaVersions) String() string {
 func (*SchemaVersions) ProtoMessage() {}
 
 func (x *SchemaVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[16]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -945,7 +1034,7 @@ func (x *SchemaVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions.ProtoReflect.Descriptor instead.
 func (*SchemaVersions) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SchemaVersions) GetBaseline() *SchemaVersions_Baseline {
@@ -985,7 +1074,7 @@ type Fence_Database struct {
 
 func (x *Fence_Database) Reset() {
 	*x = Fence_Database{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1086,7 @@ func (x *Fence_Database) String() string {
 func (*Fence_Database) ProtoMessage() {}
 
 func (x *Fence_Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[17]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1099,7 @@ func (x *Fence_Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence_Database.ProtoReflect.Descriptor instead.
 func (*Fence_Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{13, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 0}
 }
 
 func (x *Fence_Database) GetName() string {
@@ -1064,7 +1153,7 @@ type FenceReply_Connections struct {
 
 func (x *FenceReply_Connections) Reset() {
 	*x = FenceReply_Connections{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1165,7 @@ func (x *FenceReply_Connections) String() string {
 func (*FenceReply_Connections) ProtoMessage() {}
 
 func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[19]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1178,7 @@ func (x *FenceReply_Connections) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceReply_Connections.ProtoReflect.Descriptor instead.
 func (*FenceReply_Connections) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{14, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{15, 0}
 }
 
 func (x *FenceReply_Connections) GetIds() []uint32 {
@@ -1111,7 +1200,7 @@ type SchemaVersions_Summary struct {
 
 func (x *SchemaVersions_Summary) Reset() {
 	*x = SchemaVersions_Summary{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1123,7 +1212,7 @@ func (x *SchemaVersions_Summary) String() string {
 func (*SchemaVersions_Summary) ProtoMessage() {}
 
 func (x *SchemaVersions_Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[21]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1136,7 +1225,7 @@ func (x *SchemaVersions_Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Summary.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Summary) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 0}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{17, 0}
 }
 
 func (x *SchemaVersions_Summary) GetFingerprint() uint64 {
@@ -1179,7 +1268,7 @@ type SchemaVersions_Baseline struct {
 
 func (x *SchemaVersions_Baseline) Reset() {
 	*x = SchemaVersions_Baseline{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1280,7 @@ func (x *SchemaVersions_Baseline) String() string {
 func (*SchemaVersions_Baseline) ProtoMessage() {}
 
 func (x *SchemaVersions_Baseline) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[22]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1293,7 @@ func (x *SchemaVersions_Baseline) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Baseline.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Baseline) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 1}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{17, 1}
 }
 
 func (x *SchemaVersions_Baseline) GetStarted() int64 {
@@ -1247,7 +1336,7 @@ type SchemaVersions_Database struct {
 
 func (x *SchemaVersions_Database) Reset() {
 	*x = SchemaVersions_Database{}
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1348,7 @@ func (x *SchemaVersions_Database) String() string {
 func (*SchemaVersions_Database) ProtoMessage() {}
 
 func (x *SchemaVersions_Database) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[23]
+	mi := &file_pelorus_bus_v1_bus_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1361,7 @@ func (x *SchemaVersions_Database) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaVersions_Database.ProtoReflect.Descriptor instead.
 func (*SchemaVersions_Database) Descriptor() ([]byte, []int) {
-	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{16, 2}
+	return file_pelorus_bus_v1_bus_proto_rawDescGZIP(), []int{17, 2}
 }
 
 func (x *SchemaVersions_Database) GetName() string {
@@ -1317,7 +1406,14 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"-\n" +
 	"\x0fEndRevertWindow\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\x12\n" +
-	"\x10ReloadQueryRules\"P\n" +
+	"\x10ReloadQueryRules\"\xcc\x01\n" +
+	"\bReadLock\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
+	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12+\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12/\n" +
+	"\x05pause\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12\"\n" +
+	"\ftransactions\x18\x06 \x01(\x04R\ftransactions\"P\n" +
 	"\x10ConnectionFilter\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +
@@ -1406,7 +1502,7 @@ func file_pelorus_bus_v1_bus_proto_rawDescGZIP() []byte {
 	return file_pelorus_bus_v1_bus_proto_rawDescData
 }
 
-var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_pelorus_bus_v1_bus_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*Request)(nil),                 // 0: pelorus.bus.v1.Request
 	(*Reply)(nil),                   // 1: pelorus.bus.v1.Reply
@@ -1415,47 +1511,50 @@ var file_pelorus_bus_v1_bus_proto_goTypes = []any{
 	(*ReloadKeyspace)(nil),          // 4: pelorus.bus.v1.ReloadKeyspace
 	(*EndRevertWindow)(nil),         // 5: pelorus.bus.v1.EndRevertWindow
 	(*ReloadQueryRules)(nil),        // 6: pelorus.bus.v1.ReloadQueryRules
-	(*ConnectionFilter)(nil),        // 7: pelorus.bus.v1.ConnectionFilter
-	(*ListConnections)(nil),         // 8: pelorus.bus.v1.ListConnections
-	(*KillConnections)(nil),         // 9: pelorus.bus.v1.KillConnections
-	(*Connections)(nil),             // 10: pelorus.bus.v1.Connections
-	(*BuildIndexes)(nil),            // 11: pelorus.bus.v1.BuildIndexes
-	(*IndexBuild)(nil),              // 12: pelorus.bus.v1.IndexBuild
-	(*Fence)(nil),                   // 13: pelorus.bus.v1.Fence
-	(*FenceReply)(nil),              // 14: pelorus.bus.v1.FenceReply
-	(*SchemaChange)(nil),            // 15: pelorus.bus.v1.SchemaChange
-	(*SchemaVersions)(nil),          // 16: pelorus.bus.v1.SchemaVersions
-	(*Fence_Database)(nil),          // 17: pelorus.bus.v1.Fence.Database
-	nil,                             // 18: pelorus.bus.v1.Fence.UptimesEntry
-	(*FenceReply_Connections)(nil),  // 19: pelorus.bus.v1.FenceReply.Connections
-	nil,                             // 20: pelorus.bus.v1.FenceReply.ConnectionsEntry
-	(*SchemaVersions_Summary)(nil),  // 21: pelorus.bus.v1.SchemaVersions.Summary
-	(*SchemaVersions_Baseline)(nil), // 22: pelorus.bus.v1.SchemaVersions.Baseline
-	(*SchemaVersions_Database)(nil), // 23: pelorus.bus.v1.SchemaVersions.Database
-	(*anypb.Any)(nil),               // 24: google.protobuf.Any
-	(*errorv1.Error)(nil),           // 25: pelorus.error.v1.Error
-	(*topov1.ClientConnection)(nil), // 26: pelorus.topo.v1.ClientConnection
+	(*ReadLock)(nil),                // 7: pelorus.bus.v1.ReadLock
+	(*ConnectionFilter)(nil),        // 8: pelorus.bus.v1.ConnectionFilter
+	(*ListConnections)(nil),         // 9: pelorus.bus.v1.ListConnections
+	(*KillConnections)(nil),         // 10: pelorus.bus.v1.KillConnections
+	(*Connections)(nil),             // 11: pelorus.bus.v1.Connections
+	(*BuildIndexes)(nil),            // 12: pelorus.bus.v1.BuildIndexes
+	(*IndexBuild)(nil),              // 13: pelorus.bus.v1.IndexBuild
+	(*Fence)(nil),                   // 14: pelorus.bus.v1.Fence
+	(*FenceReply)(nil),              // 15: pelorus.bus.v1.FenceReply
+	(*SchemaChange)(nil),            // 16: pelorus.bus.v1.SchemaChange
+	(*SchemaVersions)(nil),          // 17: pelorus.bus.v1.SchemaVersions
+	(*Fence_Database)(nil),          // 18: pelorus.bus.v1.Fence.Database
+	nil,                             // 19: pelorus.bus.v1.Fence.UptimesEntry
+	(*FenceReply_Connections)(nil),  // 20: pelorus.bus.v1.FenceReply.Connections
+	nil,                             // 21: pelorus.bus.v1.FenceReply.ConnectionsEntry
+	(*SchemaVersions_Summary)(nil),  // 22: pelorus.bus.v1.SchemaVersions.Summary
+	(*SchemaVersions_Baseline)(nil), // 23: pelorus.bus.v1.SchemaVersions.Baseline
+	(*SchemaVersions_Database)(nil), // 24: pelorus.bus.v1.SchemaVersions.Database
+	(*anypb.Any)(nil),               // 25: google.protobuf.Any
+	(*errorv1.Error)(nil),           // 26: pelorus.error.v1.Error
 	(*durationpb.Duration)(nil),     // 27: google.protobuf.Duration
+	(*topov1.ClientConnection)(nil), // 28: pelorus.topo.v1.ClientConnection
 }
 var file_pelorus_bus_v1_bus_proto_depIdxs = []int32{
-	24, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
-	25, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
-	7,  // 2: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	7,  // 3: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
-	26, // 4: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
-	17, // 5: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
-	18, // 6: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
-	20, // 7: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
-	22, // 8: pelorus.bus.v1.SchemaVersions.baseline:type_name -> pelorus.bus.v1.SchemaVersions.Baseline
-	23, // 9: pelorus.bus.v1.SchemaVersions.databases:type_name -> pelorus.bus.v1.SchemaVersions.Database
-	27, // 10: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
-	19, // 11: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
-	21, // 12: pelorus.bus.v1.SchemaVersions.Database.summary:type_name -> pelorus.bus.v1.SchemaVersions.Summary
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	25, // 0: pelorus.bus.v1.Request.body:type_name -> google.protobuf.Any
+	26, // 1: pelorus.bus.v1.Reply.error:type_name -> pelorus.error.v1.Error
+	27, // 2: pelorus.bus.v1.ReadLock.ttl:type_name -> google.protobuf.Duration
+	27, // 3: pelorus.bus.v1.ReadLock.pause:type_name -> google.protobuf.Duration
+	8,  // 4: pelorus.bus.v1.ListConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	8,  // 5: pelorus.bus.v1.KillConnections.filter:type_name -> pelorus.bus.v1.ConnectionFilter
+	28, // 6: pelorus.bus.v1.Connections.connections:type_name -> pelorus.topo.v1.ClientConnection
+	18, // 7: pelorus.bus.v1.Fence.databases:type_name -> pelorus.bus.v1.Fence.Database
+	19, // 8: pelorus.bus.v1.Fence.uptimes:type_name -> pelorus.bus.v1.Fence.UptimesEntry
+	21, // 9: pelorus.bus.v1.FenceReply.connections:type_name -> pelorus.bus.v1.FenceReply.ConnectionsEntry
+	23, // 10: pelorus.bus.v1.SchemaVersions.baseline:type_name -> pelorus.bus.v1.SchemaVersions.Baseline
+	24, // 11: pelorus.bus.v1.SchemaVersions.databases:type_name -> pelorus.bus.v1.SchemaVersions.Database
+	27, // 12: pelorus.bus.v1.Fence.UptimesEntry.value:type_name -> google.protobuf.Duration
+	20, // 13: pelorus.bus.v1.FenceReply.ConnectionsEntry.value:type_name -> pelorus.bus.v1.FenceReply.Connections
+	22, // 14: pelorus.bus.v1.SchemaVersions.Database.summary:type_name -> pelorus.bus.v1.SchemaVersions.Summary
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_bus_v1_bus_proto_init() }
@@ -1469,7 +1568,7 @@ func file_pelorus_bus_v1_bus_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_bus_v1_bus_proto_rawDesc), len(file_pelorus_bus_v1_bus_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

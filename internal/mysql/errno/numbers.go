@@ -78,6 +78,7 @@ const (
 	Deadlock               = 1213 // ER_LOCK_DEADLOCK
 	FulltextUnsupported    = 1214 // ER_TABLE_CANT_HANDLE_FT
 	WrongUsage             = 1221 // ER_WRONG_USAGE
+	ReadLockConflict       = 1223 // ER_CANT_UPDATE_WITH_READLOCK
 	UserLimitReached       = 1226 // ER_USER_LIMIT_REACHED
 	PrivilegeNeeded        = 1227 // ER_SPECIFIC_ACCESS_DENIED_ERROR: a global privilege is missing
 	WrongVariableValue     = 1231 // ER_WRONG_VALUE_FOR_VAR
