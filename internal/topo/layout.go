@@ -32,6 +32,10 @@ const DigestBacklogsRange = BusPrefix + "digests/"
 // restored cluster would not have, so nothing copies them.
 const RehearsalsRange = "rehearsals/"
 
+// BinlogsRange lists the merged binlogs whose objects this cluster must delete once no keyspace has
+// them. Nothing copies it, so a restored cluster never deletes a log of the original.
+const BinlogsRange = "merged_binlogs/"
+
 // ClusterVersionKey holds the cluster version; see package clusterversion.
 const ClusterVersionKey = "cluster_version"
 
@@ -67,7 +71,7 @@ var classPrefixes = []struct {
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient},
 	{BusPrefix, ClassTransient}, {ProvidersRange, ClassTransient}, {DigestHistoryRange, ClassTransient},
-	{directWritesPrefix, ClassTransient}, {RehearsalsRange, ClassTransient},
+	{directWritesPrefix, ClassTransient}, {RehearsalsRange, ClassTransient}, {BinlogsRange, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex}, {databaseIndex, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},

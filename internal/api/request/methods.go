@@ -69,6 +69,11 @@ func ClassOf(method string) Class {
 		return Reads
 	case "StartRehearsal", "StopRehearsal":
 		return Converges
+	// BinlogService.
+	case "GetBinlog":
+		return Reads
+	case "DisableBinlog", "EnableBinlog":
+		return Converges
 	// ImportService.
 	case "ListImports":
 		return Reads

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 )
@@ -55,6 +56,11 @@ func (d directory) Put(_ context.Context, key string, data []byte, replace bool)
 	}
 	if errors.Is(err, fs.ErrExist) {
 		return ErrExists
+	}
+	// After one of these errors the key may be taken, and the rename would replace its object.
+	if slices.ContainsFunc([]error{syscall.EIO, syscall.ENOSPC, syscall.EDQUOT, syscall.ESTALE},
+		func(failure error) bool { return errors.Is(err, failure) }) {
+		return err
 	}
 	if replace || err != nil { // some file systems have no hard links
 		if err := os.Rename(f.Name(), path); err != nil {

@@ -105,6 +105,15 @@ func (r *Repository) unavailable(err error) error {
 // put returns the stored size. Callers never reuse a key for different contents, so an existing
 // object is the result of an earlier attempt.
 func (r *Repository) put(ctx context.Context, key string, data []byte, replace bool, buf *buffers) (int, error) {
+	size, err := r.tryPut(ctx, key, data, replace, buf)
+	if errors.Is(err, ErrExists) {
+		return size, nil
+	}
+	return size, err
+}
+
+// tryPut is like put, but returns ErrExists.
+func (r *Repository) tryPut(ctx context.Context, key string, data []byte, replace bool, buf *buffers) (int, error) {
 	if err := checkKey(key); err != nil {
 		return 0, err
 	}
@@ -117,10 +126,11 @@ func (r *Repository) put(ctx context.Context, key string, data []byte, replace b
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := r.store.Put(ctx, key, sealed, replace); err != nil && !errors.Is(err, ErrExists) {
+	err = r.store.Put(ctx, key, sealed, replace)
+	if err != nil && !errors.Is(err, ErrExists) {
 		return 0, r.unavailable(err)
 	}
-	return len(sealed), nil
+	return len(sealed), err
 }
 
 func (r *Repository) get(ctx context.Context, key string, dst []byte) ([]byte, error) {
@@ -149,6 +159,17 @@ func (r *Repository) get(ctx context.Context, key string, dst []byte) ([]byte, e
 // Create stores a message under a new key. It keeps an object that already has the key.
 func (r *Repository) Create(ctx context.Context, key string, m proto.Message) error {
 	return r.putMessage(ctx, key, m, false)
+}
+
+// CreateExclusive is like Create, but returns ErrExists if the store can tell that the key is taken.
+// The object may be the caller's own, because a request can be repeated after it has succeeded.
+func (r *Repository) CreateExclusive(ctx context.Context, key string, m proto.Message) error {
+	data, err := proto.Marshal(m)
+	if err != nil {
+		return fmt.Errorf("encode %s: %w", key, err)
+	}
+	_, err = r.tryPut(ctx, key, data, false, new(buffers))
+	return err
 }
 
 // Replace stores a message under a key that may exist.

@@ -404,6 +404,7 @@ func (r *restore) createRecords(ctx context.Context) error {
 		rec.Name = &name
 		rec.CreatedAt = r.createdAt()
 		rec.Imports = nil // the restored keyspace must not write to their sources
+		rec.Binlog = nil  // nor to the original's merged binlog, whose positions its servers lack
 		notes := []string(nil)
 		if name != original {
 			rec.DbName = new(cmp.Or(rec.GetDbName(), original))

@@ -173,6 +173,8 @@ func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _
 		return id, err
 	case peer.Cert != nil:
 		return peer.Identity, nil
+	case rule.OwnSecret && !required:
+		return none, nil
 	case g.tokens != nil:
 		return none, errors.New("a token or client certificate is required")
 	case required:

@@ -20,6 +20,9 @@ type Rule struct {
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
 	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
 	Console bool
+	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have no
+	// API token, so unless TLS is required, a caller needs no certificate either.
+	OwnSecret bool
 }
 
 // Rules maps exact paths to rules.
@@ -137,6 +140,10 @@ func ControlRules() Rules {
 		viewer:  "ListDropped",
 		admin:   "RestoreDropped PurgeDropped",
 	}, {
+		service: "Binlog",
+		viewer:  "GetBinlog",
+		admin:   "EnableBinlog DisableBinlog",
+	}, {
 		service: "Upgrade",
 		viewer:  "GetUpgradeStatus",
 		admin:   "FinalizeUpgrade",
@@ -169,6 +176,11 @@ func ControlRules() Rules {
 	r.add(rehearsals, quiet(certs.UserRoles()...), "ListRehearsals GetRehearsal") // only admins get examples
 	r.add(rehearsals, allow(certs.Operator, certs.Admin), "StartRehearsal StopRehearsal")
 	r.add(rehearsals, allow(certs.Admin), "RehearseStatements")
+	// The gateway audits each consumer.
+	r.add("/pelorus.binlog.v1.LogService/", Rule{Roles: []certs.Role{certs.Gateway}, Quiet: true, OwnSecret: true},
+		"Describe Read Locate")
+	r.add("/pelorus.binlog.v1.WriterService/", Rule{Roles: []certs.Role{certs.Control}, Quiet: true, OwnSecret: true},
+		"ListWriters")
 	for path, rule := range r {
 		isControl := strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
 		hasOwnPage := strings.HasPrefix(path, activity) || strings.HasPrefix(path, undo) ||
