@@ -201,10 +201,9 @@ func (s *Session) shownBinlogVariables(st *parse.ShowStmt) func(name string) (*s
 func (s *Session) showReplication(st *parse.ShowStmt, sql []byte) error {
 	kind := showKind(st)
 	log, err := s.chooseBinlog()
-	// The cluster has no source. Without a log, it answers like a server whose binlog is off.
 	asksForSource := strings.HasSuffix(kind, " STATUS") && !isBinlogStatus(kind)
 	if asksForSource || errcode.Has(err, errcode.NoBinlog) && kind != "BINLOG EVENTS" {
-		return s.sendTextResult(newTextResult(binlogStatusColumns()))
+		return s.sendTextResult(localShow(st, nil))
 	}
 	if err != nil {
 		return s.fail(err)

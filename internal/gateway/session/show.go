@@ -30,7 +30,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	case "WARNINGS", "ERRORS":
 		return s.showConditions(st, sql)
 	}
-	result := showHandlers[showKind(st)](st, &showContext{
+	result := localShow(st, &showContext{
 		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: s.visibleClients,

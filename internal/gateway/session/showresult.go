@@ -132,6 +132,16 @@ func isReplicationShow(what string) bool {
 	return false
 }
 
+// localShow returns the result of a statement for which isLocalShow is true, in a cluster without a
+// merged binlog.
+func localShow(st *parse.ShowStmt, f *showContext) *textResult {
+	if show := showHandlers[showKind(st)]; show != nil {
+		return show(st, f)
+	}
+	// A statement about replication gets no rows, as from a server that has no binlog.
+	return newTextResult(binlogStatusColumns())
+}
+
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
 	// No user has a privilege on mysql or sys, and mysqldump would try to dump them.
 	isDropped := func(name string) bool { return liveDatabase(f.Snapshot, name) == nil }

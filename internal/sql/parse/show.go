@@ -27,7 +27,7 @@ func (p *parser) show(start int) Statement {
 			s.File = p.wordOrString()
 		}
 		if p.accept("FROM") {
-			s.Position = p.expr()
+			s.Position = p.expr(0)
 		}
 	case strings.HasPrefix(s.What, "VSCHEMA"):
 		if p.accept("ON") {
