@@ -42,6 +42,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
@@ -421,8 +422,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
 			}, g.reg),
-			HotKeys: g.hotKeys,
-			Memory:  g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
+			HotKeys: g.hotKeys, ReadLocks: new(readlock.Registry),
+			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Schemas: g.schemas, Cutovers: &g.schemas.Cutovers, Plans: plans, Scopes: route.NewScopes(),
 		Prepared: &prepared.Config{

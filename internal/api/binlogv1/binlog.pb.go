@@ -545,11 +545,8 @@ type LocateRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Uuid     *string                `protobuf:"bytes,2,opt,name=uuid" json:"uuid,omitempty"`
-	// snapshot has the exact position of every serving shard at one moment, at which no cross-shard
-	// transaction was partly committed.
-	Snapshot []*changev1.ShardPosition `protobuf:"bytes,3,rep,name=snapshot" json:"snapshot,omitempty"`
 	// is_urgent is true while writes are paused for the answer.
-	IsUrgent      *bool `protobuf:"varint,4,opt,name=is_urgent,json=isUrgent" json:"is_urgent,omitempty"`
+	IsUrgent      *bool `protobuf:"varint,3,opt,name=is_urgent,json=isUrgent" json:"is_urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -596,13 +593,6 @@ func (x *LocateRequest) GetUuid() string {
 		return *x.Uuid
 	}
 	return ""
-}
-
-func (x *LocateRequest) GetSnapshot() []*changev1.ShardPosition {
-	if x != nil {
-		return x.Snapshot
-	}
-	return nil
 }
 
 func (x *LocateRequest) GetIsUrgent() bool {
@@ -800,12 +790,11 @@ const file_pelorus_binlog_v1_binlog_proto_rawDesc = "" +
 	"\fReadResponse\x121\n" +
 	"\x05start\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\x05start\x12\x16\n" +
 	"\x06events\x18\x02 \x01(\fR\x06events\x12\x16\n" +
-	"\x06format\x18\x03 \x01(\fR\x06format\"\x9a\x01\n" +
+	"\x06format\x18\x03 \x01(\fR\x06format\"\\\n" +
 	"\rLocateRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
-	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12<\n" +
-	"\bsnapshot\x18\x03 \x03(\v2 .pelorus.change.v1.ShardPositionR\bsnapshot\x12\x1b\n" +
-	"\tis_urgent\x18\x04 \x01(\bR\bisUrgent\"\xfb\x01\n" +
+	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1b\n" +
+	"\tis_urgent\x18\x03 \x01(\bR\bisUrgent\"\xfb\x01\n" +
 	"\x0eLocateResponse\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.pelorus.binlog.v1.PositionR\bposition\x12B\n" +
 	"\x05terms\x18\x02 \x03(\v2,.pelorus.binlog.v1.LocateResponse.TermsEntryR\x05terms\x122\n" +
@@ -850,22 +839,21 @@ func file_pelorus_binlog_v1_binlog_proto_rawDescGZIP() []byte {
 
 var file_pelorus_binlog_v1_binlog_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_pelorus_binlog_v1_binlog_proto_goTypes = []any{
-	(*Position)(nil),               // 0: pelorus.binlog.v1.Position
-	(*File)(nil),                   // 1: pelorus.binlog.v1.File
-	(*DescribeRequest)(nil),        // 2: pelorus.binlog.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 3: pelorus.binlog.v1.DescribeResponse
-	(*ReadRequest)(nil),            // 4: pelorus.binlog.v1.ReadRequest
-	(*Consumer)(nil),               // 5: pelorus.binlog.v1.Consumer
-	(*ReadResponse)(nil),           // 6: pelorus.binlog.v1.ReadResponse
-	(*LocateRequest)(nil),          // 7: pelorus.binlog.v1.LocateRequest
-	(*LocateResponse)(nil),         // 8: pelorus.binlog.v1.LocateResponse
-	(*Checkpoint)(nil),             // 9: pelorus.binlog.v1.Checkpoint
-	nil,                            // 10: pelorus.binlog.v1.LocateResponse.TermsEntry
-	nil,                            // 11: pelorus.binlog.v1.Checkpoint.AheadEntry
-	nil,                            // 12: pelorus.binlog.v1.Checkpoint.BehindEntry
-	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
-	(*changev1.ShardPosition)(nil), // 14: pelorus.change.v1.ShardPosition
-	(*changev1.Cursor)(nil),        // 15: pelorus.change.v1.Cursor
+	(*Position)(nil),              // 0: pelorus.binlog.v1.Position
+	(*File)(nil),                  // 1: pelorus.binlog.v1.File
+	(*DescribeRequest)(nil),       // 2: pelorus.binlog.v1.DescribeRequest
+	(*DescribeResponse)(nil),      // 3: pelorus.binlog.v1.DescribeResponse
+	(*ReadRequest)(nil),           // 4: pelorus.binlog.v1.ReadRequest
+	(*Consumer)(nil),              // 5: pelorus.binlog.v1.Consumer
+	(*ReadResponse)(nil),          // 6: pelorus.binlog.v1.ReadResponse
+	(*LocateRequest)(nil),         // 7: pelorus.binlog.v1.LocateRequest
+	(*LocateResponse)(nil),        // 8: pelorus.binlog.v1.LocateResponse
+	(*Checkpoint)(nil),            // 9: pelorus.binlog.v1.Checkpoint
+	nil,                           // 10: pelorus.binlog.v1.LocateResponse.TermsEntry
+	nil,                           // 11: pelorus.binlog.v1.Checkpoint.AheadEntry
+	nil,                           // 12: pelorus.binlog.v1.Checkpoint.BehindEntry
+	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
+	(*changev1.Cursor)(nil),       // 14: pelorus.change.v1.Cursor
 }
 var file_pelorus_binlog_v1_binlog_proto_depIdxs = []int32{
 	13, // 0: pelorus.binlog.v1.File.created:type_name -> google.protobuf.Timestamp
@@ -874,23 +862,22 @@ var file_pelorus_binlog_v1_binlog_proto_depIdxs = []int32{
 	0,  // 3: pelorus.binlog.v1.ReadRequest.at:type_name -> pelorus.binlog.v1.Position
 	5,  // 4: pelorus.binlog.v1.ReadRequest.consumer:type_name -> pelorus.binlog.v1.Consumer
 	0,  // 5: pelorus.binlog.v1.ReadResponse.start:type_name -> pelorus.binlog.v1.Position
-	14, // 6: pelorus.binlog.v1.LocateRequest.snapshot:type_name -> pelorus.change.v1.ShardPosition
-	0,  // 7: pelorus.binlog.v1.LocateResponse.position:type_name -> pelorus.binlog.v1.Position
-	10, // 8: pelorus.binlog.v1.LocateResponse.terms:type_name -> pelorus.binlog.v1.LocateResponse.TermsEntry
-	15, // 9: pelorus.binlog.v1.Checkpoint.cursor:type_name -> pelorus.change.v1.Cursor
-	11, // 10: pelorus.binlog.v1.Checkpoint.ahead:type_name -> pelorus.binlog.v1.Checkpoint.AheadEntry
-	12, // 11: pelorus.binlog.v1.Checkpoint.behind:type_name -> pelorus.binlog.v1.Checkpoint.BehindEntry
-	2,  // 12: pelorus.binlog.v1.LogService.Describe:input_type -> pelorus.binlog.v1.DescribeRequest
-	4,  // 13: pelorus.binlog.v1.LogService.Read:input_type -> pelorus.binlog.v1.ReadRequest
-	7,  // 14: pelorus.binlog.v1.LogService.Locate:input_type -> pelorus.binlog.v1.LocateRequest
-	3,  // 15: pelorus.binlog.v1.LogService.Describe:output_type -> pelorus.binlog.v1.DescribeResponse
-	6,  // 16: pelorus.binlog.v1.LogService.Read:output_type -> pelorus.binlog.v1.ReadResponse
-	8,  // 17: pelorus.binlog.v1.LogService.Locate:output_type -> pelorus.binlog.v1.LocateResponse
-	15, // [15:18] is the sub-list for method output_type
-	12, // [12:15] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	0,  // 6: pelorus.binlog.v1.LocateResponse.position:type_name -> pelorus.binlog.v1.Position
+	10, // 7: pelorus.binlog.v1.LocateResponse.terms:type_name -> pelorus.binlog.v1.LocateResponse.TermsEntry
+	14, // 8: pelorus.binlog.v1.Checkpoint.cursor:type_name -> pelorus.change.v1.Cursor
+	11, // 9: pelorus.binlog.v1.Checkpoint.ahead:type_name -> pelorus.binlog.v1.Checkpoint.AheadEntry
+	12, // 10: pelorus.binlog.v1.Checkpoint.behind:type_name -> pelorus.binlog.v1.Checkpoint.BehindEntry
+	2,  // 11: pelorus.binlog.v1.LogService.Describe:input_type -> pelorus.binlog.v1.DescribeRequest
+	4,  // 12: pelorus.binlog.v1.LogService.Read:input_type -> pelorus.binlog.v1.ReadRequest
+	7,  // 13: pelorus.binlog.v1.LogService.Locate:input_type -> pelorus.binlog.v1.LocateRequest
+	3,  // 14: pelorus.binlog.v1.LogService.Describe:output_type -> pelorus.binlog.v1.DescribeResponse
+	6,  // 15: pelorus.binlog.v1.LogService.Read:output_type -> pelorus.binlog.v1.ReadResponse
+	8,  // 16: pelorus.binlog.v1.LogService.Locate:output_type -> pelorus.binlog.v1.LocateResponse
+	14, // [14:17] is the sub-list for method output_type
+	11, // [11:14] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_binlog_v1_binlog_proto_init() }

@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -58,7 +59,8 @@ type Config struct {
 	// waits for a server to get it.
 	FindAccount func(grant.Name) *users.Account
 	AccountWait time.Duration
-	Fence       *planfence.Fence // may be nil
+	Fence       *planfence.Fence   // may be nil
+	ReadLocks   *readlock.Registry // may be nil
 	// ClusterVersion determines the grants of the users' server accounts.
 	ClusterVersion *clusterversion.Tracker
 	// Shadow is set only for the other side of the rehearsal of a SHARD BY.

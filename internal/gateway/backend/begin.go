@@ -19,9 +19,10 @@ var plainBegin = []string{beginText}
 
 // Transaction characteristics, as parse.SetStmt lists them.
 const (
-	readOnly     = "READ ONLY"
-	readWrite    = "READ WRITE"
-	serializable = "ISOLATION LEVEL SERIALIZABLE"
+	readOnly       = "READ ONLY"
+	readWrite      = "READ WRITE"
+	repeatableRead = "ISOLATION LEVEL REPEATABLE READ"
+	serializable   = "ISOLATION LEVEL SERIALIZABLE"
 )
 
 // characteristics is what SET TRANSACTION has set for the next transaction. An empty field means

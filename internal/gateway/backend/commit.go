@@ -16,6 +16,9 @@ import (
 
 // Commit commits the open transaction, if there is one.
 func (b *Backend) Commit() error {
+	if b.Tx.KeepsSnapshot() {
+		return nil
+	}
 	var spans []tracing.ShardSpan
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
@@ -54,6 +57,9 @@ func (b *Backend) commit() error {
 			b.Rollback()
 			return err
 		}
+	}
+	if len(writers) > 0 && b.cfg.ReadLocks.MayHaveLocks() {
+		b.awaitReadLocks(writers)
 	}
 	// No shard has committed yet, so a stalled server can still fail the transaction as a whole.
 	for _, p := range writers {

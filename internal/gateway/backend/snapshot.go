@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -39,6 +40,13 @@ type snapshot struct {
 	topology  *discovery.Snapshot // as of began
 	keyspaces map[string]bool     // those that have joined
 	missing   map[string]error    // why one of their shards was left out, by KEYSPACE/SHARD
+
+	logPositions map[string]*binlogv1.Position // see SetLogPosition
+	isKept       bool                          // see KeepSnapshot
+}
+
+func newSnapshot(topology *discovery.Snapshot) *snapshot {
+	return &snapshot{began: time.Now(), topology: topology, keyspaces: map[string]bool{}, missing: map[string]error{}}
 }
 
 func shardName(sh *discovery.Shard) string { return sh.Keyspace.Name + "/" + sh.Name }
@@ -97,9 +105,7 @@ func (b *Backend) startSnapshot() error {
 		}
 		return b.BeginOn(b.ctx, p)
 	}
-	b.Tx.snapshot = &snapshot{
-		began: time.Now(), topology: snap, keyspaces: map[string]bool{}, missing: map[string]error{},
-	}
+	b.Tx.snapshot = newSnapshot(snap)
 	if db != nil {
 		return b.addToSnapshot([]string{db.Keyspace.Name})
 	}

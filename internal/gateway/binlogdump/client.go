@@ -13,7 +13,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1/binlogv1connect"
-	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -192,18 +191,20 @@ func (c *Client) describe(
 	return stored, err
 }
 
-// Locate waits until the log has exactly the transactions of a snapshot, and returns that position.
-// ctx must limit the wait. The error has connect.CodeAborted if the log is past the snapshot.
-func (c *Client) Locate(
-	ctx context.Context, log Log, snapshot []*changev1.ShardPosition,
-) (position *binlogv1.Position, err error) {
-	request := &binlogv1.LocateRequest{Keyspace: &log.Keyspace, Uuid: log.Record.Uuid, Snapshot: snapshot}
-	err = c.awaitWriter(ctx, log.Keyspace, func(node binlogv1connect.LogServiceClient) error {
+// Locate waits until the log has every transaction that was committed before the call, and returns
+// its end. ctx must limit the wait. isUrgent is true while writes are paused for the answer.
+func (c *Client) Locate(ctx context.Context, log Log, isUrgent bool) (end *binlogv1.LocateResponse, _ error) {
+	request := &binlogv1.LocateRequest{Keyspace: &log.Keyspace, Uuid: log.Record.Uuid, IsUrgent: &isUrgent}
+	err := c.tryNodes(ctx, log.Keyspace, func(node binlogv1connect.LogServiceClient) error {
 		response, err := node.Locate(ctx, withToken(c, request))
-		if err == nil {
-			position = response.Msg.GetPosition()
+		if err != nil {
+			return err
 		}
-		return err
+		if response.Msg.Position == nil {
+			return errors.New("the answer has no position")
+		}
+		end = response.Msg
+		return nil
 	})
-	return position, err
+	return end, err
 }

@@ -37,6 +37,9 @@ func (s *Session) chooseBinlog() (binlogdump.Log, error) {
 // binlogPosition returns the position that all statements report to this session: SHOW MASTER
 // STATUS, @@gtid_executed and the like. describe returns the log as it is now.
 func (s *Session) binlogPosition(log binlogdump.Log, describe describeFunc) (*binlogv1.Position, error) {
+	if position := s.back.Tx.LogPosition(log.Keyspace); position != nil {
+		return position, nil
+	}
 	stored, err := describe(log)
 	return stored.GetEnd(), err
 }
@@ -44,8 +47,15 @@ func (s *Session) binlogPosition(log binlogdump.Log, describe describeFunc) (*bi
 // describeFunc returns what a log has stored.
 type describeFunc func(binlogdump.Log) (*binlogv1.DescribeResponse, error)
 
-// describeBinlog is the describeFunc that waits for a control node.
+// catchUpTimeout is how long describeBinlog waits for a log that lags.
+const catchUpTimeout = 2 * time.Second
+
+// describeBinlog is the describeFunc that waits for a control node. Clients wait for a replica to
+// reach the result, so it first lets the log catch up with the commits so far.
 func (s *Session) describeBinlog(log binlogdump.Log) (*binlogv1.DescribeResponse, error) {
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), catchUpTimeout)
+	defer cancel()
+	_, _ = s.shared.Binlogs.Locate(ctx, log, false) // an older end is still a valid position
 	return s.shared.Binlogs.Describe(s.back.WaitContext(), log)
 }
 

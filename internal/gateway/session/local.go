@@ -151,6 +151,15 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 			}
 			return s.sendOK() // the servers close their files themselves
 		}
+		if isGlobalReadLock(sql, s.back.Mode) {
+			// The lock exists to find a position, so it needs a merged binlog.
+			if log, err := s.chooseBinlog(); !errcode.Has(err, errcode.NoBinlog) {
+				if err == nil {
+					err = s.takeReadLock(log)
+				}
+				return s.sendOutcome(err)
+			}
+		}
 		if locksTables(sql, s.back.Mode) {
 			return s.fail(errcode.New(errcode.PrivilegeNeeded,
 				"RELOAD (no user can lock whole servers; dump with --single-transaction or --lock-tables)"))

@@ -20,6 +20,9 @@ import (
 
 // lockTables runs LOCK TABLES and UNLOCK TABLES. Each shard locks the tables that it has.
 func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte) error {
+	if s.readLock != nil {
+		return s.sendOutcome(s.lockUnderReadLock(st))
+	}
 	if st.Unlock && !s.back.Tx.Locked() {
 		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
 	}

@@ -151,6 +151,7 @@ type Session struct {
 	// The servers' side: the target, the transaction and its connections.
 	back     *backend.Backend
 	cutovers schematrack.Observer
+	readLock *readLock // nil unless the client has run FLUSH TABLES WITH READ LOCK
 
 	// What statements leave behind for later ones.
 	temporary temporaryNames
@@ -310,6 +311,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 // reset releases all resources and clears the session state, except for the database and login
 // options.
 func (s *Session) reset() {
+	s.releaseReadLock()
 	s.back.Reset()
 	if a, err := s.user.auth.Current(); err == nil { // otherwise the next statement ends the session
 		mode := *cmp.Or(a.ReadSplitting, new(string))
@@ -330,6 +332,7 @@ func (s *Session) reset() {
 func (s *Session) close() {
 	s.stmt.ticket.Release() // after a panic
 	s.user.auth.Close()
+	s.releaseReadLock()
 	s.back.Close()
 	if c := s.shared.Cutovers; c != nil {
 		c.Forget(&s.cutovers)

@@ -21,6 +21,8 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	switch showKind(st) {
 	case "VARIABLES":
 		return s.showVariables(snap, st)
+	case "STATUS": // see asksSnapshotPosition
+		return s.sendTextResult(newTextResult([]string{"Variable_name", "Value"}))
 	case "PELORUS CONNECTIONS":
 		return s.showConnections()
 	case "PELORUS DIGESTS":

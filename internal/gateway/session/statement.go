@@ -49,10 +49,11 @@ type statement struct {
 	// unless the statement is forwarded.
 	cursorRows *prepared.Result
 
-	key           plancache.Key
-	fingerprinted bool // key and the slots are valid
-	local         bool // the session runs it without a plan
-	hasNewCatalog bool // this attempt began because the catalog had changed; see awaitSchemas
+	key             plancache.Key
+	fingerprinted   bool // key and the slots are valid
+	local           bool // the session runs it without a plan
+	hasNewCatalog   bool // this attempt began because the catalog had changed; see awaitSchemas
+	hasAwaitedPause bool // see awaitReadLocks
 
 	settings ownSettings
 
@@ -196,6 +197,9 @@ func (s *Session) runStages(st *statement) error {
 	}
 
 	// The rest of admission depends on the statement's tables, which are known only now.
+	if err := s.awaitReadLocks(st); err != nil {
+		return s.fail(err)
+	}
 	if err := s.awaitSchemas(st); err != nil {
 		return s.fail(err)
 	}
@@ -391,7 +395,7 @@ func (s *Session) parseSource(st *statement) error {
 	// This precedes authorization, so that the audit log also names the objects of denied DDL.
 	s.auditDDL(st.tree, st.sql)
 
-	st.local = isLocal(st.tree)
+	st.local = isLocal(st.tree) || s.asksSnapshotPosition(st.tree)
 	if st.local {
 		// BEGIN and COMMIT are as frequent as queries. Without literals, all statements with this
 		// fingerprint have the same tree.

@@ -46,6 +46,10 @@ func (s *Session) statusOverrides(isGlobal bool) map[string]string {
 	if login.Caps.Has(wire.ClientCompress) {
 		status["Compression"] = "ON"
 	}
+	if s.hidesShardPositions() { // these are the values of a server without a binlog
+		status["Binlog_snapshot_file"] = ""
+		status["Binlog_snapshot_position"] = "0"
+	}
 	if isGlobal {
 		return status
 	}

@@ -123,10 +123,14 @@ func (s *Session) txnStmt(st *parse.TxnStmt) error {
 	var chain, release bool
 	switch st.Kind {
 	case "BEGIN":
-		err = s.back.StartTxn(st)
+		err = s.startTxn(st)
 	case "COMMIT", "ROLLBACK":
 		// completion_type applies unless the statement says AND CHAIN or RELEASE itself.
 		chain, release = s.vars.Completion(st)
+		if s.readLock != nil { // its snapshot outlasts the client's transactions
+			s.readLock.inTxn = chain
+			break
+		}
 		err = s.back.EndTxn(st.Kind == "COMMIT", chain)
 		s.AddWarnings(s.back.Tx.RollbackWarnings)
 	case "SAVEPOINT":

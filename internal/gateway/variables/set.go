@@ -316,6 +316,7 @@ func (v *Variables) setAutocommit(on bool) error {
 	next := v.system
 	sql := "SET autocommit = 0"
 	if on {
+		v.back.Tx.KeepSnapshot(false) // the statement ends it on the servers in any case
 		if err := v.back.Commit(); err != nil {
 			return err
 		}
@@ -358,7 +359,8 @@ func (v *Variables) setTransaction(st *parse.SetStmt) error {
 	case "GLOBAL":
 		return errcode.New(errcode.PrivilegeNeeded, "SYSTEM_VARIABLES_ADMIN")
 	case "":
-		if v.back.Tx.Open() {
+		// The transaction of a read lock is not the client's.
+		if v.back.Tx.Open() && !v.back.Tx.KeepsSnapshot() {
 			return errcode.New(errcode.TxnStateChange)
 		}
 		for _, c := range st.Args {

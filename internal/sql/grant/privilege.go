@@ -36,6 +36,7 @@ const (
 	ShardAdmin        // select a single shard, as in USE `ks:-80`
 	ReplicationSlave  // read a keyspace's merged binlog
 	ReplicationClient // see its position and files
+	Reload            // run FLUSH TABLES WITH READ LOCK on a keyspace with a merged binlog
 	GrantOption       // pass on the other privileges that the account holds on the object
 )
 
@@ -47,11 +48,13 @@ const (
 	// DatabaseLevel is ALL PRIVILEGES on a database. These are the privileges that servers enforce.
 	// The others exist only in the gateway and must never be granted on a server.
 	DatabaseLevel = TableLevel | CreateTemporaryTables | LockTables | Execute | CreateRoutine | AlterRoutine | Event
-	// Replication can be granted on *.*, or on the database that has a keyspace's name. It then
-	// covers all databases of that keyspace, so ALL PRIVILEGES on the database does not include it.
+	// Replication has the privileges that show a merged binlog.
 	Replication = ReplicationSlave | ReplicationClient
+	// KeyspaceLevel can be granted on *.*, or on the database that has a keyspace's name. It then
+	// covers all databases of that keyspace, so ALL PRIVILEGES on the database does not include it.
+	KeyspaceLevel = Replication | Reload
 	// GlobalLevel is ALL PRIVILEGES on *.*.
-	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin | Replication
+	GlobalLevel = DatabaseLevel | Process | CreateUser | ConnectionAdmin | VSchemaAdmin | ShardAdmin | KeyspaceLevel
 	// Reading is what a read-only user holds. It lacks Execute because a routine can write.
 	Reading = Select | ShowView
 )
@@ -60,7 +63,7 @@ var privilegeNames = []string{
 	"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "PROCESS", "REFERENCES", "INDEX", "ALTER",
 	"CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE",
 	"ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER", "CONNECTION_ADMIN", "VSCHEMA_ADMIN", "SHARD_ADMIN",
-	"REPLICATION SLAVE", "REPLICATION CLIENT", "GRANT OPTION",
+	"REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "GRANT OPTION",
 }
 
 // Named returns the privilege with an upper-case SQL name, or 0 if there is none.

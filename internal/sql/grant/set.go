@@ -31,7 +31,7 @@ func (o Object) All() Privilege {
 // Grantable returns the privileges that exist at the level of o.
 func (o Object) Grantable() Privilege {
 	if o.Table == "" && !o.Pattern {
-		return o.All() | Replication | GrantOption
+		return o.All() | KeyspaceLevel | GrantOption
 	}
 	return o.All() | GrantOption
 }
@@ -88,8 +88,8 @@ func (s Set) On(database, table string) Privilege {
 // matches it. As on a server, these do not add up, so a grant on one database can restrict it.
 func (s Set) databaseLevel(database string) Privilege {
 	named := s[Object{Database: database}]
-	// Replication is about the keyspace of that name, and restricts nothing.
-	if named&^Replication != 0 {
+	// KeyspaceLevel is about the keyspace of that name, and restricts nothing.
+	if named&^KeyspaceLevel != 0 {
 		return named
 	}
 	return named | s.bestPattern(func(pattern string) bool { return matches(pattern, database) })

@@ -100,7 +100,7 @@ func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) 
 	case st.Privileges.Has(grant.GlobalLevel):
 	case st.Privileges.Has(grant.ShardAdmin):
 		return refusal
-	case st.Privileges&grant.Replication != 0:
+	case st.Privileges&grant.KeyspaceLevel != 0:
 		return upgrade.MergedBinlog.Require(cluster)
 	}
 	if err := e.Apply(st); err != nil {

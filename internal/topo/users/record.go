@@ -33,7 +33,7 @@ type Account struct {
 // Release 0.3 has stored ALL PRIVILEGES ON *.* as the list allOfRelease03. That list therefore
 // implies each privilege of newInRelease04, unless it also has the name after withheldPrefix.
 const (
-	newInRelease04 = grant.ShardAdmin | grant.Replication
+	newInRelease04 = grant.ShardAdmin | grant.KeyspaceLevel
 	allOfRelease03 = grant.GlobalLevel &^ newInRelease04
 	withheldPrefix = "NO "
 )

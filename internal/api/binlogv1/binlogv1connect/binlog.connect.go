@@ -50,8 +50,8 @@ type LogServiceClient interface {
 	// Read streams stored events. It sends the first response at once, and then at least one per second.
 	// It returns OutOfRange if the start has expired, is ahead of the log or is not that of an event.
 	Read(context.Context, *connect.Request[binlogv1.ReadRequest]) (*connect.ServerStreamForClient[binlogv1.ReadResponse], error)
-	// Locate waits until the log has exactly the transactions of a snapshot, and returns that position.
-	// It returns Aborted if the log is already past the snapshot.
+	// Locate waits until the log has every transaction that a shard had committed when the call began,
+	// and returns its end.
 	Locate(context.Context, *connect.Request[binlogv1.LocateRequest]) (*connect.Response[binlogv1.LocateResponse], error)
 }
 
@@ -116,8 +116,8 @@ type LogServiceHandler interface {
 	// Read streams stored events. It sends the first response at once, and then at least one per second.
 	// It returns OutOfRange if the start has expired, is ahead of the log or is not that of an event.
 	Read(context.Context, *connect.Request[binlogv1.ReadRequest], *connect.ServerStream[binlogv1.ReadResponse]) error
-	// Locate waits until the log has exactly the transactions of a snapshot, and returns that position.
-	// It returns Aborted if the log is already past the snapshot.
+	// Locate waits until the log has every transaction that a shard had committed when the call began,
+	// and returns its end.
 	Locate(context.Context, *connect.Request[binlogv1.LocateRequest]) (*connect.Response[binlogv1.LocateResponse], error)
 }
 

@@ -7,126 +7,106 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
-	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/internal/ops/movement"
 )
 
 // maxSearches limits the calls of Locate that wait at one time.
-const maxSearches = 64
+const maxSearches = 4096
 
-// ErrNoPosition means that no place in the log has exactly the transactions of a snapshot. Another
-// snapshot can have one.
-var ErrNoPosition = errors.New("the merged binlog has no position for the snapshot")
+// ErrNoPosition means that the Merger cannot answer a call of Locate. A later call can succeed.
+var ErrNoPosition = errors.New("the merged binlog cannot report its position")
 
 // search is a call of Locate.
 type search struct {
-	snapshot map[string]gtid.Position
-	result   chan searchResult
+	isUrgent bool
+	result   chan *binlogv1.LocateResponse
 }
 
-type searchResult struct {
-	position *binlogv1.Position
-	err      error
+// catchUp brings the log up to date for a set of searches. One runs at a time, so that the cost for
+// each commit does not depend on their number.
+type catchUp struct {
+	searches []*search
+	// round is the number of rounds that had started when the last of the searches began.
+	round int64
+	// goals has the value that passedCount must reach, for each shard that has completed a later
+	// round.
+	goals map[*shard]int64
 }
 
-// Locate has the transactions of a snapshot merged before all others, and returns the stored
-// position after them. See binlogv1.LocateRequest for the snapshot. The error wraps ErrNoPosition
-// if a later transaction has been merged already, or a statement has run on only some shards.
-func (m *Merger) Locate(ctx context.Context, snapshot []*changev1.ShardPosition) (*binlogv1.Position, error) {
-	s := &search{snapshot: map[string]gtid.Position{}, result: make(chan searchResult, 1)}
-	for _, shard := range snapshot {
-		position, err := movement.ParsePosition(shard.GetPosition())
-		if err != nil {
-			return nil, fmt.Errorf("parse the position of shard %s: %w", shard.GetShard(), err)
-		}
-		s.snapshot[shard.GetShard()] = position
-	}
-	view := m.view.Load()
-	if view == nil {
-		return nil, fmt.Errorf("%w: the merge has not started", ErrNoPosition)
-	}
-	for shard := range servingPrimaries(view) {
-		if !s.snapshot[shard].Known() {
-			return nil, fmt.Errorf("%w: it lacks shard %s", ErrNoPosition, shard)
-		}
-	}
-
+// Locate waits until the log has stored every transaction that any shard had committed when the call
+// began, and returns the log's end. ctx must limit the wait, which lasts while a shard is down.
+func (m *Merger) Locate(ctx context.Context, isUrgent bool) (*binlogv1.LocateResponse, error) {
+	s := &search{isUrgent: isUrgent, result: make(chan *binlogv1.LocateResponse, 1)}
 	m.mu.Lock()
 	if len(m.searches) >= maxSearches {
 		m.mu.Unlock()
-		return nil, fmt.Errorf("%w: %d other snapshots are waiting for theirs", ErrNoPosition, maxSearches)
+		return nil, fmt.Errorf("%w: %d other requests are waiting", ErrNoPosition, maxSearches)
 	}
 	m.searches = append(m.searches, s)
 	m.mu.Unlock()
-	defer func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.removeSearch(s)
-	}()
 	signal(m.wake)
 	select {
-	case r := <-s.result:
-		return r.position, r.err
+	case response := <-s.result:
+		return response, nil
 	case <-m.done:
 		return nil, fmt.Errorf("%w: the writer has stopped", ErrNoPosition)
 	case <-ctx.Done():
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.searches = slices.DeleteFunc(m.searches, func(other *search) bool { return other == s })
 		return nil, context.Cause(ctx)
 	}
 }
 
-func (m *Merger) removeSearch(s *search) {
-	m.searches = slices.DeleteFunc(m.searches, func(other *search) bool { return other == s })
-}
-
-// updateSearches limits the queues to the oldest snapshot. It returns its search if they have all
-// reached it. The caller must hold m.mu.
-func (m *Merger) updateSearches() (found *search, _ error) {
-	for q := range m.shards {
-		q.limit = gtid.Position{}
+// updateSearches returns the searches for which the log is now up to date. The caller must hold m.mu.
+func (m *Merger) updateSearches() (found []*search) {
+	if m.catchUp == nil {
+		if len(m.searches) == 0 {
+			return nil
+		}
+		m.catchUp = &catchUp{searches: m.searches, round: m.rounds, goals: map[*shard]int64{}}
+		m.searches = nil
+		if slices.ContainsFunc(m.catchUp.searches, func(s *search) bool { return s.isUrgent }) {
+			signal(m.hurries)
+		}
 	}
-	for len(m.searches) > 0 {
-		oldest := m.searches[0]
-		reached := 0
-		isPast := false
-		for q, s := range m.shards {
-			// During a backlog, this can be a predecessor of the snapshot's shards.
-			q.limit = oldest.snapshot[q.shard]
-			if !q.limit.Known() {
+	c := m.catchUp
+	isComplete := true
+	for _, s := range m.shards {
+		if _, hasGoal := c.goals[s]; !hasGoal {
+			// A shard that no longer serves completes no round. Its successors take its place.
+			if s.completeRound <= c.round {
+				isComplete = false
+				signal(m.wantsRound)
 				continue
 			}
-			passed, err := s.passed.Position()
-			if err != nil {
-				return nil, err
-			}
-			isPast = isPast || !q.limit.Contains(passed).IsTrue()
-			if passed.Contains(q.limit).IsTrue() {
-				reached++
-			}
+			c.goals[s] = s.passedCount + int64(len(s.commits))
 		}
-		if !isPast && reached < len(oldest.snapshot) {
-			return nil, nil
-		}
-		m.removeSearch(oldest)
-		for q := range m.shards {
-			q.limit = gtid.Position{}
-		}
-		// A branch that is ahead of the cursor is in the log, but not in the snapshot.
-		if !isPast && len(m.order.ahead) == 0 {
-			return oldest, nil
-		}
-		oldest.result <- searchResult{err: fmt.Errorf("%w: it has later transactions already", ErrNoPosition)}
+		isComplete = isComplete && s.passedCount >= c.goals[s]
 	}
-	return nil, nil
-}
-
-// answer ends a search whose snapshot is exactly what has been passed.
-func (m *Merger) answer(ctx context.Context, s *search) error {
-	if m.statements.Pending() {
-		s.result <- searchResult{err: fmt.Errorf("%w: only some shards have run a DDL statement", ErrNoPosition)}
+	if !isComplete {
 		return nil
 	}
-	position, err := m.flush(ctx)
-	s.result <- searchResult{position, err}
-	return err
+	m.catchUp = nil
+	return c.searches
+}
+
+// answer stores what has been merged, and gives the searches the end of the log.
+func (m *Merger) answer(ctx context.Context, searches []*search) error {
+	if m.end == nil || m.cfg.Log.Buffered() > 0 {
+		if err := m.flush(ctx); err != nil {
+			return err
+		}
+	}
+	response := &binlogv1.LocateResponse{
+		Position: m.end, Terms: map[string]uint64{}, HasPendingStatement: new(m.statements.Pending()),
+	}
+	for name, shard := range m.view.Load().Shards {
+		if shard.GetServing() {
+			response.Terms[name] = shard.GetTerm()
+		}
+	}
+	for _, s := range searches {
+		s.result <- response
+	}
+	return nil
 }

@@ -69,17 +69,19 @@ type Merger struct {
 	cfg   Config
 	spool spool
 	view  atomic.Pointer[topo.KeyspaceView]
-	// wake tells Run that there may be work, and wantsRound tells runRounds.
-	wake, wantsRound chan struct{}
-	done             chan struct{}
-	wg               sync.WaitGroup
+	// wake tells Run that there may be work, and wantsRound tells runRounds. hurries ends the
+	// pause after a round.
+	wake, wantsRound, hurries chan struct{}
+	done                      chan struct{}
+	wg                        sync.WaitGroup
 
 	// Only Run uses these.
 	keyspace   mergedlog.Keyspace
 	statements *statement.Tracker
 	fail       context.CancelCauseFunc
 	lastFlush  time.Time
-	hasPassed  bool // since the last flush
+	hasPassed  bool               // since the last flush
+	end        *binlogv1.Position // of the last flush; nil before the first
 
 	mu sync.Mutex
 	// room is signaled when a reader may be able to add to its queue.
@@ -89,14 +91,15 @@ type Merger struct {
 	shards   map[*queue]*shard
 	rounds   int64
 	waiting  choice
-	searches []*search
+	searches []*search // those that are not part of catchUp
+	catchUp  *catchUp
 }
 
 // New returns a Merger, which can run once.
 func New(cfg Config) *Merger {
 	m := &Merger{
 		cfg: cfg, wake: make(chan struct{}, 1), wantsRound: make(chan struct{}, 1), done: make(chan struct{}),
-		shards: map[*queue]*shard{},
+		hurries: make(chan struct{}, 1), shards: map[*queue]*shard{},
 	}
 	m.room = sync.NewCond(&m.mu)
 	m.spool.dir = cfg.SpoolDir
@@ -229,17 +232,17 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 	buffered, elapsed := m.cfg.Log.Buffered(), time.Since(m.lastFlush)
 	hasNews := buffered >= flushBytes || buffered > 0 && elapsed >= flushInterval
 	if hasNews || m.hasPassed && elapsed >= idleFlushInterval {
-		_, err = m.flush(ctx)
+		err = m.flush(ctx)
 	}
 	return c.head.commit != nil, err
 }
 
-// choose returns the next choice, or a search that has reached its position.
-func (m *Merger) choose() (choice, *search, error) {
+// choose returns the next choice, or the searches that can be answered.
+func (m *Merger) choose() (choice, []*search, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if found, err := m.updateSearches(); found != nil || err != nil {
-		return choice{}, found, err
+	if found := m.updateSearches(); found != nil {
+		return choice{}, found, nil
 	}
 	for q, s := range m.shards {
 		q.paused = false
@@ -295,6 +298,7 @@ func (m *Merger) pass(ctx context.Context, c choice) error {
 	m.release(c.head.commit)
 	s := m.shards[c.head.queue]
 	s.passed.Add(c.head.id)
+	s.passedCount++
 	if s.hasRoom() {
 		m.room.Broadcast()
 	}
@@ -378,7 +382,7 @@ func (m *Merger) updateCursor() error {
 	return errors.Join(errs...)
 }
 
-func (m *Merger) flush(ctx context.Context) (*binlogv1.Position, error) {
+func (m *Merger) flush(ctx context.Context) error {
 	m.mu.Lock()
 	err := m.updateCursor()
 	m.order.forgetAborted()
@@ -388,11 +392,12 @@ func (m *Merger) flush(ctx context.Context) (*binlogv1.Position, error) {
 	}
 	m.mu.Unlock()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	m.lastFlush = time.Now()
 	m.hasPassed = false
-	return m.cfg.Log.Flush(ctx, checkpoint)
+	m.end, err = m.cfg.Log.Flush(ctx, checkpoint)
+	return err
 }
 
 // Status describes a Merger at one moment.

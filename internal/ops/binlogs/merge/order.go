@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
 // This file chooses the next transaction. It performs no I/O and reads no clock.
@@ -51,8 +50,6 @@ type queue struct {
 	completeRound int64
 	// paused is true while the shard waits for others at a marker.
 	paused bool
-	// limit, if it is known, is the position beyond which no commit may be passed.
-	limit gtid.Position
 }
 
 // placed is a commit and its queue.
@@ -134,9 +131,8 @@ func (o *order) next() choice {
 			continue
 		}
 		head := placed{q.commits[0], q}
-		isBeyondLimit := q.limit.Known() && !head.id.In(q.limit)
 		switch {
-		case q.paused || isBeyondLimit:
+		case q.paused:
 		case !head.isMerged && o.holds(q.shard, head.tables):
 			isHeld = true
 		case len(head.statements) > 0: // CREATE TABLE ... SELECT also has rows

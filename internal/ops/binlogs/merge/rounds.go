@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -79,7 +78,10 @@ func (m *Merger) runRounds(ctx context.Context) {
 			return
 		}
 		m.runRound(ctx, conns)
-		if retry.Sleep(ctx, roundInterval) != nil {
+		select {
+		case <-time.After(roundInterval):
+		case <-m.hurries:
+		case <-ctx.Done():
 			return
 		}
 	}

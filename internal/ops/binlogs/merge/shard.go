@@ -38,6 +38,8 @@ type shard struct {
 	// place is the shard's entry in the cursor. Its position is a copy of passed, and can be older.
 	place  *changev1.ShardPosition
 	passed *tailer.Tracker
+	// passedCount counts the commits that have left the queue.
+	passedCount int64
 	// received is the position after the queue.
 	received     gtid.Position
 	lastResponse time.Time
