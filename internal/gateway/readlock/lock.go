@@ -24,7 +24,7 @@ const (
 	maxLag = MaxPause / 2
 	// restFactor is how much longer than a failed pause commits run before the next one.
 	restFactor = 4
-	minRest    = 100 * time.Millisecond
+	minRest    = 250 * time.Millisecond
 )
 
 // Session is what a lock needs from its session. Only Announce is called from another goroutine.
