@@ -29,6 +29,7 @@ type controlClient struct {
 	Upgrade    controlv1connect.UpgradeServiceClient
 	Hosts      hostv1connect.HostServiceClient
 	Trash      controlv1connect.TrashServiceClient
+	Binlogs    controlv1connect.BinlogServiceClient
 	Spec       controlv1connect.SpecServiceClient
 	Backups    controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
@@ -71,6 +72,7 @@ func (a *app) control() *controlClient {
 		Upgrade:      controlv1connect.NewUpgradeServiceClient(h, base, apierr.Typed()),
 		Hosts:        hostv1connect.NewHostServiceClient(h, base, apierr.Typed()),
 		Trash:        controlv1connect.NewTrashServiceClient(h, base, apierr.Typed()),
+		Binlogs:      controlv1connect.NewBinlogServiceClient(h, base, apierr.Typed()),
 		Spec:         controlv1connect.NewSpecServiceClient(h, base, apierr.Typed()),
 		Backups:      controlv1connect.NewBackupServiceClient(h, base, apierr.Typed()),
 		Migrations:   controlv1connect.NewMigrationServiceClient(h, base, apierr.Typed()),

@@ -41,6 +41,7 @@ func (a *app) controlCommand() *cobra.Command {
 			"bytes per second that a backup copies from each shard, such as 100MiB (0 is unlimited)")
 		f.Uint32Var(&cfg.BackupLimits.ParallelShards, "backup-parallel-shards", backups.DefaultParallelShards,
 			"number of shards that a backup copies or verifies at once")
+		f.StringVar(&cfg.BinlogURL, "binlog-url", "", "default storage of new merged binlogs (default: --backup-url)")
 		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 		return node.Run(ctx, cfg, log)

@@ -263,6 +263,9 @@ func (a *app) statusCommand() *cobra.Command {
 			if err := a.printGateways(res); err != nil {
 				return err
 			}
+			if err := a.printBinlogs(res.GetKeyspaces()); err != nil {
+				return err
+			}
 			for _, k := range res.GetKeyspaces() {
 				a.printOutages(k.GetShards())
 			}

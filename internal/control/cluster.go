@@ -33,9 +33,21 @@ func (s clusterService) GetStatus(
 	var wg sync.WaitGroup // all wait for a timeout while etcd is down
 	wg.Go(func() { resp.Gateways, resp.GatewaysUnknown = s.gateways(ctx) })
 	wg.Go(func() { resp.Spec = s.specStatus(ctx) })
+	wg.Go(func() { s.addBinlogStatus(ctx, resp.GetKeyspaces()) })
 	s.addWorkflowStatus(ctx, req.Msg.GetKeyspace(), resp)
 	wg.Wait()
 	return connect.NewResponse(resp), nil
+}
+
+func (s *Server) addBinlogStatus(ctx context.Context, keyspaces []*controlv1.KeyspaceStatus) {
+	var records []*topov1.Keyspace
+	for _, k := range keyspaces {
+		records = append(records, k.GetKeyspace())
+	}
+	logs := s.Binlogs.Statuses(ctx, records...)
+	for _, k := range keyspaces {
+		k.Binlog = logs[k.GetName()]
+	}
 }
 
 func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusResponse, error) {

@@ -16,12 +16,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1/activityv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
+	"github.com/pelorusdb/pelorus/internal/api/binlogv1/binlogv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1/hostv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/rehearsalv1/rehearsalv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/control/health"
 	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/control/sizes"
@@ -31,9 +33,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
 	"github.com/pelorusdb/pelorus/internal/ops/hosts"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
 	"github.com/pelorusdb/pelorus/internal/ops/undo"
 	"github.com/pelorusdb/pelorus/internal/orch"
@@ -103,13 +107,17 @@ type Parts struct {
 	Security Security
 	// Suggestions is a kind of workflow that New completes with the API's handlers. It may be nil.
 	Suggestions *advisor.Applier
+	// BinlogStorage is described at binlogs.Config.
+	BinlogStorage storage.Config
 }
 
 // Server implements the control API.
 type Server struct {
 	Parts
 	// Lags is the history that the console charts. The owner of the Server runs its Sample.
-	Lags     laghistory.History
+	Lags laghistory.History
+	// Binlogs has the merged binlogs. The owner of the Server calls its Run.
+	Binlogs  *binlogs.Service
 	ddl      *ddljournal.Runner
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
@@ -131,11 +139,16 @@ func New(parts Parts) *Server {
 	}
 	// The name differs from that under which this node would take the statement over.
 	s.ddl = &ddljournal.Runner{Topo: s.Topo, Owner: s.Name + " (schema apply)", Sealer: s.Sealer, Log: s.Log}
+	s.Binlogs = binlogs.New(binlogs.Config{
+		Feed: changefeed.Deps{Movement: s.movementDeps(), Agent: s.Agents.Changes}, Keyspaces: s.Fleet.Keyspaces,
+		ClusterVersion: s.ClusterVersion, Storage: s.BinlogStorage, App: s.App, Name: s.Name, Node: s.Security.Node,
+		Log: s.Log,
+	})
 	// A scrape has no context of its own, but needs the TLS policy to reach servers.
 	scrape := s.Security.Node.WithServerPolicy(context.Background())
 	openWorkflows := func() ([]*workflowv1.Workflow, error) { return s.openWorkflows(scrape, "") }
 	s.registry.MustRegister(s.calls, s.suspendedGauge(), s.health().Collector(scrape),
-		condition.NewCollector(openWorkflows, s.Fleet.Keyspaces))
+		condition.NewCollector(openWorkflows, s.Fleet.Keyspaces), s.Binlogs.Collector())
 	s.Security.Node.Register(s.registry)
 	if s.Hooks != nil {
 		s.registry.MustRegister(s.Hooks.Collector())
@@ -197,6 +210,10 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewReshardServiceHandler(s.reshards(), opts...))
 	mount(controlv1connect.NewImportServiceHandler(importService{s}, opts...))
 	mount(controlv1connect.NewTrashServiceHandler(s.trash(), opts...))
+	mount(controlv1connect.NewBinlogServiceHandler(s.Binlogs, opts...))
+	// Other processes call these, also while the topology is suspended.
+	mount(binlogv1connect.NewLogServiceHandler(s.Binlogs, connect.WithReadMaxBytes(maxRequestBytes)))
+	mount(binlogv1connect.NewWriterServiceHandler(s.Binlogs, connect.WithReadMaxBytes(maxRequestBytes)))
 	mount(controlv1connect.NewSpecServiceHandler(specService{s}, opts...))
 	mount(controlv1connect.NewMigrationServiceHandler(s.Migrations(), opts...))
 	if s.Backups != nil {

@@ -2,6 +2,7 @@ package devcluster
 
 import (
 	"fmt"
+	"net/url"
 	"path/filepath"
 	"strings"
 
@@ -62,6 +63,8 @@ func (d *directory) environment(p *member) []string {
 	}
 	if d.state.BackupURL != "" {
 		env = append(env, prefix+"_BACKUP_URL="+d.state.BackupURL)
+	} else if p.Role == RoleControl {
+		env = append(env, prefix+"_BINLOG_URL="+(&url.URL{Scheme: "file", Path: filepath.Join(d.path, binlogDir)}).String())
 	}
 	if d.state.BackupKeyFile != "" {
 		env = append(env, prefix+"_BACKUP_KEY_FILE="+d.state.BackupKeyFile)

@@ -178,7 +178,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 // would delete. An empty logs directory is allowed, because a start that is killed before its first
 // save leaves one.
 func (d *directory) checkUnused() error {
-	for _, name := range []string{process.TabletsDir, topoDir, process.LogsDir, securityDir, locksDir} {
+	for _, name := range []string{process.TabletsDir, topoDir, binlogDir, process.LogsDir, securityDir, locksDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("list %s: %w", d.path, err)

@@ -103,7 +103,7 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 // lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		process.TabletsDir, topoDir, process.LogsDir, securityDir, locksDir,
+		process.TabletsDir, topoDir, binlogDir, process.LogsDir, securityDir, locksDir,
 		secretsFile, secretsFile + atomicfile.TempSuffix, stateFile, stateFile + atomicfile.TempSuffix, lockFile,
 	}
 	for _, name := range names {

@@ -48,6 +48,7 @@ const (
 	secretsFile = "credentials.yaml"
 	locksDir    = "locks"
 	topoDir     = "topo"
+	binlogDir   = "binlogs"
 	stateFormat = 1
 )
 

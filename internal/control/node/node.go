@@ -6,6 +6,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -68,6 +69,8 @@ type Config struct {
 	Backup storage.Config
 	// BackupLimits applies to scheduled backups, and is the default for others.
 	BackupLimits backups.Limits
+	// BinlogURL is the default storage of new merged binlogs. If it is empty, that is Backup.URL.
+	BinlogURL string
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
 	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in
@@ -90,6 +93,9 @@ func (c Config) Validate() error {
 	}
 	if err := c.Backup.Validate(); err != nil {
 		return errcode.Wrap(errcode.BadConfig, err, "backup storage")
+	}
+	if err := (storage.Config{URL: c.BinlogURL}).Validate(); err != nil {
+		return errcode.Wrap(errcode.BadConfig, err, "storage of merged binlogs")
 	}
 	return c.Security.Validate(c.Listen)
 }
@@ -197,6 +203,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Sealer:  creds.Sealer(),
 		Streams: creds.Stream, DBA: creds.DBA, App: creds.App, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 		Suggestions: &o.suggestions, Hosts: hostManager,
+		BinlogStorage: storage.Config{URL: cmp.Or(cfg.BinlogURL, cfg.Backup.URL), KeyFile: cfg.Backup.KeyFile},
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the workflows of backups and suggestions
 	wg.Go(func() { srv.Lags.Sample(ctx, o.fleet) })
@@ -204,6 +211,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	wg.Go(func() { srv.Reconciler().Run(ctx, func() bool { return o.member.Owns(topo.SpecKey) }) })
 	wg.Go(func() { srv.KeepDigestHistory(ctx, func() bool { return o.member.Owns(topo.DigestHistoryRange) }) })
 	wg.Go(func() { srv.DriveRehearsals(ctx, o.member.Owns) })
+	wg.Go(func() { srv.Binlogs.Run(ctx, o.member.Owns) })
 	wg.Go(func() { srv.ServeCalls(ctx) })
 	if hostManager != nil {
 		wg.Go(func() { hostManager.Run(ctx) })

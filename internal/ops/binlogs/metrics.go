@@ -1,0 +1,63 @@
+package binlogs
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// collector describes the logs that this node writes, at each scrape.
+type collector struct {
+	service                                                   *Service
+	running, lag, bytes, transactions, consumers, consumerLag *prometheus.Desc
+}
+
+// Collector returns the metrics of the logs that this node writes.
+func (s *Service) Collector() prometheus.Collector {
+	describe := func(name, help string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, []string{"keyspace"}, nil)
+	}
+	return &collector{
+		service: s,
+		running: describe("pelorus_binlog_running", "1 if the merged binlog runs, and 0 if it is starting or has an error."),
+		lag: describe("pelorus_binlog_lag_seconds",
+			"Age of the oldest commit that is not yet in the merged binlog, in seconds."),
+		bytes:        describe("pelorus_binlog_size_bytes", "Size of the merged binlog, as its limit counts it."),
+		transactions: describe("pelorus_binlog_transactions_total", "Transactions in the merged binlog since it began."),
+		consumers:    describe("pelorus_binlog_consumers", "Number of clients that read the merged binlog."),
+		consumerLag: describe("pelorus_binlog_consumer_lag_seconds",
+			"Age of the oldest stored event that has not been sent to some consumer, in seconds."),
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{c.running, c.lag, c.bytes, c.transactions, c.consumers, c.consumerLag} {
+		ch <- desc
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (c *collector) Collect(ch chan<- prometheus.Metric) {
+	for _, log := range c.service.localStatuses() {
+		gauge := func(desc *prometheus.Desc, value float64) {
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, log.GetKeyspace())
+		}
+		if log.GetState() == stateRunning {
+			gauge(c.running, 1)
+			gauge(c.lag, log.GetLag().AsDuration().Seconds())
+		} else {
+			gauge(c.running, 0)
+		}
+		if log.Stored == nil {
+			continue
+		}
+		ch <- prometheus.MustNewConstMetric(c.transactions, prometheus.CounterValue,
+			float64(log.GetStored().GetTransactions()), log.GetKeyspace())
+		gauge(c.bytes, float64(log.GetStored().GetBytes()))
+		gauge(c.consumers, float64(len(log.GetConsumers())))
+		slowest := 0.0
+		for _, consumer := range log.GetConsumers() {
+			slowest = max(slowest, consumer.GetLag().AsDuration().Seconds())
+		}
+		gauge(c.consumerLag, slowest)
+	}
+}
