@@ -68,7 +68,12 @@ func (g *gateway) handleReloadUsers(ctx context.Context, req *busv1.ReloadUsers)
 }
 
 func (g *gateway) handleReloadKeyspace(ctx context.Context, req *busv1.ReloadKeyspace) (*busv1.Done, error) {
-	return new(busv1.Done), g.targets.AwaitRevision(ctx, req.GetKeyspace(), req.GetRevision())
+	if err := g.targets.AwaitRevision(ctx, req.GetKeyspace(), req.GetRevision()); err != nil {
+		return nil, err
+	}
+	// The keyspace may have got a merged binlog, which starts once all gateways stamp their commits.
+	g.clock.Await(ctx)
+	return new(busv1.Done), nil
 }
 
 func (g *gateway) handleReloadRules(ctx context.Context, _ *busv1.ReloadQueryRules) (*busv1.Done, error) {

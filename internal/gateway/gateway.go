@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -132,6 +133,7 @@ type gateway struct {
 	reg       *prometheus.Registry
 	targets   *discovery.Watcher
 	schemas   *schematrack.Tracker
+	clock     *clock.Clock
 	accounts  *logins.Directory
 	audit     *audit.Log
 	shared    *session.Shared
@@ -176,6 +178,8 @@ func (g *gateway) run(ctx context.Context) error {
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
+	g.clock = clock.New(clock.Primaries(g.targets), g.log)
+	wg.Go(func() { g.clock.Run(workCtx) })
 	g.schemas = schematrack.New(g.targets, g.topo, g.id, g.log)
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })
@@ -220,6 +224,7 @@ func (g *gateway) run(ctx context.Context) error {
 	if err := g.clusterVersion.Join(ctx, register); err != nil {
 		return err
 	}
+	g.clock.Await(ctx)
 	g.ready.Store(true)
 	if g.cfg.ReusePort {
 		if open, err = g.openPorts(); err != nil {
@@ -403,9 +408,11 @@ func (g *gateway) initShared(ctx context.Context) error {
 		return err
 	}
 	reg, plans := clients.New(), plancache.New()
+	committer := txn.NewCommitter(g.log, commitHooks())
+	committer.Clock = g.clock
 	g.shared = &session.Shared{
 		Backend: &backend.Config{
-			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, commitHooks()),
+			Targets: g.targets, Sequences: exec.NewSequences(), Committer: committer, Clock: g.clock,
 			Deadlocks: deadlock.New(deadlock.Config{Primary: g.primaryPool, Log: g.log, Registerer: g.reg}),
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),

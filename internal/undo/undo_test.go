@@ -119,7 +119,7 @@ func FuzzLabel(f *testing.F) {
 	f.Add("DELETE FROM t WHERE id IN (1)\n/* pelorus root */", "", "DELETE FROM t LIMIT 1")
 	f.Fuzz(func(t *testing.T, sql, user, original string) {
 		label.Parse([]byte(sql))
-		logged := label.Append(nil, []byte(sql), user, []byte(original))
+		logged := label.Append(nil, []byte(sql), user, []byte("5f.1"), []byte(original))
 		gotUser, statement, labeled := label.Parse(logged)
 		if !labeled || gotUser != user || !strings.HasPrefix(original, string(statement)) {
 			t.Errorf("%q gives %q, %q, %t", logged, gotUser, statement, labeled)

@@ -100,6 +100,7 @@ func (m *Streamer) readChanges(
 	if req.GetAsLogged() {
 		cfg.Annotate = cdc.Annotate
 		cfg.Savepoint = cdc.Savepoint
+		cfg.NextPart = cdc.NextPart
 	}
 	f, err := tailer.Open(ctx, cfg)
 	if err != nil {

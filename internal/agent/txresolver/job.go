@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -186,6 +187,7 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 			j.deferred = errno.Is(err, errno.OptionPrevents)
 			return v, err
 		}
+		j.markLostLocks(ctx, c)
 	}
 	if v == "" {
 		return j.holdReplay(ctx, c)
@@ -195,6 +197,20 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		return v, j.commit(ctx, c)
 	}
 	return v, j.drop(ctx, c)
+}
+
+// markLostLocks tells a merged binlog if other sessions could write before the replay on c had its
+// row locks.
+func (j *job) markLostLocks(ctx context.Context, c *client.Conn) {
+	if j.takeover != nil {
+		select {
+		case <-j.takeover.done: // the server has opened without waiting for this replay
+		default:
+			return
+		}
+	}
+	// The transaction must commit even without the mark, and a broken connection fails that anyway.
+	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL())
 }
 
 // dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
@@ -43,6 +44,7 @@ type Config struct {
 	Targets       *discovery.Watcher
 	Sequences     *exec.Sequences
 	Committer     *txn.Committer
+	Clock         *clock.Clock       // for stamps; may be nil
 	Deadlocks     *deadlock.Detector // may be nil
 	Merge         exec.Limits        // memory limits for a multi-shard statement
 	Gather        *gather.Manager

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -197,9 +198,16 @@ func (b *Backend) markBegun(p *ShardSession) {
 
 // PipelineBegin writes the statements that begin the transaction without flushing, so that they
 // share a round trip with the statement of pl. It also does the work of PinClock. It returns the
-// number of responses to read with ReadPipelined before that statement's response.
-func (b *Backend) PipelineBegin(p *ShardSession, pl *plan.Plan) (int, error) {
+// number of responses to read with ReadPipelined before that statement's response. sh is the
+// statement's shard, and isPrepared is true for COM_STMT_EXECUTE.
+func (b *Backend) PipelineBegin(p *ShardSession, sh *discovery.Shard, pl *plan.Plan, isPrepared bool) (int, error) {
 	statements := b.beginStatements(p)
+	if pl != nil && pl.Writes() {
+		if first := b.beginWrite(p, sh, pl, isPrepared); len(first) > 0 {
+			p.optionalAhead = len(first)
+			statements = append(first, statements...)
+		}
+	}
 	if b.pinsClock(p, pl) {
 		// Clip keeps append from writing into plainBegin.
 		statements = append(slices.Clip(statements), p.Conn.MarkClock(time.Now().UnixMicro()))
@@ -219,14 +227,16 @@ func (b *Backend) PipelineBegin(p *ShardSession, pl *plan.Plan) (int, error) {
 // because a response is still outstanding.
 func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
 	w := p.Conn.Wire()
-	for range n {
+	optional := p.optionalAhead
+	p.optionalAhead = 0
+	for i := range n {
 		w.SetSeq(1) // each response is one packet, and follows a command of one
 		packet, err := w.ReadPacket()
 		if err != nil {
 			return &ConnLostError{Sent: true, Err: err}
 		}
 		// The client's statement is already on its way, and runs even though this one has failed.
-		if wire.IsErr(packet) {
+		if wire.IsErr(packet) && i >= optional {
 			my, err := wire.ParseErr(packet)
 			if err != nil {
 				return &ConnLostError{Sent: true, Err: err}

@@ -81,12 +81,14 @@ func (b *Backend) commit() error {
 		return b.commitAtomic(writers)
 	}
 	// There is one writer, or the session has given up atomicity. The writers commit in turn.
+	sortByLastWrite(writers)
 	for i, p := range writers {
 		// A server that is being fenced closes idle connections. Check for that first, because a
 		// COMMIT sent on a closed connection would have an unknown outcome.
 		if err := p.Conn.Wire().CheckIdle(); err != nil {
 			return b.commitUnsent(p, i, len(writers), err)
 		}
+		b.stampCommit(p)
 		commit := p.Conn.Send(b.ctx, []byte("COMMIT"))
 		b.commitReaders(false) // their round trip overlaps with the writer's flush
 		if _, err := commit.Wait(); err != nil {
@@ -174,6 +176,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		b.Rollback()
 		return err
 	}
+	b.stampBranches(writers)
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,

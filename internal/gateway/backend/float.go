@@ -17,7 +17,8 @@ import (
 // pendingRead is a query that was sent, unless err is set or it is read in binary.
 type pendingRead struct {
 	client.Pending
-	err error
+	labeled []byte // the text that was sent, before textFor
+	err     error
 }
 
 // send sends a statement on c. The caller must pass the result to receive.
@@ -30,11 +31,10 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard,
 	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
 	if p.err == nil && !r.preparesQuery(q) {
-		sql := r.b.textFor(c, sh, q)
-		if q.Write && q.Lookup == nil {
-			sql = r.Labeled(r.plan, sql)
-		}
-		p.Pending = c.Send(ctx, sql)
+		// If a procedure runs the statement, the server logs this text and not the call.
+		q.SQL = r.Labeled(r.plan, sh, q)
+		p.labeled = q.SQL
+		p.Pending = c.Send(ctx, r.b.textFor(c, sh, q))
 	}
 	return p
 }

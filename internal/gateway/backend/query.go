@@ -182,6 +182,9 @@ func (x *shardQuery) send() (err error) {
 	p.rowLocks = p.rowLocks || q.Lock
 	p.checkedKeys = p.checkedKeys || q.ChecksKey
 	p.lockedParents = p.lockedParents || q.ChecksKey && !q.SeeksChildren
+	if q.Write {
+		p.prepend(b.beginWrite(p, x.shard, r.plan, false)...)
+	}
 	b.txMu.Unlock()
 	b.track(p.Conn, true)
 	x.session, x.conn = p, p.Conn
@@ -322,8 +325,8 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 		ownTable := x.q.Lookup == nil && x.q.Linked == ""
 		empty := ok.Affected == 0 && !rows.HadRow() && ownTable
 		b.RecordWrite(p, WriteRecord{
-			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: uncounted, Empty: empty,
-			Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
+			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
+			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
 		})
 	}
 	return nil

@@ -178,6 +178,7 @@ func (b *Backend) adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardS
 	p := &ShardSession{shard: sh, server: c.Pool(), Conn: c, wrote: true, unsafeReason: "a procedure"}
 	b.noteDatabases(p, sh)
 	p.begun = true
+	b.beginWrite(p, sh, nil, false) // the first write of a shard needs no statement before it
 	return p
 }
 

@@ -233,6 +233,9 @@ func (r *Statement) WithConn(
 	if err := b.PinClock(p, pl); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
+	if q.Write {
+		p.prepend(b.beginWrite(p, sh, pl, false)...)
+	}
 	// KILL can reach the connection only while it is tracked.
 	b.track(p.Conn, true)
 	began := time.Now()
@@ -367,6 +370,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	var requests []request
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
+			p.beforeSavepoint()
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
 			saved[p] = replayState{p.redo.Size(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 		}

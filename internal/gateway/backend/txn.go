@@ -45,6 +45,11 @@ type ShardSession struct {
 	rewritten   []string
 	showsAudits bool
 	written     writtenTables
+	// With a merged binlog, lastWrite is the stamp of the last write that was sent, and unstamped
+	// that of the last one whose rows have yet to get theirs. See beginWrite.
+	lastWrite, unstamped int64
+	// optionalAhead is how many of the responses to PipelineBegin may be errors. They come first.
+	optionalAhead int
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
@@ -73,6 +78,8 @@ func (p *ShardSession) clearTxn() {
 	p.wrote, p.rowLocks = false, false
 	p.hasEffects = false
 	p.written = writtenTables{}
+	p.lastWrite = 0
+	p.unstamped = 0
 	p.checkedKeys = false
 	p.lockedParents = false
 	p.redo.clear()
@@ -106,7 +113,8 @@ type Txn struct {
 	redoIsFull    bool // the redo logs exceed their memory, and could not be moved to files
 	guarded       bool // see GuardReplay
 	firstWriter   *ShardSession
-	snapshot      *snapshot // nil unless the transaction has a consistent snapshot of whole keyspaces
+	lastWriter    *ShardSession // among the shards with a merged binlog
+	snapshot      *snapshot     // nil unless the transaction has a consistent snapshot of whole keyspaces
 	view          txnView
 
 	removedParents bool // see redo.RemovesParents
@@ -579,6 +587,7 @@ func (b *Backend) finishTxn() {
 func (t *Txn) forgetWrites() {
 	t.redoIsFull = false
 	t.firstWriter = nil
+	t.lastWriter = nil
 	t.removedParents = false
 }
 

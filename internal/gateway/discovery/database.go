@@ -24,6 +24,8 @@ type Keyspace struct {
 	Renamed rewrite.Databases
 	// Import is set if the keyspace stands for the source of that import.
 	Import *topov1.Import
+	// Binlog is nil unless the keyspace has a merged binlog.
+	Binlog *topov1.MergedBinlog
 
 	index        map[string]int // positions in Shards by name; nil if there are few
 	nonServing   []*Shard       // all other shards

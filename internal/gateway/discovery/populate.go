@@ -37,6 +37,7 @@ func (w *Watcher) populate(
 			source.addPlaceholder()
 		}
 		ks := addKeyspace(name)
+		ks.Binlog = view.Record.GetBinlog()
 		var serving []string
 		for _, sh := range ks.Shards {
 			serving = append(serving, sh.Name)

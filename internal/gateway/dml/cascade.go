@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -42,6 +43,8 @@ type cascade struct {
 	cause   *cascade // nil for rows that the statement itself has changed
 	depth   int      // the number of causes
 	ordered bool     // see plan.KeyWork.Ordered
+	// unchecked is true if the changes had the role stamp.Unchecked.
+	unchecked bool
 }
 
 func (c *cascade) deletes() bool { return c.changes[0].after == nil }
@@ -132,6 +135,15 @@ func (c *cascade) newAction(l *keyLookup, parents []*storedRow) *action {
 }
 
 func (a *action) deletesChildren() bool { return a.rule == vschema.Cascade && a.cascade.deletes() }
+
+// role returns the role of the action's writes. A replica has the key, and so repeats the action
+// by itself when it changes the parents.
+func (a *action) role() stamp.Role {
+	if a.cascade.unchecked {
+		return stamp.Plain
+	}
+	return stamp.Implied
+}
 
 // copiesValues reports whether the children get the new values of their parent.
 func (a *action) copiesValues() bool { return a.rule == vschema.Cascade && !a.cascade.deletes() }
@@ -303,7 +315,7 @@ func (a *action) writeAll(ctx context.Context, shards []childShard) error {
 				return err
 			}
 		}
-		if err := a.writeCopies(ctx, s.shard, sql); err != nil {
+		if err := a.writeCopies(ctx, s.shard, sql, a.role()); err != nil {
 			return a.asParentError(err)
 		}
 	}
@@ -389,7 +401,7 @@ func (a *action) delete(ctx context.Context, rows []*storedRow) error {
 		}
 		// Without a unique key, the condition also matches identical rows of a later batch.
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s LIMIT %d", qualifiedName(a.table), where, len(batch))
-		if err := a.writeCopies(ctx, rows[0].shard, sql); err != nil {
+		if err := a.writeCopies(ctx, rows[0].shard, sql, a.role()); err != nil {
 			return err
 		}
 	}
@@ -485,7 +497,7 @@ func (a *action) update(ctx context.Context, row *storedRow, where []byte) (chan
 	if err != nil {
 		return change, err
 	}
-	if err := a.writeCopies(ctx, row.shard, append(sql, " LIMIT 1"...)); err != nil {
+	if err := a.writeCopies(ctx, row.shard, append(sql, " LIMIT 1"...), a.role()); err != nil {
 		return change, err
 	}
 	// The columns of the foreign key can be part of the key that identifies the row.
@@ -584,4 +596,13 @@ func (ins *inserter) keysOfReplaced(replaced *storedRow, row *insertRow) plan.Ke
 		})
 	}
 	return work
+}
+
+// roleOfReplaced returns the role of the write that deletes a row for REPLACE. If some of its
+// children stay, a replica must not look at any, and gets the changes to the others from the log.
+func (ins *inserter) roleOfReplaced(replaced *storedRow, row *insertRow) stamp.Role {
+	if len(ins.keysOfReplaced(replaced, row).Children) < len(ins.op.KeyWork.Children) {
+		return stamp.Unchecked
+	}
+	return stamp.Plain
 }

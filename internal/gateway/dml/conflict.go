@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -222,15 +223,18 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 	// Each deleted row, and the new one, counts as one affected row.
 	expectedAffected := ins.affected + uint64(len(conflicts)) + 1
 	var replaced []*storedRow
+	row.role = stamp.Plain
 	for _, c := range conflicts {
 		replaced = append(replaced, c.storedRow)
+		role := ins.roleOfReplaced(c.storedRow, row)
 		// The REPLACE itself deletes a row on its shard. But the children of that row must go
 		// before the new row exists, which can have the same value and can be a child itself.
 		if c.shard == row.shard && len(ins.keysOfReplaced(c.storedRow, row).Children) == 0 {
+			row.role |= role
 			continue
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
-		query := exec.Query{SQL: sql, Write: true, Serial: true}
+		query := exec.Query{SQL: sql, Write: true, Serial: true, Role: role | ins.firstCopyRole()}
 		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
 			return err
 		}
@@ -242,7 +246,11 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 	}
 	for _, old := range replaced {
 		work := ins.keysOfReplaced(old, row)
-		if err := ins.followChildren(ctx, work, []rowChange{{before: old}}); err != nil {
+		deletion := &cascade{
+			table: ins.storedTable, changes: []rowChange{{before: old}}, ordered: work.Ordered,
+			unchecked: ins.roleOfReplaced(old, row).Has(stamp.Unchecked),
+		}
+		if err := deletion.follow(ctx, work.Children); err != nil {
 			return err
 		}
 		// The replaced row, or one that its cascade has deleted, may be a parent of the new row.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -47,6 +48,7 @@ type insertRow struct {
 	generated       uint64       // 0 if the client's value is used
 	unchecked       bool         // its parents must be checked after it has been written
 	awayFromParents bool         // it goes to another row's shard, only to be skipped there
+	role            stamp.Role   // of the statement that replaces other rows with it
 	counted         bool         // as a use of its key; a row can be placed several times
 	// ambiguous is true if a staged TIMESTAMP would change on its way through the session's time
 	// zone, because it is in the hour that repeats when daylight saving time ends.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -79,9 +80,14 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	var group errgroup.Group
 	group.SetLimit(ins.executor.Parallelism(ins.op.Resolves() || spansShards, len(parts)))
 	var mu sync.Mutex // guards the warnings and the memory account
+	// A row that replaces others is sent alone.
+	role := rows[0].role | ins.firstCopyRole()
+	if len(parts) > 1 && ins.refersToItself() { // the rows of each shard can have parents on the others
+		role |= stamp.Unordered
+	}
 	for _, part := range parts {
 		group.Go(func() error {
-			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true}
+			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true, Role: role}
 			result, err := ins.session.Query(ctx, part.shard, query)
 			mu.Lock()
 			defer mu.Unlock()
@@ -151,7 +157,7 @@ func (ins *inserter) receive(part *shardInsert, result exec.Rows) error {
 func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 	for _, table := range ins.op.Copies {
 		// The client sees the counts and warnings of the first copy only.
-		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true}
+		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true, Role: stamp.Copy | rows[0].role}
 		err := ins.onShards(table, func(shard exec.ShardRef) error {
 			if table == ins.table && shard == ins.firstShard() { // send has written it
 				return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -97,7 +98,8 @@ func (t *storedTable) checkMovable() error {
 	return nil
 }
 
-// reinsert deletes a row from its shard and inserts it on another, which checks its keys.
+// reinsert deletes a row from its shard and inserts it on another, which checks its keys. The row
+// stays as it is, so a merged binlog needs only the UPDATE that has changed it in place.
 func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.ShardRef) error {
 	if err := t.checkMovable(); err != nil {
 		return err
@@ -123,7 +125,7 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	// match too, and only one of them moves.
 	remove := fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
 		t.verbWith("DELETE", noForeignKeyChecks), t.sqlName(), where)
-	ok, err := t.writeOwn(ctx, row.shard, remove)
+	ok, err := t.writeOwn(ctx, row.shard, remove, stamp.Implied)
 	if err != nil {
 		return t.explainSignal(err)
 	}
@@ -135,7 +137,7 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	row.shard = to
 	insert := fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", stored.settings...),
 		t.sqlName(), strings.Join(stored.names, ","), strings.Join(stored.values, ","))
-	if _, err := t.writeOwn(ctx, to, insert); err != nil {
+	if _, err := t.writeOwn(ctx, to, insert, stamp.Implied); err != nil {
 		return t.explainSignal(err)
 	}
 	if !mayBeEdited {
@@ -194,7 +196,7 @@ func (t *storedTable) undoEdits(ctx context.Context, row *storedRow, stored rowC
 	}
 	update := fmt.Appendf(nil, "%s %s SET %s WHERE %s", t.verbWith("UPDATE", stored.settings...),
 		t.sqlName(), strings.Join(assignments, ", "), where)
-	if _, err := t.writeOwn(ctx, row.shard, update); err != nil {
+	if _, err := t.writeOwn(ctx, row.shard, update, stamp.Implied); err != nil {
 		return t.explainSignal(err)
 	}
 	if intact, err := isIntact(); intact || err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -405,7 +406,7 @@ func (w *rowWriter) findMissingParent(ctx context.Context, batch *keyBatch) erro
 	}
 	sql := append([]byte("UPDATE "+value.Ident(w.table.Name)), clauses...)
 	err = w.attempt(ctx, func() error {
-		_, err := exec.WriteInternal(ctx, w.session, batch.shard, sql)
+		_, err := exec.WriteInternal(ctx, w.session, batch.shard, sql, stamp.Plain)
 		if errno.Is(err, errno.NoParentRow) {
 			return err
 		}
@@ -542,6 +543,11 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	before := w.modify.totals
 	// Writing through the view makes the server enforce its CHECK OPTION.
 	query := exec.Query{SQL: statementFor(cmp.Or(w.target.View, w.table.Name)), Write: true, Serial: true}
+	query.Role = w.firstCopyRole()
+	// A replica has the parent that this shard lacks, and must pass the change on to the children.
+	if slices.Contains(settings, noForeignKeyChecks) {
+		query.Role |= stamp.Checked
+	}
 	result, err := w.session.Query(ctx, batch.shard, query)
 	if err != nil {
 		return err
@@ -562,7 +568,7 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	}
 	for _, other := range w.copies {
 		group.Go(func() error {
-			ok, err := exec.WriteInternal(ctx, w.session, other.shard, statementFor(other.name))
+			ok, err := exec.WriteInternal(ctx, w.session, other.shard, statementFor(other.name), stamp.Copy)
 			if err != nil {
 				return err
 			}

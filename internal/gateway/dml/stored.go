@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -102,9 +103,10 @@ func (t *storedTable) ownQuery(sql []byte) exec.Query {
 }
 
 // writeOwn runs a write of ownQuery. If the table is linked, the response may have no counts.
-func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []byte) (wire.OK, error) {
+func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []byte, role stamp.Role) (wire.OK, error) {
 	query := t.ownQuery(sql)
 	query.Write = true
+	query.Role = role
 	result, err := t.session.Query(ctx, shard, query)
 	if err != nil {
 		return wire.OK{}, err
@@ -113,11 +115,19 @@ func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []b
 }
 
 // writeCopies is writeOwn, but also writes the other copies of a reference table.
-func (t *storedTable) writeCopies(ctx context.Context, shard exec.ShardRef, sql []byte) error {
-	if _, err := t.writeOwn(ctx, shard, sql); err != nil {
+func (t *storedTable) writeCopies(ctx context.Context, shard exec.ShardRef, sql []byte, role stamp.Role) error {
+	if _, err := t.writeOwn(ctx, shard, sql, role|t.firstCopyRole()); err != nil {
 		return err
 	}
 	return t.writeOtherCopies(ctx, sql)
+}
+
+// firstCopyRole returns the role of a write that other copies of the table may repeat.
+func (t *storedTable) firstCopyRole() stamp.Role {
+	if t.table.Placement() == vschema.Reference {
+		return stamp.Original
+	}
+	return stamp.Plain
 }
 
 // writeOtherCopies repeats a write of the first copy of a reference table on the other shards of
@@ -128,7 +138,7 @@ func (t *storedTable) writeOtherCopies(ctx context.Context, sql []byte) error {
 	}
 	return t.onShards(t.table, func(shard exec.ShardRef) (err error) {
 		if shard != t.firstShard() {
-			_, err = t.writeOwn(ctx, shard, sql)
+			_, err = t.writeOwn(ctx, shard, sql, stamp.Copy)
 		}
 		return err
 	})

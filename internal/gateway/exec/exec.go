@@ -21,6 +21,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -71,6 +72,8 @@ type Query struct {
 	ChecksKey bool
 	// SeeksChildren is true if that read looks for the children of rows, and not for their parents.
 	SeeksChildren bool
+	// Role tells a merged binlog what to do with the rows of a write.
+	Role stamp.Role
 }
 
 // Limits bounds the gateway memory that one statement may use.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -444,7 +445,7 @@ func (e *Executor) writeByIndex(ctx context.Context, route *plan.Route, sink Sin
 		rest = slices.DeleteFunc(rest, func(other Target) bool {
 			return slices.ContainsFunc(targets, func(done Target) bool { return done.Shard == other.Shard })
 		})
-		more, err := e.writeAll(ctx, rest, sink)
+		more, err := e.writeAll(ctx, rest, stamp.Plain, sink)
 		ok = ok.Add(more)
 		return err
 	})

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -39,12 +40,12 @@ func (e *Executor) Write(ctx context.Context, route *plan.Route, sink Sink) (ok 
 		}
 		// The targets are the copies of a reference table. The first goes alone, because its locks
 		// put concurrent writers in one order. The client sees only its response.
-		ok, err = e.writeAll(ctx, targets[:1], sink)
+		ok, err = e.writeAll(ctx, targets[:1], stamp.Original, sink)
 		if err != nil {
 			return err
 		}
 		for _, target := range targets[1:] {
-			if _, err := WriteInternal(ctx, e.session, target.Shard, target.SQL); err != nil {
+			if _, err := WriteInternal(ctx, e.session, target.Shard, target.SQL, stamp.Copy); err != nil {
 				return err
 			}
 		}
@@ -73,22 +74,22 @@ func (e *Executor) Atomic(ctx context.Context, several bool, f func() error) err
 func (e *Executor) writeInOrder(ctx context.Context, route *plan.Route, targets []Target, sink Sink) (wire.OK, error) {
 	op := route.Ordered
 	if op == nil || len(targets) == 1 {
-		return e.writeAll(ctx, targets, sink)
+		return e.writeAll(ctx, targets, stamp.Plain, sink)
 	}
 	// A write for a part of the list takes one round trip, as a claim does, and replaces it.
 	canDivide := op.InListOrder && route.PerShardList && targets[0].keys != nil
 	if canDivide && !e.input.TriesNoWait {
 		e.LockInOrder()
-		return e.writeAll(ctx, divideIntoRuns(route, targets), sink)
+		return e.writeAll(ctx, divideIntoRuns(route, targets), stamp.Plain, sink)
 	}
 	if _, err := e.claimRows(ctx, op); err != nil {
 		return wire.OK{}, err
 	}
-	return e.writeAll(ctx, targets, sink)
+	return e.writeAll(ctx, targets, stamp.Plain, sink)
 }
 
 // writeAll runs writes on several shards and returns the sum of their responses.
-func (e *Executor) writeAll(ctx context.Context, targets []Target, sink Sink) (wire.OK, error) {
+func (e *Executor) writeAll(ctx context.Context, targets []Target, role stamp.Role, sink Sink) (wire.OK, error) {
 	oks := make([]wire.OK, len(targets))
 	var failed atomic.Bool
 	var mu sync.Mutex // sink is not safe for concurrent use
@@ -103,7 +104,7 @@ func (e *Executor) writeAll(ctx context.Context, targets []Target, sink Sink) (w
 				return nil
 			}
 			defer func() { failed.CompareAndSwap(false, err != nil) }()
-			rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true})
+			rows, err := e.session.Query(ctx, target.Shard, Query{SQL: target.SQL, Write: true, Role: role})
 			if err != nil {
 				return err
 			}
@@ -120,8 +121,8 @@ func (e *Executor) writeAll(ctx context.Context, targets []Target, sink Sink) (w
 }
 
 // WriteInternal runs a write whose warnings the client must not see.
-func WriteInternal(ctx context.Context, s Querier, shard ShardRef, sql []byte) (wire.OK, error) {
-	return writeShard(ctx, s, shard, Query{SQL: sql, Write: true, Internal: true})
+func WriteInternal(ctx context.Context, s Querier, shard ShardRef, sql []byte, role stamp.Role) (wire.OK, error) {
+	return writeShard(ctx, s, shard, Query{SQL: sql, Write: true, Internal: true, Role: role})
 }
 
 // writeShard runs a write on one shard and discards any rows.

@@ -15,11 +15,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // fencedError means that a server rejected a write because it is read-only. The write had no
@@ -75,10 +75,10 @@ func (s *Session) requestFor(st *statement) (request, error) {
 	return request{sql: sql}, err
 }
 
-// labeled returns sql with its label. The result is valid until the next call.
-func (s *Session) labeled(sql, original []byte) []byte {
+// labeled returns a write for sh with its label. The result is valid until the next call.
+func (s *Session) labeled(sh *discovery.Shard, sql, original []byte) []byte {
 	const maxRetainedBytes = 8 << 10 // an idle session must not keep a large statement
-	out := label.Append(s.buf.labeled[:0], sql, s.user.login.User, original)
+	out := s.back.AppendLabeled(s.buf.labeled[:0], sh, sql, original, stamp.Plain)
 	if cap(out) <= maxRetainedBytes {
 		s.buf.labeled = out
 	}
@@ -95,7 +95,7 @@ func (s *Session) forwardToShard(st *statement) (err error) {
 			return s.fail(err)
 		}
 		if s.back.Labels(p) {
-			req = request{sql: req.sql, labeled: s.labeled(req.sql, st.sql)}
+			req = request{sql: req.sql, labeled: s.labeled(sh, req.sql, st.sql)}
 		}
 	}
 	// This can reserve a connection for stored code, which makes the transaction active.

@@ -69,8 +69,9 @@ func (s *Session) readPinned(q *query, sink exec.Sink) (wire.OK, error) {
 	s.beginPlan(p)
 	s.last.setWarnings()
 	shardQuery := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
-	run := func(ctx context.Context, c *pool.Conn) (wire.OK, error) { return s.queryPinned(ctx, c, p, sql, sink) }
 	r := s.back.LockingStatement(q.snap, locks, backend.LockNames(q.tree, q.sql))
+	sql = r.Labeled(p, to.Shard, shardQuery)
+	run := func(ctx context.Context, c *pool.Conn) (wire.OK, error) { return s.queryPinned(ctx, c, p, sql, sink) }
 	// A replica needs the fallback to the primary, and only the client's sink tells whether a retry
 	// is still possible.
 	out, toClient := sink.(*rowWriter)

@@ -119,7 +119,7 @@ func (s *Session) prepareOnce(t *text) error {
 	}
 	// Sessions that prepare the same text share its handles on the pooled connections.
 	if st.Plan != nil && s.back.Labels(p) {
-		d.sql = label.Append(nil, d.sql, s.user.login.User, d.sql)
+		d.sql = label.Append(nil, d.sql, s.user.login.User, nil, d.sql)
 	}
 	st.Text = s.shared.Prepared.Table.Retain(string(d.sql))
 	params, cols, err := s.back.Describe(d.to, st.Text)
@@ -299,7 +299,7 @@ func (s *Session) executeOn(c *pool.Conn, st *statement, ss *backend.ShardSessio
 	if ss == nil {
 		err = s.sendPacket(c)
 	} else {
-		err = s.sendWithBegin(ss, st.plan, func() error { return s.sendPacket(c) })
+		err = s.sendWithBegin(ss, st, func() error { return s.sendPacket(c) })
 	}
 	if err != nil {
 		return err

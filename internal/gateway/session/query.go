@@ -259,10 +259,12 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 	if err != nil {
 		return wire.OK{}, err
 	}
+	shardQuery := exec.Query{SQL: sql, Write: true}
+	labeled := r.Labeled(p, to.Shard, shardQuery)
 	autocommit := !s.back.Tx.Active()
 	write := func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 		s.last.setWarnings()
-		ok, err := s.queryPinned(ctx, c, p, r.Labeled(p, sql), out)
+		ok, err := s.queryPinned(ctx, c, p, labeled, out)
 		r.Warnings = s.last.warnings
 		my, fromServer := errors.AsType[*wire.MySQLError](err)
 		connLost := err != nil && (!fromServer || route.IsDisconnect(my))
@@ -272,7 +274,7 @@ func (s *Session) runClientPlan(r *backend.Statement, q *query, out *rowWriter) 
 		}
 		return ok, err
 	}
-	return r.WithConn(to, p, exec.Query{SQL: sql, Write: true}, [][]byte{sql}, write)
+	return r.WithConn(to, p, shardQuery, [][]byte{backend.ForReplay(to.Shard, sql, labeled)}, write)
 }
 
 // shardSQL returns the text that sh gets for a query with a single-shard plan.

@@ -41,7 +41,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	if st.prepared != nil {
 		err = s.executeOn(ss.Conn, st, ss)
 	} else {
-		err = s.sendWithBegin(ss, p, func() error { return s.send(ss.Conn, req) })
+		err = s.sendWithBegin(ss, st, func() error { return s.send(ss.Conn, req) })
 		if err == nil {
 			err = s.forward(ss.Conn, wire.ResponseQuery, false)
 		}
@@ -61,7 +61,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	inTxn := s.back.Tx.Open() || !s.back.Tx.Autocommit
 	tookEffect := !scan.IsErr || st.mayCommitPartly() && inTxn
 	if p.Writes() && tookEffect {
-		sql := req.sql
+		sql := backend.ForReplay(st.shard, req.sql, req.labeled)
 		if st.prepared != nil { // a replay has only text
 			if sql, err = st.prepared.WithParams(&s.buf.execute, s.back.Mode, s.back.Settings); err != nil {
 				return err
@@ -78,8 +78,8 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 
 // sendWithBegin makes the command that send writes share a round trip with the statements that
 // begin the transaction on the shard. An error is a *backend.ConnLostError.
-func (s *Session) sendWithBegin(ss *backend.ShardSession, p *plan.Plan, send func() error) error {
-	n, err := s.back.PipelineBegin(ss, p)
+func (s *Session) sendWithBegin(ss *backend.ShardSession, st *statement, send func() error) error {
+	n, err := s.back.PipelineBegin(ss, st.shard, st.plan, st.prepared != nil)
 	if err == nil {
 		err = send()
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -51,6 +52,7 @@ type roundQueue struct {
 
 type round struct {
 	primaries Primaries
+	clock     *clock.Clock  // of the transactions' IDs
 	members   int           // sessions that have not left; guarded by gate.mu
 	left      chan struct{} // closed when a started round has no members
 	started   bool          // guarded by gate.mu
@@ -90,7 +92,7 @@ func (c *Committer) Quiesce(ctx context.Context, keyspaces []string, primaries P
 		begin(Pause{})
 		return nil
 	}
-	r := c.gate.join(strings.Join(keyspaces, "/"), primaries)
+	r := c.gate.join(strings.Join(keyspaces, "/"), primaries, c.Clock)
 	select {
 	case <-r.paused:
 	case <-ctx.Done():
@@ -107,7 +109,7 @@ func (c *Committer) Quiesce(ctx context.Context, keyspaces []string, primaries P
 	return r.err
 }
 
-func (g *gate) join(key string, primaries Primaries) *round {
+func (g *gate) join(key string, primaries Primaries, ids *clock.Clock) *round {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.queues == nil {
@@ -121,6 +123,7 @@ func (g *gate) join(key string, primaries Primaries) *round {
 		q.next = &round{left: make(chan struct{}), paused: make(chan struct{}), resumed: make(chan struct{})}
 	}
 	q.next.primaries = primaries
+	q.next.clock = ids
 	q.next.members++
 	if !q.running {
 		q.running = true
@@ -185,7 +188,7 @@ func (g *gate) waiting(key string, q *roundQueue) (_ Primaries, wanted bool) {
 func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 	shards := make([]*gatedShard, 0, len(r.primaries))
 	for name, p := range r.primaries {
-		shards = append(shards, &gatedShard{name: name, server: p, stuck: q.stuck[name], err: refusal})
+		shards = append(shards, &gatedShard{name: name, server: p, clock: r.clock, stuck: q.stuck[name], err: refusal})
 	}
 	forEachGated(shards, (*gatedShard).connect)
 	began := time.Now()
@@ -236,6 +239,7 @@ func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 type gatedShard struct {
 	name    string
 	server  *pool.Pool
+	clock   *clock.Clock
 	conn    *pool.Conn
 	locked  bool            // it has been blocking decisions
 	decided map[string]bool // its commit decisions
@@ -278,7 +282,7 @@ func (s *gatedShard) connect(ctx context.Context) (err error) {
 
 // lock blocks the decisions on the shard. It reads no snapshot, so that drain can.
 func (s *gatedShard) lock(ctx context.Context) error {
-	_, rows, err := s.conn.QueryAll(ctx, redo.LockDecisions(idPrefix(time.Now().Add(time.Minute))))
+	_, rows, err := s.conn.QueryAll(ctx, redo.LockDecisions(idPrefix(s.clock.Now()+time.Minute.Microseconds())))
 	if err != nil {
 		return fmt.Errorf("wait for the commits in progress: %w", err)
 	}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/clock"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -110,6 +111,10 @@ func Steps() []string {
 
 // Committer runs atomic commits. Safe for concurrent use.
 type Committer struct {
+	// Clock supplies the time in the IDs, by which a merged binlog orders the transactions. It may
+	// be nil, and must be set before the first call.
+	Clock *clock.Clock
+
 	log    *slog.Logger
 	hooks  Hooks
 	purger *decisionPurger
@@ -150,7 +155,7 @@ func (c *Committer) Commit(
 	ctx context.Context, parts []Participant, marks ...redo.Mark,
 ) (broken []*pool.Conn, err error) {
 	ctx = context.WithoutCancel(ctx) // a client disconnect must not interrupt the commit
-	id, err := newID()
+	id, err := newID(c.Clock.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -228,16 +233,16 @@ func (c *Committer) Commit(
 	return broken, nil
 }
 
-func newID() (string, error) {
+func newID(now int64) (string, error) {
 	var b [12]byte
 	if _, err := rand.Read(b[:]); err != nil {
 		return "", fmt.Errorf("generate transaction ID: %w", err)
 	}
-	return idPrefix(time.Now()) + hex.EncodeToString(b[:]), nil
+	return idPrefix(now) + hex.EncodeToString(b[:]), nil
 }
 
-// idPrefix returns the start of the IDs from time t, which orders them.
-func idPrefix(t time.Time) string { return fmt.Sprintf("%012x-", t.UnixMicro()) }
+// idPrefix returns the start of the IDs from a time in microseconds, which orders them.
+func idPrefix(at int64) string { return fmt.Sprintf("%012x-", at) }
 
 // prepare saves a redo record for each participant except the first, in a separate transaction. It
 // then deletes the record inside the participant's transaction. This proves that the transaction is

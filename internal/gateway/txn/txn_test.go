@@ -407,7 +407,7 @@ func TestRecordsAreSavedInBatches(t *testing.T) {
 func TestIDs(t *testing.T) {
 	seen := map[string]bool{}
 	for range 1000 {
-		id, err := newID()
+		id, err := newID(1)
 		if err != nil || seen[id] || len(id) > 64 {
 			t.Fatalf("id %q: %v", id, err)
 		}

@@ -29,6 +29,7 @@ type loggedChanges struct {
 	branch    *changev1.Branch
 }
 
+// loggedEvent is a rows event. Without a table, it is a savepoint of the kind stamp.Run.
 type loggedEvent struct {
 	table     *event.Table
 	rows      event.EncodedRows
@@ -44,10 +45,21 @@ func Annotate(changes Changes, statement []byte) Changes {
 
 // Savepoint implements tailer.Config.Savepoint.
 func Savepoint(changes Changes, name string) Changes {
-	at, lostLocks := stamp.FromSavepoint(name)
-	changes.logged.stamp = max(changes.logged.stamp, at)
-	changes.logged.lostLocks = changes.logged.lostLocks || lostLocks
+	kept := &changes.logged
+	switch s := stamp.FromSavepoint(name); s.Kind {
+	case stamp.Commit:
+		kept.stamp = s.Stamp
+	case stamp.Run:
+		kept.events = append(kept.events, loggedEvent{statement: stamp.Label{Stamp: s.Stamp}})
+	case stamp.LostLocks:
+		kept.lostLocks = true
+	}
 	return changes
+}
+
+// NextPart implements tailer.Config.NextPart.
+func NextPart(part Changes) Changes {
+	return Changes{logged: loggedChanges{statement: part.logged.statement, lostLocks: part.logged.lostLocks}}
 }
 
 // keepLogged is Decode for a request with as_logged.
@@ -153,6 +165,10 @@ func Logged(t *tailer.Txn[Changes], isHidden bool) *changev1.Logged {
 		return out
 	}
 	for i, e := range kept.events {
+		if e.table == nil {
+			out.Rows = append(out.Rows, &changev1.RowEvents{Stamp: new(e.statement.Stamp)})
+			continue
+		}
 		if i == 0 || !e.continues(&kept.events[i-1]) {
 			out.Rows = append(out.Rows, e.header())
 		}

@@ -183,6 +183,9 @@ type Config[T any] struct {
 	// Savepoint, if not nil, receives the name of each savepoint as it is logged, with its quotes.
 	// The rules of Decode apply.
 	Savepoint func(decoded T, name string) T
+	// NextPart, if not nil, returns the value with which a transaction continues after one of its
+	// parts. A part can end within a statement.
+	NextPart func(part T) T
 	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means
 	// 32 MB. A larger transaction is delivered in parts of about this size.
 	ReadAhead int
@@ -563,6 +566,9 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 				// consumer.
 				if txn = txn.nextPart(); txn.needsReread {
 					continue
+				}
+				if tl.cfg.NextPart != nil {
+					txn.Rows = tl.cfg.NextPart(part.Rows)
 				}
 				if err := tl.enqueue(part); err != nil {
 					return err

@@ -26,7 +26,7 @@ type Conn struct {
 	broken   bool
 	busy     bool // a Rows or Pending is open
 
-	prepended []string // see Prepend
+	prepended []prepended // see Prepend
 }
 
 // ErrBusy indicates that the previous query's Rows has been neither fully read nor closed.
@@ -86,8 +86,8 @@ type call struct {
 	c    *Conn
 	ctx  context.Context
 	stop func() bool
-	// ahead is the number of unread responses to prepended statements.
-	ahead int
+	// ahead has the prepended statements whose responses are unread.
+	ahead []prepended
 }
 
 // begin starts an exchange by sending a command.
@@ -142,7 +142,7 @@ func (k *call) fail(err error) error {
 
 // read reads a packet. An ERR packet is returned as a *wire.MySQLError and ends the response.
 func (k *call) read() ([]byte, error) {
-	if k.ahead > 0 {
+	if len(k.ahead) > 0 {
 		if err := k.readPrepended(); err != nil {
 			return nil, err
 		}

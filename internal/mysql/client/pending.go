@@ -51,33 +51,45 @@ func (p Pending) Wait() (wire.OK, error) {
 // Prepend makes a statement that returns no rows share a round trip with the next command, which
 // must have a response. The server runs that command even if the statement fails. The connection is
 // then closed, and the command returns an error that is not a *wire.MySQLError.
-func (c *Conn) Prepend(sql string) { c.prepended = append(c.prepended, sql) }
+func (c *Conn) Prepend(sql string) { c.prepended = append(c.prepended, prepended{sql: sql}) }
+
+// PrependOptional is like Prepend, but ignores an error that the server reports for the statement.
+func (c *Conn) PrependOptional(sql string) {
+	c.prepended = append(c.prepended, prepended{sql: sql, optional: true})
+}
+
+type prepended struct {
+	sql      string
+	optional bool
+}
 
 // writePrepended queues the statements of Prepend.
 func (k *call) writePrepended() error {
 	c := k.c
-	for _, sql := range c.prepended {
-		packet := append(make([]byte, 0, len(sql)+3), wire.ComQuery)
+	for _, p := range c.prepended {
+		packet := append(make([]byte, 0, len(p.sql)+3), wire.ComQuery)
 		if c.caps.Has(wire.ClientQueryAttributes) {
 			packet = append(packet, 0, 1)
 		}
 		c.w.SetSeq(0)
-		if err := c.w.WritePacket(append(packet, sql...)); err != nil {
+		if err := c.w.WritePacket(append(packet, p.sql...)); err != nil {
 			return err
 		}
 	}
-	k.ahead, c.prepended = len(c.prepended), c.prepended[:0]
+	k.ahead = c.prepended
+	c.prepended = c.prepended[:0]
 	return nil
 }
 
 // readPrepended consumes the responses to the statements of Prepend.
 func (k *call) readPrepended() error {
-	n, seq := k.ahead, k.c.w.Seq()
-	k.ahead = 0
-	for range n {
+	ahead, seq := k.ahead, k.c.w.Seq()
+	k.ahead = nil
+	for _, p := range ahead {
 		// Each command starts its own sequence at 0, so each response starts at 1.
 		k.c.w.SetSeq(1)
-		if _, err := k.read(); err != nil {
+		_, err := k.read()
+		if isIgnored := p.optional && errno.Of(err) != 0; err != nil && !isIgnored {
 			return prependedError{err}
 		}
 	}

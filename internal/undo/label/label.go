@@ -4,9 +4,11 @@
 //
 //	/* pelorus USER */
 //	/* pelorus USER STATEMENT */
+//	/* pelorus USER:MARK STATEMENT */
 //
 // USER is percent-encoded. STATEMENT is the start of the client's text in unpadded URL-safe base64,
-// and is present if the gateway has derived another text from it.
+// and is present if the gateway has derived another text from it. MARK is present if the keyspace
+// has a merged binlog; see package stamp.
 package label
 
 import (
@@ -22,13 +24,17 @@ const (
 	MaxStatementBytes = 600
 )
 
-// Append appends sql with its label to dst. original is the client's text, or nil if it is unknown.
-// It allocates nothing for a plain user name if dst is large enough.
-func Append(dst, sql []byte, user string, original []byte) []byte {
+// Append appends sql with its label to dst. mark has only letters, digits and periods, and may be
+// empty. original is the client's text, or nil if it is unknown. Append allocates nothing for a
+// plain user name if dst is large enough.
+func Append(dst, sql []byte, user string, mark, original []byte) []byte {
 	// After a semicolon, the label would be a statement of its own.
 	dst = append(dst, bytes.TrimRight(sql, "; \t\r\n\x00")...)
 	dst = append(dst, opening...)
 	dst = append(dst, url.QueryEscape(user)...)
+	if len(mark) > 0 {
+		dst = append(append(dst, ':'), mark...)
+	}
 	if original != nil && !bytes.Equal(original, sql) {
 		dst = append(dst, ' ')
 		// One more byte lets a reader see that the text was cut.
@@ -40,12 +46,12 @@ func Append(dst, sql []byte, user string, original []byte) []byte {
 // Parse returns the user and the client's statement for a text from the binlog. If that has no
 // label, statement is the text itself.
 func Parse(logged []byte) (user string, statement []byte, labeled bool) {
-	body, closed := bytes.CutSuffix(logged, []byte(closing))
-	start := bytes.LastIndex(body, []byte(opening))
-	if !closed || start < 0 {
+	sql, contents, labeled := cut(logged)
+	if !labeled {
 		return "", logged, false
 	}
-	escaped, encoded, derived := bytes.Cut(body[start+len(opening):], []byte(" "))
+	sender, encoded, derived := bytes.Cut(contents, []byte(" "))
+	escaped, _, _ := bytes.Cut(sender, []byte(":"))
 	user, userErr := url.QueryUnescape(string(escaped))
 	original, textErr := base64.RawURLEncoding.AppendDecode(nil, encoded)
 	switch {
@@ -54,5 +60,27 @@ func Parse(logged []byte) (user string, statement []byte, labeled bool) {
 	case derived:
 		return user, original, true
 	}
-	return user, body[:start], true
+	return user, sql, true
+}
+
+// Mark returns the mark in a text from the binlog. It is empty if the label has none.
+func Mark(logged []byte) (mark []byte, labeled bool) {
+	_, contents, labeled := cut(logged)
+	sender, _, _ := bytes.Cut(contents, []byte(" "))
+	_, mark, _ = bytes.Cut(sender, []byte(":"))
+	return mark, labeled
+}
+
+// cut separates a text from the inside of its label. Only the last one counts, because any other is
+// the client's own comment.
+func cut(logged []byte) (sql, contents []byte, labeled bool) {
+	body, closed := bytes.CutSuffix(logged, []byte(closing))
+	if !closed {
+		return nil, nil, false
+	}
+	start := bytes.LastIndex(body, []byte(opening))
+	if start < 0 {
+		return nil, nil, false
+	}
+	return body[:start], body[start+len(opening):], true
 }

@@ -31,6 +31,12 @@ func (c Change) String() string {
 	return "unknown"
 }
 
+// ChangeOf returns the change type of a rows event, or 0 if t is not a rows event.
+func ChangeOf(t Type) Change {
+	change, _, _ := rowsType(t)
+	return change
+}
+
 // rowsType returns the change type of a rows event, whether it uses the v2 format, and whether it
 // uses MariaDB compression. The change is 0 if t is not a rows event.
 func rowsType(t Type) (c Change, v2, compressed bool) {

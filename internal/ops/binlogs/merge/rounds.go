@@ -177,13 +177,17 @@ var ownerSuffix = regexp.MustCompile(`#[0-9]+`)
 
 // readClock returns the current stamp.
 func (m *Merger) readClock(ctx context.Context) (int64, error) {
-	primaries := servingPrimaries(m.view.Load())
-	if len(primaries) == 0 {
-		return 0, errors.New("no shard has a primary")
-	}
-	shard := stamp.ClockShard(slices.Collect(maps.Keys(primaries)))
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
+	view, err := m.clockKeyspace(ctx)
+	if err != nil {
+		return 0, err
+	}
+	primaries := servingPrimaries(view)
+	if len(primaries) == 0 {
+		return 0, fmt.Errorf("no shard of keyspace %s has a primary", view.Name)
+	}
+	shard := stamp.ClockShard(slices.Collect(maps.Keys(primaries)))
 	conn, err := movement.Dial(ctx, primaries[shard], m.cfg.Feed.Movement.Login)
 	if err != nil {
 		return 0, fmt.Errorf("connect to the primary of shard %s: %w", shard, err)
@@ -194,4 +198,36 @@ func (m *Merger) readClock(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	return strconv.ParseInt(rows[0][0].String(), 10, 64)
+}
+
+// clockKeyspace returns the keyspace whose clock the gateways follow. It must be called with a
+// context that ends.
+func (m *Merger) clockKeyspace(ctx context.Context) (*topo.KeyspaceView, error) {
+	t := m.cfg.Feed.Movement.Topo
+	names, err := t.Keyspaces(ctx)
+	if err != nil {
+		return nil, err
+	}
+	logs := map[string]*topov1.MergedBinlog{}
+	for _, name := range names {
+		record, _, err := t.Keyspace(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		if record.GetBinlog() != nil {
+			logs[name] = record.GetBinlog()
+		}
+	}
+	name := stamp.ClockKeyspace(logs)
+	if name == "" || name == m.cfg.Keyspace {
+		return m.view.Load(), nil
+	}
+	select {
+	case view := <-t.WatchKeyspace(ctx, name):
+		if view != nil {
+			return view, nil
+		}
+	case <-ctx.Done():
+	}
+	return nil, fmt.Errorf("read keyspace %s: %w", name, context.Cause(ctx))
 }

@@ -213,7 +213,7 @@ func (r *reader) addPart(c *commit, part *changev1.Logged, spills bool) error {
 	}
 	for _, events := range rows {
 		table := statement.Table{Database: events.GetDatabase(), Name: events.GetTable()}
-		if !slices.Contains(c.tables, table) {
+		if len(events.GetBodies()) > 0 && !slices.Contains(c.tables, table) {
 			c.tables = append(c.tables, table)
 		}
 	}
