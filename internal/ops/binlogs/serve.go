@@ -146,9 +146,9 @@ func (s *Service) Locate(
 	if merger == nil {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.Join(errors.New("the merge is not running"), failure))
 	}
-	position, err := merger.Locate(ctx, req.Msg.GetSnapshot())
+	end, err := merger.Locate(ctx, req.Msg.GetIsUrgent())
 	if err != nil {
 		return nil, logError(err)
 	}
-	return connect.NewResponse(&binlogv1.LocateResponse{Position: position}), nil
+	return connect.NewResponse(end), nil
 }
