@@ -1,8 +1,12 @@
 package privilege
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -25,4 +29,19 @@ func FindDefiner(sql []byte, mode parse.Mode) (Definer, bool) {
 // Replace returns a copy of the statement with another account, given as SQL.
 func (d Definer) Replace(sql []byte, account string) []byte {
 	return slices.Concat(sql[:d.account.Start], []byte(account+" "), sql[d.account.End:])
+}
+
+// IsInternalAccount reports whether Pelorus has created the server account with a user name.
+func IsInternalAccount(name string) bool {
+	return strings.HasPrefix(name, flavor.AccountPrefix) || strings.HasPrefix(name, "pelorus_")
+}
+
+// PlainDefiner returns the account that replaces an internal one on a server outside the cluster.
+// user is the one to whom the account belongs, or zero. An object of a user must not get more
+// privileges there, so a dropped user does not become root.
+func PlainDefiner(account string, user grant.Name) grant.Name {
+	if !strings.HasPrefix(account, flavor.UserAccountPrefix) {
+		return grant.Name{User: "root", Host: "localhost"}
+	}
+	return cmp.Or(user, grant.Name{User: "dropped_user", Host: "%"})
 }

@@ -67,6 +67,9 @@ func (t *Txn) LogPosition(keyspace string) *binlogv1.Position {
 	return t.snapshot.logPositions[keyspace]
 }
 
+// HasLogPosition reports whether LogPosition returns one for any keyspace.
+func (t *Txn) HasLogPosition() bool { return t.snapshot != nil && len(t.snapshot.logPositions) > 0 }
+
 // KeepSnapshot makes Commit do nothing, or undoes that. The transaction must not write meanwhile.
 // Rollback still ends it.
 func (t *Txn) KeepSnapshot(keep bool) {

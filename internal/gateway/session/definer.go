@@ -8,6 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -39,7 +41,7 @@ func (s *Session) resolveDefiner(st *statement) ([]byte, error) {
 	}
 	definer := findDefiner(candidates, named, st.snap)
 	// A dump that was taken through a gateway names server accounts, and any user may load one.
-	isServerAccount := strings.HasPrefix(d.User, flavor.AccountPrefix) || strings.HasPrefix(d.User, "pelorus_")
+	isServerAccount := privilege.IsInternalAccount(d.User)
 
 	switch {
 	case definer == nil && d.User == own.Name.User, definer != nil && definer.Name == own.Name:
@@ -82,6 +84,30 @@ func findDefiner(accounts []*users.Account, named grant.Name, snap *discovery.Sn
 		return namesakes[0]
 	}
 	return nil
+}
+
+// withPlainDefiner extends the edit of a SHOW statement, which may be nil. A dump at a position of
+// the merged binlog is for a server without Pelorus' accounts, so it names definers as the log does.
+func (s *Session) withPlainDefiner(st *statement, edit definitionEdit) definitionEdit {
+	show, ok := props.Body(st.tree).(*parse.ShowStmt)
+	if !ok || !strings.HasPrefix(showKind(show), "CREATE ") {
+		return edit
+	}
+	return func(column *wire.Column, definition string) string {
+		if edit != nil {
+			definition = edit(column, definition)
+		}
+		d, ok := privilege.FindDefiner([]byte(definition), s.shared.defaultMode())
+		if !ok || !privilege.IsInternalAccount(d.User) {
+			return definition
+		}
+		var user grant.Name
+		if account := findDefiner(s.shared.Accounts.All(), grant.Name{User: d.User}, st.snap); account != nil {
+			user = account.Name
+		}
+		plain := privilege.PlainDefiner(d.User, user)
+		return string(d.Replace([]byte(definition), value.Ident(plain.User)+"@"+value.Ident(plain.Host)))
+	}
 }
 
 // becomeDefiner makes the rest of the attempt use the server accounts of st.definer, if there is

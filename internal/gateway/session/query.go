@@ -115,6 +115,9 @@ func (s *Session) execute(st *statement) (result, error) {
 		if res.rows.definition, omissions, err = s.showCreateEdit(&st.query); err != nil {
 			return res, err
 		}
+		if s.back.Tx.HasLogPosition() {
+			res.rows.definition = s.withPlainDefiner(st, res.rows.definition)
+		}
 		if p.Sizes != nil && p.Sizes.InRows {
 			sizes, err := s.readSizes(st.snap, p.Sizes)
 			if err != nil {

@@ -21,13 +21,18 @@ import (
 // definitionEdit completes the statement in a result of SHOW CREATE, which column describes.
 type definitionEdit func(column *wire.Column, definition string) string
 
-// row returns a result row with the edit applied. The statement follows the object's name.
+// row returns a result row with the edit applied.
 func (edit definitionEdit) row(cols []wire.Column, values [][]byte) [][]byte {
-	if len(values) < 2 {
+	// The statement follows the object's name, and the settings of stored code.
+	at := 1
+	for at < len(cols) && (cols[at].Name == "sql_mode" || cols[at].Name == "time_zone") {
+		at++
+	}
+	if at >= len(values) || values[at] == nil { // NULL if the user may not see the code
 		return values
 	}
 	values = slices.Clone(values)
-	values[1] = []byte(edit(&cols[1], string(values[1])))
+	values[at] = []byte(edit(&cols[at], string(values[at])))
 	return values
 }
 
