@@ -89,7 +89,7 @@ func ParseCommand(payload []byte) (Command, error) {
 		return Command{}, fmt.Errorf("%w: the binlog dump command is truncated", wire.ErrMalformed)
 	}
 	// Some clients send zero bytes for an empty name.
-	c.File, _, _ = strings.Cut(string(name[:min(len(name), maxNameBytes)]), "\x00")
+	c.File = beforeZero(name[:min(len(name), maxNameBytes)])
 	return c, nil
 }
 

@@ -1,6 +1,7 @@
 package binlogdump
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -17,11 +18,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// errNoSuchFile and errNoSuchEvent have the words of a server's SHOW BINLOG EVENTS.
-var (
-	errNoSuchFile  = errors.New("Could not find target log")
-	errNoSuchEvent = errors.New("Wrong offset or I/O error")
-)
+// placeError says that no stored event starts at a place, in the words of SHOW BINLOG EVENTS.
+type placeError string
+
+// Error implements error.
+func (e placeError) Error() string { return string(e) }
 
 // readFrom reads what is stored from a place on. The name of the first file may be empty.
 func (c *Client) readFrom(ctx context.Context, log Log, name string, offset uint64, m wire.Meter) (*reader, error) {
@@ -31,12 +32,12 @@ func (c *Client) readFrom(ctx context.Context, log Log, name string, offset uint
 	}
 	file := findFile(stored, name)
 	if file == nil {
-		return nil, errNoSuchFile
+		return nil, placeError("Could not find target log")
 	}
 	at := place{file.GetNumber(), max(offset, firstOffset)}
 	r, err := c.read(ctx, log, &binlogv1.ReadRequest{Start: at.asStart(), StopsAtEnd: new(true)}, m)
 	if isVerdict(err) && connect.CodeOf(err) == connect.CodeOutOfRange {
-		return nil, errNoSuchEvent
+		return nil, placeError("Wrong offset or I/O error")
 	}
 	return r, err
 }
@@ -47,7 +48,7 @@ func (c *Client) TransactionsAt(
 	ctx context.Context, log Log, file string, offset uint64,
 ) (transactions uint64, found bool, err error) {
 	r, err := c.readFrom(ctx, log, file, offset, nil) // no event is assembled
-	if errors.Is(err, errNoSuchFile) || errors.Is(err, errNoSuchEvent) {
+	if _, isMissing := errors.AsType[placeError](err); isMissing {
 		return 0, false, nil
 	}
 	if err != nil {
@@ -72,7 +73,7 @@ func (c *Client) List(
 	ctx context.Context, log Log, file string, offset uint64, memory wire.Meter, visit func(Listed) bool,
 ) error {
 	r, err := c.readFrom(ctx, log, file, offset, memory)
-	if errors.Is(err, errNoSuchFile) || errors.Is(err, errNoSuchEvent) {
+	if _, isMissing := errors.AsType[placeError](err); isMissing {
 		return errcode.New(errcode.BinlogCommand, "SHOW BINLOG EVENTS", err.Error())
 	}
 	if err != nil {
@@ -167,10 +168,6 @@ func describeEvent(log Log, raw []byte) (name, info string) {
 }
 
 func beforeZero(b []byte) string {
-	for i, c := range b {
-		if c == 0 {
-			return string(b[:i])
-		}
-	}
-	return string(b)
+	text, _, _ := bytes.Cut(b, []byte{0})
+	return string(text)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -28,6 +29,8 @@ const (
 	// outageLimit is how long a stream waits for a writer. Its consumer gets heartbeats meanwhile,
 	// and would report no lag however long that lasted.
 	outageLimit = 5 * time.Minute
+	// resumeDelay spares a control node whose reads fail each time.
+	resumeDelay = 100 * time.Millisecond
 )
 
 // place is the start or the end of an event.
@@ -62,8 +65,10 @@ type reader struct {
 	partial  []byte // the start of an event that continues in another response
 	reserved int    // bytes of memory for partial
 
-	stream  *stream // nil between two
-	heardAt time.Time
+	stream *stream // nil between two
+	// failingSince is when a stream has first failed at failedAt. It is zero while the log is read.
+	failingSince time.Time
+	failedAt     place
 }
 
 // stream is one successful call of Read, or the search for a node that accepts it.
@@ -75,10 +80,12 @@ type stream struct {
 
 // read starts to read, and waits for the first response. The caller must close the reader. An
 // invalid start gives an error with connect.CodeOutOfRange.
-func (c *Client) read(ctx context.Context, log Log, request *binlogv1.ReadRequest, memory wire.Meter) (*reader, error) {
+func (c *Client) read(
+	ctx context.Context, log Log, request *binlogv1.ReadRequest, memory wire.Meter,
+) (*reader, error) {
 	request.Keyspace = &log.Keyspace
 	request.Uuid = log.Record.Uuid
-	r := &reader{client: c, request: request, memory: memory, stream: c.openStream(ctx, request)}
+	r := &reader{client: c, request: request, memory: memory, stream: c.openStream(ctx, request, 0)}
 	first, isOpen := <-r.stream.responses
 	if !isOpen {
 		r.close()
@@ -87,20 +94,18 @@ func (c *Client) read(ctx context.Context, log Log, request *binlogv1.ReadReques
 	r.first = first
 	r.at = placeOf(first.GetStart())
 	r.unread = first.GetEvents()
-	r.heardAt = time.Now()
 	return r, nil
 }
 
-// errInterrupted ends a stream whose node has answered and then failed.
-var errInterrupted = errors.New("the control node has stopped sending the binlog")
-
-// openStream calls Read in another goroutine, so that the session can send heartbeats meanwhile.
-// The stream's error is io.EOF after the end that the request has asked for.
-func (c *Client) openStream(ctx context.Context, request *binlogv1.ReadRequest) *stream {
+// openStream calls Read after a delay. It does so in another goroutine, so that the session can send
+// heartbeats meanwhile. The stream's error is io.EOF after the end that the request has asked for,
+// and has the code BinlogUnavailable if another stream may get further.
+func (c *Client) openStream(ctx context.Context, request *binlogv1.ReadRequest, delay time.Duration) *stream {
 	ctx, cancel := context.WithCancel(ctx)
 	s := &stream{responses: make(chan *binlogv1.ReadResponse), cancel: cancel}
 	go func() {
 		defer close(s.responses)
+		_ = retry.Sleep(ctx, delay) // the call notices a cancellation too
 		var end error
 		s.err = c.awaitWriter(ctx, request.GetKeyspace(), func(node binlogv1connect.LogServiceClient) error {
 			answered, err := s.receive(ctx, c, node, request)
@@ -118,7 +123,8 @@ func (c *Client) openStream(ctx context.Context, request *binlogv1.ReadRequest) 
 		case isVerdict(end), end == io.EOF && request.GetStopsAtEnd():
 			s.err = end
 		default:
-			s.err = errInterrupted
+			s.err = errcode.New(errcode.BinlogUnavailable, request.GetKeyspace(),
+				fmt.Sprint("the control node has stopped sending: ", end))
 		}
 	}()
 	return s
@@ -251,7 +257,7 @@ func (r *reader) fill(ctx context.Context, wake <-chan time.Time) error {
 			r.dropPartial()
 			r.request = proto.CloneOf(r.request)
 			r.request.Start = r.at.asStart()
-			r.stream = r.client.openStream(ctx, r.request)
+			r.stream = r.client.openStream(ctx, r.request, resumeDelay)
 		}
 		var response *binlogv1.ReadResponse
 		select {
@@ -266,11 +272,11 @@ func (r *reader) fill(ctx context.Context, wake <-chan time.Time) error {
 		err := r.stream.err
 		r.stream.cancel()
 		r.stream = nil
-		if errors.Is(err, errInterrupted) {
-			r.heardAt = time.Now()
-			continue
+		if r.failingSince.IsZero() || r.at != r.failedAt {
+			r.failingSince = time.Now()
+			r.failedAt = r.at
 		}
-		if !errcode.Has(err, errcode.BinlogUnavailable) || time.Since(r.heardAt) > outageLimit {
+		if !errcode.Has(err, errcode.BinlogUnavailable) || time.Since(r.failingSince) > outageLimit {
 			return err
 		}
 	}
@@ -278,8 +284,11 @@ func (r *reader) fill(ctx context.Context, wake <-chan time.Time) error {
 
 // accept makes a response the current one, if it continues the previous one.
 func (r *reader) accept(response *binlogv1.ReadResponse) error {
-	r.heardAt = time.Now()
 	if len(response.GetEvents()) == 0 {
+		// A node that cannot read its storage still sends the first response.
+		if isFirst := len(response.GetFormat()) > 0; !isFirst {
+			r.failingSince = time.Time{}
+		}
 		return nil
 	}
 	start := placeOf(response.GetStart())

@@ -52,6 +52,7 @@ type Watcher struct {
 
 	mu             sync.Mutex
 	views          map[string]*topo.KeyspaceView
+	listed         []string // the names of all keyspaces, of which views may lack some
 	rules          string
 	rulesVersion   uint64                      // number of routing rule changes
 	rulesChangedAt time.Time                   // time of the last one
@@ -178,6 +179,9 @@ func (w *Watcher) Run(ctx context.Context) {
 			if !ok {
 				return
 			}
+			w.mu.Lock()
+			w.listed = list
+			w.mu.Unlock()
 			for _, n := range list {
 				if running[n] != nil {
 					continue
@@ -358,6 +362,19 @@ func (w *Watcher) rebuild() {
 	for _, p := range superseded {
 		p.Invalidate()
 	}
+}
+
+// PendingKeyspace returns a keyspace that exists but is in no snapshot yet, or "". Keyspaces are
+// loaded one by one, so a new gateway can have clients before it knows them all.
+func (w *Watcher) PendingKeyspace() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, name := range w.listed {
+		if w.views[name] == nil {
+			return name
+		}
+	}
+	return ""
 }
 
 // cutoverWindow is how long it may take to unblock writes on tables after they are routed to

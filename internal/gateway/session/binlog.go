@@ -106,6 +106,32 @@ func (s *Session) isReplica() bool {
 	return variables["master_binlog_checksum"] != "" || variables["source_binlog_checksum"] != ""
 }
 
+// chooseForReplica is chooseBinlog for a client that stops for good if it is told that there is no log.
+func (s *Session) chooseForReplica() (binlogdump.Log, error) {
+	pending := s.shared.Targets.PendingKeyspace() // this precedes the snapshot, which then has any other
+	log, err := s.chooseBinlog()
+	if err != nil && pending != "" {
+		err = errcode.New(errcode.BinlogUnavailable, pending, "the gateway has not loaded the keyspace yet")
+	}
+	return log, err
+}
+
+// retriesOnlyNetworkErrors reports whether the client is taken for a replica. Before its dump, a
+// replica stops after any other error, such as that of a shard without a primary.
+func (s *Session) retriesOnlyNetworkErrors() bool {
+	if len(s.shared.Targets.Current().Binlogs) == 0 {
+		return false
+	}
+	// Its first statements precede those by which isReplica knows it.
+	grants := s.user.account.Grants
+	databases, seesAll := grants.Databases()
+	if len(databases) == 0 && !seesAll {
+		_, err := s.binlogToDump()
+		return err == nil
+	}
+	return s.isReplica() || s.user.login.Attrs["_client_role"] == "binary_log_listener"
+}
+
 // Variable implements rewrite.Binlog.
 func (b binlogValues) Variable(name string) (sql string, ok bool, err error) {
 	s := b.s
@@ -116,6 +142,9 @@ func (b binlogValues) Variable(name string) (sql string, ok bool, err error) {
 	log, err := s.chooseBinlog()
 	// A replica would stop because gtid_mode is OFF, and so hide the actual reason.
 	misleadsReplica := name == "gtid_mode" && s.isReplica()
+	if misleadsReplica {
+		log, err = s.chooseForReplica()
+	}
 	switch {
 	case err == nil:
 	case errcode.Has(err, errcode.AmbiguousBinlog), misleadsReplica:

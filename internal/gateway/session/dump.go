@@ -21,9 +21,9 @@ func (s *Session) mayDump(log binlogdump.Log) bool {
 	return s.user.account.Grants.On(log.Keyspace, "").Has(grant.ReplicationSlave)
 }
 
-// binlogToDump is chooseBinlog for a client that wants the events.
+// binlogToDump is chooseForReplica, but requires the privilege to read the events.
 func (s *Session) binlogToDump() (binlogdump.Log, error) {
-	log, err := s.chooseBinlog()
+	log, err := s.chooseForReplica()
 	if errcode.Has(err, errcode.PrivilegeNeeded) || err == nil && !s.mayDump(log) {
 		err = errcode.New(errcode.PrivilegeNeeded, grant.ReplicationSlave.String())
 	}

@@ -592,6 +592,9 @@ func (s *Session) sendErr(err error) error {
 		style = rowdata.Hide
 	}
 	my := s.clientError(quoteError(err, style))
+	if e, ok := errcode.Of(err); ok && e.RPC() == errcode.Unavailable && s.retriesOnlyNetworkErrors() {
+		my = wire.Errorf(errno.NetReadTimeout, "%s", my.Message)
+	}
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
 	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})

@@ -41,6 +41,9 @@ var refused = map[string]errcode.Code{
 	"GRANT SELECT (c) ON k.t TO u":                                 errcode.AccountManaged,
 	"GRANT EXECUTE ON PROCEDURE k.p TO u":                          errcode.AccountManaged,
 	"GRANT FILE ON *.* TO u":                                       errcode.AccountManaged,
+	"GRANT RELOAD ON *.* TO u":                                     errcode.AccountManaged,
+	"GRANT REPLICATION SLAVE ON k.t TO u":                          errcode.TablePrivilege,
+	"GRANT REPLICATION SLAVE ON `k%`.* TO u":                       errcode.GlobalPrivilege,
 	"GRANT r TO u":                                                 errcode.AccountManaged,
 	"GRANT SELECT ON * TO u":                                       errcode.NoDatabase,
 	"GRANT SELECT ON k.`` TO u":                                    errcode.SyntaxError,
@@ -110,4 +113,23 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("%q became %q: %+v, %v", sql, rows, again, err)
 		}
 	})
+}
+
+func TestReplicationOnKeyspace(t *testing.T) {
+	shop := Object{Database: "shop"}
+	before := Set{}.With(OnDatabase("sh%"), Select)
+	after := before.With(shop, ReplicationSlave)
+	if got := after.On("shop", ""); got != Select|ReplicationSlave {
+		t.Errorf("the grant on the keyspace hides the pattern: %v", got)
+	}
+	if got := after.Within("shop")[shop]; got != Select {
+		t.Errorf("servers would grant %v", got)
+	}
+	if before.Covers(after) {
+		t.Error("a user without the privilege could take over the account")
+	}
+	rows := after.With(shop, DatabaseLevel).Statements(Name{User: "u", Host: AnyHost})
+	if got := strings.Join(rows, "\n"); !strings.Contains(got, "GRANT ALL PRIVILEGES, REPLICATION SLAVE ON `shop`.*") {
+		t.Errorf("SHOW GRANTS has\n%s", got)
+	}
 }

@@ -3,6 +3,7 @@ package grant
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -78,11 +79,19 @@ func IsStatement(stmt parse.Statement) bool {
 
 // Resolve converts privilege names, which may include ALL and USAGE, for use on an object.
 func Resolve(names []string, on Object) (Privilege, error) {
+	names = slices.Clone(names)
+	for i, name := range names {
+		names[i] = strings.ToUpper(strings.Join(strings.Fields(name), " "))
+	}
+	isForConsumer := on == Object{} && slices.ContainsFunc(names, func(name string) bool {
+		return Named(name)&Replication != 0
+	})
 	var all Privilege
 	for _, name := range names {
-		name = strings.ToUpper(strings.Join(strings.Fields(name), " "))
 		switch p := Named(name); {
 		case name == "USAGE":
+		// The manuals of binlog consumers add these two, for what their other privileges allow here.
+		case isForConsumer && (name == "RELOAD" || name == "SHOW DATABASES"):
 		case name == "ALL", name == "ALL PRIVILEGES":
 			all |= on.All()
 		case p == 0:
