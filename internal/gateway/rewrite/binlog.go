@@ -2,6 +2,7 @@ package rewrite
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -30,7 +31,9 @@ func (w *rewriter) binlogValue(n parse.Node) (text string, ok bool) {
 	case *parse.FuncCall:
 		isBuiltIn := w.mariaDB && x.Schema.Name == ""
 		ok = isBuiltIn && x.Name == "BINLOG_GTID_POS" && len(x.Args) == 2
-		if ok {
+		// An execution has literals in the place of a prepared statement's placeholders.
+		isPlaceholder := func(e parse.Expr) bool { _, is := e.(*parse.Param); return is }
+		if ok && !slices.ContainsFunc(x.Args, isPlaceholder) {
 			text, err = w.v.Binlog.GTIDPosition(w.constant(x.Args[0]), w.constant(x.Args[1]))
 		}
 	}

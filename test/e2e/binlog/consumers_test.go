@@ -31,7 +31,7 @@ func TestConsumers(t *testing.T) {
 			if version != "" {
 				o.Server = servers.BinaryOf(t, server)
 			}
-			fx := start(t, options{Options: o, gateways: 2}).withReplica()
+			fx := start(t, options{Options: o, gateways: 2, enable: []string{"--max-size=40MiB"}}).withReplica()
 			fx.exec("CREATE TABLE person (id INT PRIMARY KEY, name VARCHAR(20), photo LONGBLOB) SHARD BY (id)",
 				"CREATE USER library IDENTIFIED BY '"+password+"'",
 				"GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO library")
@@ -50,6 +50,7 @@ func TestConsumers(t *testing.T) {
 			fx.run("canal", fixture.readWithCanal)
 			fx.run("zongji", fixture.readWithZongji)
 			fx.run("large event with TLS, compression and semi-sync", fixture.replicateLargeEvent)
+			fx.run("expired position", fixture.refuseExpiredPosition)
 		})
 	}
 }
@@ -94,6 +95,8 @@ func (fx fixture) switchGateways(byPosition bool) {
 		file, offset := fx.awaitReplicaAtEnd()
 		fx.replica.Exec("STOP REPLICA")
 		fx.changePeople()
+		fx.rotateLog()
+		fx.changePeople()
 		source := fx.source(gateway)
 		if byPosition {
 			source.File = file
@@ -102,8 +105,39 @@ func (fx fixture) switchGateways(byPosition bool) {
 		fx.replica.Follow(source)
 		fx.awaitHeartbeats()
 	}
+	fx.rotateLog()
+	fx.awaitReplicaAtEnd()
 	fx.changePeople()
 	fx.awaitReplicaAtEnd()
+}
+
+// rotateLog commits until the log has another file. A file ends at a tenth of the size limit.
+func (fx fixture) rotateLog() {
+	fx.t.Helper()
+	file := fx.endOfLog().file
+	fx.WaitFor("another file", func() error {
+		if fx.commitAndLocate("REPLACE INTO person VALUES (3, UUID_SHORT() % 1e9, REPEAT('r', 1 << 20))").file == file {
+			return errors.New("the log is still in " + file)
+		}
+		return nil
+	})
+}
+
+func (fx fixture) refuseExpiredPosition() {
+	fx.awaitReplica()
+	fx.replica.Exec("STOP REPLICA")
+	fx.Pelorus("binlog", "enable", keyspace, "--max-size=1MiB")
+	for range 4 {
+		fx.rotateLog()
+	}
+	fx.replica.Exec("START REPLICA")
+	fx.WaitFor("error 1236", func() error {
+		status, err := fx.replica.Status(fx.t.Context())
+		if reason := status["Last_IO_Error"]; !strings.Contains(reason, "1236") || !strings.Contains(reason, "purged") {
+			return errors.Join(err, fmt.Errorf("the receiver reports %q", reason))
+		}
+		return nil
+	})
 }
 
 // inDialect converts a statement of a MySQL replica for the fixture's flavor.
@@ -175,6 +209,7 @@ func (fx fixture) replicateLargeEvent() {
 			"INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so'",
 			"SET GLOBAL rpl_semi_sync_replica_enabled = ON"}
 	}
+	fx.Pelorus("binlog", "enable", keyspace, "--max-size=1GiB")
 	fx.exec("ALTER USER " + consumer + " REQUIRE SSL")
 	fx.replica.Exec("STOP REPLICA")
 	fx.replica.Exec(setup...)
@@ -214,6 +249,7 @@ func (fx fixture) startProgram(program string, args ...string) (await func(texts
 }
 
 func (fx fixture) readWithBinlogTool() {
+	fx.replica.Follow(fx.source(1)) // the first gateway then has no other dump
 	tool := fx.replica.Tool("binlog")
 	host, port, err := net.SplitHostPort(fx.Gateway)
 	fx.must(err)
@@ -235,6 +271,7 @@ func (fx fixture) readWithBinlogTool() {
 		return string(out)
 	}
 	with := func(args ...string) []string { return slices.Concat(remote, args) }
+	fx.awaitReplica()
 	from := fx.commitAndLocate("INSERT INTO person (id, name) VALUES (30, 'earlier')")
 	end := fx.commitAndLocate("INSERT INTO person (id, name) VALUES (31, 'later')")
 
@@ -264,7 +301,12 @@ func (fx fixture) readWithBinlogTool() {
 
 	// The tools buffer their output, so more than a buffer must follow the row.
 	await := fx.startProgram(tool, with("-R", "--stop-never", "--verbose", end.file)...)
-	await("@1=1")
+	fx.WaitFor("the tool's dump", func() error {
+		if dumps := strings.Count(fx.rawLogin("root", "").ask("SHOW PROCESSLIST"), "Binlog Dump"); dumps == 0 {
+			return errors.New("the gateway has none")
+		}
+		return nil
+	})
 	fx.exec("INSERT INTO person (id, name) VALUES (32, 'streamed')",
 		"INSERT INTO person VALUES (33, 'filler', REPEAT('x', 50000))")
 	await("'streamed'")

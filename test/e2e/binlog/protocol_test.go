@@ -413,7 +413,7 @@ func (fx fixture) testSeveralLogs() {
 	if shop.await(typeHeartbeat).Server == side.await(typeHeartbeat).Server {
 		fx.t.Error("both dumps have the same log")
 	}
-	fx.Pelorus("binlog", "disable", "side", "--yes")
+	fx.Pelorus("binlog", "disable", "side")
 	side.wantError(errno.BinlogReadFailed, "")
 	fx.commitAndLocate(addNote)
 	shop.await(event.TypeXID)
