@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -141,10 +142,13 @@ func Logged(t *tailer.Txn[Changes], isHidden bool) *changev1.Logged {
 		out.Branch.LostLocks = new(true)
 	}
 	for _, s := range t.Statements {
+		if at := ddlnote.Parse(s.Note).Stamp; at != 0 {
+			out.Stamp = &at
+		}
 		// No consumer needs these, and they can have passwords.
 		if !accountStatement.MatchString(s.Text) {
 			out.Statements = append(out.Statements, &changev1.Statement{
-				Database: &s.Database, Text: []byte(s.Text), StatusVariables: s.Session.StatusVariables,
+				Database: &s.Database, Text: []byte(s.Text + s.Note), StatusVariables: s.Session.StatusVariables,
 				SqlMode: &s.Session.SQLMode, TimeNames: new(uint32(s.Session.TimeNames)), Thread: &s.Session.Thread,
 			})
 		}

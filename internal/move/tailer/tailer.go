@@ -21,6 +21,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -128,6 +129,8 @@ type savepoint[T any] struct {
 // Statement is a statement, and the default database of its session.
 type Statement struct {
 	Database, Text string
+	// Note is the comment of package ddlnote that has followed Text, or "".
+	Note string
 	// Session holds the session settings logged with the statement. Its Database and Text are
 	// cleared.
 	Session event.Query
@@ -693,9 +696,11 @@ func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (en
 	session.Database = nil
 	session.Text = nil
 	session.TimeZone = slices.Clone(q.TimeZone)
+	session.InvokerUser = slices.Clone(q.InvokerUser)
 	session.StatusVariables = slices.Clone(q.StatusVariables)
+	text, note := ddlnote.Cut(text)
 	t.Statements = append(t.Statements, Statement{
-		Database: string(q.Database), Text: text, Session: session, MariaDB: t.ID.Number == 0,
+		Database: string(q.Database), Text: text, Note: note, Session: session, MariaDB: t.ID.Number == 0,
 	})
 	// A statement outside BEGIN and COMMIT, such as DDL, is a transaction of its own.
 	return !t.open, nil

@@ -39,6 +39,11 @@ func newEditor(st Statement, mode parse.Mode) *editor {
 	return e
 }
 
+// WithoutClauses returns a statement without SHARD BY, KEYSPACE and SHARDING. x is the tree of sql.
+func WithoutClauses(sql []byte, x *parse.DDLStmt, mode parse.Mode) []byte {
+	return newEditor(Statement{SQL: sql, Tree: x}, mode).result()
+}
+
 func (e *editor) result() []byte {
 	if e.edits.Empty() {
 		return e.source.Bytes

@@ -26,6 +26,10 @@ type Query struct {
 	TimeZone []byte
 	// TimeNames is the number of the session's lc_time_names. 0 is en_US.
 	TimeNames uint16
+	// AutoIncrementOffset is the session's auto_increment_offset. It may be 0 for the default.
+	AutoIncrementOffset uint16
+	// InvokerUser is the user name in CURRENT_USER, or nil if the statement does not use it.
+	InvokerUser []byte
 	// StatusVariables has all settings of the session, as the event encodes them.
 	StatusVariables []byte
 }
@@ -81,45 +85,53 @@ const (
 // readStatusVars parses the status variables. Each starts with a code that implies its length. Like
 // the servers, it stops at the first unknown code; the relevant variables come first.
 func (b *Query) readStatusVars(c *cursor) {
-	for len(c.p) > 0 && !c.bad {
-		switch c.u8() {
-		case varSQLMode:
-			b.SQLMode = c.u64()
-			b.HasMode = !c.bad
-		case varCharset:
-			b.Client, b.Connection, b.Server = c.u16(), c.u16(), c.u16()
-		case varTimeZone:
-			b.TimeZone = c.shortBytes()
-		case varOldCatalog:
-			c.shortBytes()
-			c.u8()
-		case varCatalog:
-			c.shortBytes()
-		case varInvoker:
-			c.shortBytes()
-			c.shortBytes()
-		case varDatabases:
-			const tooMany = 254
-			n := c.u8()
-			if n == tooMany {
-				continue
-			}
-			for range n {
-				end := bytes.IndexByte(c.p, 0)
-				c.take(uint64(end + 1))
-			}
-		case varTimeNames:
-			b.TimeNames = c.u16()
-		case varDatabaseSet:
-			c.u16()
-		case varMicroseconds, varMariaMicros:
-			b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16
-		case varFlags, varAutoIncrement, varWritten:
-			c.u32()
-		case varTableMap, varMariaXID:
-			c.u64()
-		default:
-			return
-		}
+	for isKnown := true; isKnown && len(c.p) > 0 && !c.bad; {
+		isKnown = b.readStatusVar(c)
 	}
+}
+
+func (b *Query) readStatusVar(c *cursor) (isKnown bool) {
+	switch c.u8() {
+	case varSQLMode:
+		b.SQLMode = c.u64()
+		b.HasMode = !c.bad
+	case varCharset:
+		b.Client, b.Connection, b.Server = c.u16(), c.u16(), c.u16()
+	case varTimeZone:
+		b.TimeZone = c.shortBytes()
+	case varOldCatalog:
+		c.shortBytes()
+		c.u8()
+	case varCatalog:
+		c.shortBytes()
+	case varInvoker:
+		b.InvokerUser = c.shortBytes()
+		c.shortBytes()
+	case varDatabases:
+		const tooMany = 254
+		n := c.u8()
+		if n == tooMany {
+			break
+		}
+		for range n {
+			end := bytes.IndexByte(c.p, 0)
+			c.take(uint64(end + 1))
+		}
+	case varTimeNames:
+		b.TimeNames = c.u16()
+	case varDatabaseSet:
+		c.u16()
+	case varMicroseconds, varMariaMicros:
+		b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16
+	case varAutoIncrement:
+		c.u16()
+		b.AutoIncrementOffset = c.u16()
+	case varFlags, varWritten:
+		c.u32()
+	case varTableMap, varMariaXID:
+		c.u64()
+	default:
+		return false
+	}
+	return true
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/weave"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -77,9 +78,11 @@ type Merger struct {
 	// Only Run uses these.
 	keyspace   mergedlog.Keyspace
 	statements *statement.Tracker
-	fail       context.CancelCauseFunc
-	lastFlush  time.Time
-	hasPassed  bool // since the last flush
+	// users has the users by the names of their accounts on the servers.
+	users     map[string]grant.Name
+	fail      context.CancelCauseFunc
+	lastFlush time.Time
+	hasPassed bool // since the last flush
 
 	mu sync.Mutex
 	// room is signaled when a reader may be able to add to its queue.
@@ -219,8 +222,8 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 			return false, fmt.Errorf("merge %s: %w", c.head, err)
 		}
 	case m.statements.Pending():
-		due := m.statements.Due(m.statementState(c.isHeld))
-		if err := m.appendStatements(ctx, uint32(time.Now().Unix()), due); err != nil || len(due) > 0 {
+		due := m.statements.Due(m.statementState(ctx, c.blocked))
+		if err := m.appendStatements(ctx, due); err != nil || len(due) > 0 {
 			return true, err
 		}
 		signal(m.wantsRound)
@@ -266,14 +269,8 @@ func (m *Merger) choose() (choice, *search, error) {
 
 // pass appends what a choice gives the log, and removes its head from the queue.
 func (m *Merger) pass(ctx context.Context, c choice) error {
-	for _, s := range c.head.statements {
-		due, err := m.statements.Pass(m.statementState(false), c.head.queue.shard, s)
-		if err == nil {
-			err = m.appendStatements(ctx, c.head.committed, due)
-		}
-		if err != nil {
-			return err
-		}
+	if err := m.passStatements(ctx, c); err != nil {
+		return err
 	}
 	var branches []weave.Branch
 	for _, b := range c.branches {
@@ -338,33 +335,6 @@ func (m *Merger) withClientNames(rows weave.Rows) weave.Rows {
 			}
 		}
 	}
-}
-
-func (m *Merger) appendStatements(ctx context.Context, committed uint32, list []*changev1.Statement) error {
-	for _, s := range list {
-		if err := m.cfg.Log.AppendStatement(ctx, committed, s); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (m *Merger) statementState(stuck bool) statement.State {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	state := statement.State{
-		Keyspace: &m.keyspace, Now: time.Now(), CompleteUntil: map[string]time.Time{}, Stuck: stuck,
-	}
-	for _, q := range m.order.queues {
-		s := m.shards[q]
-		state.MariaDB = s.flavor == gtid.MariaDB
-		state.Shards = append(state.Shards, q.shard)
-		if len(q.commits) == 0 {
-			s.passedUntil = s.completeUntil
-		}
-		state.CompleteUntil[q.shard] = s.passedUntil
-	}
-	return state
 }
 
 // updateCursor copies the shards' positions into the cursor. The caller must hold m.mu.

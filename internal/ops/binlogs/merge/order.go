@@ -119,18 +119,18 @@ type choice struct {
 
 	reason string
 	// needsRound is true if a round would end the wait, and needsBranch if only a commit further on
-	// in some shard would. isHeld is true if a pending statement is the only obstacle.
-	needsRound, needsBranch, isHeld bool
+	// in some shard would.
+	needsRound, needsBranch bool
+	// blocked is statement.State.Blocked.
+	blocked []string
 }
 
 // next chooses a commit at the head of a queue, and changes nothing.
 func (o *order) next() choice {
 	var heads []placed
 	isHeld := false
-	hasEmptyQueue := false
 	for _, q := range o.queues {
 		if len(q.commits) == 0 {
-			hasEmptyQueue = true
 			continue
 		}
 		head := placed{q.commits[0], q}
@@ -139,7 +139,7 @@ func (o *order) next() choice {
 		case q.paused || isBeyondLimit:
 		case !head.isMerged && o.holds(q.shard, head.tables):
 			isHeld = true
-		case len(head.statements) > 0: // CREATE TABLE ... SELECT also has rows
+		case len(head.statements) > 0 && head.stamp == 0: // CREATE TABLE ... SELECT also has rows
 			return choice{head: head, branches: []placed{head}}
 		case head.isMerged || !head.needsPlace():
 			return choice{head: head}
@@ -183,13 +183,13 @@ func (o *order) next() choice {
 	if lastResort.head.commit != nil {
 		return lastResort
 	}
-	return o.waiting(isHeld, hasEmptyQueue)
+	return o.waiting(isHeld)
 }
 
 // waiting explains why no head can be passed.
-func (o *order) waiting(isHeld, hasEmptyQueue bool) choice {
+func (o *order) waiting(isHeld bool) choice {
 	if isHeld {
-		return choice{reason: "a statement that only some shards have run", isHeld: !hasEmptyQueue}
+		return choice{reason: "a statement that only some shards have run", blocked: o.blocked()}
 	}
 	for _, q := range o.queues {
 		if len(q.commits) > 0 && q.commits[0].branch != nil {
@@ -199,9 +199,31 @@ func (o *order) waiting(isHeld, hasEmptyQueue bool) choice {
 	return choice{}
 }
 
+// blocked returns the shards that have commits, if no commit that is still to arrive could let one
+// of their heads pass. What a head waits for was visible before the head was received.
+func (o *order) blocked() (shards []string) {
+	var newest int64
+	for _, q := range o.queues {
+		if len(q.commits) == 0 {
+			continue
+		}
+		if q.limit.Known() && !q.commits[0].id.In(q.limit) {
+			return nil
+		}
+		newest = max(newest, q.commits[0].round)
+		shards = append(shards, q.shard)
+	}
+	if slices.ContainsFunc(o.queues, func(q *queue) bool { return len(q.commits) == 0 && q.completeRound <= newest }) {
+		return nil
+	}
+	return shards
+}
+
 // needsPlace reports whether a commit gives the log a transaction, or a part of one. A participant
 // without rows looks the same as the abort of its transaction, so it must not wait for a decision.
-func (c *commit) needsPlace() bool { return len(c.chunks) > 0 || c.branch.GetDecides() }
+func (c *commit) needsPlace() bool {
+	return len(c.chunks) > 0 || len(c.statements) > 0 || c.branch.GetDecides()
+}
 
 // mustNotMove reports whether a branch would overtake commits that may have changed its rows.
 func (b placed) mustNotMove() bool { return b.branch.GetLostLocks() && b.queue.commits[0] != b.commit }

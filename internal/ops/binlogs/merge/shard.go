@@ -203,6 +203,7 @@ func (r *reader) addPart(c *commit, part *changev1.Logged, spills bool) error {
 	c.statements = append(c.statements, part.GetStatements()...)
 	for _, s := range part.GetStatements() {
 		c.bytes += proto.Size(s)
+		c.tables = append(c.tables, statement.Table{})
 	}
 	if part.Branch != nil {
 		c.branch = part.GetBranch()

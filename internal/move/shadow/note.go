@@ -1,0 +1,52 @@
+package shadow
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// GeneratesValues reports whether a change fills a column with values that another run of its
+// statement would not repeat. The rows of a shadow table are not in a merged binlog.
+func (c Change) GeneratesValues(s *ddl.Alter) bool {
+	numbers := c.Numbering != nil ||
+		slices.ContainsFunc(s.Stmt.AddedColumns(), func(column *parse.ColumnDef) bool { return column.AutoIncrement })
+	return numbers || ddl.FindImpure(ddl.FillExprs(s.Stmt), ddl.VariesBetweenServers|props.Clock) != nil
+}
+
+// swapNote returns the comment that tells a merged binlog what the swap amounts to.
+func (c *Cutover) swapNote() string {
+	note := ddlnote.Note{
+		Scope:    ddlnote.ScopeOf(len(c.GetShards())),
+		ID:       fmt.Sprintf("%s %d %.4x", c.GetId(), c.GetGeneration(), sha256.Sum256([]byte(c.GetSql()))),
+		Subject:  &ddlnote.Subject{Database: c.GetDatabase(), Table: c.GetTable()},
+		Database: c.ClientDatabase(), TimeZone: c.GetTimeZone(),
+	}
+	s, err := c.statement(c.Conn)
+	switch {
+	case c.Moves():
+	case err != nil:
+		note.Stop = "the change of " + c.GetTable() + " cannot be parsed"
+	case !c.Forward():
+		changesConstraints := s.ChangesForeignKeys || len(s.Constraints) > 0 ||
+			len(parse.ElementsOf[*parse.CheckDef](s.Stmt.Elements())) > 0
+		if len(s.Dropped) > 0 || changesConstraints || !c.revert.isComplete {
+			note.Stop = "a revert has brought back values or constraints of " + c.GetTable()
+		}
+		for _, sql := range c.revert.statements {
+			note.SQL = append(note.SQL, []byte(sql))
+		}
+	// After a revert, the other table still has the values of the new columns.
+	case c.GeneratesValues(s), c.GetGeneration() > 1 && len(s.Stmt.AddedColumns()) > 0:
+		note.Stop = "a migration has filled a column of " + c.GetTable()
+	default:
+		note.SQL = [][]byte{[]byte(cmp.Or(c.GetSubmittedSql(), c.GetSql()))}
+	}
+	return note.Comment()
+}

@@ -1,0 +1,54 @@
+package event
+
+import "slices"
+
+// noForeignKeyChecks is the bit of varFlags for foreign_key_checks = 0, in both flavors.
+const noForeignKeyChecks = 1 << 26
+
+// ParseSettings returns the fields of a Query that come from its StatusVariables. They alias the
+// argument.
+func ParseSettings(statusVariables []byte) Query {
+	b := Query{StatusVariables: statusVariables}
+	b.readStatusVars(&cursor{p: statusVariables})
+	return b
+}
+
+// SettingsEdit changes the session's settings in a QUERY event. The zero value changes nothing.
+type SettingsEdit struct {
+	NoForeignKeyChecks bool
+	// DefaultAutoIncrement makes auto_increment_increment and auto_increment_offset 1.
+	DefaultAutoIncrement bool
+	// TimeZone applies if the event has none.
+	TimeZone string
+	// InvokerUser and InvokerHost replace the value of CURRENT_USER, if the event has one.
+	InvokerUser, InvokerHost string
+}
+
+// Apply returns a changed copy of Query.StatusVariables.
+func (e SettingsEdit) Apply(statusVariables []byte) (out []byte) {
+	appendShort := func(p []byte, text string) []byte {
+		text = text[:min(len(text), 255)]
+		return append(append(p, byte(len(text))), text...)
+	}
+	var read Query
+	c := cursor{p: statusVariables}
+	rest := c.p
+	for len(c.p) > 0 && read.readStatusVar(&c) && !c.bad {
+		variable := rest[:len(rest)-len(c.p)]
+		rest = c.p
+		switch code := variable[0]; {
+		case code == varAutoIncrement && e.DefaultAutoIncrement:
+		case code == varInvoker && e.InvokerUser != "":
+			out = appendShort(appendShort(append(out, code), e.InvokerUser), e.InvokerHost)
+		case code == varFlags && e.NoForeignKeyChecks:
+			out = append(out, variable...)
+			out[len(out)-1] |= noForeignKeyChecks >> 24 // the last byte is the highest
+		default:
+			out = append(out, variable...)
+		}
+	}
+	if e.TimeZone != "" && read.TimeZone == nil {
+		out = appendShort(append(out, varTimeZone), e.TimeZone)
+	}
+	return slices.Concat(out, rest)
+}
