@@ -11,8 +11,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // storedObjects returns the database with the given name on the server, or the first for "".
@@ -50,17 +52,22 @@ func disableEvents(resp *tabletv1.ReadObjectsResponse) {
 	}
 }
 
-// guardedRevision returns the revision that a request must name.
-func (a *Agent) guardedRevision(ctx context.Context, req *tabletv1.ApplyObjectsRequest) (int64, error) {
+// guardedRevision returns the revision that a request must name. isCopy is true if its workflow
+// only copies objects between the shards of their database.
+func (a *Agent) guardedRevision(
+	ctx context.Context, req *tabletv1.ApplyObjectsRequest,
+) (revision int64, isCopy bool, _ error) {
 	if req.Spreads == nil {
-		_, revision, err := a.topo.Movement(ctx, req.GetWorkflow())
-		return revision, err
+		m, revision, err := a.topo.Movement(ctx, req.GetWorkflow())
+		return revision, move.KeepsSchema(m), err
 	}
 	d, err := a.topo.Database(ctx, req.GetSpreads())
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
-	return d.VSchemaRevision, nil
+	// The restore of a database also sends such requests.
+	doc, invalid := vschema.Parse(d.VSchema)
+	return d.VSchemaRevision, invalid == nil && doc.Spreading != "", nil
 }
 
 // ApplyObjects creates and drops views, routines, triggers and events for a workflow.
@@ -83,7 +90,7 @@ func (a *Agent) applyObjects(
 	if !a.isWritablePrimary() {
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the server is not a writable primary"))
 	}
-	revision, err := a.guardedRevision(ctx, req.Msg)
+	revision, isCopy, err := a.guardedRevision(ctx, req.Msg)
 	if err != nil {
 		return nil, toRPCError(err)
 	}
@@ -94,6 +101,7 @@ func (a *Agent) applyObjects(
 	if err := a.checkMayDrop(ctx, req.Msg); err != nil {
 		return nil, err
 	}
+	d.IsHidden = isCopy
 	if err := d.Apply(ctx, req.Msg, a.log); err != nil {
 		return nil, executeError(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -49,10 +50,14 @@ const (
 	AsReader
 )
 
-// SetupSQL must have run on the connections of AsSystem and AsReader. A wait for a metadata lock
-// stalls all other users of the table, so it is as short as MySQL allows.
-const SetupSQL = "SET NAMES utf8mb4, lock_wait_timeout = 1, foreign_key_checks = 0, autocommit = 1, " +
-	"sql_mode = 'NO_ENGINE_SUBSTITUTION' /*!80400 , restrict_fk_on_non_standard_key = OFF */"
+// SetupSQL returns what must have run on the connections of AsSystem and AsReader. A wait for a
+// metadata lock stalls all other users of the table, so it is as short as MySQL allows. The DDL that
+// Pelorus derives changes nothing that clients see.
+func SetupSQL() string {
+	return "SET NAMES utf8mb4, lock_wait_timeout = 1, foreign_key_checks = 0, autocommit = 1, " +
+		"sql_mode = 'NO_ENGINE_SUBSTITUTION', " + ddlnote.Hidden.Mark() +
+		" /*!80400 , restrict_fk_on_non_standard_key = OFF */"
+}
 
 // Conn is a connection to a primary.
 type Conn struct {
@@ -133,6 +138,9 @@ type Statement struct {
 
 	// Direct leaves a statement that changes no vschema to the caller.
 	Direct bool
+	// HasBinlog, if set, reports whether a keyspace has a merged binlog. Direct then does not keep a
+	// statement on several shards out of the journal.
+	HasBinlog func(keyspace string) bool
 	// AtHome is true for TRUNCATE of an unsharded table, which only the shard with its rows runs.
 	// It is left to the caller unless those go to the trash.
 	AtHome bool

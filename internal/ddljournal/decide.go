@@ -187,8 +187,9 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	}
 	d := &decision{Change: change, x: x, before: schema, db: db, keyspace: db.Keyspace}
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
-	// The journal has names in UTF-8, so it could not check what becomes of others.
-	isDirect := x.Direct || x.NotUTF8 && !x.hasASCIINames()
+	// The journal has names in UTF-8, so it could not check what becomes of others. A merged binlog
+	// has no place for a statement while clients write rows of both definitions.
+	isDirect := x.Direct && !x.isLogged(db.Keyspace) || x.NotUTF8 && !x.hasASCIINames()
 	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
 	d.onlyKeeps = x.keeps && !d.needsJournal

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -81,6 +82,9 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 	// The statement has succeeded, and a redundant index only costs space.
 	if err := j.dropReplacedIndexes(ctx); err != nil {
 		j.log.Warn("a redundant index may remain on some shards", "workflow", w.ID(), "error", err)
+	}
+	if err := j.logRest(ctx, w); err != nil {
+		return err
 	}
 	if err := w.Point("applied"); err != nil {
 		return err
@@ -468,6 +472,9 @@ func (j *job) confirm(ctx context.Context, w *run.Work) error {
 	case j.plan.Fills:
 		return j.dropNewTable(ctx, w)
 	}
+	if err := j.logRemovedKeys(ctx, w); err != nil {
+		return err
+	}
 	return j.removeKeys(ctx, w)
 }
 
@@ -511,7 +518,14 @@ func (j *job) dropNewTable(ctx context.Context, w *run.Work) error {
 	table := main.Objects[0]
 	err := eachShard(main.Shards, func(_ int, shard string) error {
 		return onShard(shard, j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
+			// A merged binlog has the CREATE TABLE, and so needs this statement too.
+			if err := c.ExecAll(ctx, "SET "+j.plan.scopeOn(main, shard).Mark()); err != nil {
+				return err
+			}
 			_, err := c.Exec(ctx, "DROP TABLE IF EXISTS "+table.sql())
+			if resetErr := c.ExecAll(ctx, "SET "+ddlnote.Hidden.Mark()); resetErr != nil {
+				return errors.New(resetErr.Error()) // the connection must not be used again
+			}
 			return err
 		}))
 	})

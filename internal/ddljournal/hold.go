@@ -92,6 +92,8 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	// single server blocks writes while it copies a table too. A row in the empty table that the
 	// trash has left would be lost.
 	holdsWrites := j.plan.ReadsRows || j.plan.main().Keeps
+	// A merged binlog cannot have rows of the old format after those of the new one.
+	holdsWrites = holdsWrites || j.plan.Log != nil && j.plan.Log.ChangesFormat
 	h.wg.Go(func() {
 		for retry.Sleep(holding, maxHoldTime) == nil {
 			if !holdsWrites {

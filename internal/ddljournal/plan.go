@@ -63,6 +63,8 @@ type plan struct {
 	// Foreign has the tables of other databases that the statement renames or drops.
 	Foreign  []name
 	Counters []name
+	// Log is nil unless the keyspace has a merged binlog.
+	Log *logPlan `json:",omitempty"`
 }
 
 // shardStatement is a statement for all shards of a database.
@@ -179,6 +181,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		return nil, err
 	}
 	p.Counters = d.counters()
+	p.Log = d.planLog(x)
 	return p, o.checkNewKeys(ctx, d, p)
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -244,9 +245,14 @@ type target struct {
 	// definitions are those that were read last.
 	definitions []definition
 
+	// For a merged binlog, noted replaces SQL, and the session gets mark and timestamp. Each may be
+	// empty.
+	noted, timestamp string
+	mark             ddlnote.Scope
+
 	conn *Conn
-	// lockWait is the lock_wait_timeout to restore on conn.
-	lockWait string
+	// restore is the SET statement that gives conn its own settings back.
+	restore  string
 	ok       wire.OK
 	warnings []Warning
 }
@@ -363,19 +369,28 @@ func (j *job) connect(ctx context.Context, w *run.Work, targets []*target) (conn
 func (t *target) lockConn(ctx context.Context) error {
 	// The LIMIT overrides the session's sql_select_limit.
 	_, rows, err := t.conn.QueryAll(ctx, "SELECT GET_LOCK("+value.String(t.lock)+", 1), @@session.lock_wait_timeout, "+
-		"CONCAT(@@global.read_only) IN ('0', 'OFF') LIMIT 1")
+		"CONCAT(@@global.read_only) IN ('0', 'OFF'), @@session.auto_increment_offset LIMIT 1")
 	if err != nil {
 		return err
 	}
-	t.lockWait = rows[0][1].String()
 	if rows[0][0].String() != "1" {
 		return fmt.Errorf("%w: another connection may be running the statement on shard %s", errStale, t.shard)
 	}
 	if rows[0][2].String() != "1" {
 		return fmt.Errorf("%w: the primary of shard %s does not accept writes", errStale, t.shard)
 	}
-	seconds, _ := strconv.Atoi(t.lockWait)
-	_, err = t.conn.Exec(ctx, fmt.Sprint("SET SESSION lock_wait_timeout = ", min(seconds, statementLockWait)))
+	seconds, _ := strconv.Atoi(rows[0][1].String())
+	set := fmt.Sprint("SET SESSION lock_wait_timeout = ", min(seconds, statementLockWait))
+	t.restore = "SET SESSION lock_wait_timeout = " + rows[0][1].String()
+	if t.mark != ddlnote.Unknown {
+		set += ", " + t.mark.Mark()
+		t.restore += ", SESSION auto_increment_offset = " + rows[0][3].String()
+	}
+	if t.timestamp != "" {
+		set += ", SESSION timestamp = " + t.timestamp
+		t.restore += ", SESSION timestamp = DEFAULT"
+	}
+	_, err = t.conn.Exec(ctx, set)
 	return err
 }
 
@@ -387,8 +402,7 @@ func (t *target) disconnect(reusable bool) {
 	if reusable {
 		ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 		defer cancel()
-		reusable = t.conn.ExecAll(ctx,
-			"DO RELEASE_LOCK("+value.String(t.lock)+")", "SET SESSION lock_wait_timeout = "+t.lockWait) == nil
+		reusable = t.conn.ExecAll(ctx, "DO RELEASE_LOCK("+value.String(t.lock)+")", t.restore) == nil
 	}
 	t.conn.Release(reusable)
 	t.conn = nil
@@ -407,7 +421,7 @@ func (j *job) disconnect() {
 // exec runs the statement. After an error, t.progress says what has become of it.
 func (j *job) exec(ctx context.Context, t *target) error {
 	t.progress = unknown
-	ok, err := t.conn.Exec(j.statementContext(ctx), string(t.SQL))
+	ok, err := t.conn.Exec(j.statementContext(ctx), cmp.Or(t.noted, string(t.SQL)))
 	if err == nil {
 		t.progress = done
 		t.ok = ok

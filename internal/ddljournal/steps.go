@@ -226,8 +226,9 @@ func (j *job) adopt(w *run.Work, p *plan) {
 	j.targets = make([][]*target, len(p.Statements))
 	for i := range p.Statements {
 		for _, shard := range p.Statements[i].Shards {
-			j.targets[i] = append(j.targets[i],
-				&target{shardStatement: &p.Statements[i], shard: shard, lock: lockName(w.ID(), i, shard)})
+			t := &target{shardStatement: &p.Statements[i], shard: shard, lock: lockName(w.ID(), i, shard)}
+			p.addNotes(t, fmt.Sprint(w.ID(), " ", i))
+			j.targets[i] = append(j.targets[i], t)
 		}
 	}
 }

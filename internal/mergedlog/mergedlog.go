@@ -22,7 +22,9 @@ func IsUserDatabase(name string) bool {
 
 // IsUserTable reports whether the log has the rows of a table on a server.
 func IsUserTable(database, table string) bool {
-	return IsUserDatabase(database) && !move.IsHelperTable(table) && !catalog.IsIndexTable(table)
+	// These become tables of the application, and a replica has no other source for their rows.
+	isHelper := move.IsHelperTable(table) && !strings.HasPrefix(table, move.RestoreTablePrefix)
+	return IsUserDatabase(database) && !isHelper && !catalog.IsIndexTable(table)
 }
 
 // FileBase is the name of the log's files without their numbers.

@@ -78,3 +78,15 @@ func MarkerSQL(marker *changev1.Marker) ([]string, error) {
 func HideTransactionSQL(id string) string {
 	return "UPDATE " + StreamTable + " SET updated_at = CURRENT_TIMESTAMP(6) WHERE id = " + value.String(id)
 }
+
+// HideWithoutStreamSQL is HideTransactionSQL for a transaction that no stream writes. Its statements
+// leave no row.
+func HideWithoutStreamSQL() []string {
+	const id = "CONCAT('hidden ', CONNECTION_ID())" // so that no session waits for another
+	note, _ := json.Marshal(FeedNote{Hidden: true}) // cannot fail
+	return []string{
+		"INSERT INTO " + StreamTable + " (id, epoch, position, progress) VALUES (" + id + ", 0, '', '')",
+		"UPDATE " + StreamTable + " SET progress = " + value.String(string(note)) + " WHERE id = " + id,
+		"DELETE FROM " + StreamTable + " WHERE id = " + id,
+	}
+}

@@ -93,3 +93,10 @@ func WritesToSource(m *reshardv1.Movement) bool {
 // IsHiddenFromFeeds reports whether change feeds omit the rows that a movement writes. They are
 // copies within one database, under the names that its feed reports.
 func IsHiddenFromFeeds(m *reshardv1.Movement) bool { return KindOf(m) == KindDatabase }
+
+// KeepsSchema reports whether clients see the same tables before and after a movement. A merged
+// binlog omits the DDL of such a movement.
+func KeepsSchema(m *reshardv1.Movement) bool {
+	kind := KindOf(m)
+	return kind == KindReshard || kind == KindPlacement || kind == KindDatabase
+}

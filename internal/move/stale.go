@@ -12,6 +12,9 @@ import (
 // keyspace's database.
 const HelperTablePrefix = "_plr_"
 
+// RestoreTablePrefix starts the names of the helper tables that a restore fills and then renames.
+const RestoreTablePrefix = HelperTablePrefix + "restore_"
+
 // IsHelperTable reports whether a table belongs to a workflow and not to the application. Such a
 // table is never moved.
 func IsHelperTable(name string) bool {

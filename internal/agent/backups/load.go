@@ -37,8 +37,10 @@ const (
 
 // target is a live shard that receives rows.
 type target struct {
-	name string
-	keys vindex.KeyRange
+	// getsCopies is true while the first target gets the same rows. A merged binlog needs them once.
+	getsCopies bool
+	name       string
+	keys       vindex.KeyRange
 	// conn is opened on first use.
 	conn *client.Conn
 	// rows holds the tuples of the current batch.
@@ -134,6 +136,10 @@ func (l *loader) copyTable(
 		receivers = l.targets[at : at+1]
 	}
 
+	for i, t := range l.targets {
+		t.getsCopies = placement == nil && len(receivers) > 1 && i > 0
+	}
+
 	rows, err := conn.Query(ctx, from.SelectAllSQL(placement))
 	if err != nil {
 		return err
@@ -226,6 +232,13 @@ func (l *loader) write(ctx context.Context, t *target, insert string) error {
 		cfg.InitSQL = append(applier.SessionSQL(), "SET SESSION wait_timeout = 60", "START TRANSACTION")
 		if t.conn, err = client.DialReserved(ctx, cfg); err != nil {
 			return err
+		}
+	}
+	if t.getsCopies {
+		for _, statement := range move.HideWithoutStreamSQL() {
+			if err := t.exec(ctx, statement); err != nil {
+				return err
+			}
 		}
 	}
 	for statement := range move.Inserts(insert, t.rows, statementBytes) {

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -28,6 +29,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/trash"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
@@ -55,7 +57,8 @@ type server struct {
 
 func session(ctx context.Context, db *dba.DB, f func(*dba.Conn) error) error {
 	return db.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, sessionSQL); err != nil {
+		// A merged binlog gets only the statements with a note.
+		if err := c.Exec(ctx, sessionSQL+", "+ddlnote.Hidden.Mark()); err != nil {
 			return err
 		}
 		return f(c)
@@ -334,6 +337,9 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 	if d.IsFirst() && options != "" {
 		statements = append(statements, "ALTER DATABASE "+value.Ident(d.DBName)+options)
 	}
+	if op.GetAction() == databases.ActionCreate {
+		statements[len(statements)-1] += s.note(d, "CREATE DATABASE "+value.Ident(d.Name)+options)
+	}
 	err = session(ctx, s.Owner(), func(c *dba.Conn) error {
 		if err := c.Exec(ctx, statements...); err != nil {
 			return err
@@ -341,6 +347,27 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 		return readDefaults(ctx, c, d, &outcome)
 	})
 	return outcome, err
+}
+
+// note returns the comment that makes a merged binlog show d's operation as sql. It is "" if the
+// shard has only a copy that a workflow has made.
+func (s *server) note(d *topo.Database, sql string) string {
+	op := d.Record.GetOperation()
+	if op.GetAction() == databases.ActionRemoveShards || !d.BelongsOn(s.shard.GetName()) {
+		return ""
+	}
+	note := ddlnote.Note{
+		Scope: ddlnote.Alone, ID: fmt.Sprint(op.GetId(), " ", op.GetAction()),
+		Subject: &ddlnote.Subject{Database: d.DBName}, SQL: [][]byte{[]byte(sql)}, Database: d.Name,
+	}
+	if d.IsFirst() || vschema.IsSharded(d.VSchema) {
+		note.Scope = ddlnote.Shared
+	}
+	// Another shard may have dropped an earlier database of this name.
+	if created := d.Record.GetCreatedAt(); created != nil && !d.IsFirst() && !drops(op) {
+		note.Stamp = created.AsTime().UnixMicro()
+	}
+	return note.Comment()
 }
 
 func createSQL(d *topo.Database, options string) string {
@@ -374,10 +401,12 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 				return err
 			}
 		}
+		// The operation may undo a creation that has failed everywhere.
+		note := s.note(d, "DROP DATABASE IF EXISTS "+value.Ident(d.Name))
 		if d.IsFirst() {
-			err = empty(ctx, c, d, tables)
+			err = empty(ctx, c, d, tables, note)
 		} else {
-			err = c.Exec(ctx, "DROP DATABASE IF EXISTS "+value.Ident(d.DBName))
+			err = c.Exec(ctx, "DROP DATABASE IF EXISTS "+value.Ident(d.DBName)+note)
 		}
 		if err != nil || !endsDatabase {
 			return err
@@ -438,8 +467,9 @@ func (s *server) deleteCounters(ctx context.Context, d *topo.Database, tables ma
 }
 
 // empty makes a first database look as if it had been dropped and created again. Really dropping
-// it would fail or block the logins that select it, which also serve the other databases.
-func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string]string) error {
+// it would fail or block the logins that select it, which also serve the other databases. note
+// follows the last statement.
+func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string]string, note string) error {
 	database, name := value.Ident(d.DBName), value.String(d.DBName)
 	// Events come first, because they could create tables. The header of a package takes its body
 	// with it, and a table its triggers.
@@ -473,7 +503,7 @@ func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string
 	if err != nil {
 		return err
 	}
-	return c.Exec(ctx, append(statements, "ALTER DATABASE "+database+" COLLATE "+value.String(r.Text(0, 0)))...)
+	return c.Exec(ctx, append(statements, "ALTER DATABASE "+database+" COLLATE "+value.String(r.Text(0, 0))+note)...)
 }
 
 // createMissing creates the serving databases that belong on the server and that it lacks. A

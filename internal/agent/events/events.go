@@ -19,6 +19,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -263,7 +264,8 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 	err := m.write(ctx, m.cfg.Admin, func(c *dba.Conn) error {
 		// The statement must be in the event's character set, which ALTER EVENT takes from the
 		// session.
-		encoded, err := c.Query(ctx, "SELECT CAST(CONVERT("+value.String(e.alter(want))+" USING "+
+		alter := e.alter(want) + ddlnote.Note{Scope: ddlnote.Hidden}.Comment()
+		encoded, err := c.Query(ctx, "SELECT CAST(CONVERT("+value.String(alter)+" USING "+
 			value.String(e.charset)+") AS BINARY)", 1)
 		if err != nil {
 			return err

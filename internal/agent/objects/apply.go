@@ -135,7 +135,7 @@ func (d Database) changeDatabase(ctx context.Context, req *tabletv1.ApplyObjects
 		return nil
 	}
 	return d.DB.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, resetSQL); err != nil {
+		if err := c.Exec(ctx, d.setupSQL()); err != nil {
 			return err
 		}
 		// As with statementTimeout, the statements must end before a later request starts.

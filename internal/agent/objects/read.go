@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -29,16 +30,25 @@ type Database struct {
 	// OwnAccount is the USER@HOST of DB on an external server. It replaces the accounts of Pelorus,
 	// which that server lacks, and any definer that it may not name.
 	OwnAccount string
+	// IsHidden keeps the statements out of a merged binlog, because clients have the objects already.
+	IsHidden bool
 }
 
 // session runs f in a session that prints definitions as they were written.
 func (d Database) session(ctx context.Context, f func(*dba.Conn) error) error {
 	return d.DB.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, resetSQL, "USE "+value.Ident(d.Name)); err != nil {
+		if err := c.Exec(ctx, d.setupSQL(), "USE "+value.Ident(d.Name)); err != nil {
 			return err
 		}
 		return f(c)
 	})
+}
+
+func (d Database) setupSQL() string {
+	if d.IsHidden {
+		return resetSQL + ", " + ddlnote.Hidden.Mark()
+	}
+	return resetSQL
 }
 
 // resetSQL restores the settings of a session. A statement that waits for a lock blocks all other

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
@@ -388,6 +389,14 @@ func (m *Streamer) runPendingCleanup(
 	ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement,
 	d *reshardv1.PendingCleanup,
 ) error {
+	// The session serves the cleanups of all movements.
+	scope := ddlnote.Unknown
+	if move.KeepsSchema(mv) {
+		scope = ddlnote.Hidden
+	}
+	if err := conn.ExecAll(ctx, "SET "+scope.Mark()); err != nil {
+		return err
+	}
 	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {
 		return err

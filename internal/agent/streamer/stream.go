@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
@@ -308,6 +309,10 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
+	// The targets of a reshard are not in a merged binlog while streams write to them.
+	if move.KindOf(s.movement) == move.KindDatabase {
+		session = append(session, ddlnote.HideSQL())
+	}
 	cfg := client.Config{FoundRows: true, LocalFiles: true, InitSQL: session}
 	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
 		return external.Dial(ctx, source, s.cfg.Login, cfg)

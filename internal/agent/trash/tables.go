@@ -196,7 +196,7 @@ func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents
 		return err
 	}
 	// All are created again, because their order is that of their creation.
-	return objects.Database{DB: c.pool, Name: t.database}.Apply(ctx,
+	return objects.Database{DB: c.pool, Name: t.database, IsHidden: true}.Apply(ctx,
 		&tabletv1.ApplyObjectsRequest{TriggerTables: []string{d.Triggers[0].GetTable()}, Create: d.Triggers}, c.log)
 }
 

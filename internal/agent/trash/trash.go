@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -95,7 +96,7 @@ func (s *Service) session(ctx context.Context, f func(server) error) error {
 	pool := s.cfg.Admin()
 	defer pool.Close()
 	return pool.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, sessionSQL); err != nil {
+		if err := c.Exec(ctx, sessionSQL, ddlnote.HideSQL()); err != nil {
 			return err
 		}
 		return f(server{Conn: c, pool: pool, log: s.cfg.Log})

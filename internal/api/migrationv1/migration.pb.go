@@ -322,7 +322,9 @@ type SchemaChange struct {
 	DatabaseName *string `protobuf:"bytes,27,opt,name=database_name,json=databaseName" json:"database_name,omitempty"`
 	// move is present if the change gives the table another placement. A movement with the same
 	// workflow then fills the shadow tables. generation stays 0, and decided stays true.
-	Move          *Move `protobuf:"bytes,28,opt,name=move" json:"move,omitempty"`
+	Move *Move `protobuf:"bytes,28,opt,name=move" json:"move,omitempty"`
+	// submitted_sql is present if sql lacks some of the submitted clauses, and a merged binlog needs them.
+	SubmittedSql  *string `protobuf:"bytes,29,opt,name=submitted_sql,json=submittedSql" json:"submitted_sql,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -553,6 +555,13 @@ func (x *SchemaChange) GetMove() *Move {
 	return nil
 }
 
+func (x *SchemaChange) GetSubmittedSql() string {
+	if x != nil && x.SubmittedSql != nil {
+		return *x.SubmittedSql
+	}
+	return ""
+}
+
 // Move is the part of a SchemaChange that only a change of placement has.
 type Move struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -684,7 +693,7 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\xb2\a\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xd7\a\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -717,7 +726,8 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\bblocking\x18\x19 \x01(\bR\bblocking\x12=\n" +
 	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\x12#\n" +
 	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\x12.\n" +
-	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\"<\n" +
+	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\x12#\n" +
+	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSql\"<\n" +
 	"\x04Move\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
 	"\tstreaming\x18\x02 \x01(\bR\tstreaming\"B\n" +

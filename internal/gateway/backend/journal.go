@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-var journalSettings = &pool.Settings{SQL: ddljournal.SetupSQL, Key: "journaled DDL"}
+var journalSettings = &pool.Settings{SQL: ddljournal.SetupSQL(), Key: "journaled DDL"}
 
 // ConnectForDDL implements ddljournal.Cluster.Connect for a statement with the plan p. The session
 // must have no open transaction. It is safe for concurrent use with different shards.

@@ -92,7 +92,7 @@ func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
 	e.Tables = []Table{{subject.Database, subject.Table}}
 	e.Objects = []object{{fold(subject.Database), fold(subject.Table)}}
 	if l.note.Stop != "" {
-		e.Output = []Output{stop(l.Committed, l.note.Database, l.note.Stop)}
+		e.Output = []Output{stop(l.Committed, l.Keyspace.ClientName(subject.Database), l.note.Stop)}
 		return nil
 	}
 	if e.Output, err = l.output(l.note.SQL); err != nil {

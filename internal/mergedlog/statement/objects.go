@@ -85,8 +85,8 @@ func objectsOf(x *parse.DDLStmt, database string) (tables []Table, objects []obj
 		default:
 			objects = append(objects, object{fold(o.Database), storedCode})
 		}
-		// A table takes its triggers along, and DROP TRIGGER does not name it.
-		if o.IsTarget && x.Object == "TABLE" && (x.Verb == "DROP" || x.Verb == "RENAME") {
+		// This frees the names of the table's triggers.
+		if x.Verb == "DROP" && x.Object == "TABLE" {
 			objects = append(objects, object{fold(o.Database), storedCode})
 		}
 	}

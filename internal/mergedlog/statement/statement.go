@@ -249,6 +249,10 @@ func (t *Tracker) release(state State) (due []Output) {
 			due = append(due, e.Output...)
 			e.Output = nil
 			e.IsWritten = true
+			// A new database of this name can have another home.
+			if len(e.Tables) == 1 && e.Tables[0].Name == "" {
+				kept = withoutUnknown(kept, e.Tables[0].Database)
+			}
 		default:
 			waiting.add(e.Objects)
 		}
@@ -283,11 +287,12 @@ func (t *Tracker) forgetOld(now time.Time) {
 
 // Relocate takes note that a database has moved or has been spread. The statements of other shards
 // are from then on no copies of those that its home has run alone.
-func (t *Tracker) Relocate(database string) {
-	whole := []object{{Database: fold(database)}}
-	t.entries = slices.DeleteFunc(t.entries, func(e *entry) bool {
-		return e.IsWritten && e.IsUnknown && e.isRelated(&entry{Objects: whole})
-	})
+func (t *Tracker) Relocate(database string) { t.entries = withoutUnknown(t.entries, database) }
+
+// withoutUnknown removes a database's written statements of unknown scope.
+func withoutUnknown(entries []*entry, database string) []*entry {
+	whole := &entry{Objects: []object{{Database: fold(database)}}}
+	return slices.DeleteFunc(entries, func(e *entry) bool { return e.IsWritten && e.IsUnknown && e.isRelated(whole) })
 }
 
 // Pending reports whether a statement awaits other shards. Due is then called a few times a second,

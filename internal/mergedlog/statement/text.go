@@ -33,7 +33,7 @@ func stop(committed uint32, database, reason string) Output {
 		}
 		return r
 	}, reason)
-	message := prose.Clip("Pelorus: "+reason, maxMessage-len(nextStep)-len("...")) + nextStep
+	message := prose.Clip("Pelorus: "+reason, maxMessage-len(nextStep)) + nextStep
 	text := "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '" + message + "'"
 	return Output{Committed: committed, Statement: &changev1.Statement{Database: &database, Text: []byte(text)}}
 }

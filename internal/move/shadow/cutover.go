@@ -69,10 +69,18 @@ type Cutover struct {
 	Unblocked func()
 	// Children lists the tables whose foreign keys the swap moves. Prepare sets it.
 	Children []string
-	// renames is true once Prepare has succeeded. revert is then the result of revertSQL, for a
-	// revert.
+	// renames is true once Prepare has succeeded. revert is then set, for a revert.
 	renames bool
-	revert  string
+	revert  reversal
+	// reported, if set, replaces the submitted statement for change feeds.
+	reported string
+}
+
+// reversal has the statements that a revert amounts to. They omit constraints.
+type reversal struct {
+	statements []string
+	// isComplete is false if the definitions could not be compared.
+	isComplete bool
 }
 
 func (c *Cutover) initSession(ctx context.Context) error {
@@ -144,9 +152,11 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 		return err
 	}
 	if !c.Forward() {
-		if c.revert, err = c.revertSQL(ctx); err != nil {
+		if c.revert, err = c.describeRevert(ctx); err != nil {
 			return err
 		}
+		c.reported = cmp.Or(strings.Join(c.revert.statements, "; "), "ALTER TABLE "+value.Ident(c.GetTable())) +
+			" /* reverts " + c.GetWorkflow() + " */"
 	}
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
@@ -315,7 +325,7 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
 			return runStatement(ctx, c.Conn, c.Change,
 				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
-					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, checks))
+					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, checks)+c.swapNote())
 		})
 		if isRejection(err) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)
@@ -327,10 +337,17 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 		return err
 	}
 	serving, _ := c.sides()
-	return c.execLocking(ctx,
-		feedComment(cmp.Or(c.revert, c.GetSql()))+c.tag()+"RENAME TABLE "+c.qualified(c.GetTable())+" TO "+
-			c.qualified(c.helper(serving))+", "+c.qualified(c.Target())+" TO "+c.qualified(c.GetTable()),
-		true, tables...)
+	rename := c.tag() + "RENAME TABLE " + c.qualified(c.GetTable()) + " TO " + c.qualified(c.helper(serving)) + ", " +
+		c.qualified(c.Target()) + " TO " + c.qualified(c.GetTable()) + c.swapNote()
+	if c.reported != "" {
+		return c.execLocking(ctx, feedComment(c.reported)+rename, true, tables...)
+	}
+	// A replica of the merged binlog runs the submitted statement under the sql_mode of this one.
+	if err := c.Conn.ExecAll(ctx, "SET sql_mode = "+value.String(c.GetSqlMode())); err != nil {
+		return err
+	}
+	err := c.execLocking(ctx, feedComment(c.GetSql())+rename, true, tables...)
+	return cmp.Or(err, c.Conn.ExecAll(ctx, move.SessionSQL()...))
 }
 
 // feedComment returns the comment from which change feeds take the statement to report for a swap.
@@ -338,9 +355,7 @@ func feedComment(statement string) string {
 	return move.SwapComment + hex.EncodeToString([]byte(statement)) + " */ "
 }
 
-// revertSQL returns the statements that a revert amounts to, separated by semicolons. They omit
-// constraints.
-func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
+func (c *Cutover) describeRevert(ctx context.Context) (reversal, error) {
 	var clauses, statements []string
 	oldNames := map[string]string{}
 	for _, p := range c.GetColumns() {
@@ -353,7 +368,7 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 	for i, table := range []string{c.GetTable(), c.Target()} {
 		d, err := readDefinition(ctx, c.Conn, c.Change, table)
 		if err != nil {
-			return "", err
+			return reversal{}, err
 		}
 		text := d.Text
 		if i == 0 { // Diff would take a renamed column for a dropped and a new one
@@ -369,11 +384,11 @@ func (c *Cutover) revertSQL(ctx context.Context) (string, error) {
 	}
 	// Diff fails only for foreign keys and unknown syntax, and the revert does not depend on its
 	// description.
-	changes, _ := schemadiff.Diff(schemas[0], schemas[1], ddl.ModeOf("", c.Conn.ServerVersion()))
+	changes, err := schemadiff.Diff(schemas[0], schemas[1], ddl.ModeOf("", c.Conn.ServerVersion()))
 	for _, change := range changes {
 		statements = append(statements, change.SQL)
 	}
-	return cmp.Or(strings.Join(statements, "; "), begin) + " /* reverts " + c.GetWorkflow() + " */", nil
+	return reversal{statements: statements, isComplete: err == nil}, nil
 }
 
 // carryCounter raises the target's AUTO_INCREMENT counter to the table's. The table's is higher if

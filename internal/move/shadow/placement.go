@@ -153,7 +153,7 @@ func (c *Cutover) SwapMoved(ctx context.Context, statement string) error {
 		return errors.New("the table has not stayed blocked since the decision, so its copy may lack rows")
 	}
 	c.Children = childTables(d.Children)
-	c.revert = statement
+	c.reported = statement
 	return c.Swap(ctx, false)
 }
 

@@ -205,7 +205,8 @@ func TestRevertKeepsLaterWritesAndDroppedValues(t *testing.T) {
 		f.in("online", "DELETE FROM t WHERE id > 9")
 		f.verify()
 		c := f.cutover()
-		revert, err := c.revertSQL(t.Context())
+		reversal, err := c.describeRevert(t.Context())
+		revert := strings.Join(reversal.statements, "; ")
 		must(t, errors.Join(err, c.Conn.Close()))
 		f.in("plain", "CREATE TABLE u LIKE online.t; "+strings.ReplaceAll(revert, "`t`", "u"))
 		if got, want := f.query("DESCRIBE u"), f.query("DESCRIBE t"); got != want {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -161,6 +162,9 @@ func (c *Cutover) moveTriggers(ctx context.Context, d *dependents) error {
 	admin := *c
 	admin.Conn = conn
 	if err := admin.initSession(ctx); err != nil {
+		return err
+	}
+	if err := conn.ExecAll(ctx, ddlnote.HideSQL()); err != nil {
 		return err
 	}
 	var drops, creates []string

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
@@ -46,7 +47,8 @@ func RaiseAutoIncrement(ctx context.Context, conn *client.Conn, database, table 
 	// A session that waits for the metadata lock blocks all other users of the table, so keep the
 	// wait short.
 	err := conn.ExecAll(ctx, "SET SESSION lock_wait_timeout = 1",
-		fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d", value.Ident(database), value.Ident(table), last+1))
+		fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d", value.Ident(database), value.Ident(table), last+1)+
+			ddlnote.Note{Scope: ddlnote.Hidden}.Comment()) // each shard has its own value
 	if err != nil {
 		return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", table, err)
 	}

@@ -82,7 +82,7 @@ type pass struct {
 
 // stagingPrefix starts the names of the staging tables of all passes.
 func (r *partRestore) stagingPrefix() string {
-	return fmt.Sprintf("%srestore_%.6x_", move.HelperTablePrefix, sha256.Sum256([]byte(r.work.ID())))
+	return fmt.Sprintf("%s%.6x_", move.RestoreTablePrefix, sha256.Sum256([]byte(r.work.ID())))
 }
 
 // interimName is the name that the staging table of a single table has just before it is published.

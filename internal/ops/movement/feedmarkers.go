@@ -86,9 +86,22 @@ func (d Deps) AnnounceSpread(ctx context.Context, db *topo.Database) (again func
 		return do(conn)
 	}
 	others := slices.Delete(slices.Clone(primaries), home, home+1)
+	// A merged binlog reads the other shards already. Their rows must follow the statements that only
+	// the home has logged. A feed starts after this marker.
+	afterHome := &changev1.Marker{Database: new(db.DBName)}
+	if err := onServer(ctx, primaries[home], func(conn *client.Conn) error {
+		position, err := tailer.Position(ctx, conn)
+		afterHome.After = []*changev1.ShardPosition{{Shard: primaries[home].Shard.Name, Position: new(position.String())}}
+		return err
+	}); err != nil {
+		return nil, err
+	}
 	marker := &changev1.Marker{Database: new(db.DBName), SpreadTo: make([]*changev1.ShardPosition, len(others))}
 	if err := cmp.Or(ForEach(ctx, len(others), func(i int) error {
 		return onServer(ctx, others[i], func(conn *client.Conn) error {
+			if err := writeMarker(ctx, conn, afterHome); err != nil {
+				return err
+			}
 			position, err := tailer.Position(ctx, conn)
 			marker.SpreadTo[i] = &changev1.ShardPosition{Shard: others[i].Shard.Name, Position: new(position.String())}
 			return err

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -110,6 +111,9 @@ type Job struct {
 	RequireNewTables bool
 	// AllTables is true if a workflow between keyspaces moves the whole database.
 	AllTables bool
+	// HidesDDL keeps the DDL of Each and Cleanup out of a merged binlog. It is true if the workflow
+	// only copies tables that clients already have.
+	HidesDDL bool
 	// NeedsAllShards makes a cleanup wait for an unreachable shard even with --force-unreachable.
 	NeedsAllShards bool
 	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel
@@ -218,6 +222,11 @@ func (j *Job) onPrimary(
 		return &unreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
 	}
 	defer conn.Close()
+	if j.HidesDDL {
+		if err := conn.ExecAll(ctx, ddlnote.HideSQL()); err != nil {
+			return &unreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
+		}
+	}
 	return fn(p, conn)
 }
 

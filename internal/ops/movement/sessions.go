@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -91,6 +92,9 @@ func OpenSessions(
 				if side.conns[i], err = Dial(ctx, p.Tablet, login); err == nil {
 					// Gap locks would block the streams.
 					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+				}
+				if err == nil && move.KeepsSchema(m) {
+					_, err = side.conns[i].Exec(ctx, ddlnote.HideSQL())
 				}
 				if err != nil {
 					return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)

@@ -107,6 +107,9 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		if err != nil {
 			return c, permanentIfRefusal(err)
 		}
+		if sql != c.GetSql() && upgrade.MergedBinlog.Active(version) {
+			c.SubmittedSql = c.Sql
+		}
 		c.Sql = &sql
 	}
 	t, err := tabledef.LoadOne(ctx, conn, d.DBName, s.Table)
@@ -186,6 +189,9 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 	if err := j.checkMovements(ctx, c); err != nil {
 		return err
 	}
+	if err := j.checkBinlog(ctx, c); err != nil {
+		return err
+	}
 	if err := j.deps.each(ctx, c, func(ctx context.Context, _ int, p *movement.Primary, conn *client.Conn) error {
 		err := shadow.CheckTable(ctx, conn, j.admin(p), c)
 		if errcode.Has(err, errcode.NotOnline) && prefersInstant(j.spec) { // that needs no copy
@@ -196,6 +202,20 @@ func (j *job) check(ctx context.Context, _ *run.Work) error {
 		return err
 	}
 	return j.checkDDL(ctx, c)
+}
+
+// checkBinlog refuses a change that the replicas of a merged binlog could not follow.
+func (j *job) checkBinlog(ctx context.Context, c shadow.Change) error {
+	statement, err := checkSpec(j.spec)
+	if err != nil || !c.GeneratesValues(statement) {
+		return permanent(err)
+	}
+	keyspace, _, err := j.Topo.Keyspace(ctx, c.GetKeyspace())
+	if err != nil || keyspace.GetBinlog() == nil {
+		return err
+	}
+	return run.Permanent(ddl.Refuse("replicas of the keyspace's binlog would fill the column with other values; " +
+		"add it without a default or AUTO_INCREMENT, and fill it with UPDATE"))
 }
 
 // checkDDL applies the rules of a direct ALTER TABLE.

@@ -106,7 +106,7 @@ type job struct {
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
 	j := &job{
-		Job: &movement.Job{Deps: k.Deps.Deps, ID: w.GetId()}, deps: k.Deps, spec: new(migrationv1.Spec),
+		Job: &movement.Job{Deps: k.Deps.Deps, ID: w.GetId(), HidesDDL: true}, deps: k.Deps, spec: new(migrationv1.Spec),
 		args: new(migrationv1.CutoverArgs),
 	}
 	err := w.GetSpec().UnmarshalTo(j.spec)

@@ -70,7 +70,7 @@ func (k cluster) Connect(
 		return nil, err
 	}
 	// A gateway may have written the plan, so its SQL gets only accounts that gateways have.
-	login, setup := k.c.App, ddljournal.SetupSQL
+	login, setup := k.c.App, ddljournal.SetupSQL()
 	switch as {
 	case ddljournal.AsReader:
 		login = k.c.App.Derive(flavor.SequenceAccount, "")

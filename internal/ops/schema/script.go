@@ -301,6 +301,14 @@ func (s *script) runStatement(ctx context.Context) error {
 		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
 		Interrupt: ctx, Progress: new(ddljournal.Progress),
 	}
+	// The journal would run these two kinds differently.
+	if !fillsEachShard && b.onlyOn[s.next] == "" {
+		keyspace, _, err := s.c.Topo.Keyspace(ctx, s.db.Keyspace)
+		if err != nil {
+			return err
+		}
+		statement.HasBinlog = func(string) bool { return keyspace.GetBinlog() != nil }
+	}
 	result, err := s.c.DDL.Run(context.WithoutCancel(ctx), s, statement)
 	for errors.Is(err, ddljournal.ErrRestart) {
 		s.vschemas = nil

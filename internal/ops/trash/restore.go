@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -232,7 +233,8 @@ func (s Service) createCopies(ctx context.Context, r restore, d *topo.Database) 
 		if err != nil {
 			return err
 		}
-		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:]
+		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:] +
+			ddlnote.Note{Scope: ddlnote.Hidden}.Comment()
 		if err := each(others, func(_ int, p schema.Primary) error {
 			_, err := s.Agents.Agent(p.Tablet).ExecuteSql(ctx,
 				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &d.DBName, AsOwner: new(true)}))

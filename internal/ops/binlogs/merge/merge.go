@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/weave"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"

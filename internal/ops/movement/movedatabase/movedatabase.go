@@ -153,7 +153,9 @@ func (k kind) newJob(w *workflowv1.Workflow) (*job, error) {
 		return nil, err
 	}
 	// Every shard of a spread database has the tables already, with all their indexes.
-	common := &movement.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: spec.GetSpread(), AllTables: true}
+	common := &movement.Job{
+		Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: spec.GetSpread(), AllTables: true, HidesDDL: true,
+	}
 	common.RequireNewTables = !spec.GetSpread()
 	// The common check of stored code would see only the moved tables. checkHome sees all.
 	if spec.GetSpread() {

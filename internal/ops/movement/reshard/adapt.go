@@ -20,7 +20,8 @@ func (k kind) Job(w *workflowv1.Workflow) (*movement.Job, error) {
 }
 
 func (k kind) newJob(w *workflowv1.Workflow, spec *reshardv1.ReshardSpec) *job {
-	j := &job{Job: &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: movement.EarlyIndexes(spec)}, spec: spec}
+	common := &movement.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: movement.EarlyIndexes(spec), HidesDDL: true}
+	j := &job{Job: common, spec: spec}
 	j.Switcher, j.Adapter = j, movement.TableAdapter{Job: j.Job, Rules: j}
 	return j
 }
