@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -46,7 +47,22 @@ func (c *Cutover) swapNote() string {
 	case c.GeneratesValues(s), c.GetGeneration() > 1 && len(s.Stmt.AddedColumns()) > 0:
 		note.Stop = "a migration has filled a column of " + c.GetTable()
 	default:
-		note.SQL = [][]byte{[]byte(cmp.Or(c.GetSubmittedSql(), c.GetSql()))}
+		note.SQL = [][]byte{[]byte(c.replicaSQL())}
 	}
 	return note.Comment()
+}
+
+// replicaSQL returns the submitted statement. A migration ignores ALGORITHM and LOCK, for which a
+// server could refuse it, so those are left out.
+func (c *Cutover) replicaSQL() string {
+	sql := cmp.Or(c.GetSubmittedSql(), c.GetSql())
+	s, err := ddl.ParseAlter(sql, ddl.ModeOf(c.GetSqlMode(), c.Conn.ServerVersion()))
+	isMethod := func(clause parse.AlterClause) bool {
+		_, ok := clause.(*parse.MethodClause)
+		return ok
+	}
+	if err != nil || !slices.ContainsFunc(s.Stmt.Clauses, isMethod) {
+		return sql
+	}
+	return "ALTER TABLE " + value.Ident(c.GetTable()) + " " + s.Clauses(s.Table, nil)
 }
