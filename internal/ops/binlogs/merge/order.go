@@ -203,9 +203,6 @@ func (o *order) blocked() (shards []string) {
 		if len(q.commits) == 0 {
 			continue
 		}
-		if q.limit.Known() && !q.commits[0].id.In(q.limit) {
-			return nil
-		}
 		newest = max(newest, q.commits[0].round)
 		shards = append(shards, q.shard)
 	}
