@@ -23,8 +23,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/weave"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -69,17 +69,21 @@ type Merger struct {
 	cfg   Config
 	spool spool
 	view  atomic.Pointer[topo.KeyspaceView]
-	// wake tells Run that there may be work, and wantsRound tells runRounds.
-	wake, wantsRound chan struct{}
-	done             chan struct{}
-	wg               sync.WaitGroup
+	// wake tells Run that there may be work, and wantsRound tells runRounds. hurries ends the
+	// pause after a round.
+	wake, wantsRound, hurries chan struct{}
+	done                      chan struct{}
+	wg                        sync.WaitGroup
 
 	// Only Run uses these.
 	keyspace   mergedlog.Keyspace
 	statements *statement.Tracker
-	fail       context.CancelCauseFunc
-	lastFlush  time.Time
-	hasPassed  bool // since the last flush
+	// users has the users by the names of their accounts on the servers.
+	users     map[string]grant.Name
+	fail      context.CancelCauseFunc
+	lastFlush time.Time
+	hasPassed bool               // since the last flush
+	end       *binlogv1.Position // of the last flush; nil before the first
 
 	mu sync.Mutex
 	// room is signaled when a reader may be able to add to its queue.
@@ -89,14 +93,15 @@ type Merger struct {
 	shards   map[*queue]*shard
 	rounds   int64
 	waiting  choice
-	searches []*search
+	searches []*search // those that are not part of catchUp
+	catchUp  *catchUp
 }
 
 // New returns a Merger, which can run once.
 func New(cfg Config) *Merger {
 	m := &Merger{
 		cfg: cfg, wake: make(chan struct{}, 1), wantsRound: make(chan struct{}, 1), done: make(chan struct{}),
-		shards: map[*queue]*shard{},
+		hurries: make(chan struct{}, 1), shards: map[*queue]*shard{},
 	}
 	m.room = sync.NewCond(&m.mu)
 	m.spool.dir = cfg.SpoolDir
@@ -219,8 +224,8 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 			return false, fmt.Errorf("merge %s: %w", c.head, err)
 		}
 	case m.statements.Pending():
-		due := m.statements.Due(m.statementState(c.isHeld))
-		if err := m.appendStatements(ctx, uint32(time.Now().Unix()), due); err != nil || len(due) > 0 {
+		due := m.statements.Due(m.statementState(ctx, c.blocked))
+		if err := m.appendStatements(ctx, due); err != nil || len(due) > 0 {
 			return true, err
 		}
 		signal(m.wantsRound)
@@ -229,17 +234,17 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 	buffered, elapsed := m.cfg.Log.Buffered(), time.Since(m.lastFlush)
 	hasNews := buffered >= flushBytes || buffered > 0 && elapsed >= flushInterval
 	if hasNews || m.hasPassed && elapsed >= idleFlushInterval {
-		_, err = m.flush(ctx)
+		err = m.flush(ctx)
 	}
 	return c.head.commit != nil, err
 }
 
-// choose returns the next choice, or a search that has reached its position.
-func (m *Merger) choose() (choice, *search, error) {
+// choose returns the next choice, or the searches that can be answered.
+func (m *Merger) choose() (choice, []*search, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if found, err := m.updateSearches(); found != nil || err != nil {
-		return choice{}, found, err
+	if found := m.updateSearches(); found != nil {
+		return choice{}, found, nil
 	}
 	for q, s := range m.shards {
 		q.paused = false
@@ -266,14 +271,8 @@ func (m *Merger) choose() (choice, *search, error) {
 
 // pass appends what a choice gives the log, and removes its head from the queue.
 func (m *Merger) pass(ctx context.Context, c choice) error {
-	for _, s := range c.head.statements {
-		due, err := m.statements.Pass(m.statementState(false), c.head.queue.shard, s)
-		if err == nil {
-			err = m.appendStatements(ctx, c.head.committed, due)
-		}
-		if err != nil {
-			return err
-		}
+	if err := m.passStatements(ctx, c); err != nil {
+		return err
 	}
 	var branches []weave.Branch
 	for _, b := range c.branches {
@@ -295,6 +294,7 @@ func (m *Merger) pass(ctx context.Context, c choice) error {
 	m.release(c.head.commit)
 	s := m.shards[c.head.queue]
 	s.passed.Add(c.head.id)
+	s.passedCount++
 	if s.hasRoom() {
 		m.room.Broadcast()
 	}
@@ -340,33 +340,6 @@ func (m *Merger) withClientNames(rows weave.Rows) weave.Rows {
 	}
 }
 
-func (m *Merger) appendStatements(ctx context.Context, committed uint32, list []*changev1.Statement) error {
-	for _, s := range list {
-		if err := m.cfg.Log.AppendStatement(ctx, committed, s); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (m *Merger) statementState(stuck bool) statement.State {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	state := statement.State{
-		Keyspace: &m.keyspace, Now: time.Now(), CompleteUntil: map[string]time.Time{}, Stuck: stuck,
-	}
-	for _, q := range m.order.queues {
-		s := m.shards[q]
-		state.MariaDB = s.flavor == gtid.MariaDB
-		state.Shards = append(state.Shards, q.shard)
-		if len(q.commits) == 0 {
-			s.passedUntil = s.completeUntil
-		}
-		state.CompleteUntil[q.shard] = s.passedUntil
-	}
-	return state
-}
-
 // updateCursor copies the shards' positions into the cursor. The caller must hold m.mu.
 func (m *Merger) updateCursor() error {
 	var errs []error
@@ -378,7 +351,7 @@ func (m *Merger) updateCursor() error {
 	return errors.Join(errs...)
 }
 
-func (m *Merger) flush(ctx context.Context) (*binlogv1.Position, error) {
+func (m *Merger) flush(ctx context.Context) error {
 	m.mu.Lock()
 	err := m.updateCursor()
 	m.order.forgetAborted()
@@ -388,11 +361,12 @@ func (m *Merger) flush(ctx context.Context) (*binlogv1.Position, error) {
 	}
 	m.mu.Unlock()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	m.lastFlush = time.Now()
 	m.hasPassed = false
-	return m.cfg.Log.Flush(ctx, checkpoint)
+	m.end, err = m.cfg.Log.Flush(ctx, checkpoint)
+	return err
 }
 
 // Status describes a Merger at one moment.

@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/statement"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
 // This file chooses the next transaction. It performs no I/O and reads no clock.
@@ -51,8 +50,6 @@ type queue struct {
 	completeRound int64
 	// paused is true while the shard waits for others at a marker.
 	paused bool
-	// limit, if it is known, is the position beyond which no commit may be passed.
-	limit gtid.Position
 }
 
 // placed is a commit and its queue.
@@ -119,27 +116,26 @@ type choice struct {
 
 	reason string
 	// needsRound is true if a round would end the wait, and needsBranch if only a commit further on
-	// in some shard would. isHeld is true if a pending statement is the only obstacle.
-	needsRound, needsBranch, isHeld bool
+	// in some shard would.
+	needsRound, needsBranch bool
+	// blocked is statement.State.Blocked.
+	blocked []string
 }
 
 // next chooses a commit at the head of a queue, and changes nothing.
 func (o *order) next() choice {
 	var heads []placed
 	isHeld := false
-	hasEmptyQueue := false
 	for _, q := range o.queues {
 		if len(q.commits) == 0 {
-			hasEmptyQueue = true
 			continue
 		}
 		head := placed{q.commits[0], q}
-		isBeyondLimit := q.limit.Known() && !head.id.In(q.limit)
 		switch {
-		case q.paused || isBeyondLimit:
+		case q.paused:
 		case !head.isMerged && o.holds(q.shard, head.tables):
 			isHeld = true
-		case len(head.statements) > 0: // CREATE TABLE ... SELECT also has rows
+		case len(head.statements) > 0 && head.stamp == 0: // CREATE TABLE ... SELECT also has rows
 			return choice{head: head, branches: []placed{head}}
 		case head.isMerged || !head.needsPlace():
 			return choice{head: head}
@@ -183,13 +179,13 @@ func (o *order) next() choice {
 	if lastResort.head.commit != nil {
 		return lastResort
 	}
-	return o.waiting(isHeld, hasEmptyQueue)
+	return o.waiting(isHeld)
 }
 
 // waiting explains why no head can be passed.
-func (o *order) waiting(isHeld, hasEmptyQueue bool) choice {
+func (o *order) waiting(isHeld bool) choice {
 	if isHeld {
-		return choice{reason: "a statement that only some shards have run", isHeld: !hasEmptyQueue}
+		return choice{reason: "a statement that only some shards have run", blocked: o.blocked()}
 	}
 	for _, q := range o.queues {
 		if len(q.commits) > 0 && q.commits[0].branch != nil {
@@ -199,9 +195,28 @@ func (o *order) waiting(isHeld, hasEmptyQueue bool) choice {
 	return choice{}
 }
 
+// blocked returns the shards that have commits, if no commit that is still to arrive could let one
+// of their heads pass. What a head waits for was visible before the head was received.
+func (o *order) blocked() (shards []string) {
+	var newest int64
+	for _, q := range o.queues {
+		if len(q.commits) == 0 {
+			continue
+		}
+		newest = max(newest, q.commits[0].round)
+		shards = append(shards, q.shard)
+	}
+	if slices.ContainsFunc(o.queues, func(q *queue) bool { return len(q.commits) == 0 && q.completeRound <= newest }) {
+		return nil
+	}
+	return shards
+}
+
 // needsPlace reports whether a commit gives the log a transaction, or a part of one. A participant
 // without rows looks the same as the abort of its transaction, so it must not wait for a decision.
-func (c *commit) needsPlace() bool { return len(c.chunks) > 0 || c.branch.GetDecides() }
+func (c *commit) needsPlace() bool {
+	return len(c.chunks) > 0 || len(c.statements) > 0 || c.branch.GetDecides()
+}
 
 // mustNotMove reports whether a branch would overtake commits that may have changed its rows.
 func (b placed) mustNotMove() bool { return b.branch.GetLostLocks() && b.queue.commits[0] != b.commit }

@@ -38,6 +38,8 @@ type shard struct {
 	// place is the shard's entry in the cursor. Its position is a copy of passed, and can be older.
 	place  *changev1.ShardPosition
 	passed *tailer.Tracker
+	// passedCount counts the commits that have left the queue.
+	passedCount int64
 	// received is the position after the queue.
 	received     gtid.Position
 	lastResponse time.Time
@@ -203,6 +205,7 @@ func (r *reader) addPart(c *commit, part *changev1.Logged, spills bool) error {
 	c.statements = append(c.statements, part.GetStatements()...)
 	for _, s := range part.GetStatements() {
 		c.bytes += proto.Size(s)
+		c.tables = append(c.tables, statement.Table{})
 	}
 	if part.Branch != nil {
 		c.branch = part.GetBranch()
