@@ -41,7 +41,7 @@ var refused = map[string]errcode.Code{
 	"GRANT SELECT (c) ON k.t TO u":                                 errcode.AccountManaged,
 	"GRANT EXECUTE ON PROCEDURE k.p TO u":                          errcode.AccountManaged,
 	"GRANT FILE ON *.* TO u":                                       errcode.AccountManaged,
-	"GRANT RELOAD ON *.* TO u":                                     errcode.AccountManaged,
+	"GRANT SHOW DATABASES ON *.* TO u":                             errcode.AccountManaged,
 	"GRANT REPLICATION SLAVE ON k.t TO u":                          errcode.TablePrivilege,
 	"GRANT REPLICATION SLAVE ON `k%`.* TO u":                       errcode.GlobalPrivilege,
 	"GRANT r TO u":                                                 errcode.AccountManaged,

@@ -90,8 +90,8 @@ func Resolve(names []string, on Object) (Privilege, error) {
 	for _, name := range names {
 		switch p := Named(name); {
 		case name == "USAGE":
-		// The manuals of binlog consumers add these two, for what their other privileges allow here.
-		case isForConsumer && (name == "RELOAD" || name == "SHOW DATABASES"):
+		// The manuals of binlog consumers add this. Their SELECT shows them the databases anyway.
+		case isForConsumer && name == "SHOW DATABASES":
 		case name == "ALL", name == "ALL PRIVILEGES":
 			all |= on.All()
 		case p == 0:

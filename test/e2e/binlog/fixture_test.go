@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/follower"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // keyspace has the merged binlog. consumer and password are those of a user who may read it.
@@ -45,7 +46,11 @@ func start(t *testing.T, o options) fixture {
 	fx.gateways = bank.GatewaysFor(t, fx.Cluster, keyspace)
 	fx.db = fx.gateways[0]
 	fx.Pelorus(append([]string{"binlog", "enable", keyspace}, o.enable...)...)
-	fx.exec(fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'", consumer, password),
+	plugin := "caching_sha2_password"
+	if fx.Flavor == servers.MariaDB { // its replicas lack that plugin
+		plugin = "mysql_native_password"
+	}
+	fx.exec(fmt.Sprintf("CREATE USER %s IDENTIFIED WITH %s BY '%s'", consumer, plugin, password),
 		"GRANT REPLICATION SLAVE ON *.* TO "+consumer)
 	return fx
 }

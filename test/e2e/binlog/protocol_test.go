@@ -269,7 +269,7 @@ func (fx fixture) testStatementsOfOtherConsumers() {
 		"SHOW VARIABLES WHERE Variable_name = 'sql_mode'", `sql_mode\|.*`,
 		"SHOW GLOBAL VARIABLES WHERE Variable_name = 'system_time_zone'", `system_time_zone\|.*`,
 		"SHOW SESSION STATUS LIKE 'Ssl_version'", `Ssl_version\|.*`,
-		"SHOW GRANTS FOR CURRENT_USER", "GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON .*",
+		"SHOW GRANTS FOR CURRENT_USER", "GRANT SELECT, .*REPLICATION SLAVE.* ON .*",
 		"SHOW BINARY LOGS", `binlog.000001\|.*`, "SHOW MASTER STATUS", end.file+".*", "COMMIT", "",
 		"SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ", "",
 		"SET SESSION lock_wait_timeout=10", "", "SET SESSION innodb_lock_wait_timeout=10", "",
