@@ -3,7 +3,6 @@ package statement
 import (
 	"bytes"
 	"cmp"
-	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
@@ -11,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -65,7 +65,7 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 		TimeZone:             l.note.TimeZone,
 		DefaultAutoIncrement: ddlnote.FromMark(l.session.AutoIncrementOffset) != ddlnote.Unknown,
 	}
-	if account := l.session.InvokerUser; isInternalAccount(string(account)) {
+	if account := l.session.InvokerUser; privilege.IsInternalAccount(string(account)) {
 		user, err := l.definerFor(string(account))
 		if err != nil {
 			return nil, err
@@ -118,7 +118,7 @@ func (l logged) forReplica(src []byte, x *parse.DDLStmt) ([]byte, error) {
 			edits.Replace(name.Span, value.Ident(plain))
 		}
 	}
-	if d := x.Definer; d != nil && isInternalAccount(d.User) {
+	if d := x.Definer; d != nil && privilege.IsInternalAccount(d.User) {
 		user, err := l.definerFor(d.User)
 		if err != nil {
 			return nil, err
@@ -136,18 +136,11 @@ func (l logged) forReplica(src []byte, x *parse.DDLStmt) ([]byte, error) {
 	return bytes.TrimSpace(edits.Apply(nil, src)), nil
 }
 
-func isInternalAccount(name string) bool {
-	return slices.ContainsFunc([]string{flavor.AccountPrefix, "pelorus_"}, func(prefix string) bool {
-		return strings.HasPrefix(name, prefix)
-	})
-}
-
-// definerFor returns the account that takes the place of one of Pelorus' on a replica. An object
-// of a user must not get more privileges there, so a dropped user does not become root.
-func (l logged) definerFor(account string) (grant.Name, error) {
-	if !strings.HasPrefix(account, flavor.UserAccountPrefix) {
-		return grant.Name{User: "root", Host: "localhost"}, nil
+// definerFor returns the account that takes the place of one of Pelorus' on a replica.
+func (l logged) definerFor(account string) (_ grant.Name, err error) {
+	var user grant.Name
+	if strings.HasPrefix(account, flavor.UserAccountPrefix) {
+		user, err = l.User(account)
 	}
-	user, err := l.User(account)
-	return cmp.Or(user, grant.Name{User: "dropped_user", Host: "%"}), err
+	return privilege.PlainDefiner(account, user), err
 }

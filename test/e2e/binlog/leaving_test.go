@@ -100,7 +100,7 @@ func (fx fixture) createStoredObjects() {
 	fx.exec("CREATE TABLE customer (id INT PRIMARY KEY AUTO_INCREMENT, email VARCHAR(40) UNIQUE) SHARD BY (id)",
 		"CREATE TABLE cart (id INT PRIMARY KEY AUTO_INCREMENT, customer INT, CHECK (customer > 0), "+
 			"FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE CASCADE) SHARD BY (id)",
-		"CREATE TABLE country (code CHAR(2) PRIMARY KEY) REFERENCE",
+		"CREATE TABLE country (code CHAR(2) PRIMARY KEY) SHARD BY REFERENCE",
 		"CREATE TABLE sweep (id INT PRIMARY KEY AUTO_INCREMENT)",
 		"INSERT INTO country VALUES ('de'), ('fr')",
 		"INSERT INTO customer (email) VALUES ('ann@x'), ('bob@x')",

@@ -426,7 +426,8 @@ func (fx fixture) replaceReplica(dump []byte, databases []string) {
 	}
 	if fx.Flavor == servers.MariaDB {
 		reset = []string{
-			"RESET MASTER", "SET GLOBAL gtid_slave_pos = ''", "SET GLOBAL replicate_wild_do_table = '" + filter + "'",
+			"RESET MASTER", "SET GLOBAL gtid_strict_mode = OFF, GLOBAL gtid_slave_pos = ''",
+			"SET GLOBAL replicate_wild_do_table = '" + filter + "'",
 		}
 	}
 	fx.replica.Exec("STOP REPLICA", "RESET REPLICA ALL", "DROP DATABASE IF EXISTS shop",
