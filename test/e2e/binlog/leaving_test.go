@@ -79,14 +79,18 @@ func TestLeaving(t *testing.T) {
 				fx.must(single.CompareQuery(t.Context(), fx.db, "SELECT * FROM commerce."+table))
 			}
 			app.db = open(single.Addr)
-			app.exec("CALL add_customer('DEE@X')")
+			// Stored code runs only if its definer exists. A transfer fires the trigger.
+			app.exec("CALL sweep_now()", "INSERT INTO customer (email) VALUES ('dee@x')")
+			fx.must(bank.Transfer(t.Context(), app.db, "afterward", 1, 4, 1))
 			var id, carts int
 			fx.must(app.db.QueryRowContext(t.Context(),
-				"SELECT id, (SELECT n FROM carts) FROM customer WHERE BINARY email = 'dee@x'").Scan(&id, &carts))
+				"SELECT id, (SELECT n FROM carts) FROM customer WHERE email = 'dee@x'").Scan(&id, &carts))
 			if id != 4 || carts != 4 {
 				t.Errorf("the new customer has the ID %d and the view shows %d, want 4 and 4", id, carts)
 			}
-			for _, violation := range []string{"INSERT INTO cart (customer) VALUES (99)", "CALL add_customer('ann@x')"} {
+			for _, violation := range []string{
+				"INSERT INTO cart (customer) VALUES (99)", "INSERT INTO customer (email) VALUES ('ann@x')",
+			} {
 				if _, err := app.db.ExecContext(t.Context(), violation); err == nil {
 					t.Errorf("the server has accepted %s", violation)
 				}
@@ -101,15 +105,15 @@ func (fx fixture) createStoredObjects() {
 		"CREATE TABLE cart (id INT PRIMARY KEY AUTO_INCREMENT, customer INT, CHECK (customer > 0), "+
 			"FOREIGN KEY (customer) REFERENCES customer (id) ON DELETE CASCADE) SHARD BY (id)",
 		"CREATE TABLE country (code CHAR(2) PRIMARY KEY) SHARD BY REFERENCE",
-		"CREATE TABLE sweep (id INT PRIMARY KEY AUTO_INCREMENT)",
+		"CREATE TABLE sweep (at DATETIME(6) PRIMARY KEY)",
 		"INSERT INTO country VALUES ('de'), ('fr')",
 		"INSERT INTO customer (email) VALUES ('ann@x'), ('bob@x')",
 		"INSERT INTO cart (customer) VALUES (1), (2)",
 		"CREATE TRIGGER stamps BEFORE INSERT ON log FOR EACH ROW SET NEW.amount = ABS(NEW.amount)",
 		"CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
 		"CREATE VIEW carts AS SELECT twice(COUNT(*)) AS n FROM cart",
-		"CREATE PROCEDURE add_customer(e VARCHAR(40)) INSERT INTO customer (email) VALUES (LOWER(e))",
-		"CREATE EVENT expire_carts ON SCHEDULE EVERY 1 SECOND DO INSERT INTO sweep VALUES ()")
+		"CREATE PROCEDURE sweep_now() INSERT INTO sweep VALUES (NOW(6))",
+		"CREATE EVENT expire_carts ON SCHEDULE EVERY 1 SECOND DO INSERT INTO sweep VALUES (NOW(6))")
 }
 
 // leavingScripts returns the guide's commands for a flavor, before and from the end of the writes.
