@@ -24,10 +24,7 @@ import (
 // firstOffset is the offset of a file's first event, after the magic number.
 const firstOffset = 4
 
-const (
-	typeTableMap event.Type = 19
-	typeIncident event.Type = 26
-)
+const typeTableMap event.Type = 19
 
 // Flags of an event's header.
 const (
@@ -247,20 +244,14 @@ func xidEvent(number uint64) unsealed {
 	return unsealed{kind: event.TypeXID, head: binary.LittleEndian.AppendUint64(nil, number)}
 }
 
-// maxShortString is the length of a name or a message that has one byte for it.
-const maxShortString = 255
-
-func incidentEvent(message string) unsealed {
-	const lostEvents = 1
-	text := bytes.ToValidUTF8([]byte(message[:min(len(message), maxShortString)]), nil)
-	return unsealed{kind: typeIncident, head: []byte{lostEvents, 0, byte(len(text))}, tail: text}
-}
+// maxNameBytes is the limit of a name, whose length has one byte.
+const maxNameBytes = 255
 
 // appendDefinition appends the body of a TABLE_MAP event after the table ID.
 func appendDefinition(dst []byte, rows *changev1.RowEvents) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(rows.GetTableFlags()))
 	for _, name := range []string{rows.GetDatabase(), rows.GetTable()} {
-		if len(name) > maxShortString {
+		if len(name) > maxNameBytes {
 			return nil, errLongName
 		}
 		dst = append(dst, byte(len(name)))

@@ -50,19 +50,11 @@ func (l *Log) AppendRows(ctx context.Context, committed uint32, rows weave.Rows)
 // AppendStatement appends a statement as a transaction of its own.
 func (l *Log) AppendStatement(ctx context.Context, committed uint32, s *changev1.Statement) error {
 	return l.appendTransaction(ctx, identity{committed: committed, isStandalone: true}, func(t *transaction) error {
-		if len(s.GetDatabase()) > maxShortString {
+		if len(s.GetDatabase()) > maxNameBytes {
 			return errLongName
 		}
 		variables := adaptVariables(s.GetStatusVariables(), t.id.number)
 		return t.add(queryEvent(s.GetThread(), s.GetDatabase(), variables, s.GetText()))
-	})
-}
-
-// AppendIncident appends an INCIDENT event as a transaction of its own. It says that the log lacks
-// changes, and stops a replica until an operator skips it. Only 255 bytes of message are kept.
-func (l *Log) AppendIncident(ctx context.Context, committed uint32, message string) error {
-	return l.appendTransaction(ctx, identity{committed: committed, isStandalone: true}, func(t *transaction) error {
-		return t.add(incidentEvent(message))
 	})
 }
 
