@@ -134,7 +134,7 @@ esac
 run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
 run pure "$pure" "$none" -p "$parallel"
 # The race detector distorts allocations, so tests that measure memory run again without it.
-run memory '^./internal/(gateway/session|mysql/wire|orch)$' "$none" -run '^TestFootprint'
+run memory '^./internal/(gateway/session|mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
 run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
 run exclusive "$exclusive" "$none" -p 1
 

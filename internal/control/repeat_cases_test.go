@@ -56,6 +56,8 @@ func coveredElsewhere() map[string]string {
 		"CreateImport":    "../../test/e2e/imports:TestImport", // it needs a source
 		"SetImportSource": "../../test/e2e/imports:TestReplicaAndFailover",
 		"RestoreDropped":  "../../test/e2e/trash:TestTrash",
+		"EnableBinlog":    "../../test/e2e/binlog:TestOperating",
+		"DisableBinlog":   "../../test/e2e/binlog:TestOperating",
 		"PurgeDropped":    "../../test/e2e/trash:TestTrash",
 	}
 }

@@ -132,6 +132,20 @@ groups:
         annotations:
           summary: The binlog archive of {{ $labels.keyspace }}/{{ $labels.shard }} is more than a minute behind.
           runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/backups.md
+      - alert: PelorusBinlogStopped
+        expr: max by (keyspace) (pelorus_binlog_running) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No control node can write the merged binlog of {{ $labels.keyspace }}.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/binlog.md
+      - alert: PelorusBinlogLag
+        expr: max by (keyspace) (pelorus_binlog_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The merged binlog of {{ $labels.keyspace }} is more than a minute behind.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/binlog.md
       - alert: PelorusNotRestorable
         expr: max by (keyspace) (pelorus_backup_restorable) == 0
         for: 15m

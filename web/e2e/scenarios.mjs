@@ -182,6 +182,14 @@ const scenarios = {
     await screenshot("report");
   },
 
+  async binlog() {
+    await section("Topology");
+    await page.getByRole("link", { name: "Binlogs" }).click();
+    await page.getByText("running", { exact: true }).waitFor();
+    await page.getByRole("row", { name: /^root .* 4242 binlog\.000001:\d+ 0 / }).waitFor();
+    await screenshot("consumers");
+  },
+
   async undo() {
     await page.setViewportSize({ width: 1280, height: 800 });
     await section("Undo");

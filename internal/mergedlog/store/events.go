@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // This file encodes events. The formats are those that package event decodes, and it names their
@@ -217,6 +217,7 @@ const longLength = 1 << 24
 // beginEvent returns MySQL's BEGIN. Its settings keep those of an earlier DDL statement from
 // applying to the rows.
 func beginEvent() unsealed {
+	const varFlags, varSQLMode, varCharset, varCatalog = 0, 1, 4, 6
 	const utf8mb4GeneralCI = 45
 	variables := slices.Concat(
 		[]byte{varFlags, 0, 0, 0, 0},
@@ -226,6 +227,23 @@ func beginEvent() unsealed {
 	begin := queryEvent(0, "", variables, []byte("BEGIN"))
 	begin.flags = flagSuppressUse
 	return begin
+}
+
+// statementEvent returns the event for a shard's statement as transaction number of the log.
+func (e *encoder) statementEvent(s *changev1.Statement, number uint64) (unsealed, error) {
+	if len(s.GetDatabase()) > maxNameBytes {
+		return unsealed{}, errLongName
+	}
+	// The shard's XID and its names of databases mean nothing in this log.
+	variables := event.SettingsEdit{AnyDatabase: true, XID: number}.Apply(s.GetStatusVariables())
+	query := queryEvent(s.GetThread(), s.GetDatabase(), variables, s.GetText())
+
+	// Servers log these with the database that they name, which need not exist at that point.
+	header := parse.ParseHeader(s.GetText(), parse.Mode{MariaDB: e.server.IsMariaDB(), Version: parse.AnyVersion})
+	if header != nil && header.Object == "DATABASE" && header.Verb != "ALTER" {
+		query.flags = flagSuppressUse
+	}
+	return query, nil
 }
 
 func queryEvent(thread uint32, database string, variables, text []byte) unsealed {
@@ -264,105 +282,4 @@ var errLongName = errors.New("a name in an event is longer than 255 bytes")
 
 func appendTableID(dst []byte, id uint64) []byte {
 	return binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint32(dst, uint32(id)), uint16(id>>32))
-}
-
-// Codes of the status variables of a QUERY event.
-const (
-	varFlags           = 0
-	varSQLMode         = 1
-	varAutoIncrement   = 3
-	varCharset         = 4
-	varTimeZone        = 5
-	varCatalog         = 6
-	varTimeNames       = 7
-	varDatabaseCharset = 8
-	varTableMap        = 9
-	varInvoker         = 11
-	varDatabases       = 12
-	varMicroseconds    = 13
-	varExplicitDefault = 16
-	varXID             = 17
-	varUTF8Collation   = 18
-	varPrimaryKey      = 19
-	varEncryption      = 20
-	varMariaMicros     = 128
-	varMariaXID        = 129
-	varMariaAlter      = 130
-	varMariaCollations = 131
-)
-
-// anyDatabase replaces the count of varDatabases. A parallel applier then runs the statement alone.
-const anyDatabase = 254
-
-// adaptVariables returns a shard's status variables for transaction number of the log. It replaces
-// those that have a meaning only on the shard: its names of databases, and its XID.
-func adaptVariables(variables []byte, number uint64) []byte {
-	var out []byte
-	for len(variables) > 0 {
-		code := variables[0]
-		size := variableSize(code, variables[1:])
-		if size < 0 || size >= len(variables) { // a server stops reading here, too
-			return append(out, variables...)
-		}
-		switch code {
-		case varDatabases:
-			out = append(out, code, anyDatabase)
-		case varXID, varMariaXID:
-			out = binary.LittleEndian.AppendUint64(append(out, code), number)
-		case varMariaAlter: // the log has each ALTER as one event
-		default:
-			out = append(out, variables[:1+size]...)
-		}
-		variables = variables[1+size:]
-	}
-	return out
-}
-
-// variableSize returns the size of the value at the start of rest, or -1 if that is unknown. The
-// size can exceed that of rest.
-func variableSize(code byte, rest []byte) int {
-	if len(rest) == 0 {
-		return -1
-	}
-	first := int(rest[0])
-	switch code {
-	case varExplicitDefault, varPrimaryKey, varEncryption:
-		return 1
-	case varTimeNames, varDatabaseCharset, varUTF8Collation:
-		return 2
-	case varMicroseconds, varMariaMicros:
-		return 3
-	case varFlags, varAutoIncrement:
-		return 4
-	case varCharset:
-		return 6
-	case varSQLMode, varTableMap, varXID, varMariaXID:
-		return 8
-	case varTimeZone, varCatalog:
-		return 1 + first
-	case varMariaCollations:
-		return 1 + 4*first
-	case varMariaAlter:
-		const endsAlter = 0x4 | 0x8 // the number of its start follows
-		if first&endsAlter != 0 {
-			return 9
-		}
-		return 1
-	case varInvoker: // a user and a host
-		if len(rest) < 2+first {
-			return -1
-		}
-		return 2 + first + int(rest[1+first])
-	case varDatabases:
-		size := 1
-		for i := 0; i < first && first != anyDatabase; i++ {
-			nameBytes := bytes.IndexByte(rest[size:], 0)
-			if nameBytes < 0 {
-				return -1
-			}
-			size += nameBytes + 1
-		}
-		return size
-	}
-	return -1
 }

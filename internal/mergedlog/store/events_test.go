@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -147,27 +149,40 @@ func TestStatusVariables(t *testing.T) {
 		{"none", "", ""},
 		{"MySQL", mode + invoker + "\x0c\x02db_1\x00db_2\x00\x11shardxid\x12\xff\x00",
 			mode + invoker + "\x0c\xfe\x11" + xid + "\x12\xff\x00"},
-		{"MariaDB", mode + "\x81shardxid\x82\x04startseq\x83\x01abcd", mode + "\x81" + xid + "\x83\x01abcd"},
+		{"MariaDB", mode + "\x81shardxid\x83\x01abcd", mode + "\x81" + xid + "\x83\x01abcd"},
 		{"unknown code", mode + "\x63\x11shardxid", mode + "\x63\x11shardxid"},
 		{"truncated", mode + "\x11shard", mode + "\x11shard"},
 	} {
-		if got := string(adaptVariables([]byte(tt.given), 42)); got != tt.want {
+		if got := string(logVariables(t, []byte(tt.given))); got != tt.want {
 			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
+// logVariables returns the status variables that a statement has as transaction 42.
+func logVariables(t *testing.T, variables []byte) []byte {
+	e, err := newEncoder(&topov1.MergedBinlog{Uuid: new(testUUID)}, mysqlVersion)
+	if err != nil {
+		t.Fatal(err)
+	}
+	query, err := e.statementEvent(&changev1.Statement{Text: []byte("text"), StatusVariables: variables}, 42)
+	if err != nil {
+		t.Fatal(err)
+	}
+	body, err := event.ParseBody(event.Header{Type: query.kind}, slices.Concat(query.head, query.tail))
+	if err != nil || string(body.(*event.Query).Text) != "text" {
+		t.Fatalf("the event has %v, %v", body, err)
+	}
+	return body.(*event.Query).StatusVariables
+}
+
 func FuzzStatusVariables(f *testing.F) {
 	f.Add([]byte("\x01\x01\x02\x03\x04\x05\x06\x07\x08\x0b\x03ann\x01%\x0c\x01db\x00\x11shardxid\x83\x01abcd"))
 	f.Fuzz(func(t *testing.T, variables []byte) {
-		adapted := adaptVariables(variables, 1)
-		if len(adapted) > len(variables) {
-			t.Fatalf("%q has grown to %q", variables, adapted)
-		}
-		query := queryEvent(1, "db", adapted[:min(len(adapted), 1000)], []byte("text"))
-		body, err := event.ParseBody(event.Header{Type: query.kind}, slices.Concat(query.head, query.tail))
-		if err != nil || string(body.(*event.Query).Text) != "text" {
-			t.Fatalf("got %v, %v", body, err)
+		variables = variables[:min(len(variables), math.MaxUint16)]
+		given, logged := event.ParseSettings(variables), event.ParseSettings(logVariables(t, variables))
+		if logged.SQLMode != given.SQLMode || !bytes.Equal(logged.TimeZone, given.TimeZone) {
+			t.Fatalf("%+v has become %+v", given, logged)
 		}
 	})
 }

@@ -50,11 +50,11 @@ func (l *Log) AppendRows(ctx context.Context, committed uint32, rows weave.Rows)
 // AppendStatement appends a statement as a transaction of its own.
 func (l *Log) AppendStatement(ctx context.Context, committed uint32, s *changev1.Statement) error {
 	return l.appendTransaction(ctx, identity{committed: committed, isStandalone: true}, func(t *transaction) error {
-		if len(s.GetDatabase()) > maxNameBytes {
-			return errLongName
+		query, err := t.w.encoder.statementEvent(s, t.id.number)
+		if err != nil {
+			return err
 		}
-		variables := adaptVariables(s.GetStatusVariables(), t.id.number)
-		return t.add(queryEvent(s.GetThread(), s.GetDatabase(), variables, s.GetText()))
+		return t.add(query)
 	})
 }
 

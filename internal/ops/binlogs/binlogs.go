@@ -6,9 +6,7 @@ package binlogs
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -143,12 +141,6 @@ func recordOf(view *topo.KeyspaceView) *topov1.MergedBinlog {
 		return nil
 	}
 	return view.Record.GetBinlog()
-}
-
-func (s *Service) allWriters() []*writer {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.writers))
 }
 
 // writerOf returns this node's writer of a log, or nil.

@@ -122,7 +122,9 @@ func (c *consumer) describe(transactions uint64) *controlv1.BinlogConsumer {
 }
 
 func (s *Service) localStatuses() (logs []*controlv1.BinlogStatus) {
-	for _, w := range s.allWriters() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.writers {
 		logs = append(logs, w.status())
 	}
 	return logs

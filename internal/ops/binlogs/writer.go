@@ -121,7 +121,7 @@ func (w *writer) noteFailure(ctx context.Context, err error) time.Duration {
 	case ctx.Err() != nil:
 		return 0
 	case errors.Is(err, store.ErrSuperseded):
-		obs.Event(ctx, w.log, eventSuperseded)
+		obs.Event(ctx, w.log, eventSuperseded, slog.String("uuid", w.uuid))
 	default:
 		obs.Warn(ctx, w.log, eventInterrupted, obs.Err(err))
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
 func must(t testing.TB, err error) {
@@ -160,6 +161,30 @@ func TestTokensWithoutTLS(t *testing.T) {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 		w := httptest.NewRecorder()
 		guard.ServeHTTP(w, req)
+		if w.Code != c.want {
+			t.Errorf("case %d: status %d, want %d", i, w.Code, c.want)
+		}
+	}
+}
+
+// TestOwnSecret covers a cluster with API tokens, whose gateways have none.
+func TestOwnSecret(t *testing.T) {
+	var admin string
+	_, tokens := openFile(t, func(f *File) { admin = f.Add("ann", certs.Admin, time.Time{}) })
+	withTLS := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
+	const read, status = "/pelorus.binlog.v1.LogService/Read", "/pelorus.control.v1.BinlogService/GetBinlog"
+	for i, c := range []struct {
+		node        *transport.Node
+		token, path string
+		want        int
+	}{
+		{nil, "", read, 200}, {nil, "", status, 401}, {nil, admin, read, 403}, {withTLS, "", read, 401},
+	} {
+		req := httptest.NewRequest(http.MethodPost, "http://localhost"+c.path, nil)
+		req.Header.Set("Authorization", "Bearer "+c.token)
+		w := httptest.NewRecorder()
+		NewGuard(c.node, ControlRules(), tokens, nil).Wrap(
+			http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})).ServeHTTP(w, req)
 		if w.Code != c.want {
 			t.Errorf("case %d: status %d, want %d", i, w.Code, c.want)
 		}

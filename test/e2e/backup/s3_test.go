@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -64,7 +66,8 @@ func startS3(t *testing.T) string {
 	return url
 }
 
-// TestS3 backs up to a real S3 server, prunes, and restores the destroyed cluster from it.
+// TestS3 backs up to a real S3 server, prunes, and restores the destroyed cluster from it. A
+// merged binlog shares the storage.
 func TestS3(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	eachFlavor(t, func(t *testing.T, flavor string) {
@@ -73,6 +76,7 @@ func TestS3(t *testing.T) {
 		f := on(t, bank.StartCluster(t, bank.Options{
 			Flavor: flavor, Args: []string{"--backup-url", url, "--backup-key-file", key},
 		}))
+		f.run("binlog enable bank")
 		load := bank.StartLoad(t, f.DB(bank.Keyspace))
 		f.backUp(bank.Keyspace)
 		f.backUp(bank.Keyspace)
@@ -82,6 +86,7 @@ func TestS3(t *testing.T) {
 		}
 		load.WaitProgress(f.Cluster)
 		archived := f.awaitRestorable(bank.Keyspace)
+		logged := awaitMergedBinlog(t, f.Cluster, url, key)
 		f.destroy()
 		load.Stop()
 
@@ -97,5 +102,35 @@ func TestS3(t *testing.T) {
 			t.Errorf("the restore point %s precedes the listed range, which reached %s", point, archived)
 		}
 		load.AuditRestored(t, r.Cluster, bank.Keyspace, point, time.Now())
+		if out := r.Pelorus("binlog", "status", bank.Keyspace); !strings.Contains(out, "has no merged binlog") {
+			t.Errorf("the restored keyspace has the original's log:\n%s", out)
+		}
+		if left := mergedBinlogObjects(t, url, key); left < logged {
+			t.Errorf("%d of the log's %d objects are left", left, logged)
+		}
 	})
+}
+
+// awaitMergedBinlog waits until a restarted control node reads the log from the storage. It returns
+// the number of objects.
+func awaitMergedBinlog(t *testing.T, c *cluster.Cluster, url, key string) int {
+	c.Pelorus("local", "restart", "--dir", c.Dir, "control-1")
+	c.WaitFor("a commit in the merged binlog", func() error {
+		out, err := c.Try("sql", "--keyspace", bank.Keyspace, "-e", "SHOW BINLOG EVENTS LIMIT 30")
+		if err == nil && !strings.Contains(out, "Xid") {
+			return fmt.Errorf("it starts with\n%s", out)
+		}
+		return err
+	})
+	return mergedBinlogObjects(t, url, key)
+}
+
+func mergedBinlogObjects(t *testing.T, url, key string) int {
+	repo, err := storage.Open(storage.Config{URL: url, KeyFile: key})
+	must(t, err)
+	names, err := repo.List(t.Context(), "merged-binlogs", true)
+	if len(names) == 0 {
+		t.Fatalf("the merged binlog has no objects: %v", err)
+	}
+	return len(names)
 }

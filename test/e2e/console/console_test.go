@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -71,6 +72,19 @@ func TestMigration(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	c := startShop(t, servers.MariaDB)
 	runScenario(t, "migration", signInLink(c), fixture{c, t}.answer)
+}
+
+func TestBinlog(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := startShop(t, servers.MariaDB)
+	c.Pelorus("binlog", "enable", "shop")
+	host, port, _ := strings.Cut(c.Gateway, ":")
+	consumer := exec.CommandContext(t.Context(), "mariadb-binlog", "--no-defaults", "--read-from-remote-server",
+		"--host="+host, "--port="+port, "--user=root", "--stop-never", "--stop-never-slave-server-id=4242",
+		"binlog.000001")
+	must(t, consumer.Start())
+	t.Cleanup(func() { _ = consumer.Wait() }) // it is killed
+	runScenario(t, "binlog", signInLink(c), nil)
 }
 
 func TestClusterFile(t *testing.T) {

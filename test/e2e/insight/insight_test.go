@@ -128,6 +128,9 @@ func (f fixture) scrape() (string, error) {
 // labels in the alert rules exist.
 func (f fixture) checkMetrics(afterFailover bool) {
 	want := selectors(f.t)
+	// TestOperating in test/e2e/binlog checks these. This cluster has no merged binlog.
+	delete(want, "pelorus_binlog_running")
+	delete(want, "pelorus_binlog_lag_seconds")
 	if !afterFailover {
 		delete(want, "pelorus_orchestrator_findings")
 		delete(want, "pelorus_orchestrator_recoveries_ended_total")

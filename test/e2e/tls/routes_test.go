@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/pelorusdb/pelorus/internal/api/activityv1"
+	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -97,6 +98,7 @@ func procedures() map[certs.Role][]string {
 	// The harness links the other descriptors.
 	_, _ = changev1.File_pelorus_change_v1_change_proto, gatewayv1.File_pelorus_gateway_v1_gateway_proto
 	_ = activityv1.File_pelorus_activity_v1_activity_proto
+	_ = binlogv1.File_pelorus_binlog_v1_binlog_proto
 	_ = undov1.File_pelorus_undo_v1_undo_proto
 	_ = hostv1.File_pelorus_host_v1_host_proto
 	all := map[certs.Role][]string{}
@@ -111,7 +113,7 @@ func procedures() map[certs.Role][]string {
 		}
 		for i := range f.Services().Len() {
 			switch f.Services().Get(i).Name() { // these share a file
-			case "ActivityService", "UndoService", "RehearsalService":
+			case "ActivityService", "UndoService", "RehearsalService", "LogService", "WriterService":
 				role = certs.Control
 			case "AgentActivityService", "AgentUndoService":
 				role = certs.Tablet
@@ -203,7 +205,8 @@ func (fx *fixture) checkRoutes() {
 			public},
 		"topo": {caller{node: fx.Node(certs.Topo)}, public},
 		"gateway": {caller{node: fx.Node(certs.Gateway)},
-			kv + `|InsightService/(GetDigests|GetTraffic|GetDatabaseLoads|GetSlowQueries|GetRuleCounts|Explain)$`},
+			kv + `|InsightService/(GetDigests|GetTraffic|GetDatabaseLoads|GetSlowQueries|GetRuleCounts|Explain)$` +
+				`|^/pelorus.binlog.v1.LogService/`},
 		"agent": {caller{node: fx.Node(certs.Tablet)},
 			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData)$`},
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},

@@ -24,23 +24,30 @@ import {
   usePaged,
 } from "../ui/basics";
 import { ReplicationTree } from "../ui/ReplicationTree";
+import { Binlogs } from "./Binlogs";
 import { Shard } from "./Shard";
 import { Versions } from "./Versions";
 import { RunningWorkflows } from "./Workflows";
 
 export function Topology({ path }: { path: string[] }) {
   if (path.length === 2) return <Shard keyspace={path[0]} name={path[1]} />;
-  const versions = path[0] === "versions";
+  const [current, content] =
+    path[0] === "versions"
+      ? ["Versions", <Versions />]
+      : path[0] === "binlogs"
+        ? ["Binlogs", <Binlogs />]
+        : ["Shards", <Shards />];
   return (
     <Page title="Topology">
       <Tabs
-        current={versions ? "Versions" : "Shards"}
+        current={current}
         tabs={[
           ["Shards", href("topology")],
+          ["Binlogs", href("topology", "binlogs")],
           ["Versions", href("topology", "versions")],
         ]}
       />
-      {versions ? <Versions /> : <Shards />}
+      {content}
     </Page>
   );
 }

@@ -78,9 +78,17 @@ const (
 	varInvoker       = 11
 	varDatabases     = 12
 	varMicroseconds  = 13
+	varTimestampMode = 16
+	varXID           = 17
+	varUTF8Collation = 18
+	varPrimaryKey    = 19
+	varEncryption    = 20
 	varMariaMicros   = 128
 	varMariaXID      = 129
 )
+
+// tooManyDatabases replaces the count of varDatabases, which then has no names.
+const tooManyDatabases = 254
 
 // readStatusVars parses the status variables. Each starts with a code that implies its length. Like
 // the servers, it stops at the first unknown code; the relevant variables come first.
@@ -108,9 +116,8 @@ func (b *Query) readStatusVar(c *cursor) (isKnown bool) {
 		b.InvokerUser = c.shortBytes()
 		c.shortBytes()
 	case varDatabases:
-		const tooMany = 254
 		n := c.u8()
-		if n == tooMany {
+		if n == tooManyDatabases {
 			break
 		}
 		for range n {
@@ -119,7 +126,9 @@ func (b *Query) readStatusVar(c *cursor) (isKnown bool) {
 		}
 	case varTimeNames:
 		b.TimeNames = c.u16()
-	case varDatabaseSet:
+	case varTimestampMode, varPrimaryKey, varEncryption:
+		c.u8()
+	case varDatabaseSet, varUTF8Collation:
 		c.u16()
 	case varMicroseconds, varMariaMicros:
 		b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16
@@ -128,7 +137,7 @@ func (b *Query) readStatusVar(c *cursor) (isKnown bool) {
 		b.AutoIncrementOffset = c.u16()
 	case varFlags, varWritten:
 		c.u32()
-	case varTableMap, varMariaXID:
+	case varTableMap, varXID, varMariaXID:
 		c.u64()
 	default:
 		return false

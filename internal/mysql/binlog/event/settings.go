@@ -1,6 +1,9 @@
 package event
 
-import "slices"
+import (
+	"encoding/binary"
+	"slices"
+)
 
 // noForeignKeyChecks is the bit of varFlags for foreign_key_checks = 0, in both flavors.
 const noForeignKeyChecks = 1 << 26
@@ -22,6 +25,11 @@ type SettingsEdit struct {
 	TimeZone string
 	// InvokerUser and InvokerHost replace the value of CURRENT_USER, if the event has one.
 	InvokerUser, InvokerHost string
+	// AnyDatabase removes the names of the databases that the statement changes. A parallel applier
+	// then runs it alone.
+	AnyDatabase bool
+	// XID replaces the ID with which an atomic DDL statement was committed, unless it is 0.
+	XID uint64
 }
 
 // Apply returns a changed copy of Query.StatusVariables.
@@ -40,6 +48,10 @@ func (e SettingsEdit) Apply(statusVariables []byte) (out []byte) {
 		case code == varAutoIncrement && e.DefaultAutoIncrement:
 		case code == varInvoker && e.InvokerUser != "":
 			out = appendShort(appendShort(append(out, code), e.InvokerUser), e.InvokerHost)
+		case code == varDatabases && e.AnyDatabase:
+			out = append(out, code, tooManyDatabases)
+		case (code == varXID || code == varMariaXID) && e.XID != 0:
+			out = binary.LittleEndian.AppendUint64(append(out, code), e.XID)
 		case code == varFlags && e.NoForeignKeyChecks:
 			out = append(out, variable...)
 			out[len(out)-1] |= noForeignKeyChecks >> 24 // the last byte is the highest

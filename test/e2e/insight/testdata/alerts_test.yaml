@@ -307,3 +307,35 @@ tests:
             exp_annotations:
               summary: Keyspace a has no recent backup.
               runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/backups.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_binlog_running{keyspace="a",instance="1"}'
+        values: 0x20
+      - series: 'pelorus_binlog_running{keyspace="b",instance="1"}'
+        values: 0x20
+      - series: 'pelorus_binlog_running{keyspace="b",instance="2"}'
+        values: 1x20
+    alert_rule_test:
+      - {eval_time: 0m, alertname: PelorusBinlogStopped}
+      - eval_time: 20m
+        alertname: PelorusBinlogStopped
+        exp_alerts:
+          - exp_labels: {severity: "critical", keyspace: "a"}
+            exp_annotations:
+              summary: No control node can write the merged binlog of a.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/binlog.md
+  - interval: 1m
+    input_series:
+      - series: 'pelorus_binlog_lag_seconds{keyspace="a"}'
+        values: 300x20
+      - series: 'pelorus_binlog_lag_seconds{keyspace="b"}'
+        values: 2x20
+    alert_rule_test:
+      - {eval_time: 0m, alertname: PelorusBinlogLag}
+      - eval_time: 20m
+        alertname: PelorusBinlogLag
+        exp_alerts:
+          - exp_labels: {severity: "warning", keyspace: "a"}
+            exp_annotations:
+              summary: The merged binlog of a is more than a minute behind.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/guides/binlog.md
