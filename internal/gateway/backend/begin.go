@@ -202,7 +202,7 @@ func (b *Backend) markBegun(p *ShardSession) {
 // statement's shard, and isPrepared is true for COM_STMT_EXECUTE.
 func (b *Backend) PipelineBegin(p *ShardSession, sh *discovery.Shard, pl *plan.Plan, isPrepared bool) (int, error) {
 	statements := b.beginStatements(p)
-	if pl != nil && pl.Writes() {
+	if pl != nil && mayLogRows(pl, pl.Writes()) {
 		if first := b.beginWrite(p, sh, pl, isPrepared); len(first) > 0 {
 			p.optionalAhead = len(first)
 			statements = append(first, statements...)

@@ -79,6 +79,9 @@ func (b *Backend) logsOwnText(p *plan.Plan) bool {
 	return p.Uses&props.CallsStored == 0 && len(p.Volatility.Written) == 1
 }
 
+// mayLogRows reports whether a query of pl, which may be nil, needs beginWrite.
+func mayLogRows(pl *plan.Plan, isWrite bool) bool { return isWrite || pl != nil && callsWriter(pl) }
+
 // beginWrite must precede each write of pl on p, which is to sh. It returns the statements to send
 // first, whose errors do not matter. isPrepared is true for COM_STMT_EXECUTE, whose text has no
 // stamp. Concurrent queries must hold b.txMu.

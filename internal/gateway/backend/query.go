@@ -182,7 +182,7 @@ func (x *shardQuery) send() (err error) {
 	p.rowLocks = p.rowLocks || q.Lock
 	p.checkedKeys = p.checkedKeys || q.ChecksKey
 	p.lockedParents = p.lockedParents || q.ChecksKey && !q.SeeksChildren
-	if q.Write {
+	if mayLogRows(r.plan, q.Write) {
 		p.prepend(b.beginWrite(p, x.shard, r.plan, false)...)
 	}
 	b.txMu.Unlock()

@@ -233,7 +233,7 @@ func (r *Statement) WithConn(
 	if err := b.PinClock(p, pl); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
-	if q.Write {
+	if mayLogRows(pl, q.Write) {
 		p.prepend(b.beginWrite(p, sh, pl, false)...)
 	}
 	// KILL can reach the connection only while it is tracked.

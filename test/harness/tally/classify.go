@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -91,6 +92,8 @@ func ownKind(text string, words parse.Cursor) Kind {
 	case strings.HasPrefix(text, "/* pelorus waits "):
 		return Background
 	case words.Is("SHOW"), names("information_schema"), names("performance_schema"):
+		return Background
+	case text == stamp.ClockSQL:
 		return Background
 	// The catalog's reader prepares a new connection, whose login can precede the measurement.
 	case words.Is("SET") && names("sql_quote_show_create"):
