@@ -235,7 +235,7 @@ CREATE TABLE home (id INT PRIMARY KEY)
 INSERT INTO t VALUES (1) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 @exec INSERT INTO t VALUES (?{2}) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 INSERT INTO home VALUES (IS_FREE_LOCK('x')) $NEWLINE/* pelorus root:7fffffffffffff.9 */
-CREATE PROCEDURE p() INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */
+CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
 CALL p() $NEWLINE/* pelorus root:7fffffffffffff.9 */
 BEGIN
 INSERT INTO t VALUES (4)
