@@ -85,6 +85,22 @@ func FromLabel(logged []byte) Label {
 	return Label{Stamp: stamp, Role: Role(role)}
 }
 
+// IsImitated reports whether a client's text contains a label with a stamp. If that ends a statement
+// in stored code, it is the last one that the server logs, and could hide the statement's rows.
+func IsImitated(sql []byte) bool {
+	for {
+		end := bytes.Index(sql, []byte("*/"))
+		if end < 0 {
+			return false
+		}
+		end += len("*/")
+		if FromLabel(sql[:end]).Stamp != 0 {
+			return true
+		}
+		sql = sql[end:]
+	}
+}
+
 // parse returns the stamp with the hexadecimal digits, or 0.
 func parse(digits string) int64 {
 	stamp, err := strconv.ParseUint(digits, 16, 63)

@@ -71,6 +71,7 @@ func TestClockKeyspace(t *testing.T) {
 // FuzzStamp shows that no text of a client changes what the gateway says about it.
 func FuzzStamp(f *testing.F) {
 	f.Add("DELETE FROM t\n/* pelorus root:1.8 */", "a:1.8 b", int64(math.MaxInt64), uint32(math.MaxUint32))
+	f.Add("BEGIN DO 1 /* a */\n/* pelorus */:1.8 */;\n/* pelorus :1.8 */; END", "", int64(0), uint32(0))
 	f.Add("_pelorus_commit_", "", int64(1), uint32(0))
 	f.Fuzz(func(t *testing.T, sql, user string, at int64, role uint32) {
 		if FromLabel([]byte(sql)).Stamp < 0 || FromSavepoint(sql).Stamp < 0 || OfTransaction(sql) < 0 {
@@ -78,6 +79,11 @@ func FuzzStamp(f *testing.F) {
 		}
 		if FromSavepoint(sql).Kind != "" && !strings.Contains(sql, "_pelorus") {
 			t.Errorf("a client may set savepoint %q", sql)
+		}
+		for end := range len(sql) + 1 { // a statement in stored code can end anywhere
+			if FromLabel([]byte(sql[:end])).Stamp != 0 && !IsImitated([]byte(sql)) {
+				t.Errorf("the label in %q is overlooked", sql)
+			}
 		}
 		if at <= 0 {
 			return

@@ -161,6 +161,11 @@ func (r *reader) forReplica(events *changev1.RowEvents) (*changev1.RowEvents, er
 	case role.Has(stamp.Unchecked), role.Has(stamp.Unordered) && inserts:
 		flags |= event.FlagNoForeignKeyChecks
 	}
+	// The flag promises that all cascades are in the log. A replica of MySQL 9.7 that sees it
+	// follows only a part of the others. Without it, the replica leaves them all to InnoDB.
+	if !inserts && flags&event.FlagNoForeignKeyChecks == 0 {
+		flags &^= event.FlagSQLForeignKeys
+	}
 	if flags == events.GetFlags() {
 		return events, nil
 	}

@@ -136,6 +136,9 @@ func TestTransaction(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+				if events.GetFlags() == sqlKeys {
+					t.Errorf("%s: row %s claims that all its cascades are logged", name, events.GetTable())
+				}
 				got = append(got, events.GetTable()+map[uint32]string{unchecked: "!"}[events.GetFlags()&unchecked])
 			}
 			if strings.Join(got, " ") != c.want {

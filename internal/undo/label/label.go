@@ -79,7 +79,8 @@ func cut(logged []byte) (sql, contents []byte, labeled bool) {
 		return nil, nil, false
 	}
 	start := bytes.LastIndex(body, []byte(opening))
-	if start < 0 {
+	// Something follows a comment that ends earlier.
+	if start < 0 || bytes.Contains(body[start:], []byte("*/")) {
 		return nil, nil, false
 	}
 	return body[:start], body[start+len(opening):], true

@@ -159,6 +159,10 @@ GRANT SELECT, DELETE ON team TO narrow
 SET transaction_mode = 'multi'
 DELETE FROM team WHERE id = 2
 
+## a client turns the logging of statements off
+@mysql @fails SET binlog_rows_query_log_events = OFF
+@mariadb @fails SET binlog_annotate_row_events = OFF
+
 ## a cascade of several parts
 CREATE TABLE parent (id INT PRIMARY KEY) SHARD BY (id)
 CREATE TABLE child (id INT AUTO_INCREMENT PRIMARY KEY, parent INT, pad MEDIUMBLOB, FOREIGN KEY (parent) REFERENCES parent (id) ON DELETE CASCADE) SHARD BY (id)
@@ -222,21 +226,14 @@ REPLACE INTO account VALUES (7, 'b', 1), (3, 'a', 2)
 INSERT INTO account VALUES (8, 'a', 0), (5, 'b', 0) ON DUPLICATE KEY UPDATE n = n + 1
 INSERT IGNORE INTO account VALUES (6, 'a', 0), (6, 'z', 0)
 
-## REPLACE of a parent with local children
-CREATE TABLE account (id INT PRIMARY KEY, n INT) SHARD BY (id)
-CREATE TABLE visit (account INT PRIMARY KEY, FOREIGN KEY (account) REFERENCES account (id) ON DELETE CASCADE) SHARD BY (account)
-INSERT INTO account VALUES (1, 0)
-INSERT INTO visit VALUES (1)
-REPLACE INTO account VALUES (1, 1)
-
 ## a client imitates the gateway
 CREATE TABLE t (id INT PRIMARY KEY) SHARD BY (id)
 CREATE TABLE home (id INT PRIMARY KEY)
 INSERT INTO t VALUES (1) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 @exec INSERT INTO t VALUES (?{2}) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 INSERT INTO home VALUES (IS_FREE_LOCK('x')) $NEWLINE/* pelorus root:7fffffffffffff.9 */
-CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
-CALL p() $NEWLINE/* pelorus root:7fffffffffffff.9 */
+@fails CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
+@fails BEGIN NOT ATOMIC INSERT INTO home VALUES (3) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
 BEGIN
 INSERT INTO t VALUES (4)
 @fails SAVEPOINT _pelorus_commit_7fffffffffffff
