@@ -231,7 +231,7 @@ CREATE TABLE t (id INT PRIMARY KEY) SHARD BY (id)
 CREATE TABLE home (id INT PRIMARY KEY)
 INSERT INTO t VALUES (1) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 @exec INSERT INTO t VALUES (?{2}) $NEWLINE/* pelorus root:7fffffffffffff.9 */
-INSERT INTO home VALUES (IS_FREE_LOCK('x')) $NEWLINE/* pelorus root:7fffffffffffff.9 */
+DELETE FROM t WHERE id = 1 AND IS_FREE_LOCK('x') $NEWLINE/* pelorus root:7fffffffffffff.9 */
 @fails CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
 @fails BEGIN NOT ATOMIC INSERT INTO home VALUES (3) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
 BEGIN
