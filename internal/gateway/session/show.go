@@ -23,6 +23,8 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 		return s.showVariables(snap, st)
 	case "STATUS": // see asksSnapshotPosition
 		return s.sendTextResult(newTextResult([]string{"Variable_name", "Value"}))
+	case "TABLES", "EVENTS": // see listsSystemObjectsForDump
+		return s.sendTextResult(singleColumnResult("Name"))
 	case "PELORUS CONNECTIONS":
 		return s.showConnections()
 	case "PELORUS DIGESTS":
@@ -35,7 +37,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	result := localShow(st, &showContext{
 		Snapshot: snap, Database: s.back.Route.Scope.Database, Grants: s.user.account.Grants, Warnings: s.last.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
-		Clients: s.visibleClients,
+		Clients: s.visibleClients, ListsMySQL: s.isMysqldump(),
 		Pools: func() map[string]pool.Stats {
 			stats := map[string]pool.Stats{}
 			for server, p := range s.shared.Targets.Pools() {
@@ -49,6 +51,23 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 		return s.filterDatabases(result, st.Where.Range().Text(sql))
 	}
 	return s.sendTextResult(result)
+}
+
+// isMysqldump reports whether the client is MySQL's mysqldump. With --all-databases, it puts off every
+// database until it has dumped the one called mysql. If there is none, it dumps nothing and reports
+// success. That client is therefore shown an empty one.
+func (s *Session) isMysqldump() bool {
+	attributes := s.user.login.Attrs
+	return attributes["program_name"] == "mysqldump" && attributes["_client_name"] == "libmysql"
+}
+
+// listsSystemObjectsForDump reports whether mysqldump asks what its empty database has.
+func (s *Session) listsSystemObjectsForDump(stmt parse.Statement) bool {
+	show, ok := stmt.(*parse.ShowStmt)
+	if !ok || s.back.Route.Scope.Database != "mysql" || !s.isMysqldump() {
+		return false
+	}
+	return show.DB.Name == "" && (showKind(show) == "TABLES" || showKind(show) == "EVENTS")
 }
 
 // filterDatabases replaces SHOW DATABASES WHERE with a query, by which any server evaluates the

@@ -81,6 +81,8 @@ type showContext struct {
 	Clients  func() []clients.Info
 	Pools    func() map[string]pool.Stats // by server
 	Plans    func() int                   // number of cached plans
+	// ListsMySQL adds the database mysql; see isMysqldump.
+	ListsMySQL bool
 }
 
 // showKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
@@ -143,9 +145,12 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 }
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
-	// No user has a privilege on mysql or sys, and mysqldump would try to dump them.
+	// No user has a privilege on mysql or sys, and tools would try to dump them.
 	isDropped := func(name string) bool { return liveDatabase(f.Snapshot, name) == nil }
 	names := append(slices.DeleteFunc(f.databases(), isDropped), "information_schema", "performance_schema")
+	if f.ListsMySQL {
+		names = append(names, "mysql")
+	}
 	slices.Sort(names)
 	title := "Database"
 	if st.HasLike {

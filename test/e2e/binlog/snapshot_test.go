@@ -48,6 +48,7 @@ func TestPositionOfDump(t *testing.T) {
 			fx.run("privileges", fixture.testLockPrivileges)
 			fx.run("mydumper", load.testMydumper)
 			fx.run("dumps", load.testDumps)
+			fx.run("dumps without a position", fixture.testPlainDump)
 			if failure := load.failure.Load(); failure != nil {
 				t.Errorf("a write has failed: %v", *failure)
 			}
@@ -366,11 +367,11 @@ func (l *ticks) testDumps(fx fixture) {
 	if fx.Flavor == servers.MySQL {
 		variants = []variant{
 			{options: "--single-transaction --source-data=2" + both},
-			{options: "--single-transaction --source-data=2 --set-gtid-purged=OFF --all-databases", byFile: true},
-			{options: "--source-data=2" + both},
+			{options: "--single-transaction --source-data=2 --set-gtid-purged=OFF -A --routines --events", byFile: true},
+			{options: "--source-data=2 --all-databases"},
 			{options: "--single-transaction shop"},
 			{options: "--single-transaction --source-data=2" + both, version: "mysql-8.4"},
-			{options: "--single-transaction --source-data=2" + both, version: "mysql-8.0"},
+			{options: "--single-transaction --source-data=2 --all-databases", version: "mysql-8.0"},
 		}
 	}
 	for i, v := range variants {
@@ -382,6 +383,9 @@ func (l *ticks) testDumps(fx fixture) {
 			source := fx.source(i % len(fx.gateways))
 			text, err := fx.dump(tool, source.Addr, v.options)
 			fx.must(err)
+			if !bytes.Contains(text, []byte("INSERT INTO `tick`")) {
+				fx.t.Fatalf("the dump has no rows:\n%.4000s", text)
+			}
 			if v.byFile {
 				at := regexp.MustCompile(`_LOG_FILE='(.*)', \w+_LOG_POS=(\d+)`).FindSubmatch(text)
 				if at == nil {
@@ -400,6 +404,18 @@ func (l *ticks) testDumps(fx fixture) {
 			defer l.pause()()
 			fx.replica.AwaitEqual(fx.db, databases...)
 		})
+	}
+}
+
+// testPlainDump checks that a user who may not see the log takes no lock, and still gets every database.
+func (fx fixture) testPlainDump() {
+	fx.exec("CREATE USER reader", "GRANT SELECT, SHOW VIEW, TRIGGER, LOCK TABLES ON *.* TO reader")
+	for _, options := range []string{"--single-transaction", "--lock-tables"} {
+		text, err := fx.dump(fx.replica.Tool("dump"), fx.Gateway, "-u reader --all-databases "+options)
+		fx.must(err)
+		if !bytes.Contains(text, []byte("INSERT INTO `item`")) || bytes.Contains(text, []byte("GTID_PURGED")) {
+			fx.t.Errorf("the dump with %s has no rows, or a position:\n%.4000s", options, text)
+		}
 	}
 }
 
