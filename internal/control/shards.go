@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -213,6 +214,12 @@ func (s shardService) DeleteShard(
 	rec, err := s.shardRecord(ctx, req.Msg.GetKeyspace(), req.Msg.GetName())
 	if err != nil {
 		return nil, err
+	}
+	if !rec.GetServing() && rec.GetTerm() > 0 {
+		old := binlogs.OldShards{Topo: s.Topo, App: s.App, Node: s.Security.Node}
+		if err := old.AwaitRead(ctx, rec.GetKeyspace(), rec.GetName()); err != nil {
+			return nil, err
+		}
 	}
 	if err := s.deleteShards(ctx, []*topov1.Shard{rec}, req.Msg.GetRecursive(), req.Msg.GetForce()); err != nil {
 		return nil, err

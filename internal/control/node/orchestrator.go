@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
 	"github.com/pelorusdb/pelorus/internal/ops/backups"
+	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
@@ -35,6 +36,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -65,6 +67,8 @@ type orchestrator struct {
 
 // identity holds the identity and settings of this control node.
 type identity struct {
+	// transport has the certificate with which this node calls others.
+	transport      *transport.Node
 	name, address  string
 	hooks          *hooks.Hooks
 	accounts       credentials.Credentials
@@ -142,6 +146,7 @@ func workflowKinds(
 	// A cutover must not block or kill the connections that carry it out.
 	trusted := []string{n.accounts.Stream.User, n.accounts.DBA.User}
 	movementDeps := movement.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream, Compile: compiled}
+	movementDeps.AwaitRead = binlogs.OldShards{Topo: tp, App: n.accounts.App, Node: n.transport}.AwaitRead
 	indexDeps := indexes.Deps{Deps: movementDeps, DBA: n.accounts.DBA}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{

@@ -64,6 +64,8 @@ type Deps struct {
 	Login credentials.Login
 	// Compile compiles the current vschemas. If it is nil, stored code is not checked against them.
 	Compile func(ctx context.Context) (*vschema.Cluster, error)
+	// AwaitRead, if it is not nil, fails while a merged binlog needs a shard that no longer serves.
+	AwaitRead func(ctx context.Context, keyspace, shard string) error
 }
 
 // TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside

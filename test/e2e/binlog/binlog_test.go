@@ -3,6 +3,8 @@ package binlog
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -86,6 +88,7 @@ func TestChangesOfTopology(t *testing.T) {
 						fx.Pelorus("reshard", command, "--wait", "shop.split")
 						load.await(fx)
 					}
+					fx.Pelorus("local", "remove-shards", "--dir", fx.Dir, "--force", keyspace, "80-")
 				}},
 			} {
 				passed := fx.run(step.name, func(fx fixture) {
@@ -127,6 +130,40 @@ func TestCoordinatorInAnotherKeyspace(t *testing.T) {
 			if transfers := fx.wantWholeTransfers(journal); transfers != 3 {
 				t.Errorf("the replica has applied %d transfers, want 3", transfers)
 			}
+		})
+	}
+}
+
+// TestReshardDuringOutage has the log fall behind two cutovers, because its storage is unavailable.
+func TestReshardDuringOutage(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			storage := filepath.Join(t.TempDir(), "log")
+			fx := start(t, options{
+				Options: cluster.Options{Flavor: flavor}, enable: []string{"--storage-url", "file://" + storage},
+			}).withReplica()
+			fx.createBank()
+			fx.Pelorus("local", "add-shards", "--dir", fx.Dir, "--replicas", "0", keyspace, "-")
+			fx.Pelorus("reshard", "create", "--wait", "--source-shards=-80,80-", "--target-shards=-", "shop.merge")
+			fx.awaitReplica()
+			journal := fx.replica.OpenJournal()
+			load := fx.startTransfers()
+
+			fx.must(os.Rename(storage, storage+".away"))
+			for _, command := range []string{"switch-traffic", "reverse-traffic", "cancel"} {
+				load.await(fx)
+				fx.Pelorus("reshard", command, "--wait", "shop.merge")
+			}
+			remove := []string{"local", "remove-shards", "--dir", fx.Dir, "--force", keyspace, "-"}
+			if out, err := fx.Try(remove...); !strings.Contains(fmt.Sprint(out, err), "merged binlog has not caught up") {
+				t.Fatalf("the removal of a shard that the log has not read: %s %v", out, err)
+			}
+			fx.must(os.Rename(storage+".away", storage))
+			load.stop()
+			fx.awaitReplica()
+			fx.wantWholeTransfers(journal)
+			fx.Pelorus(remove...)
 		})
 	}
 }

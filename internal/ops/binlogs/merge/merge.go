@@ -233,7 +233,7 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 
 	buffered, elapsed := m.cfg.Log.Buffered(), time.Since(m.lastFlush)
 	hasNews := buffered >= flushBytes || buffered > 0 && elapsed >= flushInterval
-	if hasNews || m.hasPassed && elapsed >= idleFlushInterval {
+	if hasNews || m.hasPassedNote || m.hasPassed && elapsed >= idleFlushInterval {
 		err = m.flush(ctx)
 	}
 	return c.head.commit != nil, err
@@ -307,6 +307,7 @@ func (m *Merger) pass(ctx context.Context, c choice) error {
 	if err := m.progress.Pass(s.place, c.head.note); err != nil {
 		return err
 	}
+	m.hasPassedNote = true
 	return m.updateShards(ctx)
 }
 
@@ -365,6 +366,7 @@ func (m *Merger) flush(ctx context.Context) error {
 	}
 	m.lastFlush = time.Now()
 	m.hasPassed = false
+	m.hasPassedNote = false
 	m.end, err = m.cfg.Log.Flush(ctx, checkpoint)
 	return err
 }

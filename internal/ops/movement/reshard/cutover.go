@@ -342,6 +342,11 @@ func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 				return run.Permanent(fmt.Errorf("cannot remove %s/%s: the shard is serving",
 					j.spec.GetKeyspace(), shard))
 			}
+			if j.AwaitRead != nil {
+				if err := j.AwaitRead(ctx, j.spec.GetKeyspace(), shard); err != nil {
+					return err
+				}
+			}
 			tablets, err := j.Topo.Tablets(ctx, j.spec.GetKeyspace(), shard)
 			if err != nil {
 				return err
