@@ -67,8 +67,24 @@ func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte) error {
 			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Database, o.Table))
 		}
 	}
+	if err == nil && st.Verb == grant.VerbGrant && st.Privileges == st.Privileges&grant.Replication {
+		s.warnOfReplicaPlugin(st.Targets)
+	}
 	s.last.warnings = s.last.warnings[:0]
 	return s.sendOutcome(s.shared.accountError(err))
+}
+
+// warnOfReplicaPlugin warns of accounts with which a MariaDB replica cannot log in. Its own error
+// would only say that a library is missing.
+func (s *Session) warnOfReplicaPlugin(targets []grant.Target) {
+	for _, t := range targets {
+		a := s.shared.Accounts.Find(t.Name)
+		hasSaltedPassword := a != nil && len(a.Password.GetSaltedHash()) > 0
+		if s.shared.MariaDB && hasSaltedPassword {
+			s.addConditions("Warning", errcode.Refused("a MariaDB replica lacks the plugin caching_sha2_password; "+
+				"for one, run ALTER USER %s IDENTIFIED WITH mysql_native_password BY '...'", t.Name.SQL()))
+		}
+	}
 }
 
 // changeAccounts applies a statement and waits until the gateways enforce it.

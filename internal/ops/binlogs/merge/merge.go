@@ -82,8 +82,11 @@ type Merger struct {
 	users     map[string]grant.Name
 	fail      context.CancelCauseFunc
 	lastFlush time.Time
-	hasPassed bool               // since the last flush
-	end       *binlogv1.Position // of the last flush; nil before the first
+	hasPassed bool // since the last flush
+	// hasPassedNote has the checkpoint stored at once. An old shard may be removed as soon as the
+	// merge has left it, so no successor of this Merger may need it.
+	hasPassedNote bool
+	end           *binlogv1.Position // of the last flush; nil before the first
 
 	mu sync.Mutex
 	// room is signaled when a reader may be able to add to its queue.
