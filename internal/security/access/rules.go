@@ -178,7 +178,9 @@ func ControlRules() Rules {
 	r.add(rehearsals, allow(certs.Admin), "RehearseStatements")
 	// The gateway audits each consumer.
 	r.add("/pelorus.binlog.v1.LogService/", Rule{Roles: []certs.Role{certs.Gateway}, Quiet: true, OwnSecret: true},
-		"Describe Read Locate")
+		"Describe Read")
+	r.add("/pelorus.binlog.v1.LogService/",
+		Rule{Roles: []certs.Role{certs.Gateway, certs.Control}, Quiet: true, OwnSecret: true}, "Locate")
 	r.add("/pelorus.binlog.v1.WriterService/", Rule{Roles: []certs.Role{certs.Control}, Quiet: true, OwnSecret: true},
 		"ListWriters")
 	for path, rule := range r {
