@@ -82,8 +82,11 @@ type Merger struct {
 	users     map[string]grant.Name
 	fail      context.CancelCauseFunc
 	lastFlush time.Time
-	hasPassed bool               // since the last flush
-	end       *binlogv1.Position // of the last flush; nil before the first
+	hasPassed bool // since the last flush
+	// hasPassedNote has the checkpoint stored at once. An old shard may be removed as soon as the
+	// merge has left it, so no successor of this Merger may need it.
+	hasPassedNote bool
+	end           *binlogv1.Position // of the last flush; nil before the first
 
 	mu sync.Mutex
 	// room is signaled when a reader may be able to add to its queue.
@@ -233,7 +236,7 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 
 	buffered, elapsed := m.cfg.Log.Buffered(), time.Since(m.lastFlush)
 	hasNews := buffered >= flushBytes || buffered > 0 && elapsed >= flushInterval
-	if hasNews || m.hasPassed && elapsed >= idleFlushInterval {
+	if hasNews || m.hasPassedNote || m.hasPassed && elapsed >= idleFlushInterval {
 		err = m.flush(ctx)
 	}
 	return c.head.commit != nil, err
@@ -307,6 +310,7 @@ func (m *Merger) pass(ctx context.Context, c choice) error {
 	if err := m.progress.Pass(s.place, c.head.note); err != nil {
 		return err
 	}
+	m.hasPassedNote = true
 	return m.updateShards(ctx)
 }
 
@@ -365,6 +369,7 @@ func (m *Merger) flush(ctx context.Context) error {
 	}
 	m.lastFlush = time.Now()
 	m.hasPassed = false
+	m.hasPassedNote = false
 	m.end, err = m.cfg.Log.Flush(ctx, checkpoint)
 	return err
 }
