@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// MaxAcquireTime limits Acquire. It outlasts the registration of a dead gateway, and the takeover
-	// of a log by another control node.
+	// MaxAcquireTime limits Acquire. It outlasts the registration of a dead gateway, and the
+	// takeover of a log by another control node.
 	MaxAcquireTime = 30 * time.Second
 	// maxLag is how long the log may take to catch up if commits are to be paused. It must do so
 	// twice within MaxPause.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -13,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // fakeCluster is a Session whose log grows as a test says.
@@ -78,7 +78,7 @@ func TestAcquire(t *testing.T) {
 		"silent gateway":           {cluster: &fakeCluster{silent: true}, refusal: "silent"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				c := tc.cluster
 				ctx, cancel := context.WithTimeout(t.Context(), MaxAcquireTime)
 				defer cancel()
@@ -105,7 +105,7 @@ func TestAcquire(t *testing.T) {
 
 // TestWaits runs on the bubble's clock, so the durations are exact.
 func TestWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx := t.Context()
 		c := &fakeCluster{}
 		wantWait := func(keyspace string, want time.Duration) {

@@ -2,8 +2,8 @@
 // lock gives its session a snapshot at a known position of the log.
 //
 // All gateways pause the keyspace's commits for a moment. The pause only makes success likely,
-// because running statements, events and streams ignore it. What proves the position is that the log
-// has the same end before and after the snapshot. See docs/design/merged-binlog.md.
+// because running statements, events and streams ignore it. What proves the position is that the
+// log has the same end before and after the snapshot. See docs/design/merged-binlog.md.
 package readlock
 
 import (

@@ -87,7 +87,8 @@ func findDefiner(accounts []*users.Account, named grant.Name, snap *discovery.Sn
 }
 
 // withPlainDefiner extends the edit of a SHOW statement, which may be nil. A dump at a position of
-// the merged binlog is for a server without Pelorus' accounts, so it names definers as the log does.
+// the merged binlog is for a server without Pelorus' accounts, so it names definers as the log
+// does.
 func (s *Session) withPlainDefiner(st *statement, edit definitionEdit) definitionEdit {
 	show, ok := props.Body(st.tree).(*parse.ShowStmt)
 	if !ok || !strings.HasPrefix(showKind(show), "CREATE ") {

@@ -53,9 +53,9 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	return s.sendTextResult(result)
 }
 
-// isMysqldump reports whether the client is MySQL's mysqldump. With --all-databases, it puts off every
-// database until it has dumped the one called mysql. If there is none, it dumps nothing and reports
-// success. That client is therefore shown an empty one.
+// isMysqldump reports whether the client is MySQL's mysqldump. With --all-databases, it puts off
+// every database until it has dumped the one called mysql. If there is none, it dumps nothing and
+// reports success. That client is therefore shown an empty one.
 func (s *Session) isMysqldump() bool {
 	attributes := s.user.login.Attrs
 	return attributes["program_name"] == "mysqldump" && attributes["_client_name"] == "libmysql"

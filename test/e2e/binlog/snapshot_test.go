@@ -193,7 +193,8 @@ func (s session) position() int {
 // wantRowsAt requires that a session reads exactly the rows at a position.
 func (l *ticks) wantRowsAt(s session, position int) {
 	s.t.Helper()
-	rows := lastNumber(s.value("SELECT COUNT(*) FROM shop.tick")) + lastNumber(s.value("SELECT COUNT(*) FROM tenant.item"))
+	rows := lastNumber(s.value("SELECT COUNT(*) FROM shop.tick"))
+	rows += lastNumber(s.value("SELECT COUNT(*) FROM tenant.item"))
 	if got := l.before + rows - 1; got != position {
 		s.t.Errorf("the session reads the rows of %d transactions, but its position is %d", got, position)
 	}
@@ -367,7 +368,7 @@ func (l *ticks) testDumps(fx fixture) {
 	if fx.Flavor == servers.MySQL {
 		variants = []variant{
 			{options: "--single-transaction --source-data=2" + both},
-			{options: "--single-transaction --source-data=2 --set-gtid-purged=OFF -A --routines --events", byFile: true},
+			{options: "--single-transaction --source-data=2 --set-gtid-purged=OFF -A -R --events", byFile: true},
 			{options: "--source-data=2 --all-databases"},
 			{options: "--single-transaction shop"},
 			{options: "--single-transaction --source-data=2" + both, version: "mysql-8.4"},
@@ -407,7 +408,8 @@ func (l *ticks) testDumps(fx fixture) {
 	}
 }
 
-// testPlainDump checks that a user who may not see the log takes no lock, and still gets every database.
+// testPlainDump checks that a user who may not see the log takes no lock, and still gets every
+// database.
 func (fx fixture) testPlainDump() {
 	fx.exec("CREATE USER reader", "GRANT SELECT, SHOW VIEW, TRIGGER, LOCK TABLES ON *.* TO reader")
 	for _, options := range []string{"--single-transaction", "--lock-tables"} {
@@ -480,7 +482,7 @@ func (l *ticks) testOutages(fx fixture) {
 	}
 	restart := func(name string) { fx.Pelorus("local", "restart", "--dir", fx.Dir, name) }
 
-	// Nobody releases this lock.
+	// The gateway dies before it can release this lock.
 	fx.session(fx.gateways[1]).exec(readLock)
 	fx.Kill("gateway-2")
 	l.await(fx)

@@ -32,8 +32,9 @@ type catchUp struct {
 	goals map[*shard]int64
 }
 
-// Locate waits until the log has stored every transaction that any shard had committed when the call
-// began, and returns the log's end. ctx must limit the wait, which lasts while a shard is down.
+// Locate waits until the log has stored every transaction that any shard had committed when the
+// call began, and returns the log's end. ctx must limit the wait, which lasts while a shard is
+// down.
 func (m *Merger) Locate(ctx context.Context, isUrgent bool) (*binlogv1.LocateResponse, error) {
 	s := &search{isUrgent: isUrgent, result: make(chan *binlogv1.LocateResponse, 1)}
 	m.mu.Lock()
@@ -57,7 +58,8 @@ func (m *Merger) Locate(ctx context.Context, isUrgent bool) (*binlogv1.LocateRes
 	}
 }
 
-// updateSearches returns the searches for which the log is now up to date. The caller must hold m.mu.
+// updateSearches returns the searches for which the log is now up to date. The caller must hold
+// m.mu.
 func (m *Merger) updateSearches() (found []*search) {
 	if m.catchUp == nil {
 		if len(m.searches) == 0 {
