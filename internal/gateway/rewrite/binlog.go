@@ -52,6 +52,12 @@ func (w *rewriter) constant(e parse.Expr) *string {
 	switch x := e.(type) {
 	case *parse.Paren:
 		return w.constant(x.Expr)
+	case *parse.FuncCall:
+		// An unsigned parameter of a prepared statement has this form.
+		if x.Name != "CAST" || len(x.Args) != 1 {
+			return nil
+		}
+		return w.constant(x.Args[0])
 	case *parse.Literal:
 		literal = string(x.Text(w.sql))
 	case *parse.Variable:

@@ -31,7 +31,7 @@ func TestConsumers(t *testing.T) {
 			if version != "" {
 				o.Server = servers.BinaryOf(t, server)
 			}
-			fx := start(t, options{Options: o, gateways: 2, enable: []string{"--max-size=40MiB"}}).withReplica()
+			fx := start(t, options{Options: o, gateways: 2, enable: []string{"--max-size=16MiB"}}).withReplica()
 			fx.exec("CREATE TABLE person (id INT PRIMARY KEY, name VARCHAR(20), photo LONGBLOB) SHARD BY (id)",
 				"CREATE USER library IDENTIFIED BY '"+password+"'",
 				"GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO library")
@@ -116,7 +116,8 @@ func (fx fixture) rotateLog() {
 	fx.t.Helper()
 	file := fx.endOfLog().file
 	fx.WaitFor("another file", func() error {
-		if fx.commitAndLocate("REPLACE INTO person VALUES (3, UUID_SHORT() % 1e9, REPEAT('r', 1 << 20))").file == file {
+		const change = "INSERT INTO person VALUES (3, 0, REPEAT('r', 200000)) ON DUPLICATE KEY UPDATE name = name + 1"
+		if fx.commitAndLocate(change).file == file {
 			return errors.New("the log is still in " + file)
 		}
 		return nil
@@ -127,7 +128,7 @@ func (fx fixture) refuseExpiredPosition() {
 	fx.awaitReplica()
 	fx.replica.Exec("STOP REPLICA")
 	fx.Pelorus("binlog", "enable", keyspace, "--max-size=1MiB")
-	for range 4 {
+	for range 8 {
 		fx.rotateLog()
 	}
 	fx.replica.Exec("START REPLICA")
