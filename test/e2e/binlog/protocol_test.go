@@ -8,6 +8,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
@@ -39,6 +40,8 @@ func TestProtocol(t *testing.T) {
 			fx.run("ends of dumps", fixture.testEndsOfDumps)
 			fx.run("several logs", fixture.testSeveralLogs)
 			fx.run("failures of control nodes", fixture.testDumpThroughControlFailures)
+			fx.run("slow consumer", fixture.testSlowConsumer)
+			fx.run("outages", fixture.testDumpDuringOutages)
 		})
 	}
 }
@@ -330,9 +333,13 @@ func (fx fixture) testDumpPrivileges() {
 	fx.createConsumer("monitor", "REPLICATION CLIENT ON *.*")
 	fx.createConsumer("stranger", "REPLICATION SLAVE ON side.*")
 	for _, user := range []string{"owner", "stranger"} {
-		fx.rawLogin(user, "").want("SHOW MASTER STATUS", "error 1227.*", "SHOW BINARY LOGS", "error 1227.*",
-			"SHOW BINLOG EVENTS", "error 1227.*",
-			"SET @master_binlog_checksum = 'NONE'", "", "SELECT @@GLOBAL.GTID_MODE", "error 1227.*")
+		const denied = "error 1227.*"
+		c := fx.rawLogin(user, "")
+		c.want("SHOW MASTER STATUS", denied, "SHOW BINARY LOGS", denied, "SHOW BINLOG EVENTS", denied)
+		// A replica would report that gtid_mode is OFF.
+		if fx.Flavor == servers.MySQL {
+			c.want("SET @master_binlog_checksum = 'NONE'", "", "SELECT @@GLOBAL.GTID_MODE", denied)
+		}
 	}
 	fx.rawLogin("monitor", "").want("SHOW MASTER STATUS", end.file+".*")
 	for _, user := range []string{"owner", "stranger", "monitor"} {
@@ -431,4 +438,55 @@ func (fx fixture) testDumpThroughControlFailures() {
 		}
 		fx.Pelorus("local", "restart", "--dir", fx.Dir, name)
 	}
+}
+
+// testSlowConsumer writes more than the sockets can hold while one consumer does not read.
+func (fx fixture) testSlowConsumer() {
+	const transactions = 8
+	from := fx.commitAndLocate("CREATE TABLE page (id INT PRIMARY KEY AUTO_INCREMENT, body LONGBLOB)")
+	slow, fast := fx.rawLogin(consumer, "").dump(1, from), fx.rawLogin(consumer, "").dump(2, from)
+	slow.await(typeHeartbeat)
+	var last event.Header
+	for range transactions {
+		fx.exec("INSERT INTO page (body) VALUES (REPEAT('p', 5 << 20))")
+		last = fast.await(event.TypeXID)
+	}
+	for range transactions - 1 {
+		slow.await(event.TypeXID)
+	}
+	if got := slow.await(event.TypeXID); got != last {
+		fx.t.Errorf("the slow consumer ends with %+v, and the other with %+v", got, last)
+	}
+}
+
+// testDumpDuringOutages leaves the cluster without etcd and without servers.
+func (fx fixture) testDumpDuringOutages() {
+	from := fx.endOfLog()
+	end := fx.commitAndLocate(addNote)
+	processes := fx.Processes()
+	fx.Kill("topo")
+	if h := fx.rawLogin(consumer, "").dump(1, from).await(event.TypeXID); uint64(h.End) != end.offset {
+		fx.t.Errorf("without etcd, the commit ends at %d instead of %d", h.End, end.offset)
+	}
+
+	// An agent would restart its server, so the agents go first.
+	for _, role := range []string{devcluster.RoleTablet, "mysqld"} {
+		for _, p := range processes {
+			if p.Role == role {
+				fx.must(syscall.Kill(*p.Pid, syscall.SIGKILL))
+			}
+		}
+	}
+	// A replica stops for good unless it takes this for a network error.
+	c := fx.rawLogin(consumer, "")
+	fx.WaitFor("the outage", func() error {
+		got := c.ask("SELECT @@GLOBAL.SERVER_ID")
+		if !strings.HasPrefix(got, "error") {
+			return errors.New("a server still answers")
+		}
+		if !strings.HasPrefix(got, "error 1159") {
+			fx.t.Errorf("without servers, a replica gets %s", got)
+		}
+		return nil
+	})
 }
