@@ -428,10 +428,9 @@ func (b *fixture) commands(t *testing.T, deprecate bool) {
 		{"reset an unknown statement", "\x1a\xe7\x03\x00\x00", wire.ResponseOK, ""},
 		{"kill an unknown connection", "\x0c\xff\xff\xff\x7f", wire.ResponseOK, "error 1094 HY000\n"},
 		{"debug", "\x0d", wire.ResponseOK, "error 1227 42000\n"},
-		{"binlog dump", "\x12\x04\x00\x00\x00\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
-		{"binlog dump by gtid", "\x1e\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
-		{"register replica", "\x15\x09\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00",
-			wire.ResponseOK, "error 1047 08S01\n"},
+		// No keyspace has a merged binlog.
+		{"binlog dump", "\x12\x04\x00\x00\x00\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1236 HY000\n"},
+		{"binlog dump by gtid", "\x1e" + strings.Repeat("\x00", 22), wire.ResponseOK, "error 1236 HY000\n"},
 		{"refresh", "\x07\x01", wire.ResponseOK, "error 1047 08S01\n"},
 		{"shutdown", "\x08", wire.ResponseOK, "error 1047 08S01\n"},
 		{"process list", "\x0a", wire.ResponseOK, "error 1047 08S01\n"},

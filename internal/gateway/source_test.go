@@ -265,7 +265,7 @@ func (b *importFixture) refusals(t *testing.T) {
 		SELECT * FROM performance_schema.threads => PLR2501
 		SHOW TABLES WHERE (SELECT COUNT(*) FROM private.secret) => PLR2501
 		SHOW TABLES FROM mysql => PLR2501
-		SHOW BINLOG EVENTS => PLR2501
+		SHOW BINLOG EVENTS => PLR2650
 		SHOW ENGINE INNODB STATUS => PLR2501
 		CREATE TABLE s LIKE private.secret => PLR
 		CREATE TABLE s (v INT) ENGINE = MERGE UNION = (private.secret) => PLR2501

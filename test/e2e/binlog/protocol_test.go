@@ -257,7 +257,7 @@ func (fx fixture) testListings() {
 }
 
 // testStatementsOfOtherConsumers has the statements in the sources of consumers that cannot be
-// installed with the tests. The locks of Debezium's snapshot are tested with mysqldump's.
+// installed with the tests. The locks of Debezium's snapshot are in snapshot_test.go.
 func (fx fixture) testStatementsOfOtherConsumers() {
 	end := fx.endOfLog()
 	fx.createConsumer("debezium", "SELECT, RELOAD, SHOW DATABASES, REPLICATION SLAVE, REPLICATION CLIENT ON *.*")
