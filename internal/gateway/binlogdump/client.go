@@ -26,8 +26,8 @@ const (
 	// a response every second.
 	answerTimeout = 5 * time.Second
 	dialTimeout   = 2 * time.Second
-	// writerWait is how long a request waits for a writer. It exceeds the time of a takeover, and is
-	// less than the 60 s for which a replica waits for an answer.
+	// writerWait is how long a request waits for a writer. It exceeds the time of a takeover, and
+	// is less than the 60 s for which a replica waits for an answer.
 	writerWait = 30 * time.Second
 	// maxResponseBytes limits the memory of each stream.
 	maxResponseBytes = 64 << 20

@@ -39,8 +39,8 @@ type Dump struct {
 	Check func() error
 }
 
-// Send sends the events. It returns nil at the end that the consumer has asked for, where the caller
-// must send an EOF packet. An error that is not the connection's is meant for the consumer.
+// Send sends the events. It returns nil at the end that the consumer has asked for, where the
+// caller must send an EOF packet. An error that is not the connection's is meant for the consumer.
 func (c *Client) Send(ctx context.Context, d Dump) error {
 	stored, err := c.Describe(ctx, d.Log)
 	if err != nil {
@@ -82,7 +82,8 @@ type sender struct {
 
 	// position is the end of the last event that was sent or skipped.
 	position place
-	// transaction is the latest that has started, or has only the number of the one before the dump.
+	// transaction is the latest that has started, or has only the number of the one before the
+	// dump.
 	transaction transactionStart
 	isSkipping  bool // the consumer has that transaction
 	hasSkipped  bool // the consumer does not know of position yet
@@ -145,7 +146,8 @@ func (s *sender) begin(first *binlogv1.ReadResponse) error {
 	if byGTID {
 		s.position.offset = firstOffset
 	}
-	// The consumer has seen no FORMAT_DESCRIPTION yet, so it expects the checksum that it has named.
+	// The consumer has seen no FORMAT_DESCRIPTION yet, so it expects the checksum that it has
+	// named.
 	if err := s.send(rotateEvent(s.Log.Record.GetServerId(), s.position, s.Settings.Checksum == "CRC32")); err != nil {
 		return err
 	}
@@ -251,8 +253,8 @@ func (s *sender) sendHeartbeat() error {
 	return s.send(heartbeatEvent(s.Log.Record.GetServerId(), s.consumerPosition(), format))
 }
 
-// consumerPosition returns the place at which the consumer expects the next event. A replica stops if
-// a heartbeat names any other.
+// consumerPosition returns the place at which the consumer expects the next event. A replica stops
+// if a heartbeat names any other.
 func (s *sender) consumerPosition() place {
 	if s.hasRotated {
 		return place{s.position.file + 1, firstOffset}
@@ -268,8 +270,8 @@ func (s *sender) send(raw []byte) error {
 		}
 	}
 	s.hasQueued = true
-	// A consumer that offers semi-sync gets two more bytes. As from a server on which it is off, the
-	// last never asks for an acknowledgment.
+	// A consumer that offers semi-sync gets two more bytes. As from a server on which it is off,
+	// the last never asks for an acknowledgment.
 	prefix := []byte{0, 0xef, 0}
 	if !s.Settings.SemiSync {
 		prefix = prefix[:1]

@@ -103,8 +103,8 @@ func TestDumps(t *testing.T) {
 	ahead.IgnoreDuplicates = true
 	before := state("5-9-2", "5-9-4")
 	before.UntilBefore = true
-	// A file has its transactions from offset 127 on MySQL, with 79 bytes each. On MariaDB they have
-	// 73, from 170 in the second file.
+	// A file has its transactions from offset 127 on MySQL, with 79 bytes each. On MariaDB they
+	// have 73, from 170 in the second file.
 	for name, c := range map[string]struct {
 		mariaDB, expired bool
 		command          Command
@@ -116,7 +116,8 @@ func TestDumps(t *testing.T) {
 		"within a transaction": {command: Command{File: "binlog.000002", Offset: 175}, settings: crc,
 			want: "rotate(2:175) format Xid 4 Xid"},
 		"holes": {command: Command{Executed: executed(t, foreign+testUUID+":2-3")}, settings: crc,
-			want: "rotate(1:4) Format_desc 1 Xid heartbeat(1:285) Rotate rotate(2:4) Format_desc heartbeat(2:206) 4 Xid"},
+			want: "rotate(1:4) Format_desc 1 Xid heartbeat(1:285) Rotate " +
+				"rotate(2:4) Format_desc heartbeat(2:206) 4 Xid"},
 		"after a set": {command: Command{Executed: executed(t, testUUID+":1-3")}, settings: crc, expired: true,
 			want: "rotate(2:4) Format_desc heartbeat(2:206) 4 Xid"},
 		"after a state": {mariaDB: true, settings: state("0-1-50,5-9-3"), expired: true,
@@ -129,11 +130,12 @@ func TestDumps(t *testing.T) {
 			want: "rotate(2:4) Format_desc list(243) list(243)until"},
 		"ahead on another path": {mariaDB: true, settings: ahead, want: "rotate(2:4) Format_desc list(316)"},
 		"without MariaDB's GTIDs": {mariaDB: true, command: Command{Offset: 4}, settings: crc,
-			want: "rotate(1:4) Format_desc User_var Query Xid Query Xid Rotate rotate(2:4) Format_desc Query Query Xid " +
-				"Query Xid"},
+			want: "rotate(1:4) Format_desc User_var Query Xid Query Xid Rotate " +
+				"rotate(2:4) Format_desc Query Query Xid Query Xid"},
 
-		"no checksum":   {command: Command{Offset: 4}, want: "can not handle replication events with the checksum"},
-		"expired file":  {command: Command{File: "binlog.000001"}, settings: crc, expired: true, want: "Could not find"},
+		"no checksum": {command: Command{Offset: 4}, want: "can not handle replication events with the checksum"},
+		"expired file": {command: Command{File: "binlog.000001"}, settings: crc, expired: true,
+			want: "Could not find"},
 		"beyond a file": {command: Command{Offset: 9999}, settings: crc, want: "position > file size"},
 		"no event":      {command: Command{Offset: 5}, settings: crc, want: "no event starts there"},
 		"expired set": {command: Command{Executed: executed(t, testUUID+":1:3")}, settings: crc, expired: true,
@@ -217,7 +219,8 @@ func TestHeartbeatAfterRotation(t *testing.T) {
 	log := newFakeLog(false, 1, 0)
 	log.events = log.events[:len(log.events)-1] // the second file is not sent yet
 	var r recorder
-	d := r.dump(Command{ServerID: 1, Offset: 4}, Settings{Checksum: "CRC32", Heartbeat: time.Millisecond, SemiSync: true})
+	settings := Settings{Checksum: "CRC32", Heartbeat: time.Millisecond, SemiSync: true}
+	d := r.dump(Command{ServerID: 1, Offset: 4}, settings)
 	done := errors.New("enough")
 	d.Check = func() error {
 		if strings.Contains(r.summary(), "Rotate heartbeat") {
@@ -244,7 +247,8 @@ func TestHeartbeatBeyond4GiB(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, ok := e.Body.(*event.Heartbeat); !ok || *got != (event.Heartbeat{File: "binlog.000003", Position: at.offset}) {
+	want := event.Heartbeat{File: "binlog.000003", Position: at.offset}
+	if got, ok := e.Body.(*event.Heartbeat); !ok || *got != want {
 		t.Errorf("MySQL: %+v", e.Body)
 	}
 	raw := heartbeatEvent(9, at, heartbeatMariaDB)

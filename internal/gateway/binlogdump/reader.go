@@ -97,9 +97,9 @@ func (c *Client) read(
 	return r, nil
 }
 
-// openStream calls Read after a delay. It does so in another goroutine, so that the session can send
-// heartbeats meanwhile. The stream's error is io.EOF after the end that the request has asked for,
-// and has the code BinlogUnavailable if another stream may get further.
+// openStream calls Read after a delay. It does so in another goroutine, so that the session can
+// send heartbeats meanwhile. The stream's error is io.EOF after the end that the request has asked
+// for, and has the code BinlogUnavailable if another stream may get further.
 func (c *Client) openStream(ctx context.Context, request *binlogv1.ReadRequest, delay time.Duration) *stream {
 	ctx, cancel := context.WithCancel(ctx)
 	s := &stream{responses: make(chan *binlogv1.ReadResponse), cancel: cancel}
@@ -248,8 +248,8 @@ func (r *reader) eventSize(header []byte) (int, error) {
 	return int(size), nil
 }
 
-// fill waits for the next response, which may be empty. It returns errAwake if wake fires first, and
-// io.EOF at the end of a request with StopsAtEnd. ctx must be the same in all calls.
+// fill waits for the next response, which may be empty. It returns errAwake if wake fires first,
+// and io.EOF at the end of a request with StopsAtEnd. ctx must be the same in all calls.
 func (r *reader) fill(ctx context.Context, wake <-chan time.Time) error {
 	for {
 		if r.stream == nil {

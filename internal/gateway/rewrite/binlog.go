@@ -41,8 +41,8 @@ func (w *rewriter) binlogValue(n parse.Node) (text string, ok bool) {
 		return "", false
 	}
 	w.out.Err = cmp.Or(w.out.Err, err)
-	// Even a node that stays is reported as replaced. Its plan would otherwise be cached, and give a
-	// shard's value to the sessions that have a log.
+	// Even a node that stays is reported as replaced. Its plan would otherwise be cached, and give
+	// a shard's value to the sessions that have a log.
 	return cmp.Or(text, string(n.Range().Text(w.sql))), true
 }
 

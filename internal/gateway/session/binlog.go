@@ -116,7 +116,8 @@ func (s *Session) isReplica() bool {
 	return variables["master_binlog_checksum"] != "" || variables["source_binlog_checksum"] != ""
 }
 
-// chooseForReplica is chooseBinlog for a client that stops for good if it is told that there is no log.
+// chooseForReplica is chooseBinlog for a client that stops for good if it is told that there is no
+// log.
 func (s *Session) chooseForReplica() (binlogdump.Log, error) {
 	pending := s.shared.Targets.PendingKeyspace() // this precedes the snapshot, which then has any other
 	log, err := s.chooseBinlog()

@@ -71,7 +71,8 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt) er
 	out := s.rowWriter()
 	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
-		Completion: s.vars.CompletionType(), WriteTimeout: s.resp.Conn.WriteTimeout(), Binlog: s.shownBinlogVariables(st),
+		Completion: s.vars.CompletionType(), WriteTimeout: s.resp.Conn.WriteTimeout(),
+		Binlog: s.shownBinlogVariables(st),
 	}
 	q := &query{text: s.stmt.text, snap: snap, plan: p}
 	if _, err := s.runPlan(s.back.Statement(snap), q, sink); err != nil {

@@ -55,12 +55,15 @@ func TestConsumers(t *testing.T) {
 	}
 }
 
-// changePeople commits three transactions, and returns their changes as the test programs print them.
-// Rows 1 and 4 are on different shards, and are gone afterwards. A count in row 2 shows the calls.
+// changePeople commits three transactions, and returns their changes as the test programs print
+// them. Rows 1 and 4 are on different shards, and are gone afterwards. A count in row 2 shows the
+// calls.
 func (fx fixture) changePeople() []string {
 	fx.t.Helper()
-	fx.exec("BEGIN", "INSERT INTO person (id, name) VALUES (1, 'ann')", "INSERT INTO person (id, name) VALUES (4, 'bob')",
-		"COMMIT", "UPDATE person SET name = 'eve' WHERE id = 4", "BEGIN", "DELETE FROM person WHERE id IN (1, 4)",
+	fx.exec("BEGIN", "INSERT INTO person (id, name) VALUES (1, 'ann')",
+		"INSERT INTO person (id, name) VALUES (4, 'bob')", "COMMIT")
+	fx.exec("UPDATE person SET name = 'eve' WHERE id = 4")
+	fx.exec("BEGIN", "DELETE FROM person WHERE id IN (1, 4)",
 		"INSERT INTO person (id, name) VALUES (2, 1) ON DUPLICATE KEY UPDATE name = name + 1", "COMMIT")
 	return []string{
 		"insert shop.person 1 ann", "insert shop.person 4 bob", "update shop.person 4 eve",
@@ -68,7 +71,8 @@ func (fx fixture) changePeople() []string {
 	}
 }
 
-// awaitReplicaAtEnd waits until the replica has applied the whole log, and returns its file position.
+// awaitReplicaAtEnd waits until the replica has applied the whole log, and returns its file
+// position.
 func (fx fixture) awaitReplicaAtEnd() (file string, offset uint64) {
 	fx.t.Helper()
 	fx.awaitReplica()
@@ -149,7 +153,8 @@ func (fx fixture) inDialect(statement string) string {
 	return strings.NewReplacer("REPLICATION SOURCE", "MASTER", "SOURCE_", "MASTER_").Replace(statement)
 }
 
-// awaitHeartbeats waits until the replica has accepted further heartbeats. It checks their positions.
+// awaitHeartbeats waits until the replica has accepted further heartbeats. It checks their
+// positions.
 func (fx fixture) awaitHeartbeats() {
 	fx.t.Helper()
 	// A change of the host has reset the period.
@@ -222,7 +227,8 @@ func (fx fixture) replicateLargeEvent() {
 	fx.awaitReplica()
 }
 
-// startProgram starts a consumer. Its result waits for lines that contain each of the texts, in any order.
+// startProgram starts a consumer. Its result waits for lines that contain each of the texts, in any
+// order.
 func (fx fixture) startProgram(program string, args ...string) (await func(texts ...string)) {
 	fx.t.Helper()
 	cmd := exec.CommandContext(fx.t.Context(), program, args...)
@@ -250,6 +256,9 @@ func (fx fixture) startProgram(program string, args ...string) (await func(texts
 }
 
 func (fx fixture) readWithBinlogTool() {
+	if fx.Flavor == servers.MariaDB && fx.options.Server != "" {
+		return // the tool is the system's, which refuses a server of a later major version
+	}
 	fx.replica.Follow(fx.source(1)) // the first gateway then has no other dump
 	tool := fx.replica.Tool("binlog")
 	host, port, err := net.SplitHostPort(fx.Gateway)
@@ -278,7 +287,8 @@ func (fx fixture) readWithBinlogTool() {
 
 	starts := [][]string{{"-R", "--start-position=" + strconv.FormatUint(from.offset, 10)}}
 	if fx.Flavor == servers.MySQL {
-		starts = append(starts, []string{"--read-from-remote-source=BINLOG-DUMP-GTIDS", "--exclude-gtids=" + from.gtids})
+		starts = append(starts,
+			[]string{"--read-from-remote-source=BINLOG-DUMP-GTIDS", "--exclude-gtids=" + from.gtids})
 	} else {
 		starts = append(starts, []string{"-R", "--start-position=" + from.gtids})
 	}
@@ -337,7 +347,8 @@ func (fx fixture) readWithZongji() {
 	for _, mode := range []string{"gtid", "file"} {
 		fx.run(mode, func(fx fixture) {
 			fx.awaitReplica()
-			await := fx.startProgram("node", dir+"zongji.mjs", fx.Gateway, "library", password, mode, fx.endOfLog().gtids)
+			gtids := fx.endOfLog().gtids
+			await := fx.startProgram("node", dir+"zongji.mjs", fx.Gateway, "library", password, mode, gtids)
 			await("ready")
 			await(fx.changePeople()...)
 		})

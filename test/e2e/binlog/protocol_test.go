@@ -41,6 +41,12 @@ func TestProtocol(t *testing.T) {
 			fx.run("several logs", fixture.testSeveralLogs)
 			fx.run("failures of control nodes", fixture.testDumpThroughControlFailures)
 			fx.run("slow consumer", fixture.testSlowConsumer)
+			fx.run("shutdown", func(fx fixture) {
+				d := fx.rawLogin(consumer, "").dump(1, fx.endOfLog())
+				d.await(typeHeartbeat)
+				fx.Pelorus("local", "restart", "--dir", fx.Dir, "gateway-1")
+				d.wantError(errno.ServerShutdown, "")
+			})
 			fx.run("outages", fixture.testDumpDuringOutages)
 		})
 	}
@@ -64,11 +70,13 @@ func (fx fixture) endOfLog() (end logEnd) {
 		return end
 	}
 	fx.must(row.Scan(&end.file, &end.offset, &filter, &filter))
-	fx.must(fx.db.QueryRowContext(fx.t.Context(), "SELECT BINLOG_GTID_POS(?, ?)", end.file, end.offset).Scan(&end.gtids))
+	row = fx.db.QueryRowContext(fx.t.Context(), "SELECT BINLOG_GTID_POS(?, ?)", end.file, end.offset)
+	fx.must(row.Scan(&end.gtids))
 	return end
 }
 
-// commitAndLocate runs a statement, and returns the position after it. The log must be up to date before.
+// commitAndLocate runs a statement, and returns the position after it. The log must be up to date
+// before.
 func (fx fixture) commitAndLocate(statement string) (end logEnd) {
 	fx.t.Helper()
 	before := fx.endOfLog()
@@ -181,7 +189,8 @@ func (d rawDump) wantError(number uint16, text string) {
 	for err == nil {
 		_, err = d.packets.Next()
 	}
-	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != number || !strings.Contains(my.Message, text) {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || my.Errno != number || !strings.Contains(my.Message, text) {
 		d.fx.t.Errorf("the dump has ended with %v, want error %d with %q", err, number, text)
 	}
 }
@@ -198,7 +207,8 @@ func (fx fixture) testVariables() {
 	}
 	for _, c := range []rawClient{repl, fx.rawLogin("root", keyspace), fx.rawLogin("root", "information_schema")} {
 		c.want("SELECT @@GLOBAL.SERVER_ID", id, "SHOW VARIABLES LIKE 'SERVER_ID'", `server_id\|`+id,
-			"SELECT @@log_bin, @@binlog_format, @@binlog_row_metadata, @@rpl_semi_sync_master_enabled", `1\|ROW\|FULL\|0`,
+			"SELECT @@log_bin, @@binlog_format, @@binlog_row_metadata, @@rpl_semi_sync_master_enabled",
+			`1\|ROW\|FULL\|0`,
 			"SET @id = @@server_id", "", "SELECT @id", id, "SELECT UNIX_TIMESTAMP()", `\d+`)
 		if fx.Flavor == servers.MySQL {
 			uuid, _, _ := strings.Cut(end.gtids, ":")
@@ -233,7 +243,8 @@ func (fx fixture) testVariables() {
 	for range 2 {
 		var got string
 		want := fx.commitAndLocate(addNote).gtids
-		if fx.must(prepared.QueryRowContext(fx.t.Context()).Scan(&got)); got != want {
+		fx.must(prepared.QueryRowContext(fx.t.Context()).Scan(&got))
+		if got != want {
 			fx.t.Errorf("the prepared statement returns %s, want %s", got, want)
 		}
 	}
@@ -268,7 +279,8 @@ func (fx fixture) testStatementsOfOtherConsumers() {
 		"SHOW GLOBAL VARIABLES LIKE 'binlog_row_image'", `binlog_row_image\|FULL`,
 		"SHOW GLOBAL VARIABLES LIKE 'binlog_row_metadata'", `binlog_row_metadata\|FULL`,
 		"SHOW VARIABLES", `.*\nlower_case_table_names\|.*`,
-		"SHOW VARIABLES WHERE Variable_name IN ('character_set_server','collation_server')", `[^\n]+\ncollation_server.*`,
+		"SHOW VARIABLES WHERE Variable_name IN ('character_set_server','collation_server')",
+		`[^\n]+\ncollation_server.*`,
 		"SHOW VARIABLES WHERE Variable_name = 'sql_mode'", `sql_mode\|.*`,
 		"SHOW GLOBAL VARIABLES WHERE Variable_name = 'system_time_zone'", `system_time_zone\|.*`,
 		"SHOW SESSION STATUS LIKE 'Ssl_version'", `Ssl_version\|.*`,
@@ -321,7 +333,8 @@ func (fx fixture) wantAudited(pattern string) {
 		log, err := os.ReadFile(p.Log)
 		fx.must(err)
 		if !regexp.MustCompile(pattern).Match(log) {
-			fx.t.Errorf("no audit entry matches %q: %q", pattern, regexp.MustCompile(".*BINLOG DUMP.*").FindAll(log, -1))
+			entries := regexp.MustCompile(".*BINLOG DUMP.*").FindAll(log, -1)
+			fx.t.Errorf("no audit entry matches %q: %q", pattern, entries)
 		}
 		return
 	}
@@ -365,7 +378,8 @@ func (fx fixture) testDumpPrivileges() {
 		if p.Role == "mysqld" {
 			granted, err := fx.QueryServer(p, "SELECT user FROM mysql.user WHERE Repl_slave_priv = 'Y' "+
 				"OR Repl_client_priv = 'Y'")
-			if fx.must(err); regexp.MustCompile("debezium|monitor|root_").MatchString(granted) {
+			fx.must(err)
+			if regexp.MustCompile("debezium|monitor|root_").MatchString(granted) {
 				fx.t.Errorf("on %s, these accounts have a replication privilege: %s", p.Name, granted)
 			}
 		}
@@ -426,7 +440,8 @@ func (fx fixture) testSeveralLogs() {
 	shop.await(event.TypeXID)
 }
 
-// testDumpThroughControlFailures keeps one dump running while each control node dies. One is the writer.
+// testDumpThroughControlFailures keeps one dump running while each control node dies. One is the
+// writer.
 func (fx fixture) testDumpThroughControlFailures() {
 	d := fx.rawLogin(consumer, "").dump(1, fx.endOfLog())
 	d.await(typeHeartbeat)
