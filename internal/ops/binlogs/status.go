@@ -85,7 +85,7 @@ func explain(keyspace string, failure error) (controlv1.BinlogState, string) {
 	case errors.Is(failure, merge.ErrSpoolFull), errcode.Has(failure, errcode.BackupKey):
 		return stateFailed, failure.Error()
 	case isRefused, errcode.Has(failure, errcode.BackupDamaged):
-		return stateFailed, fmt.Sprintf("%v. Unless that can be repaired, the log can never continue: run `pelorus "+
+		return stateFailed, fmt.Sprintf("%v; unless that can be repaired, the log can never continue: run `pelorus "+
 			"binlog disable %s` and `pelorus binlog enable %[2]s`, and start each consumer again from a new dump",
 			failure, keyspace)
 	}

@@ -113,7 +113,7 @@ func (fx fixture) changeLogSettings() {
 	fx.wantOutput("binlog disable shop --dry-run", "would disable .* 1 consumer")
 	fx.wantOutput("binlog enable shop --max-size 5GiB", "updated .* 3 days or 5.0 GiB")
 	fx.wantOutput("binlog enable shop --storage-url file:///elsewhere", "cannot move")
-	fx.wantOutput("binlog enable absent", "not found|does not exist")
+	fx.wantOutput("binlog enable absent", "no keyspace absent")
 	fx.Pelorus("keyspace", "set", keyspace, "--trash-period=2d")
 	now := fx.awaitLog(fx.Control, "the log", isRunning).GetSettings()
 	if now.GetUuid() != before.GetUuid() || now.GetMaxBytes() != 5<<30 || now.EnabledAt == nil {
@@ -252,10 +252,12 @@ func (fx fixture) logObjects() []string {
 
 func (fx fixture) expireLogByTime() {
 	awaitExpiry := func() {
-		last := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
-		fx.awaitLog(fx.Control, "the expiry of all transactions", func(log *controlv1.BinlogStatus) bool {
-			stored := log.GetStored()
-			return stored != nil && stored.GetFirstFile() == stored.GetFile() && stored.GetFile() > last.GetFirstFile()
+		fx.WaitFor("the expiry of all transactions", func() error {
+			oldest, err := fx.Try("sql", "-e", "SHOW BINLOG EVENTS LIMIT 3")
+			if regexp.MustCompile(`\sGtid\s`).MatchString(oldest) {
+				return errors.New(oldest)
+			}
+			return err
 		})
 	}
 	fx.Pelorus("binlog", "enable", keyspace, "--retention=3s")
