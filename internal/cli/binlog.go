@@ -67,11 +67,13 @@ func (a *app) binlogEnable() *cobra.Command {
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().StringVar(&retention, "retention", "", "how long transactions are kept, such as 12h or 7d (initially 3d)")
+	cmd.Flags().StringVar(&retention, "retention", "",
+		"how long transactions are kept, such as 12h or 7d (initially 3d)")
 	cmd.Flags().Var(newSizeValue(&maxBytes), "max-size",
 		"size at which the oldest files are deleted earlier (initially 20GiB)")
 	cmd.Flags().StringVar(&storageURL, "storage-url", "",
-		"file:///DIRECTORY or s3://BUCKET/PREFIX that all control nodes share (default: their --binlog-url or --backup-url)")
+		"file:///DIRECTORY or s3://BUCKET/PREFIX that all control nodes share "+
+			"(default: their --binlog-url or --backup-url)")
 	req.DryRun = cmd.Flags().Bool("dry-run", false, "check the request, and change nothing")
 	return cmd
 }
@@ -192,7 +194,8 @@ func (a *app) printBinlog(log *controlv1.BinlogStatus) error {
 		})
 	}
 	fmt.Fprintln(a.Out)
-	return a.printTable([]string{"USER", "ADDRESS", "GATEWAY", "CONNECTION", "SERVER_ID", "SENT", "BEHIND", "LAG"}, rows)
+	head := []string{"USER", "ADDRESS", "GATEWAY", "CONNECTION", "SERVER_ID", "SENT", "BEHIND", "LAG"}
+	return a.printTable(head, rows)
 }
 
 // printBinlogs prints the section of `pelorus status` about merged binlogs, if there are any.
@@ -221,7 +224,8 @@ func (a *app) printBinlogs(keyspaces []*controlv1.KeyspaceStatus) error {
 		}
 		rows = append(rows, []string{
 			k.GetName(), formatBinlogState(log), formatDuration(log.GetLag()),
-			formatBinlogPosition(stored.GetFile(), stored.GetOffset()), size, consumers, formatDuration(slowest), remarks,
+			formatBinlogPosition(stored.GetFile(), stored.GetOffset()), size, consumers,
+			formatDuration(slowest), remarks,
 		})
 	}
 	if len(rows) == 0 {

@@ -64,7 +64,8 @@ func (d *directory) environment(p *member) []string {
 	if d.state.BackupURL != "" {
 		env = append(env, prefix+"_BACKUP_URL="+d.state.BackupURL)
 	} else if p.Role == RoleControl {
-		env = append(env, prefix+"_BINLOG_URL="+(&url.URL{Scheme: "file", Path: filepath.Join(d.path, binlogDir)}).String())
+		binlogs := url.URL{Scheme: "file", Path: filepath.Join(d.path, binlogDir)}
+		env = append(env, prefix+"_BINLOG_URL="+binlogs.String())
 	}
 	if d.state.BackupKeyFile != "" {
 		env = append(env, prefix+"_BACKUP_KEY_FILE="+d.state.BackupKeyFile)

@@ -161,8 +161,9 @@ func (r *Repository) Create(ctx context.Context, key string, m proto.Message) er
 	return r.putMessage(ctx, key, m, false)
 }
 
-// CreateExclusive is like Create, but returns ErrExists if the store can tell that the key is taken.
-// The object may be the caller's own, because a request can be repeated after it has succeeded.
+// CreateExclusive is like Create, but returns ErrExists if the store can tell that the key is
+// taken. The object may be the caller's own, because a request can be repeated after it has
+// succeeded.
 func (r *Repository) CreateExclusive(ctx context.Context, key string, m proto.Message) error {
 	data, err := proto.Marshal(m)
 	if err != nil {

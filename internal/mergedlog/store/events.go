@@ -80,7 +80,9 @@ func (u unsealed) size() int {
 
 // appendEvent appends u with room for its checksum. time is in seconds since 1970.
 func (e *encoder) appendEvent(dst []byte, time uint32, u unsealed) []byte {
-	header := event.Header{Time: time, Type: u.kind, Server: e.record.GetServerId(), Size: uint32(u.size()), Flags: u.flags}
+	header := event.Header{
+		Time: time, Type: u.kind, Server: e.record.GetServerId(), Size: uint32(u.size()), Flags: u.flags,
+	}
 	dst = header.Append(slices.Grow(dst, u.size()))
 	dst = append(dst, u.head...)
 	dst = append(dst, u.tail...)

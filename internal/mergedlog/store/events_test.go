@@ -133,7 +133,8 @@ func TestServerTools(t *testing.T) {
 		}
 		client := []string{"--no-defaults", "-uroot", "-N", "--max-allowed-packet=1G", "--socket=" + s.Socket}
 		run(names[1], run(names[0], nil, args...), client...)
-		got := string(run(names[1], []byte("SELECT COUNT(*), SUM(LENGTH(v)), @@GLOBAL."+position+" FROM shop.t"), client...))
+		query := "SELECT COUNT(*), SUM(LENGTH(v)), @@GLOBAL." + position + " FROM shop.t"
+		got := string(run(names[1], []byte(query), client...))
 		summary, _ := l.Summary()
 		hasRows := strings.HasPrefix(got, fmt.Sprint("23\t", 20<<20+60, "\t"))
 		if !hasRows || !strings.Contains(got, summary.GTIDs) || len(summary.Files) != 2 {

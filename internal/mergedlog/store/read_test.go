@@ -206,13 +206,15 @@ func TestFootprintOfLargeTransaction(t *testing.T) {
 				length = body.Length
 			case *event.Rows:
 				lastRows = offset
-				if count++; count%500 == 0 {
+				count++
+				if count%500 == 0 {
 					measure()
 				}
 			case *event.XID:
 				xidEnd = offset + uint64(e.Size)
 			}
-			if offset += uint64(e.Size); e.End != uint32(offset) {
+			offset += uint64(e.Size)
+			if e.End != uint32(offset) {
 				t.Fatalf("the event that ends at %d says %d", offset, e.End)
 			}
 			rest = rest[e.Size:]

@@ -16,8 +16,8 @@ import (
 const (
 	// maxFileBytes is the size at which a file ends. A transaction never spans files.
 	maxFileBytes = 64 << 20
-	// minFiles is the least number of files into which the retention and the size limit are divided.
-	// Only whole files expire, so the log exceeds a limit by about one such part.
+	// minFiles is the least number of files into which the retention and the size limit are
+	// divided. Only whole files expire, so the log exceeds a limit by about one such part.
 	minFiles = 10
 	// minObjectCost is what an object takes on a disk, however small it is.
 	minObjectCost = 4 << 10
@@ -53,7 +53,8 @@ func (w *writer) mustRotate(settings Settings) bool {
 	file := w.file()
 	bytes := file.GetCost() + w.offset - w.start.GetOffset()
 	isFull := w.offset >= maxFileBytes || bytes >= settings.MaxBytes/minFiles
-	// An idle log keeps its file, so that the position of a consumer that has everything stays valid.
+	// An idle log keeps its file, so that the position of a consumer that has everything stays
+	// valid.
 	hasTransactions := w.transactions > file.GetTransactionsBefore()
 	isOld := hasTransactions && time.Since(file.GetCreated().AsTime()) >= settings.Retention/minFiles
 	hasOtherVersion := settings.ServerVersion != "" && settings.ServerVersion != file.GetServerVersion()

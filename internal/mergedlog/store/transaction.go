@@ -215,7 +215,8 @@ func cut(events []byte) (pieces []*binlogv1.Piece) {
 			size += next
 		}
 		for from := 0; from < size; from += chunkBytes {
-			pieces = append(pieces, &binlogv1.Piece{Events: events[from:min(from+chunkBytes, size)], Continues: new(from > 0)})
+			part := events[from:min(from+chunkBytes, size)]
+			pieces = append(pieces, &binlogv1.Piece{Events: part, Continues: new(from > 0)})
 		}
 		events = events[size:]
 	}

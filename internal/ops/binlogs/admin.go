@@ -135,8 +135,8 @@ func newRecord(storageURL string) *topov1.MergedBinlog {
 	_, _ = rand.Read(id[:])   // it never fails
 	id[6] = id[6]&0x0f | 0x40 // version 4 of RFC 9562
 	id[8] = id[8]&0x3f | 0x80
-	// These IDs are far from those that people choose, and fit the signed integers of some consumers.
-	// A consumer of two logs needs a domain for each.
+	// These IDs are far from those that people choose, and fit the signed integers of some
+	// consumers. A consumer of two logs needs a domain for each.
 	const lowest = 1 << 30
 	return &topov1.MergedBinlog{
 		Uuid:     new(fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])),
@@ -231,8 +231,9 @@ func checkSettings(server string, settings preflight.Settings) error {
 		{"binlog_rows_query_log_events", "ON"}, {"binlog_annotate_row_events", "ON"},
 	} {
 		if has, exists := settings.Variables[v.name]; exists && !strings.EqualFold(has, v.want) {
-			obstacles = append(obstacles, preflight.Obstacle(server,
-				fmt.Sprintf("its %s is %s, but a merged binlog requires %s", v.name, has, cmp.Or(v.want, "an empty value")),
+			problem := fmt.Sprintf("its %s is %s, but a merged binlog requires %s", v.name, has,
+				cmp.Or(v.want, "an empty value"))
+			obstacles = append(obstacles, preflight.Obstacle(server, problem,
 				"change it in the configuration of all the keyspace's servers, and restart them"))
 		}
 	}

@@ -103,7 +103,8 @@ func TestApplySettings(t *testing.T) {
 func TestCheckSettings(t *testing.T) {
 	variables := map[string]string{"binlog_format": "ROW", "binlog_annotate_row_events": "ON"}
 	must(t, checkSettings("the primary", preflight.Settings{Variables: variables}))
-	for name, value := range map[string]string{"binlog_row_metadata": "MINIMAL", "binlog_rows_query_log_events": "OFF"} {
+	wrong := map[string]string{"binlog_row_metadata": "MINIMAL", "binlog_rows_query_log_events": "OFF"}
+	for name, value := range wrong {
 		variables[name] = value
 		if err := checkSettings("the primary", preflight.Settings{Variables: variables}); !strings.Contains(
 			fmt.Sprint(err), name) {

@@ -21,7 +21,7 @@ func (s *Service) Collector() prometheus.Collector {
 		lag: describe("pelorus_binlog_lag_seconds",
 			"Age of the oldest commit that is not yet in the merged binlog, in seconds."),
 		bytes:        describe("pelorus_binlog_size_bytes", "Size of the merged binlog, as its limit counts it."),
-		transactions: describe("pelorus_binlog_transactions_total", "Transactions in the merged binlog since it began."),
+		transactions: describe("pelorus_binlog_transactions_total", "Transactions since the merged binlog began."),
 		consumers:    describe("pelorus_binlog_consumers", "Number of clients that read the merged binlog."),
 		consumerLag: describe("pelorus_binlog_consumer_lag_seconds",
 			"Age of the oldest stored event that has not been sent to some consumer, in seconds."),

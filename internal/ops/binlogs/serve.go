@@ -144,7 +144,8 @@ func (s *Service) Locate(
 	merger, failure := w.merger, w.failure
 	w.mu.Unlock()
 	if merger == nil {
-		return nil, connect.NewError(connect.CodeUnavailable, errors.Join(errors.New("the merge is not running"), failure))
+		return nil, connect.NewError(connect.CodeUnavailable,
+			errors.Join(errors.New("the merge is not running"), failure))
 	}
 	end, err := merger.Locate(ctx, req.Msg.GetIsUrgent())
 	if err != nil {

@@ -55,7 +55,8 @@ func (w *writer) status() *controlv1.BinlogStatus {
 		out.Consumers = append(out.Consumers, c.describe(out.GetStored().GetTransactions()))
 	}
 	slices.SortFunc(out.Consumers, func(a, b *controlv1.BinlogConsumer) int {
-		return cmp.Or(cmp.Compare(a.GetGateway(), b.GetGateway()), cmp.Compare(a.GetConnectionId(), b.GetConnectionId()))
+		return cmp.Or(cmp.Compare(a.GetGateway(), b.GetGateway()),
+			cmp.Compare(a.GetConnectionId(), b.GetConnectionId()))
 	})
 
 	hasRecovered := w.merger != nil && time.Since(w.mergingSince) > recoveryTime
@@ -188,7 +189,8 @@ func (s *Service) Statuses(ctx context.Context, keyspaces ...*topov1.Keyspace) m
 func (s *Service) askPeers(ctx context.Context, use func([]*controlv1.BinlogStatus) (done bool)) (silent error) {
 	var nodes []*orchv1.ControlNode
 	if known := s.nodes.Load(); known != nil {
-		nodes = slices.DeleteFunc(slices.Clone(*known), func(n *orchv1.ControlNode) bool { return n.GetName() == s.cfg.Name })
+		isSelf := func(n *orchv1.ControlNode) bool { return n.GetName() == s.cfg.Name }
+		nodes = slices.DeleteFunc(slices.Clone(*known), isSelf)
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
@@ -201,7 +203,8 @@ func (s *Service) askPeers(ctx context.Context, use func([]*controlv1.BinlogStat
 		go func() {
 			req := connect.NewRequest(&binlogv1.ListWritersRequest{})
 			req.Header().Set(mergedlog.TokenHeader, mergedlog.Token(s.cfg.App.Secret()))
-			res, err := binlogv1connect.NewWriterServiceClient(s.peers, "http://"+node.GetAddress()).ListWriters(ctx, req)
+			peer := binlogv1connect.NewWriterServiceClient(s.peers, "http://"+node.GetAddress())
+			res, err := peer.ListWriters(ctx, req)
 			if err != nil {
 				answers <- answer{err: fmt.Errorf("ask control node %s: %w", node.GetName(), err)}
 				return

@@ -20,8 +20,8 @@ type Rule struct {
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
 	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
 	Console bool
-	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have no
-	// API token, so unless TLS is required, a caller needs no certificate either.
+	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have
+	// no API token, so unless TLS is required, a caller needs no certificate either.
 	OwnSecret bool
 }
 
