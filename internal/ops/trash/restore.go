@@ -143,6 +143,16 @@ func (s Service) RestoreDropped(
 			return nil, err
 		}
 	}
+	if len(restores) > 0 {
+		keyspace, _, err := s.Topo.Keyspace(ctx, e[0].first().GetDatabase().GetKeyspace())
+		if err != nil {
+			return nil, err
+		}
+		if keyspace.GetBinlog() != nil {
+			resp.Warnings = append(resp.Warnings, "the keyspace's binlog lacks the restored rows, so its replicas stop "+
+				"here and must load the tables from a dump; `pelorus backup restore --table` does not stop them")
+		}
+	}
 	if m.GetDryRun() {
 		return connect.NewResponse(resp), nil
 	}
