@@ -46,7 +46,11 @@ func TestStatementsOfWorkflows(t *testing.T) {
 		l.step("placement", ddlLog.placement)
 		l.step("moves", ddlLog.moves)
 		l.step("restore of a table", ddlLog.restoreTable)
-		l.step("trash", ddlLog.trash)
+		l.step("reshard", ddlLog.reshard)
+		l.run("trash", func(fx fixture) {
+			l.fixture = fx
+			l.trash()
+		})
 	})
 }
 
@@ -80,7 +84,7 @@ func (l ddlLog) journaled() {
 	l.same("ALTER TABLE item DISABLE KEYS", "ALTER TABLE item ENABLE KEYS", "CREATE TABLE twin LIKE item",
 		"RENAME TABLE item TO old, twin TO item")
 	l.shows("CREATE TABLE copy (PRIMARY KEY (id)) SHARD BY (id) AS SELECT id, n FROM old", "CREATE TABLE `copy` (...")
-	l.shows("DROP TABLE old, note", "DROP TABLE `old`,`note` ...")
+	l.shows("DROP TABLE old, note", "DROP TABLE ...`old`,`note` ...")
 	l.exec("ANALYZE TABLE copy", "OPTIMIZE TABLE copy", "CREATE TEMPORARY TABLE scratch (id INT)", "DROP TABLE scratch",
 		"CREATE USER visitor", "DROP USER visitor")
 }
@@ -120,7 +124,7 @@ func (l ddlLog) storedCode() {
 	l.shows("CREATE EVENT sweep ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM tmp", byRoot+"EVENT sweep ...")
 	l.same("DROP EVENT sweep", "DROP PROCEDURE rebuild", "DROP TRIGGER count_task", "DROP VIEW tasks")
 	// The other shard lacks this table.
-	l.shows("DROP TABLE tmp", "DROP TABLE `tmp` ...")
+	l.shows("DROP TABLE tmp", "DROP TABLE ...`tmp` ...")
 }
 
 func (l ddlLog) databases() {
@@ -158,7 +162,7 @@ func (l ddlLog) backlog() {
 			l.same(statement)
 		}
 		load.stop()
-		l.shows("DROP TABLE late", "DROP TABLE `late` ...")
+		l.shows("DROP TABLE late", "DROP TABLE ...`late` ...")
 	}
 	l.Pelorus("local", "restart", "--dir", l.Dir, "control-1")
 }
@@ -199,7 +203,7 @@ func (l ddlLog) migrations() {
 func (l ddlLog) placement() {
 	l.shows("CREATE DATABASE app", "CREATE DATABASE `app`")
 	l.same("CREATE TABLE app.post (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0)", "CREATE TABLE app.tag (id INT PRIMARY KEY)")
-	l.shows("CREATE VIEW app.posts AS SELECT id FROM app.post", "CREATE ...VIEW `app`.`posts` AS ...")
+	l.shows("CREATE VIEW app.posts AS SELECT id FROM app.post", "CREATE ...VIEW ...`posts` AS ...")
 	load := l.startWrites("app.post")
 	load.await(l)
 	l.exec("ALTER TABLE app.post SHARD BY (id)", "ALTER TABLE app.tag SHARD BY (id)")
@@ -237,10 +241,25 @@ func (l ddlLog) restoreTable() {
 	l.expect("CREATE TABLE `_plr_restore_...", "RENAME TABLE `_plr_restore_...", "RENAME TABLE ... TO `color_old`")
 }
 
+func (l ddlLog) reshard() {
+	l.shows("CREATE EVENT tidy ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM item WHERE n < 0",
+		"CREATE ...EVENT tidy ...")
+	load := l.startWrites("item")
+	l.Pelorus("local", "add-shards", "--dir", l.Dir, "--replicas", "0", keyspace, "80-c0,c0-")
+	l.Pelorus("reshard", "create", "--wait", "--source-shards=80-", "--target-shards=80-c0,c0-", "shop.split")
+	// Streams repeat each of these on the shards that do not serve.
+	for i, command := range []string{"switch-traffic", "complete"} {
+		l.same(fmt.Sprintf("ALTER TABLE item ADD c%d INT DEFAULT 1 FIRST", i))
+		load.await(l)
+		l.Pelorus("reshard", command, "--wait", "shop.split")
+	}
+	load.stop()
+}
+
 func (l ddlLog) trash() {
 	l.shows("CREATE TABLE lost (id INT PRIMARY KEY) SHARD BY (id)", "CREATE TABLE lost (id INT PRIMARY KEY)")
 	l.fill("lost", 8, "#")
-	l.shows("DROP TABLE lost", "DROP TABLE `lost` ...")
+	l.shows("DROP TABLE lost", "DROP TABLE ...`lost` ...")
 	l.check(keyspace)
 
 	id := regexp.MustCompile(`(drop-\w+) .*lost`).FindStringSubmatch(l.Pelorus("trash", "list", keyspace))[1]
@@ -252,7 +271,6 @@ func (l ddlLog) trash() {
 		}
 		return fmt.Errorf("its state is %v", err)
 	})
-	l.t.SkipNow()
 }
 
 // ddlLog is a fixture that knows which statements its replica must run.
