@@ -3,6 +3,7 @@ package backup
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
@@ -30,8 +31,11 @@ type KeptStatements struct {
 // Rewrite must see a shard's logged statements in order. It returns the text and the default
 // database for the mark of each.
 func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []byte) {
+	// A note differs between the shards, whose marks must match.
+	withoutNote, _ := ddlnote.Cut(string(text))
+	text = text[:len(withoutNote)]
 	const maxHeader = 8 << 10
-	header := string(text[:min(len(text), maxHeader)])
+	header := withoutNote[:min(len(text), maxHeader)]
 	if database, statement, isMarker := trash.ParseMarker(header); isMarker {
 		if k.announced == nil || len(k.announced) >= maxAnnounced {
 			k.announced = map[[2]string]bool{}

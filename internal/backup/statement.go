@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -72,7 +71,6 @@ func ChangedDatabase(text, session string) string {
 // change, that is the submitted statement. ok is false for Pelorus' own work, such as that on
 // helper tables: a restore before it would omit all writes during the copy.
 func UserStatement(text string) (_ string, ok bool) {
-	text, _ = ddlnote.Cut(text)
 	if submitted, _, isSwap := cutComment(text, move.SwapComment); isSwap {
 		decoded, _ := hex.DecodeString(submitted[:len(submitted)&^1]) // see readStatement
 		return strings.ToValidUTF8(string(decoded), "?"), true

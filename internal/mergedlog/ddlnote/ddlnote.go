@@ -108,16 +108,14 @@ func (n Note) Carrier(database string) string {
 	return "/* pelorus:related note */ DROP PROCEDURE IF EXISTS " + database + "._pelorus_note" + n.Comment()
 }
 
-// Cut divides a logged text into the statement and a result of Comment, which may be "". The text
-// may have been cut off within that comment.
+// Cut divides a logged text into the statement and a result of Comment, which may be "".
 func Cut(text string) (statement, comment string) {
-	at := strings.LastIndex(text, opening)
-	if at < 0 {
+	if !strings.HasSuffix(text, closing) {
 		return text, ""
 	}
-	// Anything else after the opening shows that it is part of a string.
-	encoded, rest, _ := strings.Cut(text[at+len(opening):], " ")
-	if strings.ContainsAny(encoded, "'\"`") || !strings.HasPrefix("*/", rest) {
+	// A quote after the opening shows that it is part of a string.
+	at := strings.LastIndex(text, opening)
+	if at < 0 || strings.ContainsAny(text[at:], "'\"`") {
 		return text, ""
 	}
 	return text[:at], text[at:]

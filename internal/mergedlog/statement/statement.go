@@ -285,8 +285,8 @@ func (t *Tracker) forgetOld(now time.Time) {
 	})
 }
 
-// Relocate takes note that a database has moved or has been spread. The statements of other shards
-// are from then on no copies of those that its home has run alone.
+// Relocate takes note that rows of a database change shards. What other shards log from then on is
+// neither a copy of a statement that the home has run alone, nor older than one.
 func (t *Tracker) Relocate(database string) { t.entries = withoutUnknown(t.entries, database) }
 
 // withoutUnknown removes a database's written statements of unknown scope.

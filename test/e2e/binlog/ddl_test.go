@@ -27,6 +27,7 @@ func TestStatements(t *testing.T) {
 	eachFlavorWithLog(t, func(*testing.T) options { return options{} }, func(l ddlLog) {
 		l.step("journal", ddlLog.journaled)
 		l.step("foreign keys", ddlLog.foreignKeys)
+		l.step("takeover", ddlLog.takeover)
 		l.step("stored code", ddlLog.storedCode)
 		l.step("databases", ddlLog.databases)
 		l.step("backlog", ddlLog.backlog)
@@ -102,6 +103,35 @@ func (l ddlLog) foreignKeys() {
 	l.shows("CREATE TABLE draft (id INT PRIMARY KEY, member_id INT, CONSTRAINT drafted FOREIGN KEY (member_id) "+
 		"REFERENCES member (id)) SHARD BY (id) AS SELECT id, member_id FROM doc",
 		"CREATE TABLE `draft` (...", "ALTER TABLE `draft` ADD CONSTRAINT `drafted` FOREIGN KEY ...")
+}
+
+// takeover has a control node remove a table whose gateway has died while it filled it.
+func (l ddlLog) takeover() {
+	failed := make(chan error, 1)
+	go func() {
+		_, err := l.db.ExecContext(l.t.Context(),
+			"CREATE TABLE half (PRIMARY KEY (id)) SHARD BY (id) AS SELECT id FROM member WHERE SLEEP(600) = 0")
+		failed <- err
+	}()
+	hasTable := func(want int) func() error {
+		return func() error {
+			var n int
+			err := l.replica.DB.QueryRowContext(l.t.Context(),
+				"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'half'").Scan(&n)
+			if err == nil && n != want {
+				err = fmt.Errorf("the replica has %d such tables", n)
+			}
+			return err
+		}
+	}
+	l.WaitFor("the new table", hasTable(1))
+	l.Kill("gateway-1")
+	if <-failed == nil {
+		l.t.Fatal("the statement has outlived its gateway")
+	}
+	l.Pelorus("local", "restart", "--dir", l.Dir, "gateway-1")
+	l.WaitFor("the removal of the table", hasTable(0))
+	l.expect("CREATE TABLE `half` (...", "DROP TABLE ...`half` ...")
 }
 
 func (l ddlLog) storedCode() {
@@ -193,6 +223,17 @@ func (l ddlLog) migrations() {
 	load.stop()
 	l.same("ALTER TABLE item DROP CONSTRAINT positive")
 
+	// This table is so large that a plain statement becomes a migration. No server has its key.
+	const review = "CREATE TABLE review (id INT PRIMARY KEY, item INT, CONSTRAINT of_item FOREIGN KEY (item) REFERENCES item (id))"
+	l.shows(review+" SHARD BY (id)", review)
+	l.fill("review", 44_000, "#, NULL")
+	l.same("ALTER TABLE review DROP FOREIGN KEY of_item, ADD stars INT DEFAULT 5 FIRST")
+	if list := l.Pelorus("migration", "list"); !strings.Contains(list, "review") {
+		l.t.Errorf("the statement was no migration:\n%s", list)
+	}
+	l.check(keyspace)
+	l.shows("DROP TABLE review", "DROP TABLE ...`review` ...")
+
 	_, err := l.Try("schema", "apply", keyspace, "--strategy", "online", "--wait", "--sql",
 		"ALTER TABLE item ADD at DATETIME DEFAULT CURRENT_TIMESTAMP")
 	if err == nil {
@@ -230,6 +271,14 @@ func (l ddlLog) moves() {
 	l.Pelorus("movetables", "switch-traffic", "shop.bills", "--wait")
 	l.Pelorus("movetables", "complete", "shop.bills", "--wait")
 	l.expect("CREATE TABLE ...`bill` (...", "DROP TABLE IF EXISTS ...`bill` ...")
+
+	l.Pelorus("materialize", "create", "shop.totals", "--source", "tenant", "--into", "totals", "--wait",
+		"--query", "SELECT n, COUNT(*) AS items FROM item GROUP BY n")
+	l.expect("DROP TABLE IF EXISTS ...`totals` ...", "CREATE TABLE ...`totals` (...")
+	// The gateway also lists the view's staging table, which is not in the log.
+	l.WaitFor("the totals", func() error { return l.replica.CompareQuery(l.t.Context(), l.db, "SELECT * FROM shop.totals") })
+	l.Pelorus("materialize", "cancel", "shop.totals", "--wait")
+	l.expect("DROP TABLE IF EXISTS ...`totals` ...")
 	l.check("tenant")
 }
 

@@ -32,7 +32,7 @@ func (m *Merger) passStatements(ctx context.Context, c choice) error {
 			return err
 		}
 	}
-	if marker := head.note.GetMarker(); marker.GetMovedTo() != nil || len(marker.GetSpreadTo()) > 0 {
+	if marker := head.note.GetMarker(); marker != nil {
 		m.statements.Relocate(marker.GetDatabase())
 	}
 	for _, b := range c.branches {
