@@ -189,7 +189,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	changesVSchemas := len(change.Documents)+len(change.Conversions) > 0 || change.Move != nil
 	// The journal has names in UTF-8, so it could not check what becomes of others. A merged binlog
 	// has no place for a statement while clients write rows of both definitions.
-	isDirect := x.Direct && !x.isLogged(db.Keyspace) || x.NotUTF8 && !x.hasASCIINames()
+	staysDirect := x.Direct && !x.isLogged(db.Keyspace)
+	isDirect := staysDirect || x.NotUTF8 && !x.hasASCIINames()
 	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
 	d.needsJournal = changesVSchemas || changesShards && !isDirect
 	d.onlyKeeps = x.keeps && !d.needsJournal

@@ -55,8 +55,8 @@ func (d *decision) planLog(onServers *parse.DDLStmt) *logPlan {
 		ReadsClock:    ddl.FindImpure(ddl.FillExprs(onServers), props.Clock) != nil,
 		ChangesFormat: ddl.RedefinesColumns(onServers) || ddl.Renames(onServers),
 	}
-	isTable := x.ddl.Object == "TABLE"
-	keepsComments := x.ddl.Object == "INDEX" || isTable && x.ddl.Verb != "DROP" && x.ddl.Query == nil
+	isRegenerated := x.ddl.Verb == "DROP" || x.ddl.Query != nil
+	keepsComments := x.ddl.Object == "INDEX" || x.ddl.Object == "TABLE" && !isRegenerated
 	p.LosesComments = !keepsComments
 	// The table to copy may be in another keyspace, which a replica lacks.
 	isExpanded := x.ddl.Like.Name.Name != "" && onServers.Like.Name.Name == ""
@@ -93,8 +93,9 @@ func withoutTerminator(sql []byte, mode parse.Mode) []byte {
 // scopeOn returns the scope of one of the plan's statements on a shard.
 func (p *plan) scopeOn(s *shardStatement, shard string) ddlnote.Scope {
 	isAboutTables := slices.Contains([]string{"TABLE", "INDEX", "SEQUENCE"}, s.Object)
+	hasRowsAtHome := s == p.main() && isAboutTables && p.isUnsharded()
 	switch {
-	case len(s.Shards) == 1 || s != p.main() || !isAboutTables || !p.isUnsharded():
+	case len(s.Shards) == 1 || !hasRowsAtHome:
 		return ddlnote.ScopeOf(len(s.Shards))
 	case shard == p.Home:
 		return ddlnote.Home

@@ -30,7 +30,8 @@ type Database struct {
 	// OwnAccount is the USER@HOST of DB on an external server. It replaces the accounts of Pelorus,
 	// which that server lacks, and any definer that it may not name.
 	OwnAccount string
-	// IsHidden keeps the statements out of a merged binlog, because clients have the objects already.
+	// IsHidden keeps the statements out of a merged binlog, because clients have the objects
+	// already.
 	IsHidden bool
 }
 

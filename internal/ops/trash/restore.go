@@ -149,8 +149,8 @@ func (s Service) RestoreDropped(
 			return nil, err
 		}
 		if keyspace.GetBinlog() != nil {
-			resp.Warnings = append(resp.Warnings, "the keyspace's binlog lacks the restored rows, so its replicas stop "+
-				"here and must load the tables from a dump; `pelorus backup restore --table` does not stop them")
+			resp.Warnings = append(resp.Warnings, "the keyspace's binlog lacks the restored rows, so its "+
+				"replicas stop here and need a new dump; `pelorus backup restore --table` does not stop them")
 		}
 	}
 	if m.GetDryRun() {

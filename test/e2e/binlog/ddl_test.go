@@ -71,7 +71,8 @@ func (l ddlLog) journaled() {
 			load.await(l)
 		}
 	}
-	l.exec("SET ddl_strategy = 'direct'", "ALTER TABLE item ADD b CHAR(3) DEFAULT 'b' FIRST", "SET ddl_strategy = 'atomic'")
+	l.exec("SET ddl_strategy = 'direct'", "ALTER TABLE item ADD b CHAR(3) DEFAULT 'b' FIRST",
+		"SET ddl_strategy = 'atomic'")
 	l.expect("ALTER TABLE item ADD b CHAR(3) DEFAULT 'b' FIRST")
 	l.Pelorus("schema", "apply", keyspace, "--sql", "ALTER TABLE item DROP b")
 	l.expect("ALTER TABLE item DROP b")
@@ -135,7 +136,8 @@ func (l ddlLog) takeover() {
 }
 
 func (l ddlLog) storedCode() {
-	l.shows("CREATE TABLE task (id INT PRIMARY KEY, n INT) SHARD BY (id)", "CREATE TABLE task (id INT PRIMARY KEY, n INT)")
+	l.shows("CREATE TABLE task (id INT PRIMARY KEY, n INT) SHARD BY (id)",
+		"CREATE TABLE task (id INT PRIMARY KEY, n INT)")
 	const byRoot = "CREATE ...DEFINER=`root`@`%` "
 	l.shows("CREATE VIEW tasks AS SELECT id FROM task", byRoot+"...VIEW `tasks` AS ...")
 	l.shows("CREATE TRIGGER count_task BEFORE INSERT ON task FOR EACH ROW SET NEW.n = NEW.id + 1",
@@ -158,7 +160,8 @@ func (l ddlLog) storedCode() {
 }
 
 func (l ddlLog) databases() {
-	l.shows("CREATE DATABASE auto CHARSET latin1 KEYSPACE shop SHARDING = AUTO", "CREATE DATABASE `auto` CHARSET 'latin1'")
+	l.shows("CREATE DATABASE auto CHARSET latin1 KEYSPACE shop SHARDING = AUTO",
+		"CREATE DATABASE `auto` CHARSET 'latin1'")
 	l.same("CREATE TABLE auto.t (id INT PRIMARY KEY, name CHAR(5))")
 	l.fill("auto.t", 8, "#, 'x'")
 	l.exec("ALTER DATABASE auto SHARDING = MANUAL")
@@ -187,7 +190,8 @@ func (l ddlLog) backlog() {
 		l.shows("CREATE TABLE late (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0) SHARD BY (id)",
 			"CREATE TABLE late (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0)")
 		load := l.startWrites("late")
-		for _, statement := range []string{"ALTER TABLE late ADD a INT FIRST", "TRUNCATE late", "ALTER TABLE late DROP a"} {
+		for _, statement := range []string{"ALTER TABLE late ADD a INT FIRST", "TRUNCATE late",
+			"ALTER TABLE late DROP a"} {
 			load.await(l)
 			l.same(statement)
 		}
@@ -198,11 +202,13 @@ func (l ddlLog) backlog() {
 }
 
 func (l ddlLog) migrations() {
-	const columns = "(id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0, name VARCHAR(9), CONSTRAINT positive CHECK (n >= 0))"
+	const columns = "(id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0, name VARCHAR(9), " +
+		"CONSTRAINT positive CHECK (n >= 0))"
 	l.shows("CREATE TABLE item "+columns+" SHARD BY (id)", "CREATE TABLE item "+columns)
 	const part = "CREATE TABLE part (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES item (id))"
 	l.shows(part+" SHARD BY (id)", part)
-	l.shows("CREATE TRIGGER name_item BEFORE INSERT ON item FOR EACH ROW SET NEW.name = 'x'", "CREATE ...TRIGGER name_item ...")
+	l.shows("CREATE TRIGGER name_item BEFORE INSERT ON item FOR EACH ROW SET NEW.name = 'x'",
+		"CREATE ...TRIGGER name_item ...")
 	load := l.startWrites("item")
 	migrate := func(strategy, statement string) (id string) {
 		l.Pelorus("schema", "apply", keyspace, "--strategy", strategy, "--wait", "--sql", statement)
@@ -211,12 +217,14 @@ func (l ddlLog) migrations() {
 		l.must(json.Unmarshal([]byte(l.Pelorus("migration", "list", "--json")), &list))
 		return list.Migrations[0].ID
 	}
-	id := migrate("online", "ALTER TABLE item ADD a INT DEFAULT 3 FIRST, MODIFY n BIGINT NOT NULL DEFAULT 0, LOCK = NONE")
+	id := migrate("online",
+		"ALTER TABLE item ADD a INT DEFAULT 3 FIRST, MODIFY n BIGINT NOT NULL DEFAULT 0, LOCK = NONE")
 	l.expect("ALTER TABLE `item` ADD a INT DEFAULT 3 FIRST, MODIFY n BIGINT NOT NULL DEFAULT 0")
 	l.Pelorus("migration", "revert", id, "--wait")
 	l.expect("ALTER TABLE `item` DROP COLUMN `a`, MODIFY ...")
 	l.Pelorus("migration", "complete", id, "--wait")
-	for _, m := range [][2]string{{"auto", "ALTER TABLE item ADD b INT DEFAULT 4"}, {"online", "CREATE INDEX by_b ON item (b)"}} {
+	for _, m := range [][2]string{{"auto", "ALTER TABLE item ADD b INT DEFAULT 4"}, {"online",
+		"CREATE INDEX by_b ON item (b)"}} {
 		l.Pelorus("migration", "complete", migrate(m[0], m[1]), "--wait")
 		l.expect(m[1])
 	}
@@ -224,7 +232,8 @@ func (l ddlLog) migrations() {
 	l.same("ALTER TABLE item DROP CONSTRAINT positive")
 
 	// This table is so large that a plain statement becomes a migration. No server has its key.
-	const review = "CREATE TABLE review (id INT PRIMARY KEY, item INT, CONSTRAINT of_item FOREIGN KEY (item) REFERENCES item (id))"
+	const review = "CREATE TABLE review (id INT PRIMARY KEY, item INT, " +
+		"CONSTRAINT of_item FOREIGN KEY (item) REFERENCES item (id))"
 	l.shows(review+" SHARD BY (id)", review)
 	l.fill("review", 44_000, "#, NULL")
 	l.same("ALTER TABLE review DROP FOREIGN KEY of_item, ADD stars INT DEFAULT 5 FIRST")
@@ -243,7 +252,8 @@ func (l ddlLog) migrations() {
 
 func (l ddlLog) placement() {
 	l.shows("CREATE DATABASE app", "CREATE DATABASE `app`")
-	l.same("CREATE TABLE app.post (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0)", "CREATE TABLE app.tag (id INT PRIMARY KEY)")
+	l.same("CREATE TABLE app.post (id INT PRIMARY KEY, n INT NOT NULL DEFAULT 0)",
+		"CREATE TABLE app.tag (id INT PRIMARY KEY)")
 	l.shows("CREATE VIEW app.posts AS SELECT id FROM app.post", "CREATE ...VIEW ...`posts` AS ...")
 	load := l.startWrites("app.post")
 	load.await(l)
@@ -276,7 +286,9 @@ func (l ddlLog) moves() {
 		"--query", "SELECT n, COUNT(*) AS items FROM item GROUP BY n")
 	l.expect("DROP TABLE IF EXISTS ...`totals` ...", "CREATE TABLE ...`totals` (...")
 	// The gateway also lists the view's staging table, which is not in the log.
-	l.WaitFor("the totals", func() error { return l.replica.CompareQuery(l.t.Context(), l.db, "SELECT * FROM shop.totals") })
+	l.WaitFor("the totals", func() error {
+		return l.replica.CompareQuery(l.t.Context(), l.db, "SELECT * FROM shop.totals")
+	})
 	l.Pelorus("materialize", "cancel", "shop.totals", "--wait")
 	l.expect("DROP TABLE IF EXISTS ...`totals` ...")
 	l.check("tenant")
@@ -291,8 +303,8 @@ func (l ddlLog) restoreTable() {
 }
 
 func (l ddlLog) reshard() {
-	l.shows("CREATE EVENT tidy ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM item WHERE n < 0",
-		"CREATE ...EVENT tidy ...")
+	l.shows("CREATE EVENT cleanup ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM item WHERE n < 0",
+		"CREATE ...EVENT cleanup ...")
 	load := l.startWrites("item")
 	l.Pelorus("local", "add-shards", "--dir", l.Dir, "--replicas", "0", keyspace, "80-c0,c0-")
 	l.Pelorus("reshard", "create", "--wait", "--source-shards=80-", "--target-shards=80-c0,c0-", "shop.split")
