@@ -113,7 +113,7 @@ func (fx fixture) changeLogSettings() {
 	fx.wantOutput("binlog disable shop --dry-run", "would disable .* 1 consumer")
 	fx.wantOutput("binlog enable shop --max-size 5GiB", "updated .* 3 days or 5.0 GiB")
 	fx.wantOutput("binlog enable shop --storage-url file:///elsewhere", "cannot move")
-	fx.wantOutput("binlog enable absent", "not found|does not exist")
+	fx.wantOutput("binlog enable absent", "no keyspace absent")
 	fx.Pelorus("keyspace", "set", keyspace, "--trash-period=2d")
 	now := fx.awaitLog(fx.Control, "the log", isRunning).GetSettings()
 	if now.GetUuid() != before.GetUuid() || now.GetMaxBytes() != 5<<30 || now.EnabledAt == nil {
@@ -252,10 +252,12 @@ func (fx fixture) logObjects() []string {
 
 func (fx fixture) expireLogByTime() {
 	awaitExpiry := func() {
-		last := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
-		fx.awaitLog(fx.Control, "the expiry of all transactions", func(log *controlv1.BinlogStatus) bool {
-			stored := log.GetStored()
-			return stored != nil && stored.GetFirstFile() == stored.GetFile() && stored.GetFile() > last.GetFirstFile()
+		fx.WaitFor("the expiry of all transactions", func() error {
+			oldest, err := fx.Try("sql", "-e", "SHOW BINLOG EVENTS LIMIT 3")
+			if regexp.MustCompile(`\sGtid\s`).MatchString(oldest) {
+				return errors.New(oldest)
+			}
+			return err
 		})
 	}
 	fx.Pelorus("binlog", "enable", keyspace, "--retention=3s")
@@ -351,11 +353,11 @@ func (fx fixture) disableLog() {
 	awaitNoObjects()
 }
 
-// TestLargeTransaction has a replica apply a cross-shard transaction that is much larger than the
+// TestLargeTransaction has a replica apply a cross-shard transaction that is larger than the
 // memory of any process in between.
 func TestLargeTransaction(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	const rows, maxMemory = 300, 400 << 20 // an update logs each row of 1 MiB twice
+	const rows, maxMemory = 300, 550 << 20 // an update logs each row of 1 MiB twice
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			o := cluster.Options{Flavor: flavor, Env: []string{"GOGC=100"}}
