@@ -79,8 +79,8 @@ func HideTransactionSQL(id string) string {
 	return "UPDATE " + StreamTable + " SET updated_at = CURRENT_TIMESTAMP(6) WHERE id = " + value.String(id)
 }
 
-// HideWithoutStreamSQL is HideTransactionSQL for a transaction that no stream writes. Its statements
-// leave no row.
+// HideWithoutStreamSQL is HideTransactionSQL for a transaction that no stream writes. Its
+// statements leave no row.
 func HideWithoutStreamSQL() []string {
 	const id = "CONCAT('hidden ', CONNECTION_ID())" // so that no session waits for another
 	note, _ := json.Marshal(FeedNote{Hidden: true}) // cannot fail
