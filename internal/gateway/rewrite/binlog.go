@@ -41,8 +41,8 @@ func (w *rewriter) binlogValue(n parse.Node) (text string, ok bool) {
 		return "", false
 	}
 	w.out.Err = cmp.Or(w.out.Err, err)
-	// Even a node that stays is reported as replaced. Its plan would otherwise be cached, and give a
-	// shard's value to the sessions that have a log.
+	// Even a node that stays is reported as replaced. Its plan would otherwise be cached, and give
+	// a shard's value to the sessions that have a log.
 	return cmp.Or(text, string(n.Range().Text(w.sql))), true
 }
 
@@ -52,6 +52,12 @@ func (w *rewriter) constant(e parse.Expr) *string {
 	switch x := e.(type) {
 	case *parse.Paren:
 		return w.constant(x.Expr)
+	case *parse.FuncCall:
+		// An unsigned parameter of a prepared statement has this form.
+		if x.Name != "CAST" || len(x.Args) != 1 {
+			return nil
+		}
+		return w.constant(x.Args[0])
 	case *parse.Literal:
 		literal = string(x.Text(w.sql))
 	case *parse.Variable:

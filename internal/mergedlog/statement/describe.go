@@ -176,8 +176,9 @@ func (l logged) ownership(x *parse.DDLStmt) (own bool, replaced *Table) {
 	if own && x.Verb == "RENAME" && len(clients) > 0 {
 		return false, &clients[0]
 	}
+	dropsTables := x.Verb == "DROP" && x.Object == "TABLE"
 	// DROP TABLE IF EXISTS does no harm where some of its tables are missing.
-	dropsTablesOfClients := x.Verb == "DROP" && x.Object == "TABLE" && x.IfExists && len(clients) > 0
+	dropsTablesOfClients := dropsTables && x.IfExists && len(clients) > 0
 	return own && !dropsTablesOfClients, nil
 }
 
@@ -197,7 +198,8 @@ func (l logged) guessScope(x *parse.DDLStmt, e *entry) ddlnote.Scope {
 	// Most databases that come and go are compact. And the entry of a table that has been dropped
 	// or renamed no longer says where its rows were.
 	isAtHome := db == nil
-	if db != nil && db.IsHome(l.Shard) && x.Verb != "DROP" && !ddl.Renames(x) {
+	keepsEntries := x.Verb != "DROP" && !ddl.Renames(x)
+	if db != nil && db.IsHome(l.Shard) && keepsEntries {
 		isAtHome = !slices.ContainsFunc(e.Tables, func(t Table) bool {
 			return doc.Placement(t.Name) != vschema.Unsharded
 		})

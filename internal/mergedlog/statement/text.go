@@ -96,7 +96,8 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 }
 
 func dependsOnForeignKeys(x *parse.DDLStmt) bool {
-	removesTables := x.Verb == "TRUNCATE" || x.Verb == "DROP" && (x.Object == "TABLE" || x.Object == "DATABASE")
+	hasTables := x.Object == "TABLE" || x.Object == "DATABASE"
+	removesTables := x.Verb == "TRUNCATE" || x.Verb == "DROP" && hasTables
 	return removesTables || len(parse.ElementsOf[*parse.ForeignKeyDef](x.Elements())) > 0
 }
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
@@ -39,6 +40,14 @@ func TestProtocol(t *testing.T) {
 			fx.run("ends of dumps", fixture.testEndsOfDumps)
 			fx.run("several logs", fixture.testSeveralLogs)
 			fx.run("failures of control nodes", fixture.testDumpThroughControlFailures)
+			fx.run("slow consumer", fixture.testSlowConsumer)
+			fx.run("shutdown", func(fx fixture) {
+				d := fx.rawLogin(consumer, "").dump(1, fx.endOfLog())
+				d.await(typeHeartbeat)
+				fx.Pelorus("local", "restart", "--dir", fx.Dir, "gateway-1")
+				d.wantError(errno.ServerShutdown, "")
+			})
+			fx.run("outages", fixture.testDumpDuringOutages)
 		})
 	}
 }
@@ -61,11 +70,13 @@ func (fx fixture) endOfLog() (end logEnd) {
 		return end
 	}
 	fx.must(row.Scan(&end.file, &end.offset, &filter, &filter))
-	fx.must(fx.db.QueryRowContext(fx.t.Context(), "SELECT BINLOG_GTID_POS(?, ?)", end.file, end.offset).Scan(&end.gtids))
+	row = fx.db.QueryRowContext(fx.t.Context(), "SELECT BINLOG_GTID_POS(?, ?)", end.file, end.offset)
+	fx.must(row.Scan(&end.gtids))
 	return end
 }
 
-// commitAndLocate runs a statement, and returns the position after it. The log must be up to date before.
+// commitAndLocate runs a statement, and returns the position after it. The log must be up to date
+// before.
 func (fx fixture) commitAndLocate(statement string) (end logEnd) {
 	fx.t.Helper()
 	before := fx.endOfLog()
@@ -178,7 +189,8 @@ func (d rawDump) wantError(number uint16, text string) {
 	for err == nil {
 		_, err = d.packets.Next()
 	}
-	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != number || !strings.Contains(my.Message, text) {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || my.Errno != number || !strings.Contains(my.Message, text) {
 		d.fx.t.Errorf("the dump has ended with %v, want error %d with %q", err, number, text)
 	}
 }
@@ -195,7 +207,8 @@ func (fx fixture) testVariables() {
 	}
 	for _, c := range []rawClient{repl, fx.rawLogin("root", keyspace), fx.rawLogin("root", "information_schema")} {
 		c.want("SELECT @@GLOBAL.SERVER_ID", id, "SHOW VARIABLES LIKE 'SERVER_ID'", `server_id\|`+id,
-			"SELECT @@log_bin, @@binlog_format, @@binlog_row_metadata, @@rpl_semi_sync_master_enabled", `1\|ROW\|FULL\|0`,
+			"SELECT @@log_bin, @@binlog_format, @@binlog_row_metadata, @@rpl_semi_sync_master_enabled",
+			`1\|ROW\|FULL\|0`,
 			"SET @id = @@server_id", "", "SELECT @id", id, "SELECT UNIX_TIMESTAMP()", `\d+`)
 		if fx.Flavor == servers.MySQL {
 			uuid, _, _ := strings.Cut(end.gtids, ":")
@@ -230,7 +243,8 @@ func (fx fixture) testVariables() {
 	for range 2 {
 		var got string
 		want := fx.commitAndLocate(addNote).gtids
-		if fx.must(prepared.QueryRowContext(fx.t.Context()).Scan(&got)); got != want {
+		fx.must(prepared.QueryRowContext(fx.t.Context()).Scan(&got))
+		if got != want {
 			fx.t.Errorf("the prepared statement returns %s, want %s", got, want)
 		}
 	}
@@ -254,7 +268,7 @@ func (fx fixture) testListings() {
 }
 
 // testStatementsOfOtherConsumers has the statements in the sources of consumers that cannot be
-// installed with the tests. The locks of Debezium's snapshot are tested with mysqldump's.
+// installed with the tests. The locks of Debezium's snapshot are in snapshot_test.go.
 func (fx fixture) testStatementsOfOtherConsumers() {
 	end := fx.endOfLog()
 	fx.createConsumer("debezium", "SELECT, RELOAD, SHOW DATABASES, REPLICATION SLAVE, REPLICATION CLIENT ON *.*")
@@ -265,7 +279,8 @@ func (fx fixture) testStatementsOfOtherConsumers() {
 		"SHOW GLOBAL VARIABLES LIKE 'binlog_row_image'", `binlog_row_image\|FULL`,
 		"SHOW GLOBAL VARIABLES LIKE 'binlog_row_metadata'", `binlog_row_metadata\|FULL`,
 		"SHOW VARIABLES", `.*\nlower_case_table_names\|.*`,
-		"SHOW VARIABLES WHERE Variable_name IN ('character_set_server','collation_server')", `[^\n]+\ncollation_server.*`,
+		"SHOW VARIABLES WHERE Variable_name IN ('character_set_server','collation_server')",
+		`[^\n]+\ncollation_server.*`,
 		"SHOW VARIABLES WHERE Variable_name = 'sql_mode'", `sql_mode\|.*`,
 		"SHOW GLOBAL VARIABLES WHERE Variable_name = 'system_time_zone'", `system_time_zone\|.*`,
 		"SHOW SESSION STATUS LIKE 'Ssl_version'", `Ssl_version\|.*`,
@@ -318,7 +333,8 @@ func (fx fixture) wantAudited(pattern string) {
 		log, err := os.ReadFile(p.Log)
 		fx.must(err)
 		if !regexp.MustCompile(pattern).Match(log) {
-			fx.t.Errorf("no audit entry matches %q: %q", pattern, regexp.MustCompile(".*BINLOG DUMP.*").FindAll(log, -1))
+			entries := regexp.MustCompile(".*BINLOG DUMP.*").FindAll(log, -1)
+			fx.t.Errorf("no audit entry matches %q: %q", pattern, entries)
 		}
 		return
 	}
@@ -330,9 +346,13 @@ func (fx fixture) testDumpPrivileges() {
 	fx.createConsumer("monitor", "REPLICATION CLIENT ON *.*")
 	fx.createConsumer("stranger", "REPLICATION SLAVE ON side.*")
 	for _, user := range []string{"owner", "stranger"} {
-		fx.rawLogin(user, "").want("SHOW MASTER STATUS", "error 1227.*", "SHOW BINARY LOGS", "error 1227.*",
-			"SHOW BINLOG EVENTS", "error 1227.*",
-			"SET @master_binlog_checksum = 'NONE'", "", "SELECT @@GLOBAL.GTID_MODE", "error 1227.*")
+		const denied = "error 1227.*"
+		c := fx.rawLogin(user, "")
+		c.want("SHOW MASTER STATUS", denied, "SHOW BINARY LOGS", denied, "SHOW BINLOG EVENTS", denied)
+		// A replica would report that gtid_mode is OFF.
+		if fx.Flavor == servers.MySQL {
+			c.want("SET @master_binlog_checksum = 'NONE'", "", "SELECT @@GLOBAL.GTID_MODE", denied)
+		}
 	}
 	fx.rawLogin("monitor", "").want("SHOW MASTER STATUS", end.file+".*")
 	for _, user := range []string{"owner", "stranger", "monitor"} {
@@ -358,7 +378,8 @@ func (fx fixture) testDumpPrivileges() {
 		if p.Role == "mysqld" {
 			granted, err := fx.QueryServer(p, "SELECT user FROM mysql.user WHERE Repl_slave_priv = 'Y' "+
 				"OR Repl_client_priv = 'Y'")
-			if fx.must(err); regexp.MustCompile("debezium|monitor|root_").MatchString(granted) {
+			fx.must(err)
+			if regexp.MustCompile("debezium|monitor|root_").MatchString(granted) {
 				fx.t.Errorf("on %s, these accounts have a replication privilege: %s", p.Name, granted)
 			}
 		}
@@ -419,7 +440,8 @@ func (fx fixture) testSeveralLogs() {
 	shop.await(event.TypeXID)
 }
 
-// testDumpThroughControlFailures keeps one dump running while each control node dies. One is the writer.
+// testDumpThroughControlFailures keeps one dump running while each control node dies. One is the
+// writer.
 func (fx fixture) testDumpThroughControlFailures() {
 	d := fx.rawLogin(consumer, "").dump(1, fx.endOfLog())
 	d.await(typeHeartbeat)
@@ -431,4 +453,55 @@ func (fx fixture) testDumpThroughControlFailures() {
 		}
 		fx.Pelorus("local", "restart", "--dir", fx.Dir, name)
 	}
+}
+
+// testSlowConsumer writes more than the sockets can hold while one consumer does not read.
+func (fx fixture) testSlowConsumer() {
+	const transactions = 8
+	from := fx.commitAndLocate("CREATE TABLE page (id INT PRIMARY KEY AUTO_INCREMENT, body LONGBLOB)")
+	slow, fast := fx.rawLogin(consumer, "").dump(1, from), fx.rawLogin(consumer, "").dump(2, from)
+	slow.await(typeHeartbeat)
+	var last event.Header
+	for range transactions {
+		fx.exec("INSERT INTO page (body) VALUES (REPEAT('p', 5 << 20))")
+		last = fast.await(event.TypeXID)
+	}
+	for range transactions - 1 {
+		slow.await(event.TypeXID)
+	}
+	if got := slow.await(event.TypeXID); got != last {
+		fx.t.Errorf("the slow consumer ends with %+v, and the other with %+v", got, last)
+	}
+}
+
+// testDumpDuringOutages leaves the cluster without etcd and without servers.
+func (fx fixture) testDumpDuringOutages() {
+	from := fx.endOfLog()
+	end := fx.commitAndLocate(addNote)
+	processes := fx.Processes()
+	fx.Kill("topo")
+	if h := fx.rawLogin(consumer, "").dump(1, from).await(event.TypeXID); uint64(h.End) != end.offset {
+		fx.t.Errorf("without etcd, the commit ends at %d instead of %d", h.End, end.offset)
+	}
+
+	// An agent would restart its server, so the agents go first.
+	for _, role := range []string{devcluster.RoleTablet, "mysqld"} {
+		for _, p := range processes {
+			if p.Role == role {
+				fx.must(syscall.Kill(*p.Pid, syscall.SIGKILL))
+			}
+		}
+	}
+	// A replica stops for good unless it takes this for a network error.
+	c := fx.rawLogin(consumer, "")
+	fx.WaitFor("the outage", func() error {
+		got := c.ask("SELECT @@GLOBAL.SERVER_ID")
+		if !strings.HasPrefix(got, "error") {
+			return errors.New("a server still answers")
+		}
+		if !strings.HasPrefix(got, "error 1159") {
+			fx.t.Errorf("without servers, a replica gets %s", got)
+		}
+		return nil
+	})
 }
