@@ -277,8 +277,12 @@ func (s *scratch) runRandom(lines []string) (written int) {
 			s.t.Logf("the statements that have succeeded:\n%s", strings.Join(history, "\n"))
 		}
 	}()
+	// MySQL 9.7 replicates a REPLACE wrongly if it keeps children that the server knows. Only the
+	// versions that check keys above the engine have this variable.
+	_, err := s.replica.DB.ExecContext(s.t.Context(), "DO @@innodb_native_foreign_keys")
+	skipsReplace := err == nil
 	for i, line := range lines {
-		if script.Decode(line).Query {
+		if st := script.Decode(line); st.Query || skipsReplace && strings.HasPrefix(st.SQL, "REPLACE ") {
 			continue
 		}
 		if affected, err := s.send(line); err == nil {
