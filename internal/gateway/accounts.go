@@ -71,7 +71,8 @@ func (g *gateway) handleReloadKeyspace(ctx context.Context, req *busv1.ReloadKey
 	if err := g.targets.AwaitRevision(ctx, req.GetKeyspace(), req.GetRevision()); err != nil {
 		return nil, err
 	}
-	// The keyspace may have got a merged binlog, which starts once all gateways stamp their commits.
+	// The keyspace may have got a merged binlog, which starts once all gateways stamp their
+	// commits.
 	g.clock.Await(ctx)
 	return new(busv1.Done), nil
 }

@@ -26,8 +26,8 @@ const (
 	// slewTime is the least time over which a jump of the server's clock is spread. Gateways notice
 	// a jump up to a second apart, and then differ by only that fraction of it.
 	slewTime = 30 * time.Second
-	// maxSlewBack is the largest backward jump that is spread out. Following a larger one would take
-	// so long that gateways which have started since would disagree with the others.
+	// maxSlewBack is the largest backward jump that is spread out. Following a larger one would
+	// take so long that gateways which have started since would disagree with the others.
 	maxSlewBack = time.Minute
 	// awaitTimeout limits Await.
 	awaitTimeout = 3 * time.Second

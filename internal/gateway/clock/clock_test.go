@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -83,7 +82,7 @@ func wantTime(t *testing.T, c *Clock, want time.Time) {
 }
 
 func TestSkewedHosts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		for id, skew := range []time.Duration{-time.Hour, -3 * time.Millisecond, 0, 24 * time.Hour} {
 			n := newNetwork(t, id, skew)
 			c := follow(t, n)
@@ -101,10 +100,11 @@ func TestSkewedHosts(t *testing.T) {
 	})
 }
 
-// TestJump has a failover to a host with another time, which two gateways notice at different times.
+// TestJump has a failover to a host with another time, which two gateways notice at different
+// times.
 func TestJump(t *testing.T) {
 	for _, jump := range []time.Duration{5 * time.Millisecond, -5 * time.Millisecond, time.Hour, -40 * time.Second} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			n := &network{delays: func() (there, back time.Duration) { return roundTrip / 2, roundTrip / 2 }}
 			early := follow(t, n)
 			sleep(t, refreshInterval/2)
@@ -115,7 +115,7 @@ func TestJump(t *testing.T) {
 			for range 10_000 {
 				sleep(t, 10*time.Millisecond)
 				now := early.Now()
-				// A clock that stood still would give no order to the events of that time.
+				// A clock that paused would give no order to the events of that time.
 				if now-last < 4000 {
 					t.Fatalf("after a jump by %v, the clock has advanced by %d µs in 10 ms", jump, now-last)
 				}
@@ -130,7 +130,7 @@ func TestJump(t *testing.T) {
 }
 
 func TestLargeJumpBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		n := newNetwork(t, 0, time.Hour)
 		c := follow(t, n)
 		c.Now()
@@ -141,7 +141,7 @@ func TestLargeJumpBack(t *testing.T) {
 }
 
 func TestServersDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		first, second := newNetwork(t, 0, time.Hour), newNetwork(t, 1, time.Hour)
 		first.isDown.Store(true)
 		c := follow(t, first, second)
@@ -159,7 +159,7 @@ func TestServersDown(t *testing.T) {
 }
 
 func TestWithoutLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		n := newNetwork(t, 0, time.Hour)
 		var isEnabled atomic.Bool
 		changed := make(chan struct{})

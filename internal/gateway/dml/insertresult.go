@@ -157,7 +157,8 @@ func (ins *inserter) receive(part *shardInsert, result exec.Rows) error {
 func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 	for _, table := range ins.op.Copies {
 		// The client sees the counts and warnings of the first copy only.
-		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true, Role: stamp.Copy | rows[0].role}
+		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true, Role: stamp.Copy}
+		query.Role |= rows[0].role
 		err := ins.onShards(table, func(shard exec.ShardRef) error {
 			if table == ins.table && shard == ins.firstShard() { // send has written it
 				return nil

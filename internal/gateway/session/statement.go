@@ -221,7 +221,8 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
-	// The gateway cannot add its own label to the statements in a definition or a compound statement.
+	// The gateway cannot add its own label to the statements in a definition or a compound
+	// statement.
 	mayContainCode := q.plan.Class == plan.DDL || q.plan.Class == plan.Other
 	if mayContainCode && stamp.IsImitated(st.sql) {
 		return s.fail(errcode.New(errcode.Unsupported, "a comment like a gateway's label in this statement",

@@ -85,8 +85,9 @@ func FromLabel(logged []byte) Label {
 	return Label{Stamp: stamp, Role: Role(role)}
 }
 
-// IsImitated reports whether a client's text contains a label with a stamp. If that ends a statement
-// in stored code, it is the last one that the server logs, and could hide the statement's rows.
+// IsImitated reports whether a client's text contains a label with a stamp. If that ends a
+// statement in stored code, it is the last one that the server logs, and could hide the statement's
+// rows.
 func IsImitated(sql []byte) bool {
 	for {
 		end := bytes.Index(sql, []byte("*/"))
@@ -159,8 +160,8 @@ func OfTransaction(id string) int64 {
 // ClockSQL reads a server's clock as a stamp.
 const ClockSQL = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
 
-// ClockKeyspace returns the keyspace that has the clock of the cluster, or "" if logs is empty. logs
-// has the merged binlogs by keyspace.
+// ClockKeyspace returns the keyspace that has the clock of the cluster, or "" if logs is empty.
+// logs has the merged binlogs by keyspace.
 //
 // All logs share one clock, because a transaction has one ID for all its keyspaces. The oldest log
 // supplies it, so that a new one changes nothing.

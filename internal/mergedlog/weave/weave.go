@@ -25,8 +25,8 @@ type Rows = iter.Seq2[*changev1.RowEvents, error]
 // Branch is what a transaction has logged on one shard.
 type Branch struct {
 	Shard string
-	// Rows can be iterated several times, also at once. It may not fit in memory. An element without
-	// bodies only supplies the stamp of those before it; see stamp.Run.
+	// Rows can be iterated several times, also at once. It may not fit in memory. An element
+	// without bodies only supplies the stamp of those before it; see stamp.Run.
 	Rows Rows
 }
 

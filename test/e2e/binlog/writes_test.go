@@ -371,7 +371,8 @@ func (s *scratch) testCopyElsewhere() {
 // testCosts counts the statements that servers get. A savepoint shares the round trip of the next.
 func (s *scratch) testCosts() {
 	const prepared = "@exec UPDATE t SET n = n + 1 WHERE id = ?{1}"
-	s.runScript("CREATE TABLE t (id INT PRIMARY KEY, n INT) SHARD BY (id)", "INSERT INTO t VALUES (1, 0), (4, 0)", prepared)
+	s.runScript("CREATE TABLE t (id INT PRIMARY KEY, n INT) SHARD BY (id)",
+		"INSERT INTO t VALUES (1, 0), (4, 0)", prepared)
 	meter := s.Tally()
 	for _, c := range []struct {
 		lines      []string
@@ -410,7 +411,7 @@ func (s *scratch) testUndo() {
 // testConcurrentClients has clients on two gateways compete for a few unique values and parents.
 // Most of their transactions write to one shard, and depend on the latest commits of the other.
 func (s *scratch) testConcurrentClients() {
-	const clients, goal = 6, 1500
+	const clients, commitsPerPhase = 6, 750
 	s.runScript("CREATE TABLE holder (id INT PRIMARY KEY, token INT UNIQUE) SHARD BY (id)",
 		"CREATE TABLE parent (id INT PRIMARY KEY) SHARD BY (id)",
 		"CREATE TABLE child (id INT PRIMARY KEY, parent INT, "+
@@ -419,8 +420,9 @@ func (s *scratch) testConcurrentClients() {
 			"FOREIGN KEY (parent) REFERENCES parent (id) ON DELETE CASCADE) SHARD BY (id)")
 	// Each # is a random ID, and each $ a random token.
 	writes := []string{
-		"INSERT INTO holder VALUES (#, $)", "DELETE FROM holder WHERE id = #", "UPDATE holder SET token = $ WHERE id = #",
-		"REPLACE INTO holder VALUES (#, $)", "INSERT INTO parent VALUES (#)", "DELETE FROM parent WHERE id = #",
+		"INSERT INTO holder VALUES (#, $)", "DELETE FROM holder WHERE id = #",
+		"UPDATE holder SET token = $ WHERE id = #", "REPLACE INTO holder VALUES (#, $)",
+		"INSERT INTO parent VALUES (#)", "DELETE FROM parent WHERE id = #",
 		"INSERT INTO child VALUES (#, #)", "DELETE FROM child WHERE id = #", "DELETE FROM child WHERE id = #",
 		"INSERT INTO follower VALUES (#, #)", "UPDATE follower SET parent = # WHERE id = #",
 	}
@@ -455,10 +457,18 @@ func (s *scratch) testConcurrentClients() {
 			}
 		})
 	}
-	s.WaitFor("the clients", func() error {
-		if missing := goal - commits.Load(); missing > 0 {
-			return fmt.Errorf("%d commits are missing", missing)
-		}
-		return nil
-	})
+	awaitCommits := func() {
+		goal := commits.Load() + commitsPerPhase
+		s.WaitFor("the clients", func() error {
+			if missing := goal - commits.Load(); missing > 0 {
+				return fmt.Errorf("%d commits are missing", missing)
+			}
+			return nil
+		})
+	}
+	awaitCommits()
+	// So far, commits have mostly arrived in their order. In a backlog, only stamps give it.
+	s.Kill("control-1")
+	awaitCommits()
+	s.Pelorus("local", "restart", "--dir", s.Dir, "control-1")
 }
