@@ -20,8 +20,8 @@ type Rule struct {
 	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
 	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
 	Console bool
-	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have no
-	// API token, so unless TLS is required, a caller needs no certificate either.
+	// OwnSecret marks paths whose handler demands a secret of the cluster's processes. These have
+	// no API token, so unless TLS is required, a caller needs no certificate either.
 	OwnSecret bool
 }
 
@@ -178,7 +178,9 @@ func ControlRules() Rules {
 	r.add(rehearsals, allow(certs.Admin), "RehearseStatements")
 	// The gateway audits each consumer.
 	r.add("/pelorus.binlog.v1.LogService/", Rule{Roles: []certs.Role{certs.Gateway}, Quiet: true, OwnSecret: true},
-		"Describe Read Locate")
+		"Describe Read")
+	r.add("/pelorus.binlog.v1.LogService/",
+		Rule{Roles: []certs.Role{certs.Gateway, certs.Control}, Quiet: true, OwnSecret: true}, "Locate")
 	r.add("/pelorus.binlog.v1.WriterService/", Rule{Roles: []certs.Role{certs.Control}, Quiet: true, OwnSecret: true},
 		"ListWriters")
 	for path, rule := range r {
