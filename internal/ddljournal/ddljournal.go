@@ -51,8 +51,8 @@ const (
 )
 
 // SetupSQL returns what must have run on the connections of AsSystem and AsReader. A wait for a
-// metadata lock stalls all other users of the table, so it is as short as MySQL allows. The DDL that
-// Pelorus derives changes nothing that clients see.
+// metadata lock stalls all other users of the table, so it is as short as MySQL allows. The DDL
+// that Pelorus derives changes nothing that clients see.
 func SetupSQL() string {
 	return "SET NAMES utf8mb4, lock_wait_timeout = 1, foreign_key_checks = 0, autocommit = 1, " +
 		"sql_mode = 'NO_ENGINE_SUBSTITUTION', " + ddlnote.Hidden.Mark() +
@@ -138,8 +138,8 @@ type Statement struct {
 
 	// Direct leaves a statement that changes no vschema to the caller.
 	Direct bool
-	// HasBinlog, if set, reports whether a keyspace has a merged binlog. Direct then does not keep a
-	// statement on several shards out of the journal.
+	// HasBinlog, if set, reports whether a keyspace has a merged binlog. Direct then does not keep
+	// a statement on several shards out of the journal.
 	HasBinlog func(keyspace string) bool
 	// AtHome is true for TRUNCATE of an unsharded table, which only the shard with its rows runs.
 	// It is left to the caller unless those go to the trash.

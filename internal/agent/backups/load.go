@@ -37,7 +37,8 @@ const (
 
 // target is a live shard that receives rows.
 type target struct {
-	// getsCopies is true while the first target gets the same rows. A merged binlog needs them once.
+	// getsCopies is true while the first target gets the same rows. A merged binlog needs them
+	// once.
 	getsCopies bool
 	name       string
 	keys       vindex.KeyRange

@@ -27,7 +27,8 @@ const storedCode = "code "
 func fold(name string) string { return strings.ToLower(strings.ToValidUTF8(name, "?")) }
 
 func (o object) overlaps(other object) bool {
-	return o.Database == other.Database && (o.Name == other.Name || o.Name == "" || other.Name == "")
+	isWhole := o.Name == "" || other.Name == ""
+	return o.Database == other.Database && (isWhole || o.Name == other.Name)
 }
 
 func (t Table) overlaps(other Table) bool {
@@ -54,7 +55,10 @@ func (s *objectSet) add(objects []object) {
 
 func (s *objectSet) overlaps(objects []object) bool {
 	return slices.ContainsFunc(objects, func(o object) bool {
-		return s.objects[o] || s.objects[object{Database: o.Database}] || o.Name == "" && s.databases[o.Database]
+		if o.Name == "" {
+			return s.databases[o.Database]
+		}
+		return s.objects[o] || s.objects[object{Database: o.Database}]
 	})
 }
 

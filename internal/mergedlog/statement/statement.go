@@ -23,12 +23,14 @@ const (
 	// unknownWait is how long other shards have to run a statement of unknown scope. Stored code
 	// runs DDL on one shard, and its next write must not wait for long.
 	unknownWait = time.Second
-	// maxWait is how long they have to run any other. A shard that has refused it needs an operator.
+	// maxWait is how long they have to run any other. A shard that has refused it needs an
+	// operator.
 	maxWait = 10 * time.Minute
 	// maxAge is how long a written statement is remembered for the shards that have not passed it.
 	maxAge = 24 * time.Hour
-	// maxEntries is how many statements a shard can be ahead of another. maxUnknown limits the written
-	// ones of unknown scope among them, and maxFinished the IDs of those that all shards have passed.
+	// maxEntries is how many statements a shard can be ahead of another. maxUnknown limits the
+	// written ones of unknown scope among them, and maxFinished the IDs of those that all shards
+	// have passed.
 	maxEntries, maxUnknown, maxFinished = 1024, 256, 64
 )
 
@@ -60,7 +62,8 @@ type State struct {
 	User func(account string) (grant.Name, error)
 	// Shards has the shards that are being merged. A reshard replaces them.
 	Shards []string
-	// CompleteUntil has, for each of them, a time before which all that it has logged was passed on.
+	// CompleteUntil has, for each of them, a time before which all that it has logged was passed
+	// on.
 	CompleteUntil map[string]time.Time
 	// Blocked has the shards with commits that cannot be passed until Holds changes its answer.
 	Blocked []string
@@ -285,8 +288,8 @@ func (t *Tracker) forgetOld(now time.Time) {
 	})
 }
 
-// Relocate takes note that a database has moved or has been spread. The statements of other shards
-// are from then on no copies of those that its home has run alone.
+// Relocate takes note that rows of a database change shards. What other shards log from then on is
+// neither a copy of a statement that the home has run alone, nor older than one.
 func (t *Tracker) Relocate(database string) { t.entries = withoutUnknown(t.entries, database) }
 
 // withoutUnknown removes a database's written statements of unknown scope.
@@ -355,7 +358,8 @@ func (t *Tracker) deadlocked(state State) int {
 			continue
 		}
 		awaitsBlocked := func(other *entry) bool {
-			isNeeded := !other.IsWritten && !other.IsReady && (other == e || other.isRelated(e))
+			awaitsShards := !other.IsWritten && !other.IsReady
+			isNeeded := awaitsShards && (other == e || other.isRelated(e))
 			return isNeeded && slices.ContainsFunc(other.awaited(state.Shards), isBlocked)
 		}
 		// No other shard may have run a statement of unknown scope, so it is the safest choice.

@@ -86,12 +86,13 @@ func (d Deps) AnnounceSpread(ctx context.Context, db *topo.Database) (again func
 		return do(conn)
 	}
 	others := slices.Delete(slices.Clone(primaries), home, home+1)
-	// A merged binlog reads the other shards already. Their rows must follow the statements that only
-	// the home has logged. A feed starts after this marker.
+	// A merged binlog reads the other shards already. Their rows must follow the statements that
+	// only the home has logged. A feed starts after this marker.
 	afterHome := &changev1.Marker{Database: new(db.DBName)}
 	if err := onServer(ctx, primaries[home], func(conn *client.Conn) error {
 		position, err := tailer.Position(ctx, conn)
-		afterHome.After = []*changev1.ShardPosition{{Shard: primaries[home].Shard.Name, Position: new(position.String())}}
+		end := &changev1.ShardPosition{Shard: primaries[home].Shard.Name, Position: new(position.String())}
+		afterHome.After = append(afterHome.After, end)
 		return err
 	}); err != nil {
 		return nil, err

@@ -32,11 +32,12 @@ func (m *Merger) passStatements(ctx context.Context, c choice) error {
 			return err
 		}
 	}
-	if marker := head.note.GetMarker(); marker.GetMovedTo() != nil || len(marker.GetSpreadTo()) > 0 {
+	if marker := head.note.GetMarker(); marker != nil {
 		m.statements.Relocate(marker.GetDatabase())
 	}
 	for _, b := range c.branches {
-		if err := m.appendStatements(ctx, m.statements.Before(state, b.queue.shard, b.committed, b.tables)); err != nil {
+		due := m.statements.Before(state, b.queue.shard, b.committed, b.tables)
+		if err := m.appendStatements(ctx, due); err != nil {
 			return err
 		}
 	}
