@@ -595,7 +595,10 @@ func (s *Session) sendErr(err error) error {
 		style = rowdata.Hide
 	}
 	my := s.clientError(quoteError(err, style))
-	if e, ok := errcode.Of(err); ok && e.RPC() == errcode.Unavailable && s.retriesOnlyNetworkErrors() {
+	e, isCoded := errcode.Of(err)
+	// A replica takes a shutdown for a network error anyway.
+	isOutage := isCoded && e.RPC() == errcode.Unavailable && my.Errno != errno.ServerShutdown
+	if isOutage && s.retriesOnlyNetworkErrors() {
 		my = wire.Errorf(errno.NetReadTimeout, "%s", my.Message)
 	}
 	// A deadlock error tells the client that its transaction was rolled back.
