@@ -27,6 +27,9 @@ func IsUserTable(database, table string) bool {
 	return IsUserDatabase(database) && !isHelper && !catalog.IsIndexTable(table)
 }
 
+// SharedUUIDBytes is the length of the start that the UUIDs of a keyspace's successive logs share.
+const SharedUUIDBytes = 6
+
 // FileBase is the name of the log's files without their numbers.
 const FileBase = "binlog"
 

@@ -140,6 +140,8 @@ func TestDumps(t *testing.T) {
 		"no event":      {command: Command{Offset: 5}, settings: crc, want: "no event starts there"},
 		"expired set": {command: Command{Executed: executed(t, testUUID+":1:3")}, settings: crc, expired: true,
 			want: "purged required binary logs"},
+		"earlier log": {command: Command{Executed: executed(t, testUUID[:14]+"4000-8000-000000000000:1-9")},
+			settings: crc, want: "has been disabled"},
 		"set ahead":      {command: Command{Executed: executed(t, testUUID+":5")}, settings: crc, want: "more GTIDs"},
 		"expired state":  {mariaDB: true, settings: state(""), expired: true, want: "slave state is too old"},
 		"state ahead":    {mariaDB: true, settings: state("5-9-5"), want: "not in the master's binlog"},

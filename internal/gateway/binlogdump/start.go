@@ -1,7 +1,9 @@
 package binlogdump
 
 import (
+	"encoding/hex"
 	"math"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
@@ -80,10 +82,19 @@ func expired(stored *binlogv1.DescribeResponse) uint64 {
 func selectByGTIDSet(log Log, stored *binlogv1.DescribeResponse, c Command) (selection, error) {
 	sel := selection{last: math.MaxUint64}
 	// The consumer's other sources, and its own transactions, do not concern this log.
+	earlierLog := ""
 	for _, sid := range c.Executed.SIDs() {
+		shared := hex.EncodeToString(sid.UUID[:mergedlog.SharedUUIDBytes])
 		if sid.Tag == "" && sid.HasUUID(log.Record.GetUuid()) {
 			sel.skipped = c.Executed.Intervals(sid)
+		} else if strings.HasPrefix(strings.ReplaceAll(log.Record.GetUuid(), "-", ""), shared) {
+			earlierLog = sid.String()
 		}
+	}
+	if earlierLog != "" && len(sel.skipped) == 0 {
+		return selection{}, refuse("Cannot replicate because the source purged required binary logs: the replica's "+
+			"GTIDs of %s are from a binlog that has been disabled; reset them, and start the consumer from a new dump",
+			earlierLog)
 	}
 	end := stored.GetEnd().GetTransactions()
 	if n := len(sel.skipped); n > 0 && uint64(sel.skipped[n-1].Last) > end {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
@@ -18,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
@@ -89,7 +92,7 @@ func (s *Service) EnableBinlog(
 		return nil, err
 	}
 	previous := keyspace.GetBinlog()
-	record, err := applySettings(cmp.Or(previous, newRecord(s.cfg.Storage.URL)), previous == nil, req.Msg)
+	record, err := applySettings(cmp.Or(previous, newRecord(keyspace, s.cfg.Storage.URL)), previous == nil, req.Msg)
 	if err != nil {
 		return nil, err
 	}
@@ -130,9 +133,13 @@ func (s *Service) EnableBinlog(
 }
 
 // newRecord returns a log with a new identity and the default settings.
-func newRecord(storageURL string) *topov1.MergedBinlog {
+func newRecord(keyspace *topov1.Keyspace, storageURL string) *topov1.MergedBinlog {
+	// All logs of a keyspace share their domain and the start of their UUIDs. By that a gateway knows
+	// the consumer of an earlier one, which would otherwise miss the changes in between.
+	origin := sha256.Sum256(fmt.Append(nil, keyspace.GetName(), " ", keyspace.GetCreatedAt().AsTime().UnixNano()))
 	var id [16]byte
-	_, _ = rand.Read(id[:])   // it never fails
+	_, _ = rand.Read(id[:]) // it never fails
+	copy(id[:mergedlog.SharedUUIDBytes], origin[:])
 	id[6] = id[6]&0x0f | 0x40 // version 4 of RFC 9562
 	id[8] = id[8]&0x3f | 0x80
 	// These IDs are far from those that people choose, and fit the signed integers of some
@@ -140,7 +147,7 @@ func newRecord(storageURL string) *topov1.MergedBinlog {
 	const lowest = 1 << 30
 	return &topov1.MergedBinlog{
 		Uuid:     new(fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])),
-		ServerId: new(lowest + mathrand.Uint32N(lowest)), DomainId: new(lowest + mathrand.Uint32N(lowest)),
+		ServerId: new(lowest + mathrand.Uint32N(lowest)), DomainId: new(lowest + binary.BigEndian.Uint32(origin[:])%lowest),
 		StorageUrl: &storageURL, Retention: durationpb.New(defaultRetention), MaxBytes: new(uint64(defaultMaxBytes)),
 	}
 }

@@ -74,8 +74,21 @@ func TestConsumerLimit(t *testing.T) {
 	must(t, w.addConsumer(new(consumer)))
 }
 
+func TestLogsOfOneKeyspaceAreRelated(t *testing.T) {
+	shop := &topov1.Keyspace{Name: new("shop")}
+	first, second, other := newRecord(shop, ""), newRecord(shop, ""), newRecord(&topov1.Keyspace{Name: new("b")}, "")
+	start := first.GetUuid()[:len("00000000-0000")]
+	if first.GetUuid() == second.GetUuid() || !strings.HasPrefix(second.GetUuid(), start) ||
+		first.GetDomainId() != second.GetDomainId() {
+		t.Errorf("two logs of one keyspace: %v and %v", first, second)
+	}
+	if strings.HasPrefix(other.GetUuid(), start) || other.GetDomainId() == first.GetDomainId() {
+		t.Errorf("the logs of two keyspaces: %v and %v", first, other)
+	}
+}
+
 func TestApplySettings(t *testing.T) {
-	record := newRecord("file:///a")
+	record := newRecord(nil, "file:///a")
 	changed, err := applySettings(record, false, &controlv1.EnableBinlogRequest{MaxBytes: new(uint64(1 << 30))})
 	must(t, err)
 	if changed.GetMaxBytes() != 1<<30 || record.GetMaxBytes() != defaultMaxBytes {
@@ -94,7 +107,7 @@ func TestApplySettings(t *testing.T) {
 			t.Errorf("%v gives %v", req, err)
 		}
 	}
-	_, err = applySettings(newRecord(""), true, new(controlv1.EnableBinlogRequest))
+	_, err = applySettings(newRecord(nil, ""), true, new(controlv1.EnableBinlogRequest))
 	if !strings.Contains(fmt.Sprint(err), "--storage-url") {
 		t.Errorf("a cluster without storage gives %v", err)
 	}
@@ -161,12 +174,12 @@ func TestDeleteDisabled(t *testing.T) {
 			Feed: changefeed.Deps{Movement: movement.Deps{Topo: tp}}, Log: slog.New(slog.DiscardHandler),
 			Keyspaces: func() map[string]*topo.KeyspaceView { return nil },
 		})
-		repo, err := s.openRepository(newRecord(url))
+		repo, err := s.openRepository(newRecord(nil, url))
 		must(t, err)
 		must(t, repo.Init(ctx))
 		logs := map[string]*topov1.MergedBinlog{}
 		for _, name := range []string{"enabled", "disabled", "replaced", "deleted", "foreign"} {
-			logs[name] = newRecord(url)
+			logs[name] = newRecord(nil, url)
 			must(t, store.Create(ctx, repo, logs[name].GetUuid()))
 			if name != "foreign" {
 				must(t, s.register(ctx, name, logs[name]))
@@ -174,7 +187,7 @@ func TestDeleteDisabled(t *testing.T) {
 		}
 		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("enabled"), Binlog: logs["enabled"]}))
 		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("disabled")}))
-		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("replaced"), Binlog: newRecord(url)}))
+		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("replaced"), Binlog: newRecord(nil, url)}))
 
 		var running sync.WaitGroup
 		defer running.Wait()
