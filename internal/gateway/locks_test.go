@@ -43,7 +43,7 @@ func TestRowLocks(t *testing.T) {
 			run  func(*testing.T)
 		}{
 			{"reference row", b.referenceRow}, {"key order", b.keyOrder}, {"back off", b.backOff},
-			{"restart", b.restart},
+			{"restart", b.restart}, {"table locks", b.tableLocks},
 			{"skip locked", b.skipLocked}, {"latest rows", b.latestRows}, {"limit", b.waitingLimit},
 			{"workers", b.workers}, {"shared locks", b.sharedLocks}, {"duplicate", b.duplicateIsLocked},
 			{"same answers", b.sameAnswers},
@@ -208,6 +208,27 @@ func (b lockFixture) backOff(t *testing.T) {
 			expectAll(t, y, "COMMIT", "SELECT SUM(n) FROM job => "+test.sum)
 		}
 	}
+}
+
+// tableLocks has LOCK TABLES hold the first shard while it waits for the second, whose transaction
+// then wants the first.
+func (b lockFixture) tableLocks(t *testing.T) {
+	x, y, first := b.session(t), b.session(t), connect(t, b.servers[0].Addr, "queue")
+	expectAll(t, x, "BEGIN", "UPDATE job SET n = 1 WHERE id = 4")
+	expectAll(t, y, "SET lock_wait_timeout = 600")
+	locked := make(chan error, 1)
+	go func() {
+		_, err := y.Exec(t.Context(), "LOCK TABLES job READ")
+		locked <- err
+	}()
+	// Once the first shard is locked, a write there waits until LOCK TABLES gives way.
+	expectAll(t, first, "DO SLEEP(0.3)")
+	expectAll(t, x, "UPDATE job SET n = 1 WHERE id = 1", "COMMIT")
+	if err := <-locked; err != nil {
+		t.Fatal(err)
+	}
+	expectAll(t, y, "SELECT SUM(n) FROM job => 2", "SELECT @@lock_wait_timeout FROM job WHERE id = 1 => 600",
+		"SELECT @@lock_wait_timeout FROM job WHERE id = 4 => 600", "UNLOCK TABLES")
 }
 
 // restart makes a statement hold row 5 while it waits for row 4, whose owner then wants row 5.

@@ -251,14 +251,14 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 	expectReserved("a lock", first)
 	run("SELECT RELEASE_LOCK('other')", rewrite.ReleasesLock)
 	expectReserved("after releasing a different lock", first)
-	if err := b.LockTables(shards[:1], "LOCK TABLES t WRITE"); err != nil || !first.tableLocks {
+	if err := b.LockTables(shards[0], "LOCK TABLES t WRITE", false); err != nil || !first.tableLocks {
 		t.Errorf("LOCK TABLES: %v", err)
 	}
 	if err := b.UnlockTables(); err != nil || b.Tx.Locked() {
 		t.Errorf("UNLOCK TABLES: %v", err)
 	}
 	expectReserved("UNLOCK TABLES", first)
-	if err := b.LockTables(shards[:1], "LOCK TABLES fail WRITE"); err == nil || b.Tx.Locked() {
+	if err := b.LockTables(shards[0], "LOCK TABLES fail WRITE", false); err == nil || b.Tx.Locked() {
 		t.Errorf("LOCK TABLES of a table that does not exist: %v", err)
 	}
 	expectReserved("LOCK TABLES failed", first)

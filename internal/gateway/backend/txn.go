@@ -242,30 +242,52 @@ func (b *Backend) ApplySettings(sql, older string) error {
 	return nil
 }
 
-// LockTables runs LOCK TABLES on the shards.
-func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
+// LockTables runs LOCK TABLES on a shard. If isBrief is true, it waits for a second instead of the
+// session's lock_wait_timeout. After an error, no shard is locked.
+func (b *Backend) LockTables(sh *discovery.Shard, sql string, isBrief bool) error {
 	// This comes first, so that UnlockTables can undo a partial success.
 	b.Tx.reserved, b.Tx.locked = true, true
-	// All sessions lock the shards in the same order, so two of them cannot deadlock.
-	for _, sh := range shards {
-		p, err := b.ShardSession(b.WaitContext(), sh, false)
-		text := []byte(sql)
-		if err == nil {
-			text, err = b.ForServer(sh, text)
-		}
-		if err == nil {
-			// The statement may wait for a lock, so KILL must be able to reach it.
-			b.track(p.Conn, true)
-			_, err = p.Conn.Exec(b.ctx, string(text))
-			b.track(p.Conn, false)
-			p.tableLocks = err == nil // on failure the server has released the previous table locks
-		}
-		if err != nil {
-			_ = b.UnlockTables() // closes connections that it cannot unlock
-			return b.HandleError(err)
-		}
+	p, err := b.ShardSession(b.WaitContext(), sh, false)
+	text := []byte(sql)
+	if err == nil {
+		text, err = b.ForServer(sh, text)
+	}
+	if err == nil {
+		err = b.lockOn(p, string(text), isBrief)
+	}
+	if err != nil {
+		_ = b.UnlockTables() // closes connections that it cannot unlock
+		return b.HandleError(err)
 	}
 	return nil
+}
+
+func (b *Backend) lockOn(p *ShardSession, sql string, isBrief bool) error {
+	const setTimeout = "SET SESSION lock_wait_timeout = "
+	restore := ""
+	if isBrief {
+		_, rows, err := p.Conn.QueryAll(b.ctx, "SELECT CAST(@@SESSION.lock_wait_timeout AS BINARY) LIMIT 1")
+		if err != nil {
+			return err
+		}
+		restore = setTimeout + rows[0][0].String()
+		if _, err := p.Conn.Exec(b.ctx, setTimeout+"1"); err != nil {
+			return err
+		}
+	}
+	// The statement may wait for a lock, so KILL must be able to reach it.
+	b.track(p.Conn, true)
+	_, err := p.Conn.Exec(b.ctx, sql)
+	b.track(p.Conn, false)
+	p.tableLocks = err == nil // on failure the server has released the previous table locks
+	if restore == "" {
+		return err
+	}
+	if _, restoreErr := p.Conn.Exec(b.ctx, restore); restoreErr != nil {
+		p.Conn.Dirty = true // no other session may get the short timeout
+		return cmp.Or(err, restoreErr)
+	}
+	return err
 }
 
 // UnlockTables runs UNLOCK TABLES on all of the session's connections, and closes those that are

@@ -5,11 +5,14 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -48,13 +51,37 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
 	}
-	for _, shard := range locksByShard(locks) {
-		text := "LOCK TABLES " + strings.Join(shard.items, ", ") + wait
-		if err := s.back.LockTables([]*discovery.Shard{shard.shard}, text); err != nil {
-			return s.fail(err)
+	return s.sendOutcome(s.lockShards(locksByShard(locks), wait))
+}
+
+// maxLockAttempts limits how often LOCK TABLES starts again. Each attempt stalls writers for a second.
+const maxLockAttempts = 20
+
+// lockShards locks tables on one shard after another. wait is the client's WAIT clause, or "".
+//
+// A transaction that has a table on a later shard can be waiting for it on an earlier one, and no
+// server would see that deadlock. So only the first shard gets the session's lock_wait_timeout. If
+// another makes it wait, the statement releases all and starts again with that one.
+func (s *Session) lockShards(shards []*shardLocks, wait string) error {
+	for attempt := 1; ; attempt++ {
+		var err error
+		busy := 0
+		for i := 0; i < len(shards) && err == nil; i++ {
+			busy = i
+			isBrief := i > 0 && wait == ""
+			err = s.back.LockTables(shards[i].shard, "LOCK TABLES "+strings.Join(shards[i].items, ", ")+wait, isBrief)
 		}
+		hasGivenWay := busy > 0 && wait == "" && errno.Is(err, errno.LockWaitTimeout)
+		if !hasGivenWay || attempt == maxLockAttempts {
+			return err
+		}
+		// The transactions that have waited need time to finish.
+		pause := retry.Backoff{Min: 50 * time.Millisecond, Max: 4 * time.Second}.Delay(attempt)
+		if retry.Sleep(s.back.WaitContext(), pause) != nil {
+			return cmp.Or(s.back.Interrupted(), err)
+		}
+		shards = slices.Concat(shards[busy:], shards[:busy])
 	}
-	return s.sendOK()
 }
 
 // placeLocks sets the shards of each lock.
@@ -221,7 +248,7 @@ type shardLocks struct {
 }
 
 // locksByShard divides locks among shards. All sessions get them in the same order, so that two of
-// them cannot deadlock.
+// them rarely have to start again.
 func locksByShard(locks []tableLock) (list []*shardLocks) {
 	byName := map[[2]string]*shardLocks{}
 	for _, l := range locks {
