@@ -184,7 +184,7 @@ func (c *testCluster) query(ctx context.Context, shard, sql string, row func([]s
 func (c *testCluster) Connect(ctx context.Context, as Account, _ Session, _, shard string) (*Conn, error) {
 	cfg := client.Config{Addr: c.server.Addr, User: "root", Database: dbNameOf(shard)}
 	if as != AsClient {
-		cfg.InitSQL = []string{SetupSQL}
+		cfg.InitSQL = []string{SetupSQL()}
 	}
 	conn, err := client.Dial(ctx, cfg)
 	return &Conn{Conn: conn, Release: func(bool) { conn.Close() }}, err
