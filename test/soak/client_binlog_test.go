@@ -7,6 +7,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
@@ -21,6 +23,21 @@ type outsideReplica struct {
 	journal *follower.Journal
 	// openJournal ties the journal to the whole soak, and not to the subtest that starts it.
 	openJournal func() *follower.Journal
+
+	// mu is held while replication is checked or restarted.
+	mu            sync.Mutex
+	expectedStops int
+}
+
+// revertMessage is the error with which the log stops replicas when a dropped column comes back.
+const revertMessage = "a revert has brought back values"
+
+// allowRevert lets the replica pass one such stop. The column has had only its default, so the rows
+// must still be equal afterward.
+func (r *outsideReplica) allowRevert() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.expectedStops++
 }
 
 // Binlog has a plain server follow the keyspace. It must apply every transaction with all keys
@@ -34,7 +51,13 @@ func (clients) Binlog(s *soak) client {
 	return client{check: func(s *soak) {
 		watch.check(s)
 		databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)
-		f.For(s.t).AwaitEqual(s.gateways[1], databases...)
+		// The watcher is paused now, and the last revert may not have reached the replica yet.
+		s.WaitFor("the outside replica to catch up", func() error {
+			if err := r.watch(s.ctx, nil, 0, 0); errors.Is(err, errWrong) {
+				s.t.Fatal(err)
+			}
+			return f.Compare(s.ctx, s.gateways[1], databases...)
+		})
 		for _, name := range s.rows(f.DB, "SHOW DATABASES") {
 			isSystem := slices.Contains([]string{"mysql", "sys", "information_schema", "performance_schema"}, name)
 			if !isSystem && !slices.Contains(databases, name) {
@@ -54,7 +77,13 @@ func (clients) Binlog(s *soak) client {
 }
 
 func (r *outsideReplica) watch(ctx context.Context, _ *rand.Rand, _, _ int) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	err := r.Check(ctx)
+	if r.expectedStops > 0 && errors.Is(err, follower.ErrStopped) && strings.Contains(err.Error(), revertMessage) {
+		r.expectedStops--
+		return r.SkipTransaction(ctx)
+	}
 	if errors.Is(err, follower.ErrStopped) {
 		return fmt.Errorf("%w: %w", errWrong, err)
 	}
@@ -84,9 +113,11 @@ func (operations) SwitchBinlogGateway() operation {
 	return operation{lane: "tablets", run: func(s *soak) {
 		s.awaitUpgrade()
 		gateway := pick(s.rng, s.list(devcluster.RoleGateway)...)
-		// Following again would also restart a replica that has stopped.
-		if err := s.outside.Check(s.ctx); err != nil {
-			s.t.Fatal(err)
+		s.outside.mu.Lock()
+		defer s.outside.mu.Unlock()
+		// Following again would also restart a replica that has stopped, and hide its error.
+		if s.outside.Check(s.ctx) != nil {
+			return
 		}
 		s.outside.For(s.t).Follow(follower.Source{Addr: fmt.Sprint("127.0.0.1:", gateway.Port), User: "root"})
 	}}

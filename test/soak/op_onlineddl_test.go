@@ -19,6 +19,9 @@ func (operations) OnlineChange() operation {
 		s.wantComment(table, comment, true)
 		if s.rng.IntN(2) == 0 {
 			s.sleep(between(s.rng, 0, 5*time.Second))
+			if !s.hasExtraColumn(table) {
+				s.outside.allowRevert()
+			}
 			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
 			s.wantComment(table, comment, false)
 		}
@@ -41,13 +44,17 @@ func (s *soak) prepareMigration() (id, table, comment string) {
 	table = pick(s.rng, "account", "log", "member", "register", "profile")
 	comment = s.uniqueName("v")
 	change := "ADD COLUMN extra int NOT NULL DEFAULT 3 INVISIBLE"
-	hasColumn := fmt.Sprintf("SELECT column_name FROM information_schema.columns "+
-		"WHERE table_schema = 'bank' AND table_name = '%s' AND column_name = 'extra'", table)
-	if len(s.rows(s.gateways[1], hasColumn)) > 0 {
+	if s.hasExtraColumn(table) {
 		change = "DROP COLUMN extra"
 	}
 	statement := fmt.Sprintf("ALTER TABLE %s %s, COMMENT '%s'", table, change, comment)
 	return s.submitMigration(bank.Keyspace, statement), table, comment
+}
+
+func (s *soak) hasExtraColumn(table string) bool {
+	query := fmt.Sprintf("SELECT column_name FROM information_schema.columns "+
+		"WHERE table_schema = 'bank' AND table_name = '%s' AND column_name = 'extra'", table)
+	return len(s.rows(s.gateways[1], query)) > 0
 }
 
 // submitMigration returns a postponed migration that is ready for its cutover.

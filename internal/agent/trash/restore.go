@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/objects"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -37,9 +36,6 @@ func (s *Service) RestoreTables(
 		if err := c.planRestore(ctx, r, m, resp); err != nil || m.GetDryRun() {
 			return err
 		}
-		if err := c.stopReplicas(ctx, m); err != nil {
-			return err
-		}
 		// From here on, the agent of any later primary can finish the tables.
 		if err := c.save(ctx, r); err != nil {
 			return err
@@ -52,17 +48,6 @@ func (s *Service) RestoreTables(
 		return err
 	})
 	return connect.NewResponse(resp), err
-}
-
-// stopReplicas tells a merged binlog that tables appear whose rows it does not have.
-func (c server) stopReplicas(ctx context.Context, m *tabletv1.RestoreTablesRequest) error {
-	table := cmp.Or(m.GetInto(), m.GetTable())
-	note := ddlnote.Note{
-		Scope: ddlnote.Alone, ID: strings.Join([]string{m.GetId(), m.GetDbName(), table}, " "),
-		Subject: &ddlnote.Subject{Database: m.GetDbName(), Table: table},
-		Stop:    cmp.Or(table, m.GetId()) + " was restored from the trash",
-	}
-	return c.write(ctx, note.Carrier(value.Ident(m.GetDbName())))
 }
 
 func liveOf(t *tabletv1.KeptTable) table {
@@ -299,7 +284,7 @@ func (c server) restoreObjects(ctx context.Context, r *tabletv1.TrashRecord, dat
 	if r.GetKind() != trash.DropDatabase || len(r.GetObjects()) == 0 {
 		return nil, nil
 	}
-	target := objects.Database{DB: c.pool, Name: database, IsHidden: true}
+	target := objects.Database{DB: c.pool, Name: database}
 	present, err := target.Read(ctx)
 	if err != nil {
 		return nil, err

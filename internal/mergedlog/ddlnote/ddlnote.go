@@ -7,6 +7,7 @@
 package ddlnote
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"strconv"
@@ -130,4 +131,16 @@ func Parse(comment string) Note {
 		return Note{}
 	}
 	return n
+}
+
+// SubjectOf returns the subject of a statement's note, or nil. It allocates nothing for a statement
+// without a note.
+func SubjectOf(statement []byte) *Subject {
+	const maxBytes = 1024 // of a note that has only a subject
+	end := statement[max(0, len(statement)-maxBytes):]
+	if !bytes.Contains(end, []byte(opening)) {
+		return nil
+	}
+	_, comment := Cut(string(end))
+	return Parse(comment).Subject
 }

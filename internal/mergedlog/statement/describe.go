@@ -91,12 +91,13 @@ func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
 	subject := l.note.Subject
 	e.Tables = []Table{{subject.Database, subject.Table}}
 	e.Objects = []object{{fold(subject.Database), fold(subject.Table)}}
-	if l.note.Stop != "" {
-		e.Output = []Output{stop(l.Committed, l.Keyspace.ClientName(subject.Database), l.note.Stop)}
-		return nil
-	}
 	if e.Output, err = l.output(l.note.SQL); err != nil {
 		return err
+	}
+	// An operator who accepts the difference skips the first, and still gets the definition.
+	if l.note.Stop != "" {
+		e.Output = slices.Insert(e.Output, 0, stop(l.Committed, l.Keyspace.ClientName(subject.Database), l.note.Stop))
+		return nil
 	}
 	// Without a statement, the note keeps the rows of all shards on their sides of it.
 	e.IsReady = scope != ddlnote.Copy && len(e.Output) > 0

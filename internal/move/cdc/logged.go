@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
 // This file serves a request with as_logged. It copies events without decoding their rows.
@@ -24,6 +25,8 @@ type loggedChanges struct {
 	events []loggedEvent
 	// statement describes the statement whose events are being read.
 	statement stamp.Label
+	// restores is the table for which that statement logs rows from the trash, or nil.
+	restores  *ddlnote.Subject
 	stamp     int64
 	lostLocks bool
 	saved     []string
@@ -32,7 +35,9 @@ type loggedChanges struct {
 
 // loggedEvent is a rows event. Without a table, it is a savepoint of the kind stamp.Run.
 type loggedEvent struct {
-	table     *event.Table
+	table *event.Table
+	// restores, if it is not nil, replaces the table's name.
+	restores  *ddlnote.Subject
 	rows      event.EncodedRows
 	statement stamp.Label
 }
@@ -40,6 +45,7 @@ type loggedEvent struct {
 // Annotate implements tailer.Config.Annotate.
 func Annotate(changes Changes, statement []byte) Changes {
 	changes.logged.statement = stamp.FromLabel(statement)
+	changes.logged.restores = ddlnote.SubjectOf(statement)
 	changes.logged.stamp = max(changes.logged.stamp, changes.logged.statement.Stamp)
 	return changes
 }
@@ -60,7 +66,8 @@ func Savepoint(changes Changes, name string) Changes {
 
 // NextPart implements tailer.Config.NextPart.
 func NextPart(part Changes) Changes {
-	return Changes{logged: loggedChanges{statement: part.logged.statement, lostLocks: part.logged.lostLocks}}
+	kept := &part.logged
+	return Changes{logged: loggedChanges{statement: kept.statement, restores: kept.restores, lostLocks: kept.lostLocks}}
 }
 
 // keepLogged is Decode for a request with as_logged.
@@ -69,10 +76,14 @@ func (f *Filter) keepLogged(changes Changes, rows *event.Rows) (all Changes, siz
 	if rows.Table.Database == flavor.Sidecar {
 		return changes, 0, kept.readCommitRecords(rows)
 	}
-	if !mergedlog.IsUserTable(rows.Table.Database, rows.Table.Name) {
+	e := loggedEvent{table: rows.Table, rows: rows.Encoded, statement: kept.statement}
+	// No user can write to the trash, so a forged note has no effect.
+	if trash.IsHoldingDatabase(rows.Table.Database) {
+		e.restores = kept.restores
+	}
+	if e.restores == nil && !mergedlog.IsUserTable(rows.Table.Database, rows.Table.Name) {
 		return changes, 0, nil
 	}
-	e := loggedEvent{table: rows.Table, rows: rows.Encoded, statement: kept.statement}
 	e.rows.Body = bytes.Clone(e.rows.Body)
 	kept.events = append(kept.events, e)
 	return changes, len(e.rows.Body) + valueOverheadBytes, nil
@@ -192,6 +203,10 @@ func (e *loggedEvent) header() *changev1.RowEvents {
 	out := &changev1.RowEvents{
 		Database: &e.table.Database, Table: &e.table.Name, TableMap: tableMap, TableFlags: new(uint32(tableFlags)),
 		Type: new(uint32(e.rows.Type)), Flags: new(uint32(e.rows.Flags)),
+	}
+	if e.restores != nil {
+		out.Database = &e.restores.Database
+		out.Table = &e.restores.Table
 	}
 	if e.statement != (stamp.Label{}) {
 		out.Stamp = new(e.statement.Stamp)

@@ -143,16 +143,6 @@ func (s Service) RestoreDropped(
 			return nil, err
 		}
 	}
-	if len(restores) > 0 {
-		keyspace, _, err := s.Topo.Keyspace(ctx, e[0].first().GetDatabase().GetKeyspace())
-		if err != nil {
-			return nil, err
-		}
-		if keyspace.GetBinlog() != nil {
-			resp.Warnings = append(resp.Warnings, "the keyspace's binlog lacks the restored rows, so its "+
-				"replicas stop here and need a new dump; `pelorus backup restore --table` does not stop them")
-		}
-	}
 	if m.GetDryRun() {
 		return connect.NewResponse(resp), nil
 	}
@@ -197,7 +187,11 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 		return nil, err
 	}
 
-	doc, err := s.planVSchema(ctx, r, d, saved)
+	checked, err := s.callAgents(ctx, r, d, true)
+	if err != nil {
+		return nil, err
+	}
+	doc, err := planVSchema(r, d, saved, checked)
 	if err != nil {
 		return nil, err
 	}
@@ -211,6 +205,10 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 	if dryRun {
 		return nil, nil
 	}
+	logged := logging{restore: r, db: d, saved: saved, existing: checked.GetExisting()}
+	if err := s.withLogging(ctx, logged, func(l logging) error { return l.logTables(ctx) }); err != nil {
+		return nil, err
+	}
 	var fromAgents []string
 	warnings, err = s.ReplaceTables(ctx, d.Name, r.destinations(), func() error {
 		outcome, err := s.callAgents(ctx, r, d, false)
@@ -220,6 +218,10 @@ func (s Service) run(ctx context.Context, r restore, dryRun bool) (warnings []st
 		fromAgents = outcome.GetWarnings()
 		return s.createCopies(ctx, r, d)
 	})
+	// A client has used the table since the check, so no later attempt can succeed.
+	if errcode.Has(err, errcode.RestoreNameTaken) {
+		err = errors.Join(err, s.withLogging(ctx, logged, func(l logging) error { return l.logRefusal(ctx) }))
+	}
 	return append(warnings, fromAgents...), err
 }
 
@@ -312,15 +314,11 @@ func isSubset(part, whole []string) bool {
 	return !slices.ContainsFunc(part, func(s string) bool { return !slices.Contains(whole, s) })
 }
 
-// planVSchema has the agents check the tables, and returns the vschema that they need. It returns
-// nil if d has that already.
-func (s Service) planVSchema(
-	ctx context.Context, r restore, d *topo.Database, saved *vschema.Document,
+// planVSchema returns the vschema that the tables need, or nil if d has that already. checked is the
+// result of the agents' dry run.
+func planVSchema(
+	r restore, d *topo.Database, saved *vschema.Document, checked *tabletv1.RestoreTablesResponse,
 ) (*vschema.Document, error) {
-	checked, err := s.callAgents(ctx, r, d, true)
-	if err != nil {
-		return nil, err
-	}
 	doc, err := vschema.Parse(d.VSchema)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, d.Name)

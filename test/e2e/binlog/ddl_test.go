@@ -48,10 +48,7 @@ func TestStatementsOfWorkflows(t *testing.T) {
 		l.step("moves", ddlLog.moves)
 		l.step("restore of a table", ddlLog.restoreTable)
 		l.step("reshard", ddlLog.reshard)
-		l.run("trash", func(fx fixture) {
-			l.fixture = fx
-			l.trash()
-		})
+		l.step("trash", ddlLog.trash)
 	})
 }
 
@@ -318,20 +315,45 @@ func (l ddlLog) reshard() {
 }
 
 func (l ddlLog) trash() {
-	l.shows("CREATE TABLE lost (id INT PRIMARY KEY) SHARD BY (id)", "CREATE TABLE lost (id INT PRIMARY KEY)")
-	l.fill("lost", 8, "#")
+	restore := func(name string, flags ...string) {
+		l.t.Helper()
+		id := regexp.MustCompile(`(drop-\w+) .*` + name).FindStringSubmatch(l.Pelorus("trash", "list"))[1]
+		l.Pelorus(append([]string{"trash", "restore", id}, flags...)...)
+	}
+	const owners = "CREATE TABLE owners (id INT PRIMARY KEY)"
+	const lost = "CREATE TABLE lost (id INT PRIMARY KEY AUTO_INCREMENT, owner INT, twice INT AS (owner * 2), " +
+		"CONSTRAINT its_owner FOREIGN KEY (owner) REFERENCES owners (id))"
+	l.shows(owners+" SHARD BY REFERENCE", owners)
+	l.shows(lost+" SHARD BY (id)", lost)
+	l.shows("CREATE TRIGGER tidy BEFORE UPDATE ON lost FOR EACH ROW SET NEW.owner = NEW.owner", "CREATE ...TRIGGER tidy ...")
+	l.fill("owners", 8, "#")
+	l.fill("lost (id, owner)", 900, "#, 1")
 	l.shows("DROP TABLE lost", "DROP TABLE ...`lost` ...")
+	restore("lost")
+	l.expect("DROP TABLE ...`lost` ...", "CREATE TABLE `lost` ...", "CREATE ...TRIGGER ...tidy...")
+	l.exec("UPDATE lost SET owner = 2 WHERE id < 9")
 	l.check(keyspace)
 
-	id := regexp.MustCompile(`(drop-\w+) .*lost`).FindStringSubmatch(l.Pelorus("trash", "list", keyspace))[1]
-	l.Pelorus("trash", "restore", id)
-	l.WaitFor("the replica to stop", func() error {
-		err := l.replica.Check(l.t.Context())
-		if errors.Is(err, follower.ErrStopped) && strings.Contains(err.Error(), "restored from the trash") {
-			return nil
-		}
-		return fmt.Errorf("its state is %v", err)
-	})
+	l.same("TRUNCATE lost")
+	restore("lost")
+	l.expect("TRUNCATE `lost`")
+	l.check(keyspace)
+
+	l.shows("DROP TABLE lost", "DROP TABLE ...`lost` ...")
+	l.shows("DROP TABLE owners", "DROP TABLE ...`owners` ...")
+	restore("owners", "--into", "former")
+	l.expect("DROP TABLE ...`former` ...", "CREATE TABLE `former` ...")
+	l.check(keyspace)
+
+	l.shows("CREATE DATABASE gone", "CREATE DATABASE ...gone...")
+	l.same("CREATE TABLE gone.keyless (n INT)")
+	l.shows("CREATE VIEW gone.seen AS SELECT n FROM gone.keyless", "CREATE ...VIEW ...seen...")
+	l.exec("INSERT INTO gone.keyless VALUES (1), (1)")
+	l.shows("DROP DATABASE gone", "DROP DATABASE ...gone...")
+	restore("gone")
+	l.expect("CREATE DATABASE ...gone...", "DROP TABLE ...`keyless` ...", "CREATE TABLE `keyless` ...",
+		"CREATE ...VIEW ...seen...")
+	l.check("gone")
 }
 
 // ddlLog is a fixture that knows which statements its replica must run.
