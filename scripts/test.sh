@@ -28,6 +28,7 @@ declare -A areas=(
   [backup]="./internal/backup/... ./internal/agent/backups ./internal/ops/backups ./test/e2e/backup"
   [rehearsal]="./internal/rehearsal/... ./internal/gateway/mirror ./test/e2e/rehearsal"
   [undo]="./internal/undo/... ./internal/agent/cascades ./test/e2e/undo"
+  [binlog]="./internal/mergedlog/... ./internal/ops/binlogs/... ./internal/gateway/binlogdump ./test/e2e/binlog"
   [declared]="./internal/spec ./internal/provider/... ./test/sim/declared ./test/e2e/declared"
   [matrix]="./test/e2e/matrix"
   [console]="./internal/web ./test/e2e/console"

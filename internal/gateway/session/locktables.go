@@ -54,7 +54,8 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	return s.sendOutcome(s.lockShards(locksByShard(locks), wait))
 }
 
-// maxLockAttempts limits how often LOCK TABLES starts again. Each attempt stalls writers for a second.
+// maxLockAttempts limits how often LOCK TABLES starts again. Each attempt stalls writers for a
+// second.
 const maxLockAttempts = 20
 
 // lockShards locks tables on one shard after another. wait is the client's WAIT clause, or "".

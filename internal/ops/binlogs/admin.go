@@ -134,8 +134,8 @@ func (s *Service) EnableBinlog(
 
 // newRecord returns a log with a new identity and the default settings.
 func newRecord(keyspace *topov1.Keyspace, storageURL string) *topov1.MergedBinlog {
-	// All logs of a keyspace share their domain and the start of their UUIDs. By that a gateway knows
-	// the consumer of an earlier one, which would otherwise miss the changes in between.
+	// All logs of a keyspace share their domain and the start of their UUIDs. By that a gateway
+	// knows the consumer of an earlier one, which would otherwise miss the changes in between.
 	origin := sha256.Sum256(fmt.Append(nil, keyspace.GetName(), " ", keyspace.GetCreatedAt().AsTime().UnixNano()))
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // it never fails
@@ -146,8 +146,9 @@ func newRecord(keyspace *topov1.Keyspace, storageURL string) *topov1.MergedBinlo
 	// consumers. A consumer of two logs needs a domain for each.
 	const lowest = 1 << 30
 	return &topov1.MergedBinlog{
-		Uuid:     new(fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])),
-		ServerId: new(lowest + mathrand.Uint32N(lowest)), DomainId: new(lowest + binary.BigEndian.Uint32(origin[:])%lowest),
+		Uuid:       new(fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])),
+		ServerId:   new(lowest + mathrand.Uint32N(lowest)),
+		DomainId:   new(lowest + binary.BigEndian.Uint32(origin[:])%lowest),
 		StorageUrl: &storageURL, Retention: durationpb.New(defaultRetention), MaxBytes: new(uint64(defaultMaxBytes)),
 	}
 }

@@ -50,15 +50,17 @@ func (o OldShards) AwaitRead(ctx context.Context, keyspace, shard string) error 
 	waiting, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 
+	uuid := record.GetBinlog().GetUuid()
 	// Only the writer answers. All are asked at once, because another node may hang.
 	hasLeft := make(chan struct{}, len(nodes))
 	for _, node := range nodes {
 		service := binlogv1connect.NewLogServiceClient(client, "http://"+node.GetAddress())
 		go func() {
 			for {
-				req := connect.NewRequest(&binlogv1.LocateRequest{Keyspace: &keyspace, Uuid: record.GetBinlog().Uuid})
+				req := connect.NewRequest(&binlogv1.LocateRequest{Keyspace: &keyspace, Uuid: &uuid})
 				req.Header().Set(mergedlog.TokenHeader, mergedlog.Token(o.App.Secret()))
-				// A log that has caught up with the serving shards has passed all their predecessors.
+				// A log that has caught up with the serving shards has passed all their
+				// predecessors.
 				if res, err := service.Locate(waiting, req); err == nil {
 					if _, stillReads := res.Msg.GetTerms()[shard]; !stillReads {
 						hasLeft <- struct{}{}

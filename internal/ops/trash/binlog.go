@@ -31,8 +31,8 @@ import (
 
 // A restore brings rows back with RENAME TABLE, which a consumer of a merged binlog cannot follow.
 // So the tables are first written into the shards' binlogs: their definitions as notes, and their
-// rows as inserts into a scratch table. No client can change the kept tables meanwhile. Each attempt
-// starts by emptying the consumers' tables, so it can be repeated.
+// rows as inserts into a scratch table. No client can change the kept tables meanwhile. Each
+// attempt starts by emptying the consumers' tables, so it can be repeated.
 
 // scratchTable is in the holding database, and is released with it.
 const scratchTable = "_pelorus_logged_rows"
@@ -172,7 +172,9 @@ func (l logging) logDefinition(ctx context.Context, kept *tabletv1.KeptTable, in
 		return err
 	}
 
-	destination := stored.Destination{From: l.first().GetDatabase().GetDbName(), To: l.db.DBName, Names: map[string]bool{}}
+	destination := stored.Destination{
+		From: l.first().GetDatabase().GetDbName(), To: l.db.DBName, Names: map[string]bool{},
+	}
 	for _, name := range l.tables() {
 		destination.Names[strings.ToLower(name)] = true
 	}
@@ -235,7 +237,8 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into stri
 	}
 
 	limits := chunk.Limits{
-		FirstRows: 200, MinRows: 10, MaxRows: 10_000, UnseekableRows: 10_000, Growth: 2, Duration: 200 * time.Millisecond,
+		FirstRows: 200, MinRows: 10, MaxRows: 10_000, UnseekableRows: 10_000, Growth: 2,
+		Duration: 200 * time.Millisecond,
 	}
 	for scan := chunk.NewScan(table, nil, chunk.NewSizer(limits)); !scan.Done(); {
 		next, err := scan.Next(ctx, conn)
@@ -245,8 +248,8 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into stri
 		began := time.Now()
 		insert := fmt.Sprintf("INSERT INTO %s (%s) SELECT %[2]s FROM %s AS kept WHERE %s", scratch, list, kept,
 			table.RangeCondition("kept", next.Range))
-		err = execAll(ctx, conn, "BEGIN", insert+ddlnote.Note{Subject: subject}.Comment(), "DELETE FROM "+scratch, "COMMIT")
-		if err != nil {
+		insert += ddlnote.Note{Subject: subject}.Comment()
+		if err := execAll(ctx, conn, "BEGIN", insert, "DELETE FROM "+scratch, "COMMIT"); err != nil {
 			return err
 		}
 		scan.Observe(next, chunk.Result{Rows: next.Rows, Elapsed: time.Since(began)})

@@ -314,8 +314,8 @@ func isSubset(part, whole []string) bool {
 	return !slices.ContainsFunc(part, func(s string) bool { return !slices.Contains(whole, s) })
 }
 
-// planVSchema returns the vschema that the tables need, or nil if d has that already. checked is the
-// result of the agents' dry run.
+// planVSchema returns the vschema that the tables need, or nil if d has that already. checked is
+// the result of the agents' dry run.
 func planVSchema(
 	r restore, d *topo.Database, saved *vschema.Document, checked *tabletv1.RestoreTablesResponse,
 ) (*vschema.Document, error) {

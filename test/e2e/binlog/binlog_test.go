@@ -83,8 +83,10 @@ func TestChangesOfTopology(t *testing.T) {
 				{"move of a database", fixture.moveTenant},
 				{"split, reversal and split", func(fx fixture) {
 					fx.Pelorus("local", "add-shards", "--dir", fx.Dir, "--replicas", "0", keyspace, "80-c0,c0-")
-					fx.Pelorus("reshard", "create", "--wait", "--source-shards=80-", "--target-shards=80-c0,c0-", "shop.split")
-					for _, command := range []string{"switch-traffic", "reverse-traffic", "switch-traffic", "complete"} {
+					fx.Pelorus("reshard", "create", "--wait", "--source-shards=80-",
+						"--target-shards=80-c0,c0-", "shop.split")
+					commands := []string{"switch-traffic", "reverse-traffic", "switch-traffic", "complete"}
+					for _, command := range commands {
 						fx.Pelorus("reshard", command, "--wait", "shop.split")
 						load.await(fx)
 					}
@@ -114,7 +116,8 @@ func TestCoordinatorInAnotherKeyspace(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := start(t, options{
-				Options: cluster.Options{Flavor: flavor}, moreKeyspaces: "  - {name: side, shards: ['-'], replicas: 0}\n",
+				Options:       cluster.Options{Flavor: flavor},
+				moreKeyspaces: "  - {name: side, shards: ['-'], replicas: 0}\n",
 			}).withReplica()
 			fx.createBank()
 			fx.exec("CREATE TABLE side.audit (id INT AUTO_INCREMENT PRIMARY KEY)")
@@ -156,7 +159,8 @@ func TestReshardDuringOutage(t *testing.T) {
 				fx.Pelorus("reshard", command, "--wait", "shop.merge")
 			}
 			remove := []string{"local", "remove-shards", "--dir", fx.Dir, "--force", keyspace, "-"}
-			if out, err := fx.Try(remove...); !strings.Contains(fmt.Sprint(out, err), "merged binlog has not caught up") {
+			out, err := fx.Try(remove...)
+			if !strings.Contains(fmt.Sprint(out, err), "merged binlog has not caught up") {
 				t.Fatalf("the removal of a shard that the log has not read: %s %v", out, err)
 			}
 			fx.must(os.Rename(storage+".away", storage))

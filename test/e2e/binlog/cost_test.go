@@ -38,7 +38,8 @@ func TestCost(t *testing.T) {
 					lags := fx.readNotes()
 					with := fx.insertNotes(&lastID, rowsPerCommit)
 					sorted := lags(with * rowsPerCommit)
-					t.Logf("%d rows per commit: %d commits/s without the log, %d with it; lag %v median, %v p99, %v at most",
+					t.Logf("%d rows per commit: %d commits/s without the log, %d with it; "+
+						"lag %v median, %v p99, %v at most",
 						rowsPerCommit, without/costSeconds, with/costSeconds, sorted[len(sorted)/2],
 						sorted[len(sorted)*99/100], sorted[len(sorted)-1])
 					ratios = append(ratios, float64(with)/float64(without))

@@ -325,12 +325,13 @@ func (l ddlLog) trash() {
 		"CONSTRAINT its_owner FOREIGN KEY (owner) REFERENCES owners (id))"
 	l.shows(owners+" SHARD BY REFERENCE", owners)
 	l.shows(lost+" SHARD BY (id)", lost)
-	l.shows("CREATE TRIGGER tidy BEFORE UPDATE ON lost FOR EACH ROW SET NEW.owner = NEW.owner", "CREATE ...TRIGGER tidy ...")
+	l.shows("CREATE TRIGGER touch BEFORE UPDATE ON lost FOR EACH ROW SET NEW.owner = NEW.owner",
+		"CREATE ...TRIGGER touch ...")
 	l.fill("owners", 8, "#")
 	l.fill("lost (id, owner)", 900, "#, 1")
 	l.shows("DROP TABLE lost", "DROP TABLE ...`lost` ...")
 	restore("lost")
-	l.expect("DROP TABLE ...`lost` ...", "CREATE TABLE `lost` ...", "CREATE ...TRIGGER ...tidy...")
+	l.expect("DROP TABLE ...`lost` ...", "CREATE TABLE `lost` ...", "CREATE ...TRIGGER ...touch...")
 	l.exec("UPDATE lost SET owner = 2 WHERE id < 9")
 	l.check(keyspace)
 

@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// CheckBalances returns an error unless each commit leaves the sum of a table's column balance as it
-// was. transfers counts the commits that have changed the table.
+// CheckBalances returns an error unless each commit leaves the sum of a table's column balance as
+// it was. transfers counts the commits that have changed the table.
 func CheckBalances(commits []Transaction, database, table string) (transfers int, _ error) {
 	for _, commit := range commits {
 		sum := 0

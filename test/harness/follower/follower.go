@@ -58,7 +58,8 @@ func Start(t testing.TB, flavor, binary string) *Follower {
 	return &Follower{Server: s, DB: db, t: t}
 }
 
-// For returns a copy of f bound to a subtest, so that failures end the subtest instead of its parent.
+// For returns a copy of f bound to a subtest, so that failures end the subtest instead of its
+// parent.
 func (f *Follower) For(t testing.TB) *Follower { return &Follower{Server: f.Server, DB: f.DB, t: t} }
 
 // Exec runs statements on the server. An error fails the test.
@@ -74,7 +75,8 @@ func (f *Follower) Exec(statements ...string) {
 // Source is a gateway, and an account with REPLICATION SLAVE.
 type Source struct {
 	Addr, User, Password string
-	// File and Offset are where to start. Without File, the follower continues at its GTID position.
+	// File and Offset are where to start. Without File, the follower continues at its GTID
+	// position.
 	File   string
 	Offset uint64
 }
@@ -100,7 +102,8 @@ func (f *Follower) Follow(s Source) {
 	f.Exec("STOP REPLICA", change, "START REPLICA")
 }
 
-// Tool returns the path of a program of the server's flavor: "dump", "binlog", or "" for the client.
+// Tool returns the path of a program of the server's flavor: "dump", "binlog", or "" for the
+// client.
 func (f *Follower) Tool(name string) string {
 	if f.Flavor == servers.MariaDB {
 		return strings.TrimSuffix("mariadb-"+name, "-")
@@ -243,7 +246,8 @@ func (f *Follower) CompareQuery(ctx context.Context, gateway *sql.DB, q string) 
 		same++
 	}
 	const shown = 3
-	return fmt.Errorf("%s: the replica has %d lines and the gateway %d; from the first difference on, %.300q and %.300q",
+	return fmt.Errorf("%s: the replica has %d lines and the gateway %d; from the first difference on, "+
+		"%.300q and %.300q",
 		q, len(got), len(want), got[same:min(same+shown, len(got))], want[same:min(same+shown, len(want))])
 }
 
@@ -353,7 +357,9 @@ func decode(changes []Change, rows *event.Rows) (_ []Change, size int, err error
 		return values
 	}
 	for rows.Next() {
-		changes = append(changes, Change{rows.Table.Database, rows.Table.Name, image(rows.Before()), image(rows.After())})
+		changes = append(changes, Change{
+			rows.Table.Database, rows.Table.Name, image(rows.Before()), image(rows.After()),
+		})
 	}
 	return changes, size, errors.Join(err, rows.Err())
 }

@@ -29,11 +29,11 @@ import (
 )
 
 const (
-	// flushInterval is the least time between two flushes, unless flushBytes are buffered. Each flush
-	// is an object in the storage.
+	// flushInterval is the least time between two flushes, unless flushBytes are buffered. Each
+	// flush is an object in the storage.
 	flushInterval, flushBytes = 200 * time.Millisecond, 4 << 20
-	// idleFlushInterval is how often the checkpoint is stored while the shards log only Pelorus' own
-	// rows. It must not fall behind the binlogs that they keep.
+	// idleFlushInterval is how often the checkpoint is stored while the shards log only Pelorus'
+	// own rows. It must not fall behind the binlogs that they keep.
 	idleFlushInterval = time.Minute
 	// idleWakeInterval is how often Run looks for timed work while nothing arrives.
 	idleWakeInterval = 100 * time.Millisecond
@@ -50,7 +50,8 @@ type Log interface {
 	AppendStatement(ctx context.Context, committed uint32, s *changev1.Statement) error
 	// Buffered returns the number of bytes that were appended since the last Flush.
 	Buffered() int64
-	// Flush stores them and the checkpoint atomically, publishes them, and returns the end of the log.
+	// Flush stores them and the checkpoint atomically, publishes them, and returns the end of the
+	// log.
 	Flush(ctx context.Context, checkpoint *binlogv1.Checkpoint) (*binlogv1.Position, error)
 }
 
@@ -236,7 +237,8 @@ func (m *Merger) step(ctx context.Context) (hasMore bool, _ error) {
 
 	buffered, elapsed := m.cfg.Log.Buffered(), time.Since(m.lastFlush)
 	hasNews := buffered >= flushBytes || buffered > 0 && elapsed >= flushInterval
-	if hasNews || m.hasPassedNote || m.hasPassed && elapsed >= idleFlushInterval {
+	needsCheckpoint := m.hasPassedNote || m.hasPassed && elapsed >= idleFlushInterval
+	if hasNews || needsCheckpoint {
 		err = m.flush(ctx)
 	}
 	return c.head.commit != nil, err

@@ -22,8 +22,8 @@ const (
 	// queueBytes is the memory of all queues together at which the readers pause. A queue may have
 	// minQueueBytes however many there are.
 	queueBytes, minQueueBytes = 64 << 20, 1 << 20
-	// lookaheadFactor is how much more memory a queue can use while a branch is missing. Its rows go
-	// to the spool meanwhile.
+	// lookaheadFactor is how much more memory a queue can use while a branch is missing. Its rows
+	// go to the spool meanwhile.
 	lookaheadFactor = 16
 	// commitOverheadBytes is the memory of a commit without its rows.
 	commitOverheadBytes = 400
