@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"strconv"
 	"time"
@@ -60,6 +61,9 @@ func (a *app) binlogEnable() *cobra.Command {
 				verb = "updated"
 			case req.GetDryRun():
 				verb = "would enable"
+			}
+			if !res.GetWasEnabled() {
+				a.warnOfOtherBinlogs(cmd.Context(), args[0])
 			}
 			settings := res.GetStatus().GetSettings()
 			return a.printOutcome(res, "%s the merged binlog of %s, which keeps %s in %s", verb, args[0],
@@ -233,4 +237,19 @@ func (a *app) printBinlogs(keyspaces []*controlv1.KeyspaceStatus) error {
 	}
 	fmt.Fprintln(a.Out)
 	return a.printTable([]string{"BINLOG", "STATE", "LAG", "POSITION", "SIZE", "CONSUMERS", "SLOWEST", "REMARKS"}, rows)
+}
+
+// warnOfOtherBinlogs tells what changes for the consumers of the first log when there is a second.
+func (a *app) warnOfOtherBinlogs(ctx context.Context, keyspace string) {
+	res, err := call(ctx, a, a.control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
+	if err != nil {
+		return // the command itself has succeeded
+	}
+	for _, other := range res.GetKeyspaces() {
+		if other.Binlog != nil && other.GetName() != keyspace {
+			a.warn(fmt.Sprintf("keyspace %s has a merged binlog too. A replica or a dump names no keyspace, so it now "+
+				"fails if its user has a replication privilege ON *.*; grant that ON %[1]s.* instead", other.GetName()))
+			return
+		}
+	}
 }

@@ -45,6 +45,11 @@ func (operations) UndoDrop() operation {
 			}
 			hasTried = true
 			_, err := s.try("trash restore " + list.Entries[i].GetId())
+			// Nor does an entry follow a move of its database, which the list does not show.
+			isLost = err != nil && strings.Contains(err.Error(), "database "+depot+" has been moved")
+			if isLost {
+				return nil
+			}
 			return err
 		})
 		end()

@@ -382,3 +382,11 @@ func (s *Session) showBinlogEvents(log binlogdump.Log, st *parse.ShowStmt, sql [
 	s.last.setResultSet(out.Count())
 	return out.Finish(wire.OK{}, s.stmt.more)
 }
+
+// setsPurgedGTIDs recognizes mysqldump's SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '...'. The parser
+// does not join strings across the end of a comment.
+func setsPurgedGTIDs(sql []byte, mode parse.Mode) bool {
+	tokens := parse.Lexemes(sql, mode)
+	start := []string{"SET", "@@", "GLOBAL", ".", "GTID_PURGED", "="}
+	return tokens.Starts(start...) && len(tokens) == len(start)+2
+}

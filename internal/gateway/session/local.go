@@ -164,7 +164,7 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 			return s.fail(errcode.New(errcode.PrivilegeNeeded,
 				"RELOAD (no user can lock whole servers; dump with --single-transaction or --lock-tables)"))
 		}
-		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
+		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD on the servers, which no user of a gateway has"))
 	default:
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "SUPER"))
 	}

@@ -391,6 +391,10 @@ func (s *Session) parseSource(st *statement) error {
 		return errcode.New(errcode.ForbiddenObject, rewrite.Sidecar)
 	}
 	if err := s.parse(st.text); err != nil {
+		if setsPurgedGTIDs(st.sql, s.back.Mode) {
+			st.replaceSource([]byte("SET GLOBAL gtid_purged = ''")) // it is ignored or refused with any value
+			return errRestart
+		}
 		return s.planUnparsed(st, err)
 	}
 	// Drivers put their timeout before any statement, and no server must get a COMMIT or a SET.

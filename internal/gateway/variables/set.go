@@ -87,6 +87,9 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		ch.after = append(ch.after, func() error { return v.store(it.Var.Name, value) })
 		return nil
 	}
+	if v.isPositionOfDump(it.Var.Name) {
+		return nil
+	}
 	switch it.Var.Scope {
 	case "GLOBAL", "PERSIST", "PERSIST_ONLY":
 		return errcode.New(errcode.PrivilegeNeeded, "SYSTEM_VARIABLES_ADMIN")
@@ -96,6 +99,14 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		return err
 	}
 	return v.assign(ch, strings.ToLower(it.Var.Name), value, it.Var.Scope == "" && sql[it.Start] == '@')
+}
+
+// isPositionOfDump reports whether an assignment is one with which the dump of a server with GTIDs
+// prepares a replica. A keyspace is no replica, and its own replicas need the rows in the binlog, so
+// these are ignored. mysqldump sets its variable just before them.
+func (v *Variables) isPositionOfDump(name string) bool {
+	_, isLoadingDump := v.user["mysqldump_temp_log_bin"]
+	return isLoadingDump && (strings.EqualFold(name, "sql_log_bin") || strings.EqualFold(name, "gtid_purged"))
 }
 
 // assign adds the assignment of a system variable to ch. value is SQL, or "" for the default.

@@ -1,9 +1,12 @@
 package binlog
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -45,6 +48,33 @@ func TestReplica(t *testing.T) {
 			fx.exec("BEGIN", "UPDATE account SET note = 'last' WHERE id = 1", "COMMIT")
 			fx.awaitReplica()
 		})
+	}
+}
+
+// TestDumpLoadsThroughGateway checks that the GTIDs in a default dump do not keep it from loading.
+func TestDumpLoadsThroughGateway(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	fx := start(t, options{Options: cluster.Options{Flavor: servers.MySQL}}).withReplica()
+	fx.createBank()
+	text, err := fx.dump(fx.replica.Tool("dump"), fx.Gateway, "--single-transaction "+keyspace)
+	fx.must(err)
+	if !bytes.Contains(text, []byte("GTID_PURGED")) {
+		t.Fatalf("the dump has no GTIDs:\n%.2000s", text)
+	}
+	fx.exec("DELETE FROM account")
+	host, port, err := net.SplitHostPort(fx.Gateway)
+	fx.must(err)
+	load := exec.CommandContext(t.Context(), fx.replica.Tool(""), "--no-defaults", "-uroot", "-h", host, "-P", port,
+		keyspace)
+	load.Stdin = bytes.NewReader(text)
+	if out, err := load.CombinedOutput(); err != nil {
+		t.Fatalf("load the dump: %v: %s", err, out)
+	}
+	fx.awaitReplica()
+	var rows int
+	fx.must(fx.replica.DB.QueryRowContext(t.Context(), "SELECT COUNT(*) FROM shop.account").Scan(&rows))
+	if rows != accounts {
+		t.Errorf("the replica has %d accounts, want %d", rows, accounts)
 	}
 }
 

@@ -411,7 +411,7 @@ func (l *ticks) testDumps(fx fixture) {
 // testPlainDump checks that a user who may not see the log takes no lock, and still gets every
 // database.
 func (l *ticks) testPlainDump(fx fixture) {
-	defer l.pause()() // LOCK TABLES can deadlock with a transaction that spans shards
+	defer l.pause()() // LOCK TABLES gives way to transactions that span shards
 	fx.exec("CREATE USER reader", "GRANT SELECT, SHOW VIEW, TRIGGER, LOCK TABLES ON *.* TO reader")
 	for _, options := range []string{"--single-transaction", "--lock-tables"} {
 		text, err := fx.dump(fx.replica.Tool("dump"), fx.Gateway, "-u reader --all-databases "+options)
