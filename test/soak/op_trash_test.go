@@ -3,6 +3,7 @@ package soak
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
