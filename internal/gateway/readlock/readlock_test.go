@@ -135,7 +135,7 @@ func TestWaits(t *testing.T) {
 
 		// A holder that repeats its pause and then dies stops neither writes nor DDL for long.
 		hour := durationpb.New(time.Hour)
-		pause := func() { _ = c.Announce(ctx, &busv1.ReadLock{Keyspace: new("shop"), Ttl: hour, Pause: hour}) }
+		pause := func() { _, _ = c.Apply(ctx, &busv1.ReadLock{Keyspace: new("shop"), Ttl: hour, Pause: hour}) }
 		pause()
 		const repeats = 5
 		for i := range repeats {

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -14,6 +15,9 @@ const (
 	// cacheBytes limits the objects of one log that stay in memory, apart from the one that each
 	// reader is sending.
 	cacheBytes = 48 << 20
+	// cacheTime is how long an object stays after its last use. Consumers that keep up need only the
+	// last few, and would otherwise fill the whole cache.
+	cacheTime = 15 * time.Second
 	// maxPrefetches is the number of reads in progress at which no further object is prefetched.
 	maxPrefetches = 8
 )
@@ -40,6 +44,7 @@ type object struct {
 
 	key     string
 	bytes   int
+	used    time.Time
 	element *list.Element // nil until done
 }
 
@@ -52,6 +57,7 @@ func (c *cache) get(key string, read func(context.Context) (*binlogv1.Segment, e
 	if o := c.objects[key]; o != nil {
 		if o.element != nil {
 			c.recent.MoveToFront(o.element)
+			o.used = time.Now()
 		}
 		return o
 	}
@@ -80,8 +86,13 @@ func (c *cache) finish(o *object) {
 	}
 	o.element = c.recent.PushFront(o)
 	c.bytes += o.bytes
-	for c.bytes > cacheBytes {
-		oldest := c.recent.Remove(c.recent.Back()).(*object)
+	o.used = time.Now()
+	for c.recent.Len() > 0 {
+		oldest := c.recent.Back().Value.(*object)
+		if c.bytes <= cacheBytes && o.used.Sub(oldest.used) < cacheTime {
+			return
+		}
+		c.recent.Remove(oldest.element)
 		delete(c.objects, oldest.key)
 		c.bytes -= oldest.bytes
 	}

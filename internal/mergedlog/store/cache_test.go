@@ -1,0 +1,24 @@
+package store
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+)
+
+func TestCacheDropsUnusedObjects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCache(t.Context())
+		for _, key := range []string{"unused", "used", "used", "new"} {
+			c.add(key, &binlogv1.Segment{})
+			time.Sleep(cacheTime * 2 / 3)
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if len(c.objects) != 2 || c.objects["unused"] != nil {
+			t.Errorf("the cache has %v", c.objects)
+		}
+	})
+}
