@@ -102,8 +102,8 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 }
 
 // isPositionOfDump reports whether an assignment is one with which the dump of a server with GTIDs
-// prepares a replica. A keyspace is no replica, and its own replicas need the rows in the binlog, so
-// these are ignored. mysqldump sets its variable just before them.
+// prepares a replica. A keyspace is no replica, and its own replicas need the rows in the binlog,
+// so these are ignored. mysqldump sets its variable just before them.
 func (v *Variables) isPositionOfDump(name string) bool {
 	_, isLoadingDump := v.user["mysqldump_temp_log_bin"]
 	return isLoadingDump && (strings.EqualFold(name, "sql_log_bin") || strings.EqualFold(name, "gtid_purged"))

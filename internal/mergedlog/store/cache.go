@@ -15,8 +15,8 @@ const (
 	// cacheBytes limits the objects of one log that stay in memory, apart from the one that each
 	// reader is sending.
 	cacheBytes = 48 << 20
-	// cacheTime is how long an object stays after its last use. Consumers that keep up need only the
-	// last few, and would otherwise fill the whole cache.
+	// cacheTime is how long an object stays after its last use. Consumers that keep up need only
+	// the last few, and would otherwise fill the whole cache.
 	cacheTime = 15 * time.Second
 	// maxPrefetches is the number of reads in progress at which no further object is prefetched.
 	maxPrefetches = 8

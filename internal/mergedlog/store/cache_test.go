@@ -2,14 +2,14 @@ package store
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestCacheDropsUnusedObjects(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := newCache(t.Context())
 		for _, key := range []string{"unused", "used", "used", "new"} {
 			c.add(key, &binlogv1.Segment{})
