@@ -2,9 +2,9 @@ package store
 
 import (
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/binlogv1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -13,7 +13,7 @@ func TestCacheDropsUnusedObjects(t *testing.T) {
 		c := newCache(t.Context())
 		for _, key := range []string{"unused", "used", "used", "new"} {
 			c.add(key, &binlogv1.Segment{})
-			time.Sleep(cacheTime * 2 / 3)
+			_ = retry.Sleep(t.Context(), cacheTime*2/3) // the context does not end
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
