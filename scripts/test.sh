@@ -91,6 +91,11 @@ export GORACE=${GORACE:-atexit_sleep_ms=0}
 export GOGC=${GOGC:-300}
 echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
 
+# MySQL 8.4 is the default, because most users run it. Where it cannot be installed, the tests fall
+# back to MySQL 9. The variable also reaches the commands that the tests start.
+if [ -z "${PELORUS_MYSQLD:-}" ] && default=$(scripts/server.sh --installed mysql-8.4 2>/dev/null); then
+  export PELORUS_MYSQLD=$default
+fi
 case ${PELORUS_SERVER:-} in
 '') ;;
 mariadb-*) PELORUS_MARIADBD=$(scripts/server.sh "$PELORUS_SERVER"); export PELORUS_MARIADBD ;;

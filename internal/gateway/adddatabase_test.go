@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
 )
 
-// addDatabase adds a serving database to a keyspace of a finalized fixture, in place of the agents.
+// addDatabase adds a serving database to a keyspace of a fixture, in place of the agents.
 // In "shop", a home below 0x80 is on server 0 and any other on server 1. The database is compact
 // unless its vschema is sharded. addDatabase returns when root can use it through the gateway.
 func (b *fixture) addDatabase(t *testing.T, name, keyspace string, home byte, vschema string) *topo.Database {

@@ -18,7 +18,7 @@ import (
 func TestClientFeatures(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)
 		t.Run("definers", p.definers)
 		t.Run("atomic load", p.atomicLoad)

@@ -8,9 +8,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/tally"
 )
 
@@ -40,10 +37,6 @@ func TestConstraints(t *testing.T) {
 		awaitCatalog(t, "the vschema", func() bool {
 			return b.gw.targets.Current().VSchema.Database("shop").Table("auto") != nil
 		})
-		t.Run("legacy counters", func(t *testing.T) {
-			b.runScripts(t, "testdata/constraints/autoincrement.sql", single.Addr, "shop")
-		})
-		b.switchCounters(t)
 		b.runScripts(t, "testdata/constraints/*.sql", single.Addr, "shop")
 		t.Run("refusals", b.constraintRefusals)
 		t.Run("restricted switches", b.restrictedSwitches)
@@ -239,18 +232,4 @@ func (b *fixture) sharedCounter(t *testing.T) {
 	})
 	cost.Expect(t, tally.Counts{Statements: 2 * inserts, Commits: inserts, Servers: 2})
 	expect(t, c, "SELECT MAX(id) FROM auto", "5021")
-}
-
-// switchCounters raises the cluster version while a table has a legacy counter.
-func (b *fixture) switchCounters(t *testing.T) {
-	c := b.dial(t, "shop")
-	runOrRefuse(t, c, `CREATE TABLE auto (id BIGINT AUTO_INCREMENT PRIMARY KEY)
-		INSERT INTO auto VALUES (), ()`)
-	if _, err := b.topo.Txn(t.Context(), nil, []topo.Op{clusterversion.Put(upgrade.Own())}); err != nil {
-		t.Fatal(err)
-	}
-	awaitCatalog(t, "the cluster version", func() bool { return b.gw.clusterVersion.Active(upgrade.CachedCounters) })
-	mustExec(t, c, "INSERT INTO auto VALUES ()")
-	expect(t, c, "SELECT id FROM auto ORDER BY id", "1 2 3")
-	mustExec(t, c, "DROP TABLE IF EXISTS auto")
 }

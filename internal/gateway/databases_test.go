@@ -16,7 +16,7 @@ import (
 func TestSessionsInManyDatabases(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		reference := borrowServer(t, flavor)
 		single := connect(t, reference.Addr, "")
 		// tb and tc have the same home, whereas ta and ta-2 merely share a shard.

@@ -88,7 +88,7 @@ func (p *partition) Watch(ctx context.Context, prefix string, revision int64) (<
 func TestFence(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		mustExec(t, b.dial(t, "main"), "CREATE TABLE plain (id int PRIMARY KEY)")
 		t.Run("gateways confirm", b.fenceIsConfirmed)
 		t.Run("open transactions", b.fenceAwaitsTransactions)

@@ -26,7 +26,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		keyspace := keyspaceLayout{name: "fk", vschema: `{"sharded": true}`, shards: []string{"-80", "80-"}}
 		// The limit is below the size of the large cascade.
-		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}, finalized: true},
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: []keyspaceLayout{keyspace}},
 			func(c *Config) { c.MergeRows = 1500 })
 		b.addDatabase(t, "tenant", "fk", 0x90, "{}")
 		t.Run("script", b.foreignKeyScript)

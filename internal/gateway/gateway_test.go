@@ -85,8 +85,6 @@ type layout struct {
 	servers int // at least 2
 	// keyspaces are created in addition to "main" and "shop".
 	keyspaces []keyspaceLayout
-	// finalized gives the cluster this binary's version. Otherwise no gated feature is active.
-	finalized bool
 }
 
 // keyspaceLayout describes a keyspace whose shard i is on server i.
@@ -168,9 +166,7 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			t.Fatal(err)
 		}
 	}
-	if l.finalized {
-		must(clusterversion.Create(ctx, top, upgrade.Own()))
-	}
+	must(clusterversion.Create(ctx, top, upgrade.Own()))
 	uid := uint32(100)
 	// main/- and shop/-80 share a server, and so its table of redo records. A transaction that
 	// writes to both and to shop/80- fails if the last becomes its coordinator.

@@ -26,7 +26,7 @@ const homeOnSecondServer = 0xc0
 func TestUnshardedTables(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		b.addDatabase(t, "app", "shop", homeOnSecondServer, "{"+feeTables)
 		b.addDatabase(t, "fresh", "shop", homeOnSecondServer, `{"sharded": true}`)
 		b.addDatabase(t, "lax", "shop", homeOnSecondServer, `{"shard_local": ["routines"], `+feeTables)

@@ -36,7 +36,7 @@ func TestIndexDDL(t *testing.T) {
 	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			keyspaces := []keyspaceLayout{{"indexed", indexDDLVSchema, []string{"-80", "80-"}}}
-			b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces, finalized: true}, func(*Config) {})
+			b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
 			x := indexDDLTest{b, b.dial(t, "indexed"), b.peerGateway(t).dial(t, "indexed")}
 			for _, step := range []struct {
 				name string

@@ -33,7 +33,7 @@ func TestRoutingByGlobalIndex(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		ks := keyspaceLayout{name: "post", vschema: indexReadVSchema, shards: []string{"-40", "40-80", "80-c0", "c0-"}}
-		l := layout{servers: 4, keyspaces: []keyspaceLayout{ks}, finalized: true}
+		l := layout{servers: 4, keyspaces: []keyspaceLayout{ks}}
 		b := indexReadFixture{fixture: newFixtureOn(t, flavor, l, func(*Config) {})}
 		b.meter = tally.New(t, tally.Of(b.servers...)...)
 		c := b.dial(t, "post")

@@ -64,22 +64,18 @@ func newInsertPair(t *testing.T, b *fixture) *insertPair {
 	}
 }
 
-// TestInsert compares inserts and unique keys on two shards with a single server. The cluster
-// version allows no global indexes, so each uniqueness check asks all shards.
+// TestInsert compares inserts and unique keys on two shards, through two gateways, with a single
+// server. It checks the entries of the global indexes after each write.
 func TestInsert(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) { newInsertPair(t, newFixture(t, flavor)).runAll(t) })
-}
-
-// TestInsertWithIndexes repeats TestInsert with global indexes and two gateways, and checks the
-// entries after each write.
-func TestInsertWithIndexes(t *testing.T) {
-	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)
 		p.gateways = append(p.gateways, b.peerGateway(t).addr)
 		p.audit = newEntryAudit(t, b)
 		p.runAll(t)
+		if !testenv.AtLeast(testenv.Full) {
+			return
+		}
 		p.same(t, "SET sql_mode = DEFAULT")
 		t.Run("equal values", p.equalValues)
 		t.Run("computed values", p.computedValues)
@@ -119,7 +115,7 @@ var (
 func (p *insertPair) answer(c *client.Conn, line string) string {
 	out, m := runLine(c, line), insertTargetRE.FindStringSubmatch(line)
 	// There is no control node, so DDL warns that it could not build an index.
-	if p.audit != nil && (strings.HasPrefix(line, "ALTER") || strings.HasPrefix(line, "CREATE")) {
+	if strings.HasPrefix(line, "ALTER") || strings.HasPrefix(line, "CREATE") {
 		out = warningCountRE.ReplaceAllString(out, "warnings 0")
 	}
 	if m == nil {

@@ -28,7 +28,7 @@ func TestJournaledDDL(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		keyspaces := []keyspaceLayout{{"app", `{"sharded": true}`, []string{"-80", "80-"}}}
-		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces, finalized: true},
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces},
 			func(cfg *Config) { cfg.WaitPrimary = 3 * time.Second })
 		other := b.peerGateway(t)
 		for _, step := range []struct {

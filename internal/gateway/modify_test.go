@@ -57,39 +57,27 @@ var routedColumns = map[string][]string{
 	"member": {"id", "login"}, "visit": {"login"}, "click": {"login"}, "badge": {"login", "pin"},
 }
 
-// TestModify compares UPDATE and DELETE on two shards with a single server.
+// TestModify compares UPDATE and DELETE on two shards with a single server. It checks the entries
+// of the global indexes after each write of the script.
 func TestModify(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b, single, gw := newModifyFixture(t, flavor, layout{servers: 2})
-		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, nil) })
+		b, single, gw := newModifyFixture(t, flavor)
+		audit := newEntryAudit(t, b)
+		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, audit) })
 		t.Run("placed by lookup", b.placedByLookup)
 		t.Run("one time", b.oneTime)
 		t.Run("copies", b.identicalCopies)
 		t.Run("concurrent", b.concurrentModify)
+		audit.check(t, "concurrent writes")
 		t.Run("replay", b.replayModify)
 		t.Run("large", b.largeModify)
 		t.Run("least privilege", b.leastPrivilege)
 	})
 }
 
-// TestModifyWithIndexes repeats TestModify with global indexes, and checks the entries after each
-// write of the script.
-func TestModifyWithIndexes(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b, single, gw := newModifyFixture(t, flavor, layout{servers: 2, finalized: true})
-		audit := newEntryAudit(t, b)
-		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, audit) })
-		t.Run("placed by lookup", b.placedByLookup)
-		t.Run("concurrent", b.concurrentModify)
-		audit.check(t, "concurrent writes")
-		t.Run("least privilege", b.leastPrivilege)
-	})
-}
-
 // newModifyFixture also returns connections to a single server and to the gateway.
-func newModifyFixture(t *testing.T, flavor string, l layout) (b *fixture, single, gw *client.Conn) {
-	b = newFixtureOn(t, flavor, l, func(c *Config) { c.MergeRows = 20_000 })
+func newModifyFixture(t *testing.T, flavor string) (b *fixture, single, gw *client.Conn) {
+	b = newFixtureWith(t, flavor, func(c *Config) { c.MergeRows = 20_000 })
 	for keyspace, text := range map[string]string{
 		"shop": modifyVSchema, "main": `{"tables": {"unit": {}}}`,
 	} {

@@ -205,7 +205,7 @@ func TestOneRowCosts(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			// The two keyspaces share their servers, and are measured one after the other.
 			keyspaces := []keyspaceLayout{evenKeyspace(t, "four", 4), evenKeyspace(t, "eight", 8)}
-			b := newFixtureOn(t, flavor, layout{servers: 8, keyspaces: keyspaces, finalized: true}, func(*Config) {})
+			b := newFixtureOn(t, flavor, layout{servers: 8, keyspaces: keyspaces}, func(*Config) {})
 			main := b.dial(t, "main")
 			mustExec(t, main, "CREATE TABLE customer_seq (id bigint PRIMARY KEY, next_id bigint, cache bigint)")
 			mustExec(t, main, "INSERT INTO customer_seq VALUES (0, 1, 1000)")

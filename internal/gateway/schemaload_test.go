@@ -59,7 +59,7 @@ func TestSchemaLoad(t *testing.T) {
 func TestSchemaLoadOfTenants(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := &loadFixture{fixture: newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})}
+		b := &loadFixture{fixture: newFixture(t, flavor)}
 		b.meter = tally.New(t, tally.Of(b.servers...)...)
 		const tenants = 10
 		var conns []*client.Conn

@@ -12,7 +12,7 @@ import (
 func TestRemoteKeysInTools(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		b := newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})
+		b := newFixture(t, flavor)
 		b.addDatabase(t, "app", "shop", homeOnSecondServer, `{"sharded": true}`)
 		single := borrowServer(t, flavor)
 		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE app")

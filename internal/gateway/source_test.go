@@ -42,7 +42,7 @@ const (
 )
 
 func newImportFixture(t *testing.T, flavor, sourceAddr string) *importFixture {
-	b := &importFixture{fixture: newFixtureOn(t, flavor, layout{servers: 2, finalized: true}, func(*Config) {})}
+	b := &importFixture{fixture: newFixture(t, flavor)}
 	b.root = connect(t, sourceAddr, "")
 	b.version = firstValue(t, b.root, "SELECT VERSION()")
 	runOrRefuse(t, b.root, `SET GLOBAL log_bin_trust_function_creators = 1, GLOBAL local_infile = 1

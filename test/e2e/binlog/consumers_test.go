@@ -24,7 +24,7 @@ import (
 // TestConsumers runs real replicas, tools and libraries against two gateways.
 func TestConsumers(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	for _, server := range append(servers.Flavors(), "mysql-8.4", "mariadb-11.8") {
+	for _, server := range append(servers.Flavors(), "mysql-9", "mariadb-11.8") {
 		t.Run(server, func(t *testing.T) {
 			flavor, version, _ := strings.Cut(server, "-")
 			o := cluster.Options{Flavor: flavor}

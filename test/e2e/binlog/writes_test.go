@@ -29,15 +29,15 @@ import (
 // These tests show that a replica with all foreign keys and unique keys can apply what gateways
 // write, and then has the same rows.
 
-// forEachKeyHandling runs a test on both flavors and on MySQL 8.4. Later versions of MySQL handle
-// foreign keys above the engine, and log their cascades.
+// forEachKeyHandling runs a test on both flavors and on MySQL 9, which can handle foreign keys
+// above the engine, and then logs their cascades.
 func forEachKeyHandling(t *testing.T, test func(*testing.T, cluster.Options)) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) { test(t, cluster.Options{Flavor: flavor}) })
 	}
-	t.Run("mysql-8.4", func(t *testing.T) {
-		test(t, cluster.Options{Flavor: servers.MySQL, Server: servers.BinaryOf(t, "mysql-8.4")})
+	t.Run("mysql-9", func(t *testing.T) {
+		test(t, cluster.Options{Flavor: servers.MySQL, Server: servers.BinaryOf(t, "mysql-9")})
 	})
 }
 

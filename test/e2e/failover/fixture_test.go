@@ -43,7 +43,7 @@ const waitTimeout = 3 * time.Minute
 type options struct {
 	controls   int // defaults to 1
 	shortLease bool
-	// mysql names the version for the MySQL variant, unless PELORUS_MYSQLD selects one.
+	// mysql names the version for the MySQL variant, unless PELORUS_SERVER selects one.
 	mysql string
 }
 
@@ -70,7 +70,7 @@ func newFixture(t *testing.T, flavor string, o options) *fixture {
 	config := fmt.Sprintf("controls: %d\nkeyspaces: [{name: %s, shards: [%q], replicas: 2}]\n",
 		max(o.controls, 1), keyspace, shard)
 	server := ""
-	if flavor == servers.MySQL && o.mysql != "" && os.Getenv("PELORUS_MYSQLD") == "" {
+	if flavor == servers.MySQL && o.mysql != "" && os.Getenv("PELORUS_SERVER") == "" {
 		server = servers.BinaryOf(t, o.mysql)
 	}
 	c := cluster.Start(t, cluster.Options{Flavor: flavor, Server: server, Config: config, ShortLease: o.shortLease})

@@ -21,7 +21,7 @@ import (
 // TestRecovery covers the recoveries that do not wait for a lease to expire, on one cluster per
 // flavor. No acknowledged write may be lost.
 func TestRecovery(t *testing.T) {
-	forEachFlavor(t, options{controls: 2, mysql: "mysql-8.4"}, func(fx *fixture) {
+	forEachFlavor(t, options{controls: 2}, func(fx *fixture) {
 		fx.step("missing status fields", missingStatusFields)
 		fx.startWorkload()
 		fx.step("healthy", healthy)

@@ -80,10 +80,16 @@ func ForEach(t *testing.T, f func(t *testing.T, s *Server)) {
 	}
 }
 
-// Binary returns the path of a flavor's server binary. It fails the test if none is installed.
+// Binary returns the path of a flavor's server binary. For MySQL that is DefaultMySQL if it is
+// installed, unless PELORUS_MYSQLD names another. It fails the test if no server is installed.
 func Binary(t testing.TB, flavor string) string {
 	t.Helper()
 	testenv.Require(t, testenv.Gate)
+	if flavor == MySQL && os.Getenv("PELORUS_MYSQLD") == "" {
+		if out, err := serverScript(t, "--installed", DefaultMySQL).Output(); err == nil {
+			return strings.TrimSpace(string(out))
+		}
+	}
 	path := mysqld.Locate(flavor)
 	if path == "" {
 		t.Fatalf("no %s server is installed: run `make setup`, or set PELORUS_MYSQLD or PELORUS_MARIADBD", flavor)

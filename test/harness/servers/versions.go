@@ -11,6 +11,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
+// DefaultMySQL is the version on which tests run unless they name another, because most users run
+// it. scripts/test.sh has the same default.
+const DefaultMySQL = "mysql-8.4"
+
 // exitNotInstalled is the exit status of scripts/server.sh for a server that is absent.
 const exitNotInstalled = 3
 
