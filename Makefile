@@ -8,7 +8,7 @@ SHELL := /bin/bash
 export GOFLAGS += -mod=readonly -trimpath
 export GOTOOLCHAIN ?= local
 # Tests need no debugging information, which takes time to compile and link.
-lint test test-unit test-full test-long soak: GOFLAGS += -gcflags=all=-dwarf=false
+lint test test-unit test-full test-status test-long soak: GOFLAGS += -gcflags=all=-dwarf=false
 
 ifdef PELORUS_MYSQL_PREFIX
 export PELORUS_MYSQLD ?= $(PELORUS_MYSQL_PREFIX)/bin/mysqld
@@ -20,7 +20,9 @@ DEMO_DIR ?= pelorus-data
 # AREA limits a test run to areas or package patterns. scripts/test.sh defines the areas.
 AREA ?=
 # SERVER runs the tests on another server version, such as mysql-8.4. scripts/server.sh lists them.
-test test-full test-long: export PELORUS_SERVER = $(SERVER)
+test test-full test-status test-long: export PELORUS_SERVER = $(SERVER)
+# BUDGET, such as 30m, limits "make test-full" to its stalest tests. RUN selects them by name.
+export BUDGET RUN
 # FUZZ_TIME is how long "make test-long" runs each fuzz target.
 FUZZ_TIME ?= 45s
 # ROUNDS is how often "make table" injects each fault.
@@ -70,11 +72,11 @@ test-unit: ## run the tests that need no database server
 	@scripts/scratch.sh scripts/test.sh unit $(AREA)
 
 .PHONY: test
-test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end paths on both flavors
+test: lint setup ## run the commit gate: lint, unit tests, simulator, end-to-end paths on both flavors
 	@scripts/scratch.sh scripts/test.sh gate $(AREA)
 
 .PHONY: test-full
-test-full: setup ## also run crash sweeps and fault matrices (AREA=movement selects an area)
+test-full: setup ## also run crash sweeps and fault matrices, stalest first (BUDGET=30m AREA=movement)
 	@scripts/setup.sh versions
 	@scripts/setup.sh apps
 	@scripts/setup.sh java
@@ -82,6 +84,10 @@ test-full: setup ## also run crash sweeps and fault matrices (AREA=movement sele
 	@scripts/setup.sh prometheus
 	@scripts/setup.sh browser
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
+
+.PHONY: test-status
+test-status: ## summarize the recorded results of the full tier
+	@scripts/test.sh status $(AREA)
 
 .PHONY: test-long
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
@@ -103,10 +109,10 @@ table: ## measure write downtime for each fault (TABLE=mysql/paused ROUNDS=5 sel
 	  -run '$(TABLE_TESTS)' ./test/fault | awk -f test/fault/table.awk
 
 .PHONY: soak
-soak: ## age one cluster under operations and faults (DURATION=45m SERVER=mysql-8.4)
+soak: ## age one cluster under operations and faults (DURATION=45m SERVER=mariadb-10.11)
 	@scripts/setup.sh server
 	@$(MAKE) --no-print-directory build
-	@server=$$(scripts/server.sh $(or $(SERVER),mariadb-10.11)); \
+	@server=$$(scripts/server.sh $(or $(SERVER),mysql-8.4)$(if $(SERVER),, || scripts/server.sh mariadb-10.11)); \
 	  PELORUS_BIN=$$PWD/$(BIN) PELORUS_TIER=long PELORUS_SEED=$${PELORUS_SEED:-$$((RANDOM + 1))} scripts/scratch.sh \
 	  go test -count=1 -timeout 0 -v -run TestSoak ./test/soak -duration $(DURATION) -server "$$server" $(SOAK)
 
@@ -121,9 +127,10 @@ bench: build ## measure the gateway, scaling and resharding (BENCH=-quick takes 
 	@go run ./test/bench -pelorus $(BIN) $(BENCH)
 
 .PHONY: lint
-lint: ## run gofmt, vet, staticcheck and the protobuf checks
+lint: ## run gofmt, the style rules, vet, staticcheck and the protobuf checks
 	@bad=$$(gofmt -l cmd examples internal operator test); \
 	  if [ -n "$$bad" ]; then echo "run gofmt -w on these files:"; echo "$$bad"; exit 1; fi
+	@PELORUS_TIER=unit go test -vet=off -count=1 ./test/arch
 	@go vet ./...
 	@$(TOOL) staticcheck ./...
 	@$(TOOL) buf lint

@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Usage: test.sh unit|gate|full|long [AREA...]
 #
-# Runs one tier of tests with gotestsum and ends with the line "N passed, N failed, N skipped".
+# Runs one tier of tests and ends with the line "N passed, N failed, N skipped".
 # An area is one of the names below or a package pattern such as ./internal/topo/...
 # Each test declares its tier with internal/testenv. "test.sh packages [AREA...]" only lists the
-# packages of the areas, and "test.sh areas" their names.
+# packages of the areas, and "test.sh areas" their names. "test.sh status [AREA...]" summarizes the
+# recorded results of the full tier.
 #
 # PELORUS_SERVER names a version of server.sh that replaces the default server of its flavor.
+# In the full tier, BUDGET limits the duration of the run, and RUN selects tests by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -45,7 +47,7 @@ fail() {
 tier=${1:-}
 case $tier in
 unit | gate) seed=1 timeout=20m ;;
-full) seed=$((RANDOM + 1)) timeout=90m ;;
+full | status) seed=$((RANDOM + 1)) timeout=60m ;;
 long) seed=$((RANDOM + 1)) timeout=12h ;;
 packages) ;;
 areas) printf '%s\n' "${!areas[@]}" kubernetes rest | sort; exit ;;
@@ -61,7 +63,7 @@ list() {
 # The area kubernetes is the module in operator/. It takes minutes to compile, so the lower tiers
 # include it only if it is named.
 kubernetes=false
-if [[ $# = 0 && $tier =~ full|long ]]; then kubernetes=true; fi
+if [[ $# = 0 && $tier =~ full|long|status ]]; then kubernetes=true; fi
 patterns=
 if [ $# = 0 ]; then patterns=./...; fi
 for area in "$@"; do
@@ -89,7 +91,6 @@ export RAPID_SEED=$PELORUS_SEED RAPID_NOFAILFILE=true
 export GORACE=${GORACE:-atexit_sleep_ms=0}
 # The compiler, the linker and the processes of a cluster all spend less time collecting garbage.
 export GOGC=${GOGC:-300}
-echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
 
 # MySQL 8.4 is the default, because most users run it. Where it cannot be installed, the tests fall
 # back to MySQL 9. The variable also reaches the commands that the tests start.
@@ -102,6 +103,52 @@ mariadb-*) PELORUS_MARIADBD=$(scripts/server.sh "$PELORUS_SERVER"); export PELOR
 *) PELORUS_MYSQLD=$(scripts/server.sh "$PELORUS_SERVER"); export PELORUS_MYSQLD ;;
 esac
 
+# TEST_P is the number of packages that run at once. The default suits two cores.
+parallel=${TEST_P:-2}
+none='^$'
+# These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
+# would only slow them down.
+pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
+# These packages saturate the machine or need short leases, so they run one at a time.
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/upgrade|e2e/txn)$'
+case $tier in
+unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
+  fail "the selected packages have no unit tests" ;;
+gate) exclusive='^./test/fault$' ;;
+long) exclusive='^./(test|examples)/' pure=$none ;;
+esac
+
+# series FLAVOR BINARY: prints a name such as mysql-8.4.
+series() { echo "$1-$("$2" --no-defaults --version | sed -E 's/.* Ver ([0-9]+\.[0-9]+).*/\1/')"; }
+
+# full_tier FLAG...: hands the selected packages to test/fulltier, which keeps a record of each test.
+full_tier() {
+  local mysql mariadb package
+  mysql=$(series mysql "${PELORUS_MYSQLD:-$(scripts/server.sh --installed mysql-9)}")
+  mariadb=$(series mariadb "${PELORUS_MARIADBD:-$(PATH=$PATH:/usr/sbin:/usr/libexec command -v mariadbd)}")
+  {
+    for package in $packages; do
+      if [[ $package =~ $exclusive ]]; then
+        echo "$package alone"
+      elif [[ $package =~ ^./(test|examples)/|$pure ]]; then
+        echo "$package"
+      else
+        echo "$package race"
+      fi
+    done
+    if $kubernetes; then
+      find ./operator -name '*_test.go' -not -path './operator/e2e/*' -printf '%h\n' | sort -u
+      echo "./operator/e2e alone wrapper=$PWD/scripts/kube-test.sh"
+    fi
+  } | go run ./test/fulltier -servers "$mysql,$mariadb" "$@"
+}
+
+if [ "$tier" = status ]; then
+  full_tier -status
+  exit
+fi
+
+echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
 results=bin/test-results
 mkdir -p "$results"
 rm -f "$results"/*.json
@@ -122,46 +169,28 @@ run() {
     -- -vet=off -count=1 -timeout "$timeout" "$@" $selected || status=1
 }
 
-# TEST_P is the number of packages that run at once. The default suits two cores.
-parallel=${TEST_P:-2}
-none='^$'
-# These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
-# would only slow them down.
-pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
-# These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/upgrade|e2e/txn)$'
-case $tier in
-unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
-  fail "the selected packages have no unit tests" ;;
-gate) exclusive='^./test/fault$' ;;
-long) exclusive='^./(test|examples)/' pure=$none ;;
-esac
-
-run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
-run pure "$pure" "$none" -p "$parallel"
-# The race detector distorts allocations, so tests that measure memory run again without it.
-run memory '^./internal/(gateway/session|mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
-run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
-run exclusive "$exclusive" "$none" -p 1
-
-if $kubernetes; then
-  go -C operator vet ./...
-  on_node=()
-  if [[ $tier =~ full|long ]]; then
-    if scripts/kube-node.sh install; then
-      on_node=("$PWD/scripts/kube-node.sh" run)
-      install -D "$PELORUS_BIN" bin/images/pelorus
-      go -C operator build -o ../bin/images ./cmd/pelorus-operator
-      for server in mariadb-10.11 mariadb-11.8 mysql-8.0 mysql-8.4; do
-        IMAGE_BINARIES=bin/images IMAGE_CACHE=bin/images/layers scripts/image.sh bin/images $server
-      done
-    elif [ $? != 3 ]; then # on a machine that cannot run the node, its tests are skipped
-      exit 1
-    fi
+run_by_package() {
+  run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
+  run pure "$pure" "$none" -p "$parallel"
+  # The race detector distorts allocations, so tests that measure memory run again without it.
+  run memory '^./internal/(gateway/session|mergedlog/store|mysql/wire|orch)$' "$none" -run '^TestFootprint'
+  run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
+  run exclusive "$exclusive" "$none" -p 1
+  if $kubernetes; then
+    local on_node=()
+    if [ "$tier" = long ]; then on_node=(scripts/kube-test.sh); fi
+    go -C operator vet ./...
+    go tool -modfile=tools/go.mod gotestsum --format testname --hide-summary skipped \
+      --jsonfile "$results/kubernetes.json" --raw-command \
+      -- "${on_node[@]}" go -C operator test -json -vet=off -count=1 -timeout "$timeout" ./... || status=1
   fi
-  go tool -modfile=tools/go.mod gotestsum --format testname --hide-summary skipped \
-    --jsonfile "$results/kubernetes.json" --raw-command \
-    -- "${on_node[@]}" go -C operator test -json -vet=off -count=1 -timeout "$timeout" ./... || status=1
+}
+
+if [ "$tier" = full ]; then
+  full_tier -budget "${BUDGET:-0}" -run "${RUN:-}" -parallel "$parallel" -timeout "$timeout" \
+    -events "$results/full.json" || status=1
+else
+  run_by_package
 fi
 
 [ $status = 0 ] || echo "To repeat the random choices of this run, set PELORUS_SEED=$PELORUS_SEED"

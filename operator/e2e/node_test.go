@@ -126,7 +126,7 @@ pods:
 	return claim, manifest.Cluster{PelorusCluster: resource, Domain: "cluster.local"}
 }
 
-// image imports a server's image, which scripts/test.sh has built, and returns its name.
+// image imports a server's image, which scripts/kube-test.sh has built, and returns its name.
 func image(t *testing.T, flavor, series string) string {
 	server := flavor + "-" + series
 	name := "docker.io/library/pelorus:" + version.Version + "-" + server

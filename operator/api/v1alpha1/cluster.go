@@ -172,8 +172,10 @@ type Keyspace struct {
 	Rdonly int32 `json:"rdonly,omitempty"`
 	// Durability says which replicas must acknowledge a commit.
 	// +kubebuilder:validation:Enum=none;semi_sync;cross_cell
-	Durability string  `json:"durability,omitempty"`
-	Restore    Restore `json:"restore,omitempty,omitzero"`
+	Durability string `json:"durability,omitempty"`
+	// TrashPeriod is how long DROP and TRUNCATE can be undone. Without it, the setting stays.
+	TrashPeriod Duration `json:"trashPeriod,omitempty"`
+	Restore     Restore  `json:"restore,omitempty,omitzero"`
 }
 
 // Restore fills a new keyspace from backups. It has no effect once the keyspace exists.

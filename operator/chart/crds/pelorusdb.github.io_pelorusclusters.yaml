@@ -258,6 +258,11 @@ spec:
                       maximum: 1024
                       minimum: 1
                       type: integer
+                    trashPeriod:
+                      description: TrashPeriod is how long DROP and TRUNCATE can be
+                        undone. Without it, the setting stays.
+                      pattern: ^(\d+d|(\d+[hms])+)$
+                      type: string
                   required:
                   - name
                   type: object

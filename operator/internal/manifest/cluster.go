@@ -143,6 +143,7 @@ func (c Cluster) ClusterFile() *spec.Spec {
 	for _, k := range in.Keyspaces {
 		keyspace := spec.Keyspace{
 			Name: k.Name, Shards: k.Ranges, Rdonly: int(k.Rdonly), Durability: k.Durability,
+			TrashPeriod: spec.Duration(k.TrashPeriod),
 			Restore: spec.Restore{
 				Keyspace: k.Restore.Keyspace, ToTime: k.Restore.ToTime, URL: k.Restore.URL, Cluster: k.Restore.Cluster,
 			},

@@ -1,4 +1,4 @@
-package main
+package outcome
 
 import (
 	"fmt"
@@ -32,11 +32,11 @@ func TestReport(t *testing.T) {
 				f := strings.Split(event+"||", "|")
 				fmt.Fprintf(&in, `{"Package":"p","Action":%q,"Test":%q,"Output":%q}`, f[0], f[1], f[2])
 			}
-			results, err := read(strings.NewReader(in.String()))
+			results, err := Read(strings.NewReader(in.String()))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if ok := report(&out, results); ok != tt.ok || !strings.Contains(out.String(), tt.want) {
+			if ok := results.Report(&out); ok != tt.ok || !strings.Contains(out.String(), tt.want) {
 				t.Errorf("success = %v with output\n%swant %v with %q", ok, out.String(), tt.ok, tt.want)
 			}
 		})
