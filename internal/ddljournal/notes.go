@@ -3,7 +3,6 @@ package ddljournal
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -37,8 +35,6 @@ type logPlan struct {
 	LeftIndexes []string `json:",omitempty"`
 	// HasKeys is true if the statement depends on the rows of other tables.
 	HasKeys bool `json:",omitempty"`
-	// ReadsClock is true if it fills a new column with the current time.
-	ReadsClock bool `json:",omitempty"`
 	// ChangesFormat is true if it changes the columns of rows, or the name of their table.
 	ChangesFormat bool `json:",omitempty"`
 }
@@ -57,7 +53,6 @@ func (d *decision) planLog(onServers *parse.DDLStmt) *logPlan {
 	current := d.before.Catalog.Database(x.database)
 	p := &logPlan{
 		HasKeys:       len(parse.ElementsOf[*parse.ForeignKeyDef](x.ddl.Elements())) > 0,
-		ReadsClock:    ddl.FindImpure(ddl.FillExprs(onServers), props.Clock) != nil,
 		ChangesFormat: ddl.RedefinesColumns(onServers) || ddl.Renames(onServers),
 	}
 	isRegenerated := x.ddl.Verb == "DROP" || x.ddl.Query != nil
@@ -155,11 +150,6 @@ func (p *plan) addNotes(t *target, id string) {
 		note.Stamp = p.Planned.UnixMicro()
 	}
 	t.noted = string(withoutTerminator(t.SQL, p.Mode)) + note.Comment()
-	// A replica fills all rows with one time, so the shards must too.
-	hasOwnTime := parse.Lexemes([]byte(p.Session.Settings), p.Mode).Has("TIMESTAMP")
-	if isMain && p.Log.ReadsClock && !hasOwnTime {
-		t.timestamp = fmt.Sprintf("%d.%06d", p.Planned.Unix(), p.Planned.Nanosecond()/1000)
-	}
 }
 
 // logAlso puts an ALTER TABLE of the statement's table into the merged binlog, for a change that no

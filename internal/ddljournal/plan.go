@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -43,6 +44,8 @@ type plan struct {
 	ReadsRows bool
 	// SameRows is true if every shard has the same rows, so that one stands for all.
 	SameRows bool
+	// OneTime is true if all shards must take Planned for the current time.
+	OneTime bool
 	// AddsCounts is true if the affected rows of the shards add up.
 	AddsCounts bool
 	// NeedsEmptyTable is true for a new placement on several shards.
@@ -171,6 +174,12 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		return nil, err
 	}
 	d.describeRows(p, x)
+	// One server fills all rows of a new column with one time. The copies of a reference table must
+	// also agree on the less obvious uses of the clock, such as the date of a TIME that becomes a
+	// DATETIME.
+	fillsWithTime := ddl.FindImpure(ddl.FillExprs(x), props.Clock) != nil
+	hasCopies := p.SameRows || len(p.Statements) > 1
+	p.OneTime = fillsWithTime || hasCopies && ddl.RedefinesColumns(x)
 	for _, key := range d.Validate {
 		p.NewKeys = append(p.NewKeys, foreignKeyOf(key, d.before.Catalog.Database(key.Child.Database.Name).Flavor))
 	}
@@ -183,6 +192,16 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 	p.Counters = d.counters()
 	p.Log = d.planLog(x)
 	return p, o.checkNewKeys(ctx, d, p)
+}
+
+// timestamp returns the value that the servers' variable of that name gets for the statements, or
+// "" if it stays as it is.
+func (p *plan) timestamp() string {
+	sessionHasOwnTime := parse.Lexemes([]byte(p.Session.Settings), p.Mode).Has("TIMESTAMP")
+	if !p.OneTime || sessionHasOwnTime {
+		return ""
+	}
+	return fmt.Sprintf("%d.%06d", p.Planned.Unix(), p.Planned.Nanosecond()/1000)
 }
 
 // checkMoves refuses a statement that the move of one of its databases cannot follow. A move writes

@@ -245,10 +245,12 @@ type target struct {
 	// definitions are those that were read last.
 	definitions []definition
 
-	// For a merged binlog, noted replaces SQL, and the session gets mark and timestamp. Each may be
-	// empty.
-	noted, timestamp string
-	mark             ddlnote.Scope
+	// timestamp is the time that the session gets for the statement, or "".
+	timestamp string
+
+	// For a merged binlog, noted replaces SQL, and the session gets mark. Each may be empty.
+	noted string
+	mark  ddlnote.Scope
 
 	conn *Conn
 	// restore is the SET statement that gives conn its own settings back.

@@ -227,6 +227,7 @@ func (j *job) adopt(w *run.Work, p *plan) {
 	for i := range p.Statements {
 		for _, shard := range p.Statements[i].Shards {
 			t := &target{shardStatement: &p.Statements[i], shard: shard, lock: lockName(w.ID(), i, shard)}
+			t.timestamp = p.timestamp()
 			p.addNotes(t, fmt.Sprint(w.ID(), " ", i))
 			j.targets[i] = append(j.targets[i], t)
 		}

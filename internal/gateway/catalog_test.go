@@ -25,6 +25,7 @@ import (
 func TestCatalog(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
+		b.keepPlacements(t)
 		t.Run("contents", b.catalogContents)
 		t.Run("other gateway", b.catalogOfOtherGateway)
 		t.Run("direct changes", b.catalogDirectChanges)
@@ -227,7 +228,7 @@ func (b *fixture) catalogKeys(t *testing.T) {
 		{"binary(2)", "#", "x'3#00'"},
 		{"date", "'24-1-#'", "'2024-01-0#'", "2024010#", "DATE '2024-01-0#'"},
 	} {
-		mustExec(t, c, "DROP TABLE item")
+		mustExec(t, c, "DROP TABLE IF EXISTS item")
 		mustExec(t, c, "CREATE TABLE item (k "+x[0]+")")
 		for n := 1; n <= 6; n++ {
 			fill := strings.NewReplacer("#", strconv.Itoa(n)).Replace
@@ -245,7 +246,7 @@ func (b *fixture) catalogKeys(t *testing.T) {
 			}
 		}
 	}
-	mustExec(t, c, "DROP TABLE item")
+	mustExec(t, c, "DROP TABLE IF EXISTS item")
 	mustExec(t, c, "CREATE TABLE item (k varchar(5) COLLATE utf8mb4_bin)")
 	latin1 := b.dial(t, "shop")
 	mustExec(t, latin1, "SET NAMES latin1")

@@ -168,7 +168,7 @@ func (b *fixture) insertWithSubquery(t *testing.T) {
 	if got := rows(t, d, "SELECT a FROM orders WHERE customer_id = 2"); got != "6\n" {
 		t.Errorf("a subquery on another shard gave %q", got)
 	}
-	run(t, d, "DROP TABLE orders")
+	run(t, d, "DROP TABLE IF EXISTS orders")
 }
 
 // releasedLock checks that a session that has released its named lock survives the loss of that
@@ -219,5 +219,5 @@ func (b *fixture) undoneStatements(t *testing.T) {
 		failsInReturning(c, "@exec "+returning)
 		expect(t, c, "SELECT COUNT(*) FROM sbtest1", "0")
 	}
-	mustExec(t, c, "DROP TABLE sbtest1")
+	mustExec(t, c, "DROP TABLE IF EXISTS sbtest1")
 }

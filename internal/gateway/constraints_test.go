@@ -145,7 +145,7 @@ func (b *fixture) placementChanges(t *testing.T) {
 		ALTER TABLE word DROP id => which vindex by_id uses
 		TRUNCATE word
 		INSERT INTO word VALUES ('b', 1)
-		DROP TABLE word
+		DROP TABLE IF EXISTS word
 		ALTER DATABASE CHARACTER SET utf8mb4 COLLATE utf8mb4_bin
 		CREATE TABLE main.unit (id INT AUTO_INCREMENT PRIMARY KEY)
 		CREATE TABLE unit (id INT AUTO_INCREMENT PRIMARY KEY)

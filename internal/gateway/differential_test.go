@@ -36,6 +36,7 @@ import (
 func TestDifferential(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
+		b.keepPlacements(t)
 		// Database main on the second server is unused and can be the reference. shop needs a
 		// dedicated reference server.
 		b.runScripts(t, "testdata/differential/*.sql", b.servers[1].Addr, "main")
@@ -61,6 +62,9 @@ func (b *fixture) runScripts(t *testing.T, pattern, addr, db string) {
 		t.Run(db+" "+strings.TrimSuffix(filepath.Base(f), ".sql"), func(t *testing.T) { b.runScript(t, f, addr, db) })
 	}
 }
+
+// placementClauseRE matches what a gateway adds to SHOW CREATE TABLE. TestJournaledDDL checks it.
+var placementClauseRE = regexp.MustCompile(` /\*!999999 SHARD BY .*? \*/`)
 
 // scriptTarget is where a script runs: the reference server or the gateway.
 type scriptTarget struct {
@@ -135,6 +139,7 @@ func (b *fixture) runScript(t *testing.T, file, addr, db string) {
 		if db == "shop" { // each shard generates its own warnings
 			want, got = warningCountRE.ReplaceAllString(want, "warnings some"),
 				warningCountRE.ReplaceAllString(got, "warnings some")
+			got = placementClauseRE.ReplaceAllString(got, "")
 		}
 		if unordered {
 			want, got = sortLines(want), sortLines(got)

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
@@ -196,6 +197,33 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 	must(err)
 }
 
+// keepPlacements fails the test if it ends without one of the entries that shop's vschema has now.
+// DROP TABLE without IF EXISTS removes a table's entry. A later table of that name would then be
+// unsharded, and its checks would pass without reaching the code for sharded tables.
+func (b *fixture) keepPlacements(t *testing.T) {
+	t.Helper()
+	entries := func() map[string]json.RawMessage {
+		var doc struct{ Tables map[string]json.RawMessage }
+		record, _, err := b.topo.VSchema(context.Background(), "shop") // t's context ends before a cleanup
+		if err == nil {
+			err = json.Unmarshal([]byte(record.GetJson()), &doc)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return doc.Tables
+	}
+	before := entries()
+	t.Cleanup(func() {
+		after := entries()
+		for table := range before {
+			if after[table] == nil {
+				t.Errorf("table %s has lost its placement; drop it with IF EXISTS", table)
+			}
+		}
+	})
+}
+
 // direct connects directly to server i.
 func (b *fixture) direct(t *testing.T, i int, db string) *sql.DB {
 	t.Helper()
@@ -305,6 +333,7 @@ func run(t *testing.T, d interface {
 func TestGateway(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
+		b.keepPlacements(t)
 		t.Run("unsharded", b.testUnsharded)
 		t.Run("sharded", b.testSharded)
 		t.Run("atomic", b.testAtomic)

@@ -56,6 +56,7 @@ func newInsertPair(t *testing.T, b *fixture) *insertPair {
 	if err != nil {
 		t.Fatal(err)
 	}
+	b.keepPlacements(t)
 	addr := borrowServer(t, b.flavor).Addr
 	mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop; CREATE DATABASE main; SET GLOBAL local_infile = 1")
 	return &insertPair{
@@ -179,7 +180,7 @@ func (p *insertPair) duplicateOfAnotherParent(t *testing.T) {
 	p.same(t, "INSERT IGNORE INTO t VALUES (1, 1, 0), (99, 2, 0), (4, 1, 0), (4, 2, 0)")
 	p.same(t, "INSERT IGNORE INTO t VALUES (4, 1, 0)")
 	p.same(t, "INSERT INTO t VALUES (4, 1, 0) ON DUPLICATE KEY UPDATE n = n + 1")
-	p.same(t, "DROP TABLE t")
+	p.same(t, "DROP TABLE IF EXISTS t")
 }
 
 // script runs testdata/insert.sql. It has the directives of TestDifferential for flavors, and:

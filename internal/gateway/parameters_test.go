@@ -36,7 +36,7 @@ func (b *fixture) manyParameters(t *testing.T) {
 				t.Errorf("%s: %.30s: %d rows, want %d: %v", keyspace, sql, r.OK().Affected, n, err)
 			}
 		}
-		mustExec(t, c, "DROP TABLE sbtest1")
+		mustExec(t, c, "DROP TABLE IF EXISTS sbtest1")
 	}
 }
 
@@ -46,6 +46,7 @@ func TestParameterTypes(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
+		b.keepPlacements(t)
 		addr := borrowServer(t, flavor).Addr
 		mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop")
 		mustExec(t, connect(t, addr, ""), "CREATE DATABASE main")

@@ -76,8 +76,8 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 		"CREATE FUNCTION writes() RETURNS INT DETERMINISTIC BEGIN UPDATE w SET v = 2; RETURN 1; END",
 		"/*!50001 CREATE ALGORITHM=UNDEFINED */ /*!50013 DEFINER=`root`@`localhost` SQL SECURITY DEFINER */ "+
 			"/*!50001 VIEW lends AS SELECT writes() AS x */")
-	reader := b.confinedUser(t, "peeker", "shop:-80", "SELECT ON shop.*")
-	writer := b.confinedUser(t, "poker", "shop:-80", "ALL ON shop.*")
+	reader := b.confinedUser(t, "peeker", "shop:-80", "SELECT ON shop.*", "SHARD_ADMIN ON *.*")
+	writer := b.confinedUser(t, "poker", "shop:-80", "ALL ON shop.*", "SHARD_ADMIN ON *.*")
 	admin := b.confinedUser(t, "boss", "shop:-80", "ALL ON *.*")
 	expectAll(t, writer.server, "1227 CREATE DEFINER = other@localhost VIEW borrowed AS SELECT 1")
 	t.Run("tablespace query of mysqldump", func(t *testing.T) {

@@ -27,6 +27,7 @@ import (
 func TestSharded(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
+		b.keepPlacements(t)
 		c := b.dial(t, "shop")
 		mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
 		for _, s := range []struct {
@@ -267,9 +268,9 @@ func (b *fixture) shardedWarnings(t *testing.T) {
 
 func (b *fixture) shardedTemporary(t *testing.T) {
 	c := b.dial(t, "shop")
-	if got := runLine(c, "CREATE TEMPORARY TABLE tmp (a int)"); !strings.HasPrefix(got, "error") {
-		t.Errorf("a temporary table in a sharded keyspace: %s", got)
-	}
+	mustExec(t, c, "CREATE TEMPORARY TABLE tmp (a int)")
+	mustExec(t, c, "INSERT INTO tmp VALUES (7)")
+	expect(t, c, "SELECT a FROM tmp", "7")
 	mustExec(t, c, "USE main")
 	mustExec(t, c, "CREATE TEMPORARY TABLE tmp (a int)")
 	mustExec(t, c, "INSERT INTO tmp VALUES (1)")

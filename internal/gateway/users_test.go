@@ -78,7 +78,7 @@ func firstValue(t *testing.T, c *client.Conn, q string) string {
 
 func (b *fixture) openSessions(t *testing.T) {
 	root, peer := b.dial(t, ""), b.peerWith(t, func(*Config) {})
-	b.newUser(t, "old", "SELECT, UPDATE ON shop.*")
+	b.newUser(t, "old", "SELECT, UPDATE ON shop.*", "SHARD_ADMIN ON *.*")
 	const update = "UPDATE sbtest1 SET v = 1 WHERE id = 1"
 	for _, db := range []string{"shop", "shop:-80"} {
 		c := peer.login(t, "old", db)
@@ -95,7 +95,7 @@ func (b *fixture) openSessions(t *testing.T) {
 		if _, err := st.Execute(t.Context()); !strings.Contains(formatError(err), "1142") {
 			t.Errorf("%s: prepared statement after REVOKE: %v", db, err)
 		}
-		mustExec(t, root, "REVOKE ALL, GRANT OPTION FROM old")
+		mustExec(t, root, "REVOKE ALL, GRANT OPTION FROM old; GRANT SHARD_ADMIN ON *.* TO old")
 		for _, q := range []string{
 			"SELECT v FROM sbtest1 WHERE id = 1", "SHOW TABLES", "@fields sbtest1", "SELECT f()",
 		} {
@@ -154,7 +154,7 @@ func (b *fixture) auditLog(t *testing.T) {
 
 func (b *fixture) visibility(t *testing.T) {
 	b.newUser(t, "narrow", "SELECT ON main.t")
-	b.newUser(t, "wide", "SELECT ON *.*")
+	b.newUser(t, "wide", "SELECT, SHARD_ADMIN ON *.*")
 	root, narrow, wide := b.dial(t, "main"), b.login(t, "narrow", "main"), b.login(t, "wide", "shop:-80")
 	release := b.holdLock(t, "main", "UPDATE t SET v = 2")
 	blocked, done := b.dial(t, "main"), make(chan string)

@@ -23,7 +23,7 @@ CREATE VIEW big AS SELECT id FROM orders
 DROP VIEW big
 DROP VIEW IF EXISTS big
 CREATE TABLE country LIKE orders
-DROP TABLE country, orders
+DROP TABLE IF EXISTS country, orders
 DROP TABLE orders
 DROP TABLE IF EXISTS orders
 CREATE TABLE orders (id int

@@ -160,5 +160,5 @@ UPDATE orders SET qty = 4 WHERE id = 1
 @mysql @bag SELECT c.id, o.id FROM customer c JOIN orders o ON o.qty > c.id FOR UPDATE OF c SKIP LOCKED FOR SHARE OF o
 ROLLBACK
 DROP VIEW totals, by_qty, bought, ranked
-DROP TABLE customer, orders, item, country
-DROP TABLE main.ledger, main.item
+DROP TABLE IF EXISTS customer, orders, item, country
+DROP TABLE IF EXISTS main.ledger, main.item

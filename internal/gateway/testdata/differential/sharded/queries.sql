@@ -108,4 +108,4 @@ SELECT a.id, b.id FROM orders a JOIN orders b USING (customer_id) WHERE a.id < b
 DELETE FROM orders
 DELETE FROM customer
 DELETE FROM country
-DROP TABLE orders, customer, country
+DROP TABLE IF EXISTS orders, customer, country

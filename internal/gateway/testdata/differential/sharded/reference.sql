@@ -9,4 +9,4 @@ SELECT o.id, c.title FROM orders o JOIN country c ON c.code = o.code ORDER BY o.
 DELETE FROM country WHERE code = 'fr'
 SELECT * FROM country
 SELECT COUNT(*) FROM orders, country
-DROP TABLE orders, country
+DROP TABLE IF EXISTS orders, country

@@ -52,5 +52,5 @@ SHOW INDEX FROM shop.country
 SHOW CREATE TABLE country
 SHOW CREATE DATABASE shop
 @mysql SELECT COUNT(*) FROM performance_schema.global_variables WHERE VARIABLE_NAME = 'autocommit'
-DROP TABLE orders, country
-DROP TABLE main.plain
+DROP TABLE IF EXISTS orders, country
+DROP TABLE IF EXISTS main.plain

@@ -23,7 +23,7 @@ SELECT k, v FROM item ORDER BY k
 @bag SELECT v FROM item WHERE k = 5
 @bag SELECT v FROM item WHERE k = 6
 @bag SELECT v FROM item WHERE k = 7
-DROP TABLE item
+DROP TABLE IF EXISTS item
 CREATE TABLE country (code char(2) PRIMARY KEY)
 INSERT INTO country VALUES ('de'), ('fr')
 CREATE TABLE sbtest1 (id bigint PRIMARY KEY, v int)
@@ -68,8 +68,8 @@ INSERT INTO orders (customer_id, id, a) VALUES (1, 21, (SELECT COUNT(*) FROM sbt
 INSERT INTO orders SET customer_id = 6, id = 20 ON DUPLICATE KEY UPDATE a = (SELECT SUM(v) FROM sbtest1 WHERE id = 6)
 INSERT INTO orders (customer_id, id) VALUES (1, 20), (7, 20) ON DUPLICATE KEY UPDATE a = (SELECT v FROM sbtest1 WHERE sbtest1.id = orders.customer_id)
 SELECT customer_id, id, a FROM orders WHERE id >= 20 ORDER BY customer_id, id
-DROP TABLE country, sbtest1
-DROP TABLE orders
+DROP TABLE IF EXISTS country, sbtest1
+DROP TABLE IF EXISTS orders
 # Generated IDs when the row already exists.
 CREATE TABLE main.customer_seq (id bigint PRIMARY KEY, next_id bigint, cache bigint)
 INSERT INTO main.customer_seq VALUES (0, 1, 100)
@@ -83,8 +83,8 @@ SELECT LAST_INSERT_ID()
 INSERT INTO customer (id, name, n) VALUES (1, 'a', 4) ON DUPLICATE KEY UPDATE n = 4
 REPLACE INTO customer (id, name, n) VALUES (1, 'a', 5)
 SELECT * FROM customer
-DROP TABLE customer
-DROP TABLE main.customer_seq
+DROP TABLE IF EXISTS customer
+DROP TABLE IF EXISTS main.customer_seq
 # Types that do not sort like their text representation.
 @mariadb CREATE TABLE sbtest1 (id bigint PRIMARY KEY, u uuid, i inet6)
 @mariadb INSERT INTO sbtest1 VALUES (1, '10000000-0000-1000-8000-000000000001', '::1'), (2, '00000000-0000-1000-8000-000000000009', '1::'), (4, '20000000-0000-1000-8000-000000000000', '::ffff:1.2.3.4'), (6, '00000000-0000-2000-8000-000000000000', 'a::')
@@ -95,4 +95,4 @@ DROP TABLE main.customer_seq
 @mariadb SELECT id FROM sbtest1 ORDER BY i
 @mariadb SELECT u, COUNT(*) FROM sbtest1 GROUP BY u ORDER BY u
 @mariadb SELECT COUNT(DISTINCT u), MIN(u), MAX(u), MIN(i), MAX(i) FROM sbtest1
-@mariadb DROP TABLE sbtest1
+@mariadb DROP TABLE IF EXISTS sbtest1

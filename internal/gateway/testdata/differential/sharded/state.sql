@@ -20,4 +20,4 @@ SET @avg = (SELECT AVG(id) FROM sbtest1)
 SELECT @n, @sum, @max, @avg, LAST_INSERT_ID()
 SELECT id FROM sbtest1 ORDER BY id LIMIT 1, 2
 SELECT FOUND_ROWS()
-DROP TABLE sbtest1
+DROP TABLE IF EXISTS sbtest1

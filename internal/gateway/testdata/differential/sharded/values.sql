@@ -97,7 +97,7 @@ INSERT INTO orders SET id = 18, customer_id = '0012'
 @loose INSERT INTO orders (id, customer_id) VALUES (20, 99999999999999999999999999)
 INSERT INTO orders (id, customer_id) VALUES (20, NULL)
 INSERT INTO orders (id) VALUES (20)
-DROP TABLE orders
+DROP TABLE IF EXISTS orders
 CREATE TABLE item (k int, v int)
 INSERT INTO item (k, v) VALUES (1, 1), (2, 2), ('3', 3), (-4, 4), (2 + 3, 5), (0, 0)
 INSERT INTO item VALUES (6, 6)
@@ -121,7 +121,7 @@ SELECT COUNT(*), SUM(v) FROM item WHERE k = 2.0
 UPDATE item SET v = 10 WHERE k = 1.0
 DELETE FROM item WHERE k = 3.0
 SELECT * FROM item ORDER BY k
-DROP TABLE item
+DROP TABLE IF EXISTS item
 CREATE TABLE raw (k varbinary(20), v int)
 INSERT INTO raw (k, v) VALUES ('a', 1), (x'00ff', 2), (0x8000, 3), ('', 4), (_binary 'q', 5), (b'1100001', 6)
 @bag SELECT v FROM raw WHERE k = 'a'
@@ -132,7 +132,7 @@ INSERT INTO raw (k, v) VALUES ('a', 1), (x'00ff', 2), (0x8000, 3), ('', 4), (_bi
 @bag SELECT v FROM raw WHERE k = b'1100001'
 @bag SELECT v FROM raw WHERE k IN ('a', x'8000')
 @bag SELECT v FROM raw WHERE k = 'A'
-DROP TABLE raw
+DROP TABLE IF EXISTS raw
 CREATE TABLE word (k varchar(20) CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci, v int)
 INSERT INTO word (k, v) VALUES ('Straße', 1), ('ÉTÉ', 2), ('a b', 3), ('', 4), ('😀', 5), ('nul\0x', 6)
 INSERT INTO word (k, v) VALUES (CONCAT('o', 'ne'), 7), (UPPER('two'), 8)
@@ -148,4 +148,4 @@ SELECT COUNT(*) FROM word WHERE k = CONCAT('o', 'ne')
 UPDATE word SET v = 20 WHERE k = 'été'
 DELETE FROM word WHERE k = 'TWO'
 @bag SELECT * FROM word
-DROP TABLE word
+DROP TABLE IF EXISTS word
