@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -103,8 +102,6 @@ type accountInputs struct {
 // routing rules and every accountsInterval until they have settled. It runs until ctx is done.
 func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.Database) {
 	globals, vschemas := a.topo.WatchGlobal(ctx), a.topo.WatchVSchemas(ctx)
-	versions := a.topo.WatchRange(ctx, topo.ClusterVersionKey)
-	guardLookups := a.clusterVersion.Active(upgrade.GuardedLookups)
 	var global *topo.GlobalView
 	var documents map[string]vschema.Input
 	var databases map[string]*topo.Database
@@ -125,13 +122,6 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 			links = nil
 		case databases = <-views:
 			d = nil
-		case r := <-versions:
-			// Gateways keep their last version if the record is deleted or damaged.
-			version := upgrade.Parse(string(r.Records[topo.ClusterVersionKey]))
-			if _, known := version.Get(); known {
-				guardLookups = upgrade.GuardedLookups.Active(version)
-				d = nil
-			}
 		case <-time.After(wait):
 		}
 		rp, err := a.currentRepl()
@@ -153,7 +143,6 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 				d.Users = global.Users
 				d.Links = *links
 				d.Others = furtherDatabases(databases, a.cfg.Shard)
-				d.GuardLookups = guardLookups
 				a.accounts.desired.Store(d)
 			}
 		}

@@ -49,7 +49,7 @@ func (s *shard) runAsShortLivedUser(m *member, name, sql string) {
 		s.t.Fatal(err)
 	}
 	user := users.Accounts(rec)[0]
-	a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", nil, false)
+	a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", nil)
 	var c *client.Conn
 	m.wait("the user's account", func(*tabletv1.FullStatus) bool {
 		c, err = client.Dial(ctx, client.Config{

@@ -88,7 +88,7 @@ type Agent struct {
 	log   *slog.Logger
 	topo  *topo.Topo
 	guard *lineage.Guard
-	// clusterVersion gates new features.
+	// clusterVersion stops the agent if its release may not run in the cluster.
 	clusterVersion *clusterversion.Tracker
 	deps           Deps
 

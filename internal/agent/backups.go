@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // archiveFlushTimeout bounds the upload of the last commits before a primary is stopped.
@@ -89,9 +88,8 @@ func (a *Agent) setUpBackups() (err error) {
 	}
 	a.archiver = archiver.New(archiver.Config{
 		Archive: archive, Shard: shard, DB: a.db, Acks: a.acks, Log: a.log,
-		MayCompact: func() bool { return a.clusterVersion.Active(upgrade.CompactArchive) },
-		Retention:  mysqld.BinlogRetention(a.cfg.ServerOptions),
-		Dial:       func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
+		Retention: mysqld.BinlogRetention(a.cfg.ServerOptions),
+		Dial:      func(ctx context.Context) (*client.Conn, error) { return a.dialLocal(a.creds.DBA)(ctx, nil) },
 	})
 	a.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pelorus_tablet_archive_lag_seconds", Help: "Age of the newest archived commit; 0 on a replica.",

@@ -6,7 +6,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/agent/cascades"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // newCascades creates the component that records the rows which foreign keys change on a primary.
@@ -17,7 +16,7 @@ func (a *Agent) newCascades() *cascades.Service {
 		Server: func() cascades.Server {
 			status, _ := a.hub.Last()
 			return cascades.Server{
-				Active:    a.isWritablePrimary() && a.clusterVersion.Active(upgrade.Undo),
+				Active:    a.isWritablePrimary(),
 				DiskShort: binlogs.IsDiskShort(status.GetServer()),
 				Counters:  a.reader.DDLCounters(),
 			}

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/agent/counters"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // countersLoop keeps the AUTO_INCREMENT counters ahead of a primary's rows, until ctx is done.
@@ -12,6 +11,6 @@ func (a *Agent) countersLoop(ctx context.Context) {
 	counters.Run(ctx, counters.Config{
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
 		DialLocal: a.dialLocal(a.creds.DBA), TLS: a.node.ServerPolicy, Log: a.log,
-		Active: func() bool { return a.isWritablePrimary() && a.clusterVersion.Active(upgrade.CachedCounters) },
+		Active: a.isWritablePrimary,
 	})
 }

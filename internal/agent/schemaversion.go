@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/agent/schemawatch"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // watchSchema announces the version of the schema while the tablet is primary, until ctx is done.
@@ -18,7 +17,7 @@ func (a *Agent) watchSchema(ctx context.Context) {
 			view, _ := a.shardView()
 			isPrimary := view != nil && view.Shard.GetPrimary() == a.cfg.Alias
 			rp, err := a.currentRepl()
-			if err != nil || !isPrimary || !a.clusterVersion.Active(upgrade.SchemaVersions) {
+			if err != nil || !isPrimary {
 				return schemawatch.Server{}
 			}
 			status, _ := a.hub.Last()

@@ -571,10 +571,7 @@ func (s *service) WaitPosition(
 	if err != nil {
 		return nil, connect.NewError(connect.CodeUnavailable, err)
 	}
-	// A control node of release 0.3 does not say why it waits, but only a failover keeps the
-	// receiver stopped.
-	state := s.agent.stateFile.State()
-	if req.Msg.GetForPromotion() || state.KeepsReceiverStopped(state.Term) {
+	if req.Msg.GetForPromotion() {
 		defer s.agent.unblocker.Hurry()()
 	}
 	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(),

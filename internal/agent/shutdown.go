@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -68,11 +67,7 @@ func (a *Agent) leaveService(ctx context.Context, started <-chan struct{}) {
 	defer a.flushArchive(ctx)
 	drainTime := replicaDrainTime
 	// The mark comes first, so that a former primary never appears to gateways as a usable replica.
-	// An agent of release 0.3 would not clear it after a rollback.
-	err := a.clusterVersion.Require(upgrade.DeclaredClusters)
-	if err == nil {
-		err = a.publishRestarting(ctx)
-	}
+	err := a.publishRestarting(ctx)
 	if err == nil {
 		err = a.handOver(ctx)
 	}

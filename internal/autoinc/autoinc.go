@@ -9,7 +9,6 @@ package autoinc
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"math"
 	"slices"
@@ -64,19 +63,12 @@ type Table struct {
 	Written func() []string
 	// Layout changes when rows may have moved.
 	Layout uint64
-	// Legacy is true until upgrade.CachedCounters is active.
-	Legacy bool
 	// Term is the primary term of the shard that has Location.
 	Term uint64
 }
 
 // Location returns a keyspace ID of the shard that has the counter.
-func (t *Table) Location() []byte {
-	if t.Legacy {
-		return legacyKeyspaceID()
-	}
-	return KeyspaceID(t.DBName, t.Name)
-}
+func (t *Table) Location() []byte { return KeyspaceID(t.DBName, t.Name) }
 
 // Series holds auto_increment_increment and auto_increment_offset. Both are at least 1.
 type Series struct{ Increment, Offset uint64 }
@@ -131,7 +123,6 @@ type counter struct {
 	// The goroutine that has filled turn owns the remaining fields.
 	turn      chan struct{}
 	compareAt time.Time // suspects are not read before this time
-	legacy    legacyState
 }
 
 type waiter struct {
@@ -334,13 +325,7 @@ func (c *counter) reserve(ctx context.Context, t *Table, q Request) (before uint
 
 	// What the response says is valid from when the request was sent, not from when it arrives.
 	sent := time.Now()
-	legacy := t.Legacy && !c.legacy.sealed
-	if legacy {
-		before, err = c.reserveLegacy(ctx, t, q)
-	}
-	if !legacy || errors.Is(err, errSealed) {
-		before, err = t.reserve(ctx, q)
-	}
+	before, err = t.reserve(ctx, q)
 	if err != nil {
 		return 0, err
 	}

@@ -166,7 +166,7 @@ func (f *fixture) scenarios() {
 	}{
 		{"costs", costs}, {"series", series}, {"concurrency", concurrency}, {"lost caches", lostCaches},
 		{"narrow types", narrowTypes}, {"resets", resets}, {"other writers", otherWriters},
-		{"cutovers", cutovers}, {"upgrade", upgrade}, {"privileges", privileges},
+		{"cutovers", cutovers}, {"privileges", privileges},
 	} {
 		f.Run(scenario.name, func(t *testing.T) { scenario.run(&fixture{T: t, login: f.login, admin: f.admin}) })
 	}
@@ -443,40 +443,6 @@ func cutovers(f *fixture) {
 
 	f.must(Restart(f.Context(), f.admin, database, map[string]uint64{"moved": 40, "absent": 1}))
 	g.want(41)
-}
-
-func upgrade(f *fixture) {
-	old, updated := f.gateway("mixed", "BIGINT"), f.gateway("mixed", "BIGINT")
-	old.table.Legacy = true
-	old.want(1)
-	old.want(2)
-	// A gateway of release 0.3 has leased the values up to 60.
-	legacy := old.table.legacy()
-	f.must(legacy.swap(f.Context(), "2", "60 OWNER"))
-	updated.want(61)
-
-	// Release 0.3 sends these statements, and does not recognize the seal.
-	if _, ok, err := legacy.add(f.Context(), one(), math.MaxUint64-1); ok || err != nil {
-		f.Errorf("a sealed record was used: %v, %v", ok, err)
-	}
-	f.must(legacy.revoke(f.Context()))
-	text, err := legacy.read(f.Context())
-	f.must(err)
-	if _, deletable := sharedValue(text); deletable || text != sealPrefix+"0" {
-		f.Errorf("the sealed record is %q", text)
-	}
-	old.want(62)
-
-	// Some gateways learn of the new version while others use the legacy counter.
-	var gateways []*gateway
-	for i := range 4 {
-		gateways = append(gateways, f.gateway("racing", "BIGINT"))
-		gateways[i].table.Legacy = i > 0
-	}
-	generateConcurrently(f, gateways[1:], 5)
-	if lowest := gateways[1].next(); generateConcurrently(f, gateways, 20) < lowest+8*20 {
-		f.Error("the counter has gone back")
-	}
 }
 
 func privileges(f *fixture) {

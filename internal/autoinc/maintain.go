@@ -18,11 +18,6 @@ var ErrNoCounter = errors.New("the table has no counter yet")
 // sets t.Column and t.Max. A counter that is in use is only raised, because its latest values may
 // not have reached the shards yet.
 func (t *Table) Reset(ctx context.Context) error {
-	if t.Legacy {
-		if err := t.legacy().reset(ctx); !errors.Is(err, errSealed) {
-			return err
-		}
-	}
 	before, err := t.read(ctx)
 	if err != nil {
 		return err
@@ -124,12 +119,10 @@ func (t *Table) raise(ctx context.Context, n uint64) error {
 }
 
 // Last returns the highest value that may have been used, without changing the counter. If that has
-// yet to be created, or is a legacy counter, it reads the given shards instead.
+// yet to be created, it reads the given shards instead.
 func (t *Table) Last(ctx context.Context, shards []string) (uint64, error) {
-	if !t.Legacy {
-		if s, err := t.read(ctx); err != nil || s.exists {
-			return s.last(), err
-		}
+	if s, err := t.read(ctx); err != nil || s.exists {
+		return s.last(), err
 	}
 	return t.highest(ctx, shards)
 }

@@ -39,12 +39,8 @@ func Export(ctx context.Context, conn *client.Conn) ([]Exported, error) {
 	var out []Exported
 	for name, text := range records {
 		digits, found := strings.CutPrefix(name, namePrefix)
-		if !found {
-			out = append(out, Exported{KeyspaceID: legacyKeyspaceID(), name: name, text: text})
-			continue
-		}
 		id, err := hex.DecodeString(digits)
-		if err != nil || len(id) < 8 {
+		if !found || err != nil || len(id) < 8 {
 			return nil, fmt.Errorf("the name of record %q in %s is malformed", name, View)
 		}
 		r, err := parseRecord(text)

@@ -233,20 +233,13 @@ func (t *Table) reserve(ctx context.Context, q Request) (uint64, error) {
 
 // Create adds the counter's record unless it exists. It needs all shards.
 func (t *Table) Create(ctx context.Context) error {
-	generated, err := t.legacy().seal(ctx)
-	if err != nil {
-		return err
-	}
 	highest, err := t.highest(ctx, t.Servers.Shards())
 	if err != nil {
 		return err
 	}
 	_, err = t.exec(ctx, "INSERT IGNORE INTO "+View+" (name, value) VALUES ("+t.nameSQL()+", "+
-		value.String(newRecord(max(generated, highest)).String())+")")
-	if err != nil {
-		return err
-	}
-	return t.legacy().forget(ctx, generated)
+		value.String(newRecord(highest).String())+")")
+	return err
 }
 
 // DeleteSQL returns the statement that deletes those counters of the tables that a server has, for
@@ -254,7 +247,7 @@ func (t *Table) Create(ctx context.Context) error {
 func DeleteSQL(tables []*Table) string {
 	var names []string
 	for _, t := range tables {
-		names = append(names, t.nameSQL(), t.legacyNameSQL())
+		names = append(names, t.nameSQL())
 	}
 	return "DELETE FROM " + View + " WHERE name IN (" + strings.Join(names, ", ") + ")"
 }

@@ -174,7 +174,7 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 		func(other string) bool { return other == text || withoutCounts(other) == text })
 	byShard := map[string][]Notable{}
 	for _, n := range copies {
-		// Tenants run the same statements. An agent of release 0.3 has not recorded the database.
+		// Tenants run the same statements. One without a recorded database may belong to any.
 		if n.Database != database && n.Database != "" && database != "" {
 			continue
 		}

@@ -115,8 +115,7 @@ func (w *openWork) statementsOf(keyspace string, log []loggedStatement) (out []c
 				// RENAME TABLE leaves the triggers and foreign keys with the old table. The
 				// statement that adds the table's own keys is the last of those that move them.
 				renames := s.renames || c.InstantAlgorithm == nil
-				endsWithKeys := c.GetExtended() || len(c.GetOldForeignKeys()) > 0
-				if renames && endsWithKeys {
+				if renames {
 					next.DoneAt = cut.Never
 				}
 			}

@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -35,9 +34,7 @@ type openWork struct {
 	unrecorded      []*backupv1.Orphan
 	unrecordedSince int64
 	decided         []decidedChange
-	// writeOnly is Plan.write_only.
-	writeOnly []string
-	notes     []string
+	notes           []string
 	// nearby is Plan.nearby_snapshots.
 	nearby []string
 	// names maps a keyspace and a Mark.database to the name that clients use. spread has those
@@ -146,18 +143,6 @@ func (p *planner) openWork(ctx context.Context, period int, point, end int64) (*
 	for _, c := range current.SchemaChanges {
 		if slices.Contains(p.keyspaces, c.GetKeyspace()) {
 			w.notes = append(w.notes, describeSchemaChange(c))
-		}
-	}
-	for _, database := range slices.Sorted(maps.Keys(current.Databases)) {
-		if !slices.Contains(p.keyspaces, current.Databases[database].Keyspace) {
-			continue
-		}
-		names := slices.Concat(writeOnlyVindexes(current.vschemaOf(database)),
-			writeOnlyVindexes(earlier.vschemaOf(database)))
-		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-			w.writeOnly = append(w.writeOnly, database+"."+name)
-			w.notes = append(w.notes, fmt.Sprintf("vindex %s of %s is write-only, because its backfill had not "+
-				"ended; run \"pelorus backfill\" for it in the restored keyspace", name, database))
 		}
 	}
 	return w, nil

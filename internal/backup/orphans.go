@@ -24,9 +24,6 @@ import (
 // took the writes, which is always Movement.sources, and removes the other. That side is behind by
 // the lag of the streams at best, and no stream will update it again.
 
-// writeOnlyParam marks a lookup vindex that gateways maintain but do not read.
-const writeOnlyParam = "write_only"
-
 func hasEnded(m *reshardv1.Movement) bool {
 	return m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING
 }
@@ -184,41 +181,18 @@ func describeMovement(m *reshardv1.Movement, keyspaces []string) (notes []string
 	return notes
 }
 
-// writeOnlyVindexes returns the lookup vindexes of a vschema that wait for a backfill.
-func writeOnlyVindexes(text string) (names []string) {
-	// There can be thousands of vschemas, and few have such a vindex.
-	if !strings.Contains(text, writeOnlyParam) {
-		return nil
-	}
-	doc, err := vschema.Parse(text)
-	if err != nil {
-		return nil
-	}
-	for name, v := range doc.Vindexes {
-		if v.Params[writeOnlyParam] == "true" {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
-// SettleVSchema returns a database's archived vschema without the tables that a plan removes, and
-// with the vindexes that it lists as write-only. It returns text itself if nothing changes.
+// SettleVSchema returns a database's archived vschema without the tables that a plan removes. It
+// returns text itself if nothing changes.
 func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
-	var tables, writeOnly []string
+	var tables []string
 	for _, orphan := range plan.GetOrphans() {
 		// Otherwise the table may turn out to be the application's, or exists on the other shards.
 		if OrphanDatabase(orphan) == database && orphan.GetStarted() && orphan.GetShard() == "" {
 			tables = append(tables, orphan.GetDrop()...)
 		}
 	}
-	for _, name := range plan.GetWriteOnly() {
-		if name, ok := strings.CutPrefix(name, database+"."); ok {
-			writeOnly = append(writeOnly, name)
-		}
-	}
 	mayMove := strings.Contains(text, `"moving"`) || strings.Contains(text, `"spreading"`)
-	if len(tables)+len(writeOnly) == 0 && !isChanging(text) && !mayMove {
+	if len(tables) == 0 && !isChanging(text) && !mayMove {
 		return text, nil
 	}
 	doc, err := vschema.Parse(text)
@@ -238,9 +212,6 @@ func SettleVSchema(text, database string, plan *backupv1.Plan) (string, error) {
 		}
 	}
 	for name, v := range doc.Vindexes {
-		if slices.Contains(writeOnly, name) && v.Params != nil {
-			v.Params[writeOnlyParam] = "true"
-		}
 		switch {
 		case !slices.Contains(tables, v.Owner):
 		case used[name]:

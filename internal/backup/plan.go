@@ -141,7 +141,7 @@ func (a Archive) Plan(ctx context.Context, spec *backupv1.RestoreSpec) (*backupv
 			return p.finish(ctx, windows, &backupv1.Plan{
 				Cluster: &p.Cluster, Snapshot: new(c.periods[i].snapshotAt(target + slack).Name()),
 				Target: timestamppb.New(time.UnixMicro(target)), Point: timestamppb.New(time.UnixMicro(point)),
-				Notes: slices.Concat(p.notes, work.notes), Orphans: work.orphans, WriteOnly: work.writeOnly,
+				Notes: slices.Concat(p.notes, work.notes), Orphans: work.orphans,
 				PartialDdl: partial, NearbySnapshots: work.nearby,
 			})
 		}

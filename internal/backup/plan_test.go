@@ -36,7 +36,7 @@ type scenario struct {
 	ddl [2]map[int]string
 	// records holds the records of workflows from a time on.
 	records map[int][]proto.Message
-	// running is what 80- reports in its segments. If it is nil, the archive is that of 0.3.0.
+	// running is what 80- reports in its segments. If it is nil, the segments do not say.
 	running map[string]int64
 	// vschemas has those of the databases other than k.
 	vschemas map[string]string
@@ -119,10 +119,14 @@ func swapOf(id, sql string) string {
 }
 
 func changeRecord(id string, generation uint32, decided bool, foreignKeys ...string) proto.Message {
-	return &migrationv1.SchemaChange{
+	c := &migrationv1.SchemaChange{
 		Workflow: new("k." + id), Id: &id, Keyspace: new("k"), Table: new("t"), Generation: &generation,
 		Decided: &decided, OldForeignKeys: foreignKeys,
 	}
+	if len(foreignKeys) == 0 {
+		c.InstantAlgorithm = new("INSTANT")
+	}
+	return c
 }
 
 func moveRecord(from, to string, generation uint32, state reshardv1.MovementState) *reshardv1.Movement {
@@ -147,8 +151,8 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		return [2]map[int]string{{first: text}, {second: text}}
 	}
 	decided := map[int][]proto.Message{10: {changeRecord(id, 1, false)}, 19: {changeRecord(id, 1, true)}}
-	extended := changeRecord(id, 1, true).(*migrationv1.SchemaChange)
-	extended.Extended = new(true)
+	copied := changeRecord(id, 1, true).(*migrationv1.SchemaChange)
+	copied.InstantAlgorithm = nil
 	idle := map[string]int64{}
 	cases := map[string]struct {
 		scenario
@@ -182,7 +186,7 @@ func TestPlanAtEveryMoment(t *testing.T) {
 				{20: swapOf(id, alter), 22: move.RelatedComment + id + " */ ALTER TABLE `k`.`t` DROP FOREIGN KEY f"},
 				{21: swapOf(id, alter), 25: move.ChangeComment + id + " */ ALTER TABLE `k`.`t`"},
 			},
-			records: map[int][]proto.Message{19: {extended}},
+			records: map[int][]proto.Message{19: {copied}},
 		}, [][2]int{{20, 99}}, false},
 		"two cutovers in succession": {scenario{records: map[int][]proto.Message{
 			10: {changeRecord(id, 1, false), changeRecord("b", 1, false)},
@@ -200,12 +204,12 @@ func TestPlanAtEveryMoment(t *testing.T) {
 			ddl:      both("DROP DATABASE IF EXISTS `a`", 20, 30),
 			vschemas: map[string]string{"a": `{"sharded": true}`},
 		}, [][2]int{{20, 29}}, false},
-		"helper tables":      {scenario{ddl: both("CREATE TABLE _plr_0123abcd_new LIKE t", 20, 80)}, nil, false},
-		"maintenance":        {scenario{ddl: both("ANALYZE TABLE t", 20, 80)}, nil, false},
-		"events on failover": {scenario{ddl: both("ALTER EVENT e ENABLE", 20, 80)}, nil, false},
-		"failed for good":    {scenario{ddl: [2]map[int]string{{90: alter}}, running: idle}, nil, true},
-		"failed, in 0.3.0":   {scenario{ddl: [2]map[int]string{{20: alter}}}, nil, true},
-		"disaster, in 0.3.0": {scenario{ddl: [2]map[int]string{{90: alter}}}, [][2]int{{90, 99}}, false},
+		"helper tables":       {scenario{ddl: both("CREATE TABLE _plr_0123abcd_new LIKE t", 20, 80)}, nil, false},
+		"maintenance":         {scenario{ddl: both("ANALYZE TABLE t", 20, 80)}, nil, false},
+		"events on failover":  {scenario{ddl: both("ALTER EVENT e ENABLE", 20, 80)}, nil, false},
+		"failed for good":     {scenario{ddl: [2]map[int]string{{90: alter}}, running: idle}, nil, true},
+		"failed, no report":   {scenario{ddl: [2]map[int]string{{20: alter}}}, nil, true},
+		"disaster, no report": {scenario{ddl: [2]map[int]string{{90: alter}}}, [][2]int{{90, 99}}, false},
 		"disaster in a statement": {
 			scenario{ddl: [2]map[int]string{{20: alter}}, running: map[string]int64{"t": 19 * second}},
 			[][2]int{{20, 99}}, false,
@@ -366,7 +370,7 @@ func TestSettleVSchema(t *testing.T) {
 "mail": {"type": "lookup", "owner": "u", "params": {"table": "k.mails", "from": "mail", "to": "ksid"}}}, "tables": {
 "t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "name", "name": "name"}]},
 "u": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "mail"}]}}}`, "k", &backupv1.Plan{
-		WriteOnly: []string{"k.mail"}, Orphans: []*backupv1.Orphan{
+		Orphans: []*backupv1.Orphan{
 			{Keyspace: new("k"), Drop: []string{"t"}, Started: new(true)}, {Keyspace: new("k"), Drop: []string{"u"}},
 			{Keyspace: new("other"), Drop: []string{"u"}, Started: new(true)},
 		},
@@ -376,9 +380,6 @@ func TestSettleVSchema(t *testing.T) {
 	must(t, err)
 	if _, kept := doc.Tables["u"]; !kept || len(doc.Tables) != 1 || len(doc.Vindexes) != 2 {
 		t.Errorf("want table u with its two vindexes:\n%s", text)
-	}
-	if got := writeOnlyVindexes(text); !slices.Equal(got, []string{"mail"}) {
-		t.Errorf("the write-only vindexes are %q", got)
 	}
 }
 

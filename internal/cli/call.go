@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // These limit a command without --wait. One with --wait has only its --timeout.
@@ -71,20 +70,13 @@ func (a *app) send(ctx context.Context, msg proto.Message, attempt func(context.
 	lostAttempts := 0
 	answered := false
 	err := wait.Until(ctx, func(ctx context.Context) error {
-		var err error
-		if lost != nil && class != request.Reads {
-			var repeatable bool
-			repeatable, err = a.honorsRequestIDs(ctx)
-			if err == nil && (!repeatable || class == request.Unclassified) {
-				return progress.Fatal(lost)
-			}
+		if lost != nil && class == request.Unclassified {
+			return progress.Fatal(lost)
 		}
-		if err == nil {
-			err = attempt(ctx, *id)
-			if answered = err == nil || !isUnanswered(err); answered {
-				a.reached.Store(true)
-				return progress.Fatal(err)
-			}
+		err := attempt(ctx, *id)
+		if answered = err == nil || !isUnanswered(err); answered {
+			a.reached.Store(true)
+			return progress.Fatal(err)
 		}
 		if !neverSent(err) {
 			lostAttempts++
@@ -126,19 +118,6 @@ func (a *app) newCall() *request.Call {
 		return &request.Call{ID: id, Retry: true} // an earlier invocation may have sent it
 	}
 	return request.NewCall(id)
-}
-
-// honorsRequestIDs reports whether every control node that can have received a call recognizes its
-// repetition. It returns an error only if the control node has not answered.
-func (a *app) honorsRequestIDs(ctx context.Context) (bool, error) {
-	res, err := a.control().Upgrade.GetUpgradeStatus(ctx, connect.NewRequest(&controlv1.GetUpgradeStatusRequest{}))
-	if err != nil {
-		if isUnanswered(err) || isTopologyDown(err) {
-			return false, err
-		}
-		return false, nil
-	}
-	return upgrade.RequestIDs.Active(upgrade.Parse(res.Msg.GetClusterVersion())), nil
 }
 
 // controlWorks is a progress.Sensor. A control node that answers and reaches etcd is working on the

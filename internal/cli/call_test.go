@@ -15,8 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -25,7 +23,6 @@ import (
 
 // unreliableControl is a control node that crashes during the first CreateBackup, or is slow.
 type unreliableControl struct {
-	version string
 	// downFor, if not zero, is how long it refuses connections after the crash.
 	downFor time.Duration
 	// takes is the duration of CreateBackup. frozen makes every other call block.
@@ -49,7 +46,6 @@ func (c *unreliableControl) RoundTrip(r *http.Request) (*http.Response, error) {
 		c.attempts = append(c.attempts, r.Header.Clone())
 	}
 	c.mu.Unlock()
-	var body []byte
 	switch {
 	case isDown:
 		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
@@ -59,12 +55,9 @@ func (c *unreliableControl) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err := retry.Sleep(r.Context(), c.takes); err != nil {
 			return nil, err
 		}
-	case strings.HasSuffix(r.URL.Path, "/GetUpgradeStatus"):
-		body, _ = proto.Marshal(&controlv1.GetUpgradeStatusResponse{ClusterVersion: &c.version})
 	}
 	res := httptest.NewRecorder()
 	res.Header().Set("Content-Type", "application/proto")
-	_, _ = res.Write(body)
 	return res.Result(), nil
 }
 
@@ -75,13 +68,11 @@ func TestCallOutlastsTheControlNode(t *testing.T) {
 		timeout        time.Duration
 		code, attempts int
 	}{
-		"a restart": {control: &unreliableControl{version: "0.4", downFor: 10 * time.Second}, attempts: 2},
-		"before finalize": {control: &unreliableControl{version: "0.3", downFor: time.Second}, code: 1,
-			attempts: 1},
-		"no restart": {control: &unreliableControl{version: "0.4", downFor: time.Hour}, code: 1,
+		"a restart": {control: &unreliableControl{downFor: 10 * time.Second}, attempts: 2},
+		"no restart": {control: &unreliableControl{downFor: time.Hour}, code: 1,
 			attempts: 1},
 		"a long outage, --wait": {
-			control: &unreliableControl{version: "0.4", downFor: time.Hour}, waits: true, attempts: 2,
+			control: &unreliableControl{downFor: time.Hour}, waits: true, attempts: 2,
 		},
 		"a slow call": {control: &unreliableControl{takes: time.Hour}, attempts: 1},
 		"--timeout": {control: &unreliableControl{takes: time.Hour}, timeout: time.Minute, code: 4,

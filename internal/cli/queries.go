@@ -103,10 +103,6 @@ func (a *app) notePeriod(p *controlv1.DigestPeriod) {
 		fmt.Fprintf(a.Err, "The history omits minor digests with %s and a total time of %s.\n",
 			prose.Count(p.GetOmittedCalls(), "call"), formatLatency(p.GetOmittedTime()))
 	}
-	if !p.GetStored() {
-		fmt.Fprintln(a.Err,
-			"warning: until `pelorus upgrade finalize`, the history has only the last hour of the running gateways")
-	}
 }
 
 func (a *app) warnOfMissing(c *controlv1.GatewayCoverage) {

@@ -192,8 +192,7 @@ func TestFormatRowOrigin(t *testing.T) {
 		},
 		{
 			fromReplica, &tabletv1.StreamStatus{Copied: new(false)},
-			"the agent of a-1 does not report which tablet it reads; release 0.3 ignores --copy-from and reads the " +
-				"primary",
+			"the agent of a-1 does not report which tablet it reads",
 		},
 	} {
 		stream := &controlv1.ShardStream{Tablet: new("a-1"), Status: test.status}

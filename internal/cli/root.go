@@ -116,7 +116,7 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
 		a.topCommand(), a.verifyCommand(), a.indexCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
-		a.backfillCommand(), a.changesCommand(), a.binlogCommand(), a.backupCommand(), a.importCommand())
+		a.changesCommand(), a.binlogCommand(), a.backupCommand(), a.importCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.activityCommand(), a.undoCommand(),
 		a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())

@@ -69,8 +69,7 @@ func formatRowOrigin(m *reshardv1.Movement, s *controlv1.ShardStream) string {
 	reading := recopying || !st.GetCopied() && !st.GetIndexing()
 	switch {
 	case st.ReadsFrom == nil && wantsReplica:
-		return "the agent of " + s.GetTablet() + " does not report which tablet it reads; " +
-			"release 0.3 ignores --copy-from and reads the primary"
+		return "the agent of " + s.GetTablet() + " does not report which tablet it reads"
 	case !reading && wantsReplica && st.ReplicaRows != nil:
 		return "copied " + prose.Count(st.GetReplicaRows(), "row") + " from replicas"
 	case !reading || st.GetReadsFrom() == "":

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -55,11 +54,6 @@ func (a *app) vschemaSuggest() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			ignoredInPlace := req.GetInPlace() && res.Vschema != nil
-			if ignoredInPlace || len(res.GetLookups()) > 0 {
-				return errors.New("the control node is of release 0.3, which proposes only a vschema file with " +
-					"lookup vindexes; upgrade it, or pass --output and --no-indexes")
-			}
 			if err := writeSuggestion(res, output, indexOutput); err != nil {
 				return err
 			}
@@ -93,11 +87,6 @@ func (a *app) vschemaSuggest() *cobra.Command {
 	f.StringToStringVar(&req.Placements, "place", nil,
 		"fix a table's placement, as TABLE=COLUMN, TABLE=reference or TABLE=unsharded (repeatable)")
 	f.BoolVar(req.NoLookups, "no-indexes", false, "propose no non-unique global indexes")
-	// These are the names of release 0.3.
-	f.StringVar(&indexOutput, "lookup-output", "", "same as --index-output")
-	f.BoolVar(req.NoLookups, "no-lookups", false, "same as --no-indexes")
-	f.Lookup("lookup-output").Hidden = true
-	f.Lookup("no-lookups").Hidden = true
 	return cmd
 }
 
@@ -169,13 +158,11 @@ func printSuggestion(w io.Writer, res *controlv1.SuggestVSchemaResponse) {
 	var small []string
 	var stuck []*controlv1.SuggestedTable
 	for _, t := range res.GetTables() {
-		// Release 0.3 leaves out the field, and places every table.
-		changes := t.GetChanges() || t.Changes == nil
 		switch {
-		case changes && isImport:
+		case t.GetChanges() && isImport:
 			explain(t.GetReasons(), "%s: %s", t.GetName(), placementText(t))
 			fmt.Fprintln(w)
-		case changes:
+		case t.GetChanges():
 		case len(t.GetReasons()) > 0:
 			stuck = append(stuck, t)
 		case t.GetPlacement() == "unsharded":

@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 func (a *app) tokenCommand() *cobra.Command {
@@ -41,9 +40,6 @@ func (a *app) tokenCommand() *cobra.Command {
 				return usagef("--role feed and --keyspace must be used together")
 			}
 			if isFeed {
-				if err := a.requireFeature(cmd.Context(), upgrade.FeedRole); err != nil {
-					return err
-				}
 				a.warnOfUnknownKeyspaces(cmd.Context(), keyspaces)
 			}
 			token, expires := "", time.Time{}

@@ -2,14 +2,12 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 func (a *app) upgradeCommand() *cobra.Command {
@@ -79,19 +77,6 @@ func (a *app) finalizeUpgrade(cmd *cobra.Command, dryRun bool) error {
 	}
 	return a.printOutcome(res, "raised the cluster version from %s to %s%s", from, to,
 		featureLines("this enables", res.GetActivatedFeatures()))
-}
-
-// requireFeature checks the cluster version for a command that writes a file which the cluster's
-// processes read. All other commands leave that to the control node.
-func (a *app) requireFeature(ctx context.Context, f upgrade.Feature) error {
-	res, err := call(ctx, a, a.control().Cluster.GetVersion, &controlv1.GetVersionRequest{})
-	if err != nil {
-		return fmt.Errorf("ask a control node whether the cluster version permits %s: %w", f.Name, err)
-	}
-	if err := f.Require(upgrade.Parse(res.GetClusterVersion())); err != nil {
-		return &codedError{Code: exitRefused, Err: err}
-	}
-	return nil
 }
 
 // featureLines returns a line for each feature. Each starts with a newline.

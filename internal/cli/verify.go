@@ -109,37 +109,3 @@ func (a *app) printVerified(w *workflowv1.Workflow) error {
 	}
 	return err
 }
-
-func (a *app) backfillCommand() *cobra.Command {
-	var opts operationFlags
-	cmd := &cobra.Command{
-		Use: "backfill DATABASE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
-		Example: "  pelorus backfill commerce.customer_email --wait",
-		GroupID: groupCluster, Args: exactArgs("DATABASE.VINDEX"),
-		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to " +
-			"the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for " +
-			"new writes. This command then adds the\nexisting rows while the application keeps running. When it " +
-			"finishes, it removes\nwrite_only from the vschema.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, vindex, ok := strings.Cut(args[0], ".")
-			if !ok {
-				return usagef("specify the vindex as DATABASE.VINDEX")
-			}
-			req := &controlv1.BackfillLookupRequest{
-				Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(currentUser()),
-			}
-			res, err := call(cmd.Context(), a, a.control().Reshards.BackfillLookup, req)
-			if err != nil {
-				return err
-			}
-			if !opts.wait && !opts.dryRun {
-				return a.reportStarted(cmd, res, res.GetWorkflow(), "backfill")
-			}
-			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
-				"is populating the lookup table")
-		},
-	}
-	a.jsonFlag(cmd)
-	opts.register(cmd, "wait until the vindex is enabled")
-	return cmd
-}

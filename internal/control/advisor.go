@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/advisor"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // advisorService implements AdvisorService.
@@ -40,10 +38,6 @@ func (s advisorService) ApplySuggestion(
 	}
 	if len(req.Msg.GetStatements()) == 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the request has no statements"))
-	}
-	version, err := s.Topo.ClusterVersion(ctx)
-	if err := cmp.Or(err, upgrade.Placement.Require(version)); err != nil {
-		return nil, err
 	}
 	w, err := s.Workflows.Begin(ctx, advisor.NewRequest(d.Keyspace, req.Msg, time.Now()))
 	return respond(&controlv1.ApplySuggestionResponse{Workflow: w}, err)

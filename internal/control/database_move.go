@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -35,13 +34,6 @@ func (s databaseService) MoveDatabase(
 	}
 	if err := move.CheckCopyFrom(m.GetCopyFrom()); err != nil {
 		return nil, fmt.Errorf("%w: %w", topo.ErrInvalid, err)
-	}
-	version, err := s.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if err := upgrade.Databases.Require(version); err != nil {
-		return nil, err
 	}
 	spec, err := s.moveSpec(ctx, m)
 	if err != nil {

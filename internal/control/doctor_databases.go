@@ -121,8 +121,7 @@ func (s *Server) checkRowsOffHome(
 	ctx context.Context, f *doctor.Findings, d *topo.Database, db *vschema.Database, definitions *catalog.Database,
 	primaries []schema.Primary,
 ) error {
-	// Until the upgrade is finalized, an undeclared table is on no particular shard.
-	if !db.Sharded || db.RequireEntries {
+	if !db.Sharded {
 		return nil
 	}
 	var unsharded []*vschema.Table

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // importService implements ImportService. ReshardService has the other operations of an import.
@@ -21,9 +20,6 @@ func (s importService) requests() imports.Requests {
 func (s importService) CreateImport(
 	ctx context.Context, req *connect.Request[controlv1.CreateImportRequest],
 ) (*connect.Response[controlv1.CreateImportResponse], error) {
-	if err := s.ClusterVersion.Require(upgrade.Import); err != nil {
-		return nil, err
-	}
 	request, warnings, err := s.requests().Create(ctx, req.Msg)
 	if err != nil {
 		return nil, withReport(err)

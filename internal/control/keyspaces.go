@@ -221,21 +221,12 @@ func (s keyspaceService) UpdateKeyspace(
 		return nil, connect.NewError(connect.CodeInvalidArgument,
 			errors.New("nothing to change: specify a durability policy, a trash period or make_default"))
 	}
-	if m.TrashPeriod != nil {
-		if m.TrashPeriod.AsDuration() < 0 {
-			return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
-		}
-		if err := s.ClusterVersion.Require(upgrade.Trash); err != nil {
-			return nil, err
-		}
+	if m.TrashPeriod != nil && m.TrashPeriod.AsDuration() < 0 {
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the trash period is negative"))
 	}
 	var previous *topov1.Keyspace // the default keyspace
 	var err error
 	if m.GetMakeDefault() {
-		// A 0.3 gateway creates no databases, and a 0.3 control node would ignore the request.
-		if err := s.ClusterVersion.Require(upgrade.Databases); err != nil {
-			return nil, err
-		}
 		if previous, err = databases.DefaultKeyspace(ctx, s.Topo); err != nil {
 			return nil, err
 		}

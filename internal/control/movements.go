@@ -31,10 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/security/access"
-	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -42,8 +39,6 @@ import (
 // ReshardService implements the API for moving rows between shards and keyspaces online. It records
 // requests as workflows and reports their progress. The packages under ops/movement do the work.
 type ReshardService struct {
-	// ClusterVersion is needed only for callers with the role feed.
-	ClusterVersion *clusterversion.Tracker
 	// Movement holds the dependencies of the movement workflows.
 	Movement  movement.Deps
 	Workflows *run.Runner
@@ -109,13 +104,6 @@ func (s ReshardService) WatchChanges(
 	ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest],
 	out *connect.ServerStream[controlv1.WatchChangesResponse],
 ) error {
-	if access.Caller(ctx).Role == certs.Feed {
-		// `token create` checks this too, but the access file can be edited by hand. A consumer
-		// must not come to depend on a token that a rollback would have to remove.
-		if err := s.ClusterVersion.Require(upgrade.FeedRole); err != nil {
-			return apiError(err)
-		}
-	}
 	if err := access.CheckKeyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return err
 	}

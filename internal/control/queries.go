@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // queryService implements QueryService.
@@ -40,11 +39,7 @@ func (s queryService) ListDigests(
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.cluster.Digests(ctx, req.Msg, rules)
-	if period := res.GetPeriod(); period != nil {
-		period.Stored = new(s.ClusterVersion.Active(upgrade.DigestHistory))
-	}
-	return respond(res, err)
+	return respond(s.cluster.Digests(ctx, req.Msg, rules))
 }
 
 // KeepDigestHistory extends the history of query digests while isResponsible returns true, until
@@ -52,9 +47,7 @@ func (s queryService) ListDigests(
 func (s *Server) KeepDigestHistory(ctx context.Context, isResponsible func() bool) {
 	gateways := insight.NewCluster(s.Topo, s.Security.Node, nil)
 	defer gateways.Close()
-	gateways.KeepHistory(ctx, func() bool {
-		return s.ClusterVersion.Active(upgrade.DigestHistory) && isResponsible()
-	}, s.Log)
+	gateways.KeepHistory(ctx, isResponsible, s.Log)
 }
 
 // GetHotSpots implements the API.

@@ -10,7 +10,7 @@ import (
 func (s *Server) rehearsals(gateways *insight.Cluster) *rehearse.Service {
 	return &rehearse.Service{
 		Deps: s.movementDeps(), Migrations: s.Migrations().Deps, Gateways: gateways, Sealer: s.Sealer,
-		ClusterVersion: s.ClusterVersion, Log: s.Log,
+		Log: s.Log,
 	}
 }
 

@@ -217,7 +217,6 @@ func repeatCases() []repeatCase {
 				r.check(err)
 			}),
 		},
-		{method: "BackfillLookup", body: `{"keyspace":"shop","vindex":"v"}`, needsID: true},
 		{method: "PauseReshard", body: move, setup: with(idle("reshard")), needsID: true},
 		{method: "ResumeReshard", body: move, setup: with(idle("reshard")), needsID: true},
 		{method: "VerifyReshard", body: move, setup: with(idle("reshard")), needsID: true},

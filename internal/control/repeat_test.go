@@ -337,7 +337,7 @@ func newRig(t *testing.T, setup ...func(*rig)) *rig {
 	t.Cleanup(dialer.Close)
 	fleet := discovery.NewFleet(r.topo, dialer, log)
 	kinds := reparent.Kinds(reparent.Deps{Topo: r.topo, Agents: dialer})
-	for name := range strings.FieldsSeq("reshard movetables materialize migration backfill verify clone backup " +
+	for name := range strings.FieldsSeq("reshard movetables materialize migration verify clone backup " +
 		"backup_verify backup_prune restore index movedatabase suggestion") {
 		kinds = append(kinds, stubKind(name))
 	}

@@ -93,7 +93,7 @@ type Parts struct {
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder
-	// ClusterVersion gates new features. If it is nil, none is active.
+	// ClusterVersion follows the cluster's version. If it is nil, the version stays unknown.
 	ClusterVersion *clusterversion.Tracker
 	// Hooks, Orchestrator and Backups may be nil.
 	Backups      *backups.Manager
@@ -141,8 +141,7 @@ func New(parts Parts) *Server {
 	s.ddl = &ddljournal.Runner{Topo: s.Topo, Owner: s.Name + " (schema apply)", Sealer: s.Sealer, Log: s.Log}
 	s.Binlogs = binlogs.New(binlogs.Config{
 		Feed: changefeed.Deps{Movement: s.movementDeps(), Agent: s.Agents.Changes}, Keyspaces: s.Fleet.Keyspaces,
-		ClusterVersion: s.ClusterVersion, Storage: s.BinlogStorage, App: s.App, Name: s.Name, Node: s.Security.Node,
-		Log: s.Log,
+		Storage: s.BinlogStorage, App: s.App, Name: s.Name, Node: s.Security.Node, Log: s.Log,
 	})
 	// A scrape has no context of its own, but needs the TLS policy to reach servers.
 	scrape := s.Security.Node.WithServerPolicy(context.Background())
@@ -198,7 +197,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
 	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
 	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{
-		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways, ClusterVersion: s.ClusterVersion,
+		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways,
 	}), opts...))
 	mount(rehearsalv1connect.NewRehearsalServiceHandler(s.rehearsals(gateways), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))
@@ -245,7 +244,7 @@ func (s *Server) Migrations() *onlineddl.Service {
 func (s *Server) reshards() ReshardService {
 	return ReshardService{
 		Movement: s.movementDeps(), Workflows: s.Workflows,
-		Steps: apiSteps, Changes: s.Agents.Changes, ClusterVersion: s.ClusterVersion, Log: s.Log,
+		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
 	}
 }
 

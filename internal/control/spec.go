@@ -41,9 +41,6 @@ type specService struct{ *Server }
 func (s specService) ApplySpec(
 	ctx context.Context, req *connect.Request[controlv1.ApplySpecRequest],
 ) (*connect.Response[controlv1.ApplySpecResponse], error) {
-	if err := s.ClusterVersion.Require(upgrade.DeclaredClusters); err != nil {
-		return nil, err
-	}
 	next, err := s.parseSpec(req.Msg.GetDocument())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
@@ -219,7 +216,7 @@ func (s *Server) checkProvider(name string) error {
 	if !providerNamePattern.MatchString(name) {
 		return connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%.64q is not the name of a provider", name))
 	}
-	return s.ClusterVersion.Require(upgrade.DeclaredClusters)
+	return nil
 }
 
 // SetProviderMode implements the API.

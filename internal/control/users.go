@@ -272,9 +272,7 @@ func (s userService) ChangeGrants(
 	if st.Privileges, err = grant.Resolve(m.GetPrivileges(), st.Object); err != nil {
 		return nil, err
 	}
-	edit, warnings, err := s.update(ctx, st.Users(), granted, func(e *users.Edit) error {
-		return e.ApplyIn(s.ClusterVersion.Version(), st)
-	})
+	edit, warnings, err := s.update(ctx, st.Users(), granted, func(e *users.Edit) error { return e.Apply(st) })
 	if err != nil {
 		return nil, err
 	}

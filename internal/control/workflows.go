@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -12,8 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/condition"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -132,41 +129,11 @@ func (s *Server) addWorkflowStatus(ctx context.Context, keyspace string, resp *c
 	resp.Workflows = slices.DeleteFunc(list, func(w *workflowv1.Workflow) bool { return w.GetCondition() == nil })
 }
 
-// listWorkflows returns the matching workflows with their conditions, newest first. It includes
-// failed backfills that still need attention, although they have finished.
+// listWorkflows returns the matching workflows with their conditions, newest first.
 func (s *Server) listWorkflows(ctx context.Context, f run.Filter) ([]*workflowv1.Workflow, error) {
 	list, err := s.Workflows.Journal().List(ctx, f)
 	if err != nil {
 		return nil, err
-	}
-	wantsBackfills := f.Kind == "" || f.Kind == backfill.Kind
-	for name, view := range s.Fleet.Keyspaces() {
-		selected := f.Keyspace == "" || f.Keyspace == name
-		if !wantsBackfills || !selected {
-			continue
-		}
-		// A failed backfill leaves its vindex write-only. This test spares most keyspaces a listing
-		// of their finished workflows.
-		docs := map[string]*vschema.Document{}
-		for _, db := range view.Databases {
-			if !strings.Contains(db.VSchema, backfill.WriteOnly) {
-				continue
-			}
-			if doc, err := vschema.Parse(db.VSchema); err == nil { // otherwise reported as vschema_problem
-				docs[db.Name] = doc
-			}
-		}
-		if len(docs) == 0 {
-			continue
-		}
-		history, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: name, Kind: backfill.Kind, Finished: true})
-		if err != nil {
-			return nil, err
-		}
-		for _, w := range backfill.Unresolved(history, docs) {
-			list = append(slices.DeleteFunc(list, func(o *workflowv1.Workflow) bool { return o.GetId() == w.GetId() }),
-				w)
-		}
 	}
 	slices.SortStableFunc(list, func(a, b *workflowv1.Workflow) int {
 		return b.GetCreatedAt().AsTime().Compare(a.GetCreatedAt().AsTime())

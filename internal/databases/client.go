@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -251,9 +250,6 @@ func (c Client) Drop(ctx context.Context, name string, o DropOptions) (Result, e
 		if d == nil || d.IsDropped() {
 			return errcode.New(errcode.DatabaseMissing, name)
 		}
-		if err := c.requireFeature(ctx); err != nil {
-			return err
-		}
 		if err := c.checkUnused(ctx, d, o.SkipForeignKeyChecks); err != nil {
 			return err
 		}
@@ -306,16 +302,6 @@ func (c Client) NewHome(ctx context.Context, keyspace string) ([]byte, error) {
 		return nil, err
 	}
 	return RandomHome(shards[0])
-}
-
-func (c Client) requireFeature(ctx context.Context) error {
-	return step(ctx, c.Topo, func(ctx context.Context) error {
-		version, err := c.Topo.ClusterVersion(ctx)
-		if err != nil {
-			return err
-		}
-		return upgrade.Databases.Require(version)
-	})
 }
 
 func (c Client) vschemas(ctx context.Context) (cluster *vschema.Cluster, err error) {

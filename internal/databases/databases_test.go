@@ -24,9 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // cluster has keyspace k, whose agents keep their servers' databases in a map.
@@ -50,7 +48,6 @@ func withCluster(t *testing.T, f func(*cluster)) {
 		for _, name := range []string{"-80", "80-"} {
 			shards = append(shards, &topov1.Shard{Keyspace: new("k"), Name: &name, Serving: new(true)})
 		}
-		c.must(clusterversion.Create(t.Context(), c.Topo, upgrade.Own()))
 		c.must(c.Topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("k")}, shards...))
 		ctx, stop := context.WithCancel(t.Context())
 		var agents sync.WaitGroup

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/trash"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -49,16 +48,11 @@ func (x *execution) wantsKeeping(ctx context.Context) bool {
 		return false
 	}
 
-	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 2)
+	limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 1)
 	defer cancel()
-	version, err := x.runner.Topo.ClusterVersion(limited)
-	if err != nil {
-		x.runner.Log.Warn("tables_not_kept", "statement", x.title(), "error", err)
-		return false
-	}
 	keyspace, _, err := x.runner.Topo.Keyspace(limited, db.Keyspace)
 	switch {
-	case !upgrade.Trash.Active(version), err == nil && trash.Period(keyspace) == 0:
+	case err == nil && trash.Period(keyspace) == 0:
 	// An outage of these is no concern of applications, some of which take warnings for errors.
 	case err != nil, !x.hasControlNode(ctx):
 		x.runner.Log.Warn("tables_not_kept", "statement", x.title(), "error", "no control node is reachable")

@@ -22,9 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
@@ -91,7 +89,6 @@ func newTestCluster(t *testing.T, server *servers.Server) *testCluster {
 			t.Fatal(err)
 		}
 	}
-	must(clusterversion.Create(ctx, c.topo, upgrade.Own()))
 	must(c.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("shop")}))
 	_, err := c.topo.PutVSchema(ctx, "shop", &topov1.VSchema{Json: new(document(t, sweepVSchema).Encode())}, 0)
 	must(err)

@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -64,21 +63,6 @@ func (a *controlClient) ready(ctx context.Context) error {
 	defer cancel()
 	_, err := a.keyspaces.ListKeyspaces(ctx, connect.NewRequest(&controlv1.ListKeyspacesRequest{}))
 	return err
-}
-
-// clusterVersion fails while a control node that has just started does not know the version.
-func (a *controlClient) clusterVersion(ctx context.Context) (upgrade.Version, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	res, err := a.cluster.GetVersion(ctx, connect.NewRequest(&controlv1.GetVersionRequest{}))
-	if err != nil {
-		return upgrade.Version{}, err
-	}
-	v, known := upgrade.Parse(res.Msg.GetClusterVersion()).Get()
-	if !known {
-		return v, errors.New("the control node has not read the cluster version")
-	}
-	return v, nil
 }
 
 func (d *directory) agentClient(p *member) tabletv1connect.TabletServiceClient {

@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/spec"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // settleTime is how long the reconciler may report a failure, or only waits, before `up` believes
@@ -32,20 +31,6 @@ func (st *starter) apply(ctx context.Context, api *controlClient, file *File, ch
 	s := st.d.state
 	if !changed && !s.Creating {
 		return 0, nil
-	}
-	var v upgrade.Version
-	if err := st.poll(ctx, "the cluster version is known", nil, func(ctx context.Context) (err error) {
-		v, err = api.clusterVersion(ctx)
-		return err
-	}); err != nil {
-		return 0, err
-	}
-	if v.Before(upgrade.DeclaredClusters.Since) {
-		if !changed {
-			return 0, nil // it was restored from the backups of an older cluster
-		}
-		return 0, fmt.Errorf("a cluster of version %s cannot follow a changed file; run `pelorus upgrade finalize` "+
-			"first: %w", v, ErrConfigMismatch)
 	}
 	if !changed && s.Applied {
 		// `pelorus apply` may have corrected the spec with which an earlier start has failed.

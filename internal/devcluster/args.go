@@ -14,12 +14,8 @@ import (
 const bufferPoolBytes = 64 << 20
 
 func (d *directory) command(p *member) process.Command {
-	instance := p.instance()
-	if lacksReconciler(p.Release) {
-		instance.Settings.Server = nil // it has no --server-series
-	}
 	return process.Command{
-		Name: p.Name, Binary: p.Binary, Args: append(provider.Args(instance), d.args(p)...), Env: d.environment(p),
+		Name: p.Name, Binary: p.Binary, Args: append(provider.Args(p.instance()), d.args(p)...), Env: d.environment(p),
 	}
 }
 

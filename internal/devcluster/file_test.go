@@ -2,9 +2,6 @@ package devcluster
 
 import (
 	"errors"
-	"os"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/provider/process"
@@ -62,26 +59,6 @@ func TestRepeatedUp(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
-	}
-}
-
-func TestStateOfPreviousRelease(t *testing.T) {
-	d := &directory{path: t.TempDir()}
-	must(t, os.WriteFile(d.statePath(), []byte(`{"format": 1, "flavor": "mysql", "mysqld": "/m",
-  "spec": {"flavor": "auto", "cells": ["a"], "gateways": 1, "controls": 1, "server_options": ["x = 1"],
-    "keyspaces": [{"name": "k", "shards": ["0"], "replicas": 0}]},
-  "processes": [{"name": "tablet-a-101", "role": "tablet", "tablet": "a-101", "type": "rdonly", "binary": "/b"}]}`),
-		0o600))
-	must(t, d.update(t.Context(), func(*state) error { return nil }))
-	must(t, d.reload())
-	command := d.command(d.state.byName("a-101"))
-	for _, want := range []string{"--server-binary=/m", "--server-option=x = 1", "--type=rdonly"} {
-		if command.Binary != "/b" || !slices.Contains(command.Args, want) {
-			t.Errorf("want /b with %s: %v", want, command)
-		}
-	}
-	if !strings.Contains(string(d.state.PreviousSpec), `"gateways": 1`) {
-		t.Errorf("release 0.3 would find the spec %s", d.state.PreviousSpec)
 	}
 }
 

@@ -49,7 +49,7 @@ func withCluster(ctx context.Context, dir string, w Waiting, f func(context.Cont
 	if d.state.Stopped || d.state.Creating {
 		return nil
 	}
-	// A cluster of release 0.3 that is upgraded with `local restart` has no provider yet.
+	// The provider may have been killed, or the machine restarted, since the last `up`.
 	return d.startProvider()
 }
 

@@ -222,11 +222,6 @@ func (d *directory) saveMember(ctx context.Context, p *member) error {
 		if stored == nil {
 			return fmt.Errorf("process %s: %w", p.Name, ErrNotFound)
 		}
-		// The provider records the series that release 0.3 omitted, without the member's lock. If a
-		// stale copy erased it, the reconciler would restart the tablet to give it that series.
-		if p.Server.Series == "" && p.Server.Path == stored.Server.Path {
-			p.Server = stored.Server
-		}
 		*stored = *p
 		return nil
 	})

@@ -17,11 +17,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
 	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/progress"
 	"github.com/pelorusdb/pelorus/internal/provider"
 	"github.com/pelorusdb/pelorus/internal/provider/process"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -67,11 +65,7 @@ func RunProvider(ctx context.Context, dir string, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	// The control node may be starting, or the cluster may await `upgrade finalize` for days.
-	ready := progress.Wait{What: "the cluster accepts a spec"}
-	if ready.Until(ctx, l.checkClusterVersion) == nil {
-		provider.Run(ctx, l, l, log)
-	}
+	provider.Run(ctx, l, l, log)
 	return nil
 }
 
@@ -92,11 +86,6 @@ type localProvider struct {
 
 func newLocalProvider(ctx context.Context, d *directory, exit func()) (*localProvider, error) {
 	l := &localProvider{dir: d, exit: exit, binaries: map[string]string{}}
-	if d.state.Series == "" { // release 0.3 did not record it
-		if err := d.update(ctx, func(s *state) error { return s.adaptServer(ctx, "", nil) }); err != nil {
-			return nil, err
-		}
-	}
 	servers := []process.Server{d.state.server()}
 	binaries := append([]string{""}, d.state.Offered...)
 	for _, p := range d.state.Processes {
@@ -122,7 +111,7 @@ func newLocalProvider(ctx context.Context, d *directory, exit func()) (*localPro
 }
 
 // open reads the state. It ends the provider if the cluster has been stopped or deleted, because
-// neither `rm -r` nor the `down` of release 0.3 signals it.
+// `rm -r` does not signal it.
 func (l *localProvider) open() (*directory, error) {
 	d, err := readDir(l.dir.path)
 	if errors.Is(err, ErrNoCluster) || err == nil && d.state.Stopped {
@@ -130,20 +119,6 @@ func (l *localProvider) open() (*directory, error) {
 		return nil, errors.New("the cluster has been stopped")
 	}
 	return d, err
-}
-
-func (l *localProvider) checkClusterVersion(ctx context.Context) error {
-	d, err := l.open()
-	if err != nil {
-		return err
-	}
-	for _, p := range d.state.byRole(RoleControl) {
-		v, err := l.dir.newControlClient(addr(p)).clusterVersion(ctx)
-		if err == nil && !v.Before(upgrade.DeclaredClusters.Since) {
-			return nil
-		}
-	}
-	return errors.New("no control node accepts a provider")
 }
 
 // Report implements provider.Provider.

@@ -66,9 +66,6 @@ type state struct {
 	Format int `json:"format"`
 	// File is what `up` has last asked for. `pelorus apply` may have replaced it in the topology.
 	File *File `json:"file,omitempty"`
-	// PreviousSpec is kept for release 0.3, which can start its directory until the upgrade is
-	// finalized.
-	PreviousSpec json.RawMessage `json:"spec,omitempty"`
 	// Applied is true once `up` has stored a spec, and Creating until the cluster has first matched
 	// one. FirstBinaries has --bin by role for the members that the provider creates until then.
 	Applied       bool              `json:"applied,omitempty"`
@@ -199,7 +196,7 @@ func readState(path string) (*state, error) {
 			filepath.Join(path, stateFile), s.Format, stateFormat)
 	}
 	if s.File == nil {
-		err = s.convertPreviousFormat()
+		err = errors.New("it has no cluster file")
 	} else {
 		err = s.File.parse()
 	}

@@ -92,9 +92,6 @@ func Up(ctx context.Context, o Options, w Waiting) (*Cluster, error) {
 	st := newStarter(w)
 	limited, cancel := progress.WithTimeout(ctx, w.Timeout)
 	defer cancel()
-	if err := createWithPreviousRelease(limited, o); err != nil {
-		return nil, withCause(limited, err)
-	}
 	d, err := openDir(o.Dir, true)
 	if err != nil {
 		return nil, err

@@ -31,9 +31,8 @@ func constraintErrors() []Info {
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
 		{Code: CounterUnavailable, Errno: errno.AutoIncReadFailed, RPC: Unavailable,
 			Text: "cannot use the AUTO_INCREMENT counter of table %s", Args: []string{"table"},
-			Cause: "The shard that stores the table's counter is down. Creating a counter needs all shards. " +
-				"A gateway of the previous release cannot use a counter after the upgrade is finalized.",
-			Hint: "Restore the shard, or upgrade the gateway, and repeat the statement."},
+			Cause: "The shard that stores the table's counter is down. Creating a counter needs all shards.",
+			Hint:  "Restore the shard, and repeat the statement."},
 		{Code: NoSuchProcedure, Errno: errno.NoSuchRoutine, RPC: NotFound,
 			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
 			Cause: "The database has no such procedure.", Hint: "Check the name, or create the procedure."},

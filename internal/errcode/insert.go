@@ -4,8 +4,6 @@ import "github.com/pelorusdb/pelorus/internal/mysql/errno"
 
 // Inserts and unique keys across shards.
 const (
-	// Release 0.3 used 1650 for a wait that might have been a deadlock, and 1652 for a LOAD DATA
-	// that had committed a part of its file.
 	KeyWaitTimeout        Code = 1651 // key
 	InsertUnknownColumn   Code = 1653 // column
 	InsertAmbiguousColumn Code = 1654 // column

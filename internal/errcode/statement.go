@@ -89,7 +89,7 @@ func statementErrors() []Info {
 		{Code: PartialDDL, Errno: errno.Unknown, RPC: Aborted,
 			Text: "the schema change succeeded on shards %s, but failed on %s; %s",
 			Args: []string{"shards", "shards with their errors", "next step"},
-			Cause: "With ddl_strategy = 'direct', and before cluster version 0.4, each shard commits DDL by " +
+			Cause: "With ddl_strategy = 'direct', each shard commits DDL by " +
 				"itself. A failure on one shard does not roll back the others.",
 			Hint: "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the " +
 				"schema differs between shards."},

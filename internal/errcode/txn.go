@@ -62,9 +62,9 @@ func txnErrors() []Info {
 			Text: "the cross-shard transaction has %d bytes of statements, more than the limit of %d",
 			Args: []string{"bytes", "limit"},
 			Cause: "Atomic commit stores the statements until all shards have committed. Beyond this limit, a " +
-				"gateway keeps them in a temporary file, which needs cluster version 0.4. The cause is " +
+				"gateway keeps them in a temporary file, which it could not write. The cause is " +
 				"appended to the message. The statement had no effect, and the transaction stays open.",
-			Hint: "Finalize the upgrade, make room in the gateway's TMPDIR, or split the transaction."},
+			Hint: "Make room in the gateway's TMPDIR, or split the transaction."},
 		{Code: PartialWrite, Errno: errno.CommitFailed, RPC: Aborted,
 			Text:  "the transaction was committed on %d of %d shards only (transaction_mode is 'multi')",
 			Args:  []string{"committed", "total"},

@@ -137,7 +137,8 @@ func (b *fixture) placementChanges(t *testing.T) {
 		SET sql_mode = ''
 		ALTER TABLE word MODIFY k VARCHAR(2) COLLATE utf8mb4_bin => PLR1661
 		CREATE TABLE main.by_id (id INT PRIMARY KEY, ksid VARBINARY(8))
-		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup WITH table=main.by_id, from=id, to=ksid => backfill`)
+		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup WITH table=main.by_id, from=id, to=ksid => its table is empty
+		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup WITH owner=word, table=main.by_id, from=id, to=ksid, write_only=true => CREATE GLOBAL INDEX`)
 	expect(t, c, "SELECT id FROM word WHERE k = '800'", "1")
 	runOrRefuse(t, c, `TRUNCATE word
 		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup_unique WITH owner=word, table=main.by_id, from=id, to=ksid

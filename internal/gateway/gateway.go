@@ -419,9 +419,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
-			ClusterVersion: g.clusterVersion,
-			ReloadCatalog:  g.schemas.Reload,
-			Replicas:       replicaread.NewMonitor(g.targets, g.reg),
+			ReloadCatalog: g.schemas.Reload,
+			Replicas:      replicaread.NewMonitor(g.targets, g.reg),
 			Fence: planfence.New(planfence.Config{
 				Targets: g.targets, Reload: g.schemas.Reload, StoredGeneration: g.storedGeneration,
 			}),
@@ -452,7 +451,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		Sealer: g.creds.Sealer(),
 		DDL: &ddljournal.Runner{Topo: g.topo, Owner: "gateway " + g.id, Sealer: g.creds.Sealer(),
 			Log: g.log},
-		ClusterVersion: g.clusterVersion, Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
+		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
 	return nil
 }

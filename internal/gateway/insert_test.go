@@ -102,7 +102,7 @@ func (p *insertPair) runAll(t *testing.T) {
 	t.Run("long wait", p.longWait)
 	t.Run("taken generated value", p.takenGeneratedValue)
 	t.Run("retry", p.retryWithAutocommitLookup)
-	t.Run("backfill", p.missingLookupRows)
+	t.Run("missing lookup rows", p.missingLookupRows)
 }
 
 var (

@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -103,9 +102,6 @@ func (s insightService) GetBacklog(
 // leaveBacklog hands the digests that no control node has collected to the history. It runs after
 // the last session has ended, when the HTTP port may already belong to a successor.
 func (g *gateway) leaveBacklog(ctx context.Context) {
-	if !g.clusterVersion.Active(upgrade.DigestHistory) {
-		return
-	}
 	ctx, cancel := context.WithTimeout(ctx, backlogTimeout)
 	defer cancel()
 	g.digests.CompleteBatch(time.Now())
@@ -270,10 +266,7 @@ func (g *gateway) planText(text, database string, mode parse.Mode) (*planned, er
 	}
 	snap := g.targets.Current()
 	p, err := planner.Build(sql, slots, stmt,
-		plan.Env{
-			VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode,
-			ClusterVersion: snap.ClusterVersion,
-		})
+		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Database: database, Mode: mode})
 	if err != nil {
 		return nil, err
 	}

@@ -54,10 +54,10 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: 2, Wait: g.cfg.PoolWait,
 			}, prometheus.NewRegistry()),
 			Memory: back.Memory, MariaDB: back.MariaDB, Log: g.log, FindAccount: back.FindAccount,
-			AccountWait: back.AccountWait, ClusterVersion: back.ClusterVersion, ReloadCatalog: back.ReloadCatalog,
+			AccountWait: back.AccountWait, ReloadCatalog: back.ReloadCatalog,
 		},
 		Targets: targets, Plans: plancache.New(), Scopes: real.Scopes, Variables: real.Variables,
-		Clients: clients.New(), Accounts: real.Accounts, ClusterVersion: real.ClusterVersion, Limits: real.Limits,
+		Clients: clients.New(), Accounts: real.Accounts, Limits: real.Limits,
 		MariaDB: real.MariaDB, Version: real.Version, FingerprintSeed: real.FingerprintSeed, Log: g.log,
 	}
 	// The other side borrows the catalog that the serving side loads.

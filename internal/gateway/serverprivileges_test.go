@@ -39,7 +39,7 @@ func (b *fixture) confinedUser(t *testing.T, name, scope string, grants ...strin
 	}
 	u := confined{gateway: dial(client.Config{Addr: b.addr, User: name, Database: scope})}
 	user := b.gw.accounts.Find(grant.Name{User: name, Host: "%"})
-	a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", *b.gw.targets.Current().Links, false)
+	a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", *b.gw.targets.Current().Links)
 	u.server = dial(client.Config{
 		Addr: b.servers[0].Addr, User: a.Name, Password: b.gw.creds.App.Derive(a.Name, a.Version()).Secret(),
 		Database: "shop",
@@ -225,7 +225,7 @@ func (b *fixture) testConnectionChangesUser(t *testing.T) {
 	const turns = 12
 	for i := range turns {
 		user := b.gw.accounts.Find(grant.Name{User: []string{"boss", "peeker", "poker"}[i%3], Host: "%"})
-		a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", *b.gw.targets.Current().Links, false)
+		a := privilege.ForUser(user.Name, user.Grants, user.GrantsID, "shop", *b.gw.targets.Current().Links)
 		c, err := p.GetAs(t.Context(), &pool.Identity{
 			Account: a.Name, Version: a.Version(), NoDatabase: len(a.Grants) == 0,
 		}, 0, nil)

@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -503,22 +502,18 @@ func (b *fixture) referenceTableWrites(t *testing.T) {
 	mustExec(t, c, "DROP TABLE main.currency")
 }
 
-// adminStatementsRejected checks that clients cannot manage roles with SQL, nor databases before
-// the upgrade is finalized or while they have selected a shard.
+// adminStatementsRejected checks that clients cannot manage roles with SQL, nor databases while
+// they have selected a shard.
 func (b *fixture) adminStatementsRejected(t *testing.T) {
+	onShard := b.dial(t, "shop:-80")
+	for _, q := range []string{
+		"CREATE DATABASE fresh", "CREATE DATABASE IF NOT EXISTS fresh", "DROP DATABASE main",
+		"DROP SCHEMA IF EXISTS shop",
+	} {
+		expectRejected(t, onShard, q, 1044, "PLR1019")
+	}
 	for _, ks := range []string{"main", "shop", "shop:-80"} {
 		c := b.dial(t, ks)
-		for _, q := range []string{
-			"CREATE DATABASE fresh", "CREATE DATABASE IF NOT EXISTS fresh", "DROP DATABASE main",
-			"DROP SCHEMA IF EXISTS shop",
-		} {
-			switch {
-			case ks == "shop:-80":
-				expectRejected(t, c, q, 1044, "PLR1019")
-			case !upgrade.Databases.Active(b.gw.targets.Current().ClusterVersion):
-				expectRejected(t, c, q, 1105, "PLR1723")
-			}
-		}
 		for _, q := range []string{
 			"CREATE ROLE r", "SET ROLE r", "GRANT SUPER ON *.* TO root", "GRANT SELECT (v) ON main.t TO root",
 		} {

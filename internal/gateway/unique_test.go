@@ -191,7 +191,7 @@ func (p *insertPair) takenGeneratedValue(t *testing.T) {
 	expect(t, b, "SELECT id, k FROM numbered ORDER BY id", "1|4 2|6 3|2 4|1")
 }
 
-// missingLookupRows changes rows that a backfill has not reached. The writers must not block each
+// missingLookupRows changes rows that a write_only lookup lacks. The writers must not block each
 // other.
 func (p *insertPair) missingLookupRows(t *testing.T) {
 	p.createTable(t, "by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")

@@ -29,7 +29,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -118,7 +117,7 @@ const SessionSQL = "SET autocommit = 1, sql_select_limit = 18446744073709551615,
 // ends. It kills the idle connections of a gateway that is paused or cut off from etcd.
 //
 // Require can be repeated. If a shard is down, it fences the others and then fails. Errors are
-// errcode.FenceIncomplete. It does nothing until upgrade.Placement is active.
+// errcode.FenceIncomplete.
 func (f Fence) Require(ctx context.Context, changes ...Change) error {
 	if err := f.require(ctx, changes); err != nil {
 		var names []string
@@ -132,10 +131,6 @@ func (f Fence) Require(ctx context.Context, changes ...Change) error {
 }
 
 func (f Fence) require(ctx context.Context, changes []Change) error {
-	version, err := f.Topo.ClusterVersion(ctx)
-	if err != nil || !upgrade.Placement.Active(version) {
-		return err
-	}
 	request := new(busv1.Fence)
 	var databases []*topo.Database
 	for _, c := range changes {

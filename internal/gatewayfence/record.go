@@ -108,10 +108,6 @@ type Records struct {
 // an error. known is a Stamp whose records the caller has, or "".
 func Read(ctx context.Context, c *client.Conn, known string) (Records, error) {
 	_, rows, err := c.QueryAll(ctx, fmt.Sprintf("CALL %s(x'%x')", ReadProcedure, known))
-	// An agent of release 0.3 installs neither procedure, so its server has no records.
-	if errno.Is(err, errno.NoSuchRoutine, errno.RoutineAccessDenied) {
-		return Records{Writable: true}, nil
-	}
 	if err != nil {
 		return Records{}, fmt.Errorf("read the required vschema generations: %w", err)
 	}

@@ -18,7 +18,8 @@ const (
 	KindImport      = reshardv1.MovementKind_MOVEMENT_KIND_IMPORT
 )
 
-// KindOf returns the kind of a movement. A record need not state the three of release 0.3.
+// KindOf returns the kind of a movement. A record need not state a kind that its ends and tables
+// imply.
 func KindOf(m *reshardv1.Movement) reshardv1.MovementKind {
 	// Only the first table counts, because a materialization has one and a reshard thousands.
 	isRenamed := len(m.GetTables()) > 0 && m.GetTables()[0].GetInto() != ""

@@ -123,7 +123,7 @@ func searchDatabase(m *reshardv1.Movement, name string) (at int, found bool) {
 }
 
 // TableID returns the name of a part's table in stream states, obstacles and messages. It is unique
-// in the whole movement. Release 0.3 knows only the plain names of the first database.
+// in the whole movement. The tables of the first database keep their plain names.
 func TableID(part *reshardv1.Movement, table string) string {
 	if !IsFurtherPart(part) {
 		return table

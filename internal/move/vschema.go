@@ -29,7 +29,9 @@ func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.
 		}
 		for _, t := range tables {
 			old, next := before.Table(t.GetName()), after.Table(t.GetName())
-			if old != nil && next != nil && !constraint.SamePlacement(old, next) {
+			// A stream writes no lookup entries for the rows that it is yet to copy.
+			changesVindexes := next != nil && (old != nil && !constraint.SamePlacement(old, next) || constraint.GainsLookup(old, next))
+			if changesVindexes {
 				return errcode.New(errcode.RefusedByState, "cannot change the placement of table "+old.String()+
 					" while a workflow moves it; complete or cancel the workflow first (see `pelorus workflow list`)")
 			}

@@ -85,7 +85,7 @@ func TestRecoveryIsDoneAtTheFirstWrite(t *testing.T) {
 	})
 }
 
-// An agent of release 0.3 shows that its heartbeat has returned, but not when.
+// An agent that omits its acknowledged writes shows that its heartbeat has returned, but not when.
 func TestOutageIsUnknownWithAnOlderAgent(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		blockHeartbeat := func(d time.Duration) {

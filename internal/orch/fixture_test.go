@@ -145,7 +145,7 @@ func (b *fixture) must(err error) {
 func (b *fixture) start() {
 	var err error
 	b.loop, err = orch.New(orch.Config{
-		Name: "c1", Release: "0.3.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b,
+		Name: "c1", Release: "1.2.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b,
 		Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
 	})
 	b.must(err)

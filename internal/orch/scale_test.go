@@ -243,7 +243,7 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	f := discovery.NewFleet(tp, dialer, log)
 	l, err := orch.New(orch.Config{
-		Name: "c1", Release: "0.3.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n,
+		Name: "c1", Release: "1.2.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n,
 		Servers: orch.Prober{}, Hooks: n, Log: log,
 	})
 	if err != nil {

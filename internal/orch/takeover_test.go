@@ -66,7 +66,7 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 		}, log)
 		var err error
 		c.loop, err = orch.New(orch.Config{
-			Name: name, Release: "0.3.0", Topo: b.topo, Fleet: c, Ownership: c, Workflows: b, Journal: b, Servers: c,
+			Name: name, Release: "1.2.0", Topo: b.topo, Fleet: c, Ownership: c, Workflows: b, Journal: b, Servers: c,
 			Hooks: b, Log: log,
 		})
 		b.must(err)

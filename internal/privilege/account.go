@@ -35,8 +35,7 @@ type Account struct {
 
 	// extended has the user's grants in the whole cluster, and what the links add.
 	extended grant.Set
-	writes   bool            // the user may write rows somewhere
-	describe grant.Privilege // on DescribeTable
+	writes   bool // the user may write rows somewhere
 	// further identifies the privileges in the other databases, whichever of them exist. It is
 	// empty if they follow from Grants.
 	further string
@@ -59,23 +58,16 @@ func (t Tables) Has(keyspace, database, table string) bool {
 }
 
 // ForUser returns a user's account in a keyspace. It has the user's grants, and those that the
-// gateway needs to run the user's statements. guard says whether upgrade.GuardedLookups is active.
-// The account then cannot read any table that the user may not read.
+// gateway needs to run the user's statements. It cannot read any table that the user may not read.
 //
 // The result does not depend on which databases exist, so creating one changes no password.
 // grantsID, from the user's record, stands for the grants outside the first databases instead.
-func ForUser(user grant.Name, grants grant.Set, grantsID uint64, keyspace string, links Links, guard bool) Account {
+func ForUser(user grant.Name, grants grant.Set, grantsID uint64, keyspace string, links Links) Account {
 	a := Account{
 		Name: AccountName(user, keyspace), SeesRoutines: grants.Global().Has(grant.Select),
-		writes: union(grants)&(DML&^grant.Select) != 0, describe: grant.Select,
+		writes: union(grants)&(DML&^grant.Select) != 0, extended: links.withoutLookups().extend(grants),
 	}
 	needed := links.extend(grants)
-	a.extended = needed
-	if guard {
-		a.extended = links.withoutLookups().extend(grants)
-		// With SELECT, a user who may rename tables could give any of them this name and read it.
-		a.describe = grant.References
-	}
 	a.Grants = a.In(keyspace)
 	if grantsID != 0 {
 		a.further = fmt.Sprintf(";id=%x,%t", grantsID, a.writes)
@@ -127,7 +119,8 @@ func (a Account) In(database string) grant.Set {
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			within = within.With(grant.Object{Database: database, Table: DescribeTable}, a.describe)
+			// With SELECT, a user who may rename tables could give any of them this name and read it.
+			within = within.With(grant.Object{Database: database, Table: DescribeTable}, grant.References)
 		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than

@@ -13,7 +13,7 @@ import (
 // TestDerivationIsStable pins what gateways and agents of different releases must agree on.
 func TestDerivationIsStable(t *testing.T) {
 	grants := grant.Set{{Database: "shop", Table: "t"}: grant.Select | grant.Insert, {Database: "other"}: grant.Drop}
-	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, 0, "shop", nil, false)
+	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, 0, "shop", nil)
 	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
 	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "80ad7fc49e8186e14c54d1b6749195d439edfec1-aA1" {
 		t.Errorf("got %s with password %s", a.Name, password)
@@ -52,16 +52,16 @@ func TestLinks(t *testing.T) {
 	}
 
 	inserter := grant.Set{{Database: "old", Table: "t"}: grant.Insert}
-	a := ForUser(grant.Name{User: "ins"}, inserter, 0, "main", links, true)
+	a := ForUser(grant.Name{User: "ins"}, inserter, 0, "main", links)
 	if len(a.Grants) > 0 || !a.Guarded.Has("main", "main", "idx") || a.Guarded.Has("main", "main", "id") {
 		t.Errorf("an inserter has %v, and %q is guarded", a.Grants, a.Guarded)
 	}
-	for o, p := range ForUser(grant.Name{User: "ins"}, inserter, 0, "shop", links, true).Grants {
+	for o, p := range ForUser(grant.Name{User: "ins"}, inserter, 0, "shop", links).Grants {
 		if p.Has(grant.Select) {
 			t.Errorf("an inserter can read %s", o)
 		}
 	}
-	if a := ForUser(grant.Name{User: "root"}, grant.Administrator(), 0, "main", links, true); a.Guarded != "" {
+	if a := ForUser(grant.Name{User: "root"}, grant.Administrator(), 0, "main", links); a.Guarded != "" {
 		t.Errorf("%q is guarded for an administrator", a.Guarded)
 	}
 	if got := links.LookupGrants().Within("main"); len(got) != 1 || got.On("main", "idx") != DML {
@@ -73,13 +73,13 @@ func TestFurtherDatabases(t *testing.T) {
 	user := grant.Name{User: "u"}
 	grants := grant.Set{grant.OnDatabase(`t\_%`): grant.Insert}
 	inputs := map[string]vschema.Input{"k": {}}
-	before := ForUser(user, grants, 1, "k", NewLinks(inputs, ""), true)
+	before := ForUser(user, grants, 1, "k", NewLinks(inputs, ""))
 	inputs["t_1"] = vschema.Input{Keyspace: "k"}
-	a := ForUser(user, grants, 1, "k", NewLinks(inputs, ""), true)
+	a := ForUser(user, grants, 1, "k", NewLinks(inputs, ""))
 	if a.Name != before.Name || a.Version() != before.Version() {
 		t.Error("a new database has changed the account")
 	}
-	if a.Version() == ForUser(user, grants, 2, "k", nil, true).Version() {
+	if a.Version() == ForUser(user, grants, 2, "k", nil).Version() {
 		t.Error("the version ignores the ID of the grants")
 	}
 	if !a.In("t_1")[grant.Object{Database: "t_1"}].Has(grant.Insert) || len(a.In("tx1"))+len(a.Grants) > 0 {
@@ -90,7 +90,7 @@ func TestFurtherDatabases(t *testing.T) {
 	inputs["t_1"] = vschema.Input{Keyspace: "k", JSON: `{"sharded": true, "vindexes": {"hash": {"type": "hash"},
 		"by": {"type": "lookup_unique", "owner": "t", "params": {"table": "values.idx", "from": "c", "to": "id"}}},
 		"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "c", "name": "by"}]}}}`}
-	a = ForUser(user, grants, 1, "k", NewLinks(inputs, ""), true)
+	a = ForUser(user, grants, 1, "k", NewLinks(inputs, ""))
 	if !a.Guarded.Has("k", "values", "idx") || a.Guarded.Has("k", "k", "idx") || a.Sees("values") {
 		t.Errorf("%q is guarded, and the account has %v", a.Guarded, a.In("values"))
 	}
@@ -138,7 +138,7 @@ func TestRemoteForeignKeys(t *testing.T) {
 		{"member", grant.Select | grant.Insert, ""}, {"", DML, ""},
 	} {
 		grants := grant.Set{{Database: "shop", Table: c.table}: c.privilege}
-		a := ForUser(grant.Name{User: "u"}, grants, 0, "shop", links, true)
+		a := ForUser(grant.Name{User: "u"}, grants, 0, "shop", links)
 		for _, table := range []string{"doc", "line", "member"} {
 			if a.Guarded.Has("shop", "shop", table) != strings.Contains(c.guarded, table) {
 				t.Errorf("with %s on %q, %q is guarded, want %s", c.privilege, c.table, a.Guarded, c.guarded)

@@ -23,8 +23,7 @@ const (
 	// PartLifetime is how long a part may wait for its record while its transaction is connected.
 	PartLifetime = time.Hour
 
-	// manifestVersion is the first byte of a record that has a Manifest. Release 0.3 cannot read
-	// it, so it needs the feature upgrade.RedoParts.
+	// manifestVersion is the first byte of a record that has a Manifest.
 	manifestVersion = 4
 )
 

@@ -300,8 +300,7 @@ func SelectTransaction(connID uint64, ageMicros int64) string {
 const packVersion, packNumbers = 2, 4
 
 // databasesVersion replaces packVersion if a statement names its database. Each statement then ends
-// with the length of that name as a varint, and the name. Release 0.3 cannot read this version, but
-// a shard has only one database until the feature upgrade.Databases is active.
+// with the length of that name as a varint, and the name.
 const databasesVersion = 3
 
 // ErrInvalidEncoding means that a record's statements cannot be decoded.

@@ -32,7 +32,7 @@ func TestPack(t *testing.T) {
 	}
 }
 
-// Release 0.3 must be able to read the record of a transaction that uses one database.
+// The record of a transaction that uses one database does not repeat its name.
 func TestOneDatabaseKeepsTheEncoding(t *testing.T) {
 	sql := []byte("DELETE FROM t")
 	got := pack([]Statement{{SQL: sql, Database: "shop"}}, "shop")

@@ -32,9 +32,6 @@ var (
 	frameArguments = regexp.MustCompile(`(\w\()\{*0x[0-9a-fx{}?,._ ]*\)`)
 )
 
-// backfillCheckpoint is factCheckpoint of package backfill. Journals store it, so it cannot change.
-const backfillCheckpoint = "at "
-
 // These describe a server's error log.
 var (
 	serverEntry = regexp.MustCompile(`^(\d{4}-\d\d-\d\d|\d{6})[T ]+\d+:\d\d:\d\d`)
@@ -148,11 +145,6 @@ func redactField(name string, value any) any {
 	switch v := value.(type) {
 	case map[string]any:
 		for key, item := range v {
-			// A backfill stores the key at which it resumes as text, and before cluster version 0.4
-			// does not seal it.
-			if name == "facts" && strings.HasPrefix(key, backfillCheckpoint) {
-				item = rowdata.Hidden
-			}
 			v[key] = redactField(key, item)
 		}
 	case []any:

@@ -116,7 +116,7 @@ func get(ctx context.Context, client Client, url string, header http.Header) (io
 	}
 	defer res.Body.Close()
 	if res.StatusCode == http.StatusNotFound {
-		return nil, fmt.Errorf("%s does not serve %s, which needs Pelorus 0.4 or later", req.URL.Host, req.URL.Path)
+		return nil, fmt.Errorf("%s does not serve %s", req.URL.Host, req.URL.Path)
 	}
 	var refusal struct{ Message string }
 	_ = json.NewDecoder(io.LimitReader(res.Body, 4<<10)).Decode(&refusal) // a proxy sends only a status

@@ -51,9 +51,8 @@ func TestRedaction(t *testing.T) {
 
 func TestRedactMessage(t *testing.T) {
 	spec, err := anypb.New(&workflowv1.Workflow{Id: new("inner"), Facts: map[string]*workflowv1.Value{
-		"cursor":                   {Kind: &workflowv1.Value_Data{Data: []byte("4111")}},
-		"difference":               {Kind: &workflowv1.Value_Text{Text: "<sealed:4111>"}},
-		backfillCheckpoint + "-80": {Kind: &workflowv1.Value_Text{Text: "[4111]"}},
+		"cursor":     {Kind: &workflowv1.Value_Data{Data: []byte("4111")}},
+		"difference": {Kind: &workflowv1.Value_Text{Text: "<sealed:4111>"}},
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +99,7 @@ func TestOlderProcessIsMissing(t *testing.T) {
 	old := httptest.NewServer(http.NotFoundHandler())
 	defer old.Close()
 	_, err := FetchReport(t.Context(), old.Client(), old.Listener.Addr().String(), nil, 1)
-	if !strings.Contains(fmt.Sprint(err), "needs Pelorus 0.4") {
+	if !strings.Contains(fmt.Sprint(err), "does not serve") {
 		t.Error(err)
 	}
 }

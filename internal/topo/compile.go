@@ -6,9 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // MaxConcurrentReads limits the requests that one operation sends to the store at once.
@@ -26,14 +24,9 @@ func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, err
 	}
 	databases := make([][]*Database, len(keyspaces))
 	serving := make([][]string, len(keyspaces))
-	var version fact.Fact[upgrade.Version]
 	// The reads are concurrent, so that their time does not grow with the number of keyspaces.
 	var reads errgroup.Group
 	reads.SetLimit(MaxConcurrentReads)
-	reads.Go(func() (err error) {
-		version, err = t.ClusterVersion(ctx)
-		return err
-	})
 	for i, keyspace := range keyspaces {
 		reads.Go(func() error {
 			found, shards, err := t.readKeyspace(ctx, keyspace)
@@ -60,7 +53,6 @@ func (t *Topo) VSchemaInputs(ctx context.Context) (map[string]vschema.Input, err
 			}
 			in := d.Input()
 			in.Shards = serving[i]
-			in.RequireEntries = !upgrade.Placement.Active(version)
 			inputs[d.Name] = in
 		}
 	}

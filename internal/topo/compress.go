@@ -9,9 +9,6 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -23,19 +20,15 @@ const (
 	minCompressedSize = 32 << 10
 )
 
-// shouldCompress reports whether a value is stored in compressed form, once the cluster version
-// allows that. It selects the large records of the classes that grow with shards or tables.
+// shouldCompress reports whether a value is stored in compressed form. It selects the large records
+// of the classes that grow with shards or tables.
 func shouldCompress(key string, value []byte) bool {
 	if len(value) < minCompressedSize || value[0] == compressedMark {
 		return false
 	}
 	switch Classify(key) {
-	case ClassMovement, ClassOpenWorkflow, ClassFinishedWorkflow:
+	case ClassMovement, ClassOpenWorkflow, ClassFinishedWorkflow, ClassVSchema, ClassRoutingRules:
 		return true
-	case ClassVSchema, ClassRoutingRules:
-		// A restore writes these before it lowers the cluster version to that of its backup. What
-		// release 0.3 could store must therefore keep its form.
-		return len(value) > MaxRecordSize
 	}
 	return key == SpecKey || strings.HasPrefix(key, ProvidersRange)
 }
@@ -71,37 +64,15 @@ func Unmarshal(value []byte, rec proto.Message) error {
 	return proto.Unmarshal(plain, rec)
 }
 
-// ClusterVersion reads the cluster version, which is unknown if its record is missing or damaged.
-// Code that needs it often uses a clusterversion.Tracker instead.
-func (t *Topo) ClusterVersion(ctx context.Context) (fact.Fact[upgrade.Version], error) {
-	kv, err := t.Get(ctx, ClusterVersionKey)
-	if err != nil && !errors.Is(err, ErrNotFound) {
-		return fact.Fact[upgrade.Version]{}, fmt.Errorf("read the cluster version: %w", err)
-	}
-	return upgrade.Parse(string(kv.Value)), nil
-}
-
 // Txn is Store.Txn, except that it compresses large records. It returns ErrInvalid for a record
 // that then still exceeds MaxRecordSize.
 func (t *Topo) Txn(ctx context.Context, cmps []Cmp, ops []Op) (int64, error) {
 	if !slices.ContainsFunc(ops, func(op Op) bool { return shouldCompress(op.Key, op.Value) }) {
 		return t.Store.Txn(ctx, cmps, ops)
 	}
-	version, err := t.ClusterVersion(ctx)
-	if err != nil {
-		return 0, err
-	}
-	unavailable := upgrade.LargeClusters.Require(version)
 	ops = slices.Clone(ops)
 	for i, op := range ops {
 		if !shouldCompress(op.Key, op.Value) {
-			continue
-		}
-		if unavailable != nil {
-			if len(op.Value) > MaxRecordSize {
-				return 0, fmt.Errorf("%w: the record at %s has %d bytes, the limit is %d: %w",
-					unavailable, op.Key, len(op.Value), MaxRecordSize, ErrInvalid)
-			}
 			continue
 		}
 		compressed, err := Compress(op.Value)

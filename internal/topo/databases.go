@@ -89,8 +89,7 @@ func (d *Database) IsHome(shard string) bool {
 	return err == nil && keys.Contains(d.Home())
 }
 
-// Input returns the database's definition for vschema.NewCluster, without Shards and
-// RequireEntries.
+// Input returns the database's definition for vschema.NewCluster, without Shards.
 func (d *Database) Input() vschema.Input {
 	return vschema.Input{
 		JSON: d.VSchema, Keyspace: d.Keyspace, Home: d.Home(), Generation: d.Generation,

@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const tenant = "Mandant-ä 1%"
@@ -28,7 +27,6 @@ func databaseRecord(name, keyspace string) *topov1.Database {
 func topoWithTenant(t *testing.T) (*topo.Topo, *topo.Database) {
 	t.Helper()
 	tp, _ := newTopo(t)
-	setClusterVersion(t, tp, upgrade.Own())
 	must(t, tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: new("shop"), DbName: new("legacy")},
 		&topov1.Shard{Keyspace: new("shop"), Name: new("-80"), Serving: new(true)},
 		&topov1.Shard{Keyspace: new("shop"), Name: new("80-"), Serving: new(true)},
@@ -57,10 +55,6 @@ func TestDatabaseNamesAreUnique(t *testing.T) {
 		if err := create(name, "shop"); !errcode.Has(err, errcode.BadDatabaseName) {
 			t.Errorf("%q: %v", name, err)
 		}
-	}
-	setClusterVersion(t, tp, upgrade.Own().Oldest())
-	if err := create("early", "shop"); !errcode.Has(err, errcode.NotFinalized) {
-		t.Errorf("before finalizing: %v", err)
 	}
 }
 

@@ -15,16 +15,15 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // CreateDatabase stores a new database with its vschema, which is JSON and may be empty. It creates
 // nothing on the servers. rec needs a name, a keyspace and a state. A missing ID or home is chosen
 // at random, and rec is not modified.
 //
-// The errors include errcode.BadDatabaseName, errcode.NotFinalized, ErrNotFound if the keyspace
-// does not exist or has no shard, and ErrExists if a database or keyspace has the name. After an
-// unknown outcome, a caller that has chosen the ID can recognize its own record.
+// The errors include errcode.BadDatabaseName, ErrNotFound if the keyspace does not exist or has no
+// shard, and ErrExists if a database or keyspace has the name. After an unknown outcome, a caller
+// that has chosen the ID can recognize its own record.
 func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschemaJSON string) (*Database, error) {
 	name, keyspace := rec.GetName(), rec.GetKeyspace()
 	dbName := cmp.Or(rec.GetDbName(), name)
@@ -33,9 +32,6 @@ func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschema
 	}
 	if rec.GetState() == topov1.DatabaseState_DATABASE_STATE_UNSPECIFIED {
 		return nil, fmt.Errorf("create database %s: the record has no state: %w", name, ErrInvalid)
-	}
-	if err := t.requireDatabases(ctx); err != nil {
-		return nil, err
 	}
 	rec = proto.CloneOf(rec)
 	if rec.GetId() == 0 {
@@ -115,14 +111,6 @@ func randomID() []byte {
 	return id
 }
 
-func (t *Topo) requireDatabases(ctx context.Context) error {
-	version, err := t.ClusterVersion(ctx)
-	if err != nil {
-		return err
-	}
-	return upgrade.Databases.Require(version)
-}
-
 // databaseIndexOps returns the writes that reserve the names of a database. The keyspace's own
 // records reserve those of a first database.
 func databaseIndexOps(rec *topov1.Database) []Op {
@@ -139,15 +127,15 @@ func databaseIndexOps(rec *topov1.Database) []Op {
 // nextVSchema returns the record that follows one with the given generation.
 func nextVSchema(text string, previous uint64) *topov1.VSchema {
 	now := time.Now()
-	// A counter alone would repeat values after a database is dropped and created again, an older
-	// export is imported, or release 0.3 writes the record.
+	// A counter alone would repeat values after a database is dropped and created again, or an
+	// older export is imported.
 	generation := max(previous+1, uint64(now.UnixMicro()))
 	return &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.New(now), Generation: &generation}
 }
 
 // DatabaseEdit is a change of a database. A nil field keeps its value.
 type DatabaseEdit struct {
-	// Record is a modified clone of Database.Record. Writing one needs upgrade.Databases.
+	// Record is a modified clone of Database.Record.
 	Record *topov1.Database
 	// VSchema is the new vschema as JSON.
 	VSchema *string
@@ -204,9 +192,6 @@ func SameDatabase(a, b *topov1.Database) bool {
 // An error from fn aborts the update. The name may meanwhile belong to a new database, so fn should
 // check the ID.
 func (t *Topo) UpdateDatabase(ctx context.Context, name string, fn func(*topov1.Database) error) error {
-	if err := t.requireDatabases(ctx); err != nil {
-		return err
-	}
 	return retryOnConflict(ctx, "database "+name, func() error {
 		d, err := t.Database(ctx, name)
 		if err != nil {

@@ -13,23 +13,15 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
-
-func setClusterVersion(t *testing.T, tp *topo.Topo, v upgrade.Version) {
-	t.Helper()
-	_, err := tp.Txn(t.Context(), nil, []topo.Op{{Key: topo.ClusterVersionKey, Value: []byte(v.String())}})
-	must(t, err)
-}
 
 // TestFiftyThousandTables stores the records that list all tables. Each name has 48 random bits,
 // which is more than a schema for each tenant needs.
 func TestFiftyThousandTables(t *testing.T) {
 	ctx := t.Context()
-	tp, store := newTopo(t)
+	tp, _ := newTopo(t)
 	must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("shop")}))
 	random := rand.New(rand.NewPCG(1, 2))
 	movement := &reshardv1.Movement{Workflow: new("shop.split")}
@@ -43,20 +35,7 @@ func TestFiftyThousandTables(t *testing.T) {
 	}
 	vschema := &topov1.VSchema{Json: new(document.String())}
 
-	setClusterVersion(t, tp, upgrade.Own().Oldest())
-	if _, err := tp.PutVSchema(ctx, "shop", vschema, 0); !errcode.Has(err, errcode.NotFinalized) {
-		t.Fatalf("a large vschema before finalizing: %v", err)
-	}
-	// A record that release 0.3 can store keeps its form.
-	small := &reshardv1.Movement{Workflow: new("shop.small"), Tables: movement.GetTables()[:2000]}
-	_, err := tp.PutMovement(ctx, small, 0)
-	must(t, err)
-	kv, err := store.Get(ctx, topo.MovementsRange+"shop.small")
-	must(t, err)
-	must(t, proto.Unmarshal(kv.Value, new(reshardv1.Movement)))
-
-	setClusterVersion(t, tp, upgrade.Own())
-	_, err = tp.PutVSchema(ctx, "shop", vschema, 0)
+	_, err := tp.PutVSchema(ctx, "shop", vschema, 0)
 	must(t, err)
 	_, err = tp.PutMovement(ctx, movement, 0)
 	must(t, err)

@@ -308,7 +308,7 @@ func databasePrefix(keyspace, name string) string {
 func databaseKey(keyspace, name string) string { return databasePrefix(keyspace, name) + "record" }
 
 func vschemaKey(keyspace, database string) string {
-	// Release 0.3 reads the vschema of a first database.
+	// A first database need not have a record, so its vschema is stored with the keyspace.
 	if database == keyspace {
 		return keyspacePrefix(keyspace) + "vschema"
 	}

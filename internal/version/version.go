@@ -8,7 +8,7 @@ import (
 )
 
 // Version is the release, in the form MAJOR.MINOR.PATCH.
-const Version = "0.4.0"
+const Version = "0.5.0"
 
 // Info describes the binary. Fields that the build did not record are empty.
 type Info struct {

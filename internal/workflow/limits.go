@@ -118,8 +118,8 @@ func checkRecord(w *workflowv1.Workflow) error {
 	return checkFacts(w.GetFacts())
 }
 
-// IsLarge reports whether a record has more facts or claims than release 0.3 accepts. It may then
-// fit into the topology only after compression.
+// IsLarge reports whether a record has so many facts or claims that it may fit into the topology
+// only after compression.
 func IsLarge(w *workflowv1.Workflow) bool {
 	facts := Facts(w.GetFacts())
 	return len(w.GetClaims()) > PlainClaims || len(facts) > plainFacts || facts.Size() > PlainFactBytes

@@ -37,7 +37,7 @@ import (
 const (
 	keyspaceName, shardName = "shop", "0"
 	mysqlPort               = 3306
-	release                 = "0.3.0"
+	release                 = "1.2.0"
 	mysql, mariadb          = "mysql", "mariadb"
 )
 

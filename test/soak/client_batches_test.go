@@ -33,7 +33,7 @@ func (clients) Batches(s *soak) client {
 		s.setUp(s.gateways[0], fmt.Sprintf("INSERT INTO batch VALUES (%d, 0, '', 0)", id))
 	}
 	var lastLarge time.Time
-	l := s.repeatAfterUpgrade("batches", 1, 2*time.Second, func(ctx context.Context, _ *rand.Rand, _, n int) error {
+	l := s.repeat("batches", 1, 2*time.Second, func(ctx context.Context, _ *rand.Rand, _, n int) error {
 		payload := "small"
 		isLarge := time.Since(lastLarge) > largeInterval
 		if isLarge {

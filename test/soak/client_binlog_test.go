@@ -47,7 +47,7 @@ func (clients) Binlog(s *soak) client {
 	r := &outsideReplica{Follower: f, openJournal: f.OpenJournal}
 	s.outside = r
 	// A replica that stops must fail the soak while the logs still show why.
-	watch := s.repeatAfterUpgrade("the outside replica", 1, 2*time.Second, r.watch)
+	watch := s.repeat("the outside replica", 1, 2*time.Second, r.watch)
 	return client{check: func(s *soak) {
 		watch.check(s)
 		databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)
@@ -111,7 +111,6 @@ func (r *outsideReplica) start(s *soak) {
 // SwitchBinlogGateway has the outside replica continue on a gateway that may be the other one.
 func (operations) SwitchBinlogGateway() operation {
 	return operation{lane: "tablets", run: func(s *soak) {
-		s.awaitUpgrade()
 		gateway := pick(s.rng, s.list(devcluster.RoleGateway)...)
 		s.outside.mu.Lock()
 		defer s.outside.mu.Unlock()

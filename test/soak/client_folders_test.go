@@ -34,8 +34,8 @@ type folders struct {
 // is usually remote. No page may outlive its folder, or be lost before it.
 func (clients) Folders(s *soak) client {
 	f := &folders{pools: bank.GatewaysFor(s.t, s.Cluster, depot), told: newLedger()}
-	parents := s.repeatAfterUpgrade("folders", 1, 2*time.Second, f.replace)
-	children := s.repeatAfterUpgrade("pages", 2, 500*time.Millisecond, f.addPage)
+	parents := s.repeat("folders", 1, 2*time.Second, f.replace)
+	children := s.repeat("pages", 2, 500*time.Millisecond, f.addPage)
 	return client{
 		progress: func(s *soak) {
 			parents.progress(s)
@@ -135,9 +135,6 @@ func commitLater(ctx context.Context, db *sql.DB, statement string, delay time.D
 
 // verify looks for orphans and compares the folders with the ledger. See client.checkRestored.
 func (f *folders) verify(s *soak, point, limit time.Time) {
-	if !s.hadFurtherDatabases(point) {
-		return
-	}
 	db := s.DB(depot)
 	stored := s.rows(db, "SELECT id FROM folder")
 	violations := f.told.violations(stored, point, limit)

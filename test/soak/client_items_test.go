@@ -26,7 +26,7 @@ func (s *soak) keepItems(database, table string) client {
 	pools := bank.GatewaysFor(s.t, s.Cluster, database)
 	told := newLedger()
 	var kept []string
-	l := s.repeatAfterUpgrade(name, 1, 500*time.Millisecond, func(ctx context.Context, rng *rand.Rand, _, n int) error {
+	l := s.repeat(name, 1, 500*time.Millisecond, func(ctx context.Context, rng *rand.Rand, _, n int) error {
 		at := rng.IntN(len(pools))
 		if len(kept) >= keptItems {
 			err := told.delete(ctx, pools[at], kept[0], fmt.Sprintf("DELETE FROM %s WHERE code = '%s'", table, kept[0]))
@@ -49,9 +49,6 @@ func (s *soak) keepItems(database, table string) client {
 		return err
 	})
 	verify := func(s *soak, point, limit time.Time) {
-		if !s.hadFurtherDatabases(point) {
-			return
-		}
 		db := s.DB(database)
 		violations := told.violations(s.rows(db, "SELECT code FROM "+table), point, limit)
 		// Whichever column is the sharding key, these conditions select the shard by it.

@@ -40,8 +40,8 @@ func (clients) Jobs(s *soak) client {
 		}
 		return nil
 	}
-	producer := s.repeatAfterUpgrade("job producer", 1, 500*time.Millisecond, enqueue)
-	consumers := s.repeatAfterUpgrade("job workers", workers, time.Second, work)
+	producer := s.repeat("job producer", 1, 500*time.Millisecond, enqueue)
+	consumers := s.repeat("job workers", workers, time.Second, work)
 
 	verify := func(s *soak, point, limit time.Time) {
 		db := s.DB(bank.Keyspace)

@@ -33,7 +33,7 @@ func (clients) Pages(s *soak) client {
 	}
 	const query = "SELECT a.id, b.price * ? FROM article a JOIN article b ON b.id = a.related " +
 		"ORDER BY a.id LIMIT ? OFFSET ?"
-	l := s.repeatAfterUpgrade("articles", 1, time.Second, func(ctx context.Context, rng *rand.Rand, _, n int) error {
+	l := s.repeat("articles", 1, time.Second, func(ctx context.Context, rng *rand.Rand, _, n int) error {
 		offset := pick(rng, 0, rng.IntN(articles-pageSize))
 		page, err := queryRows(ctx, s.gateways[n%len(s.gateways)], query,
 			"3", strconv.Itoa(pageSize), strconv.Itoa(offset))

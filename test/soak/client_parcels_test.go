@@ -13,8 +13,8 @@ import (
 )
 
 // Parcels writes rows of which no key has the sharding column, and finds them through the other
-// gateway. The primary key and the code get global indexes with the upgrade, and the label gets one
-// from GlobalIndex.
+// gateway. The primary key and the code have global indexes, and the label gets one from
+// GlobalIndex.
 func (clients) Parcels(s *soak) client {
 	const workers, keptPerWorker = 2, 10
 	s.createSharded("parcel", "number bigint AUTO_INCREMENT PRIMARY KEY, id bigint NOT NULL, "+
@@ -70,7 +70,6 @@ func (clients) Parcels(s *soak) client {
 // GlobalIndex drops the global index of the parcels' labels, and creates it again.
 func (operations) GlobalIndex() operation {
 	return operation{lane: "schema", run: func(s *soak) {
-		s.awaitUpgrade()
 		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD INDEX by_label (label)")
 		s.sleep(between(s.rng, 0, 5*time.Second))
 		s.alterDirectly("parcel", "DROP INDEX by_label", "ADD GLOBAL INDEX by_label (label)")

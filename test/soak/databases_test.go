@@ -1,21 +1,18 @@
 package soak
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 )
 
-// This file has the further databases of the bank's keyspace. They exist once it is upgraded.
+// This file has the further databases of the bank's keyspace.
 
 const (
 	// depot is spread, and its tables change their placement. It is not the bank, because MoveTable
@@ -32,8 +29,8 @@ func furtherTables() map[string][]string {
 	return map[string][]string{depot: {"crate", "folder", "page"}, "tenant1": {"item"}, "tenant2": {"item"}}
 }
 
-// finishUpgrade creates the further databases, and starts all that has waited for the upgrade.
-func (s *soak) finishUpgrade() {
+// createFurtherDatabases creates the databases with their tables.
+func (s *soak) createFurtherDatabases() {
 	for _, name := range slices.Sorted(maps.Keys(furtherTables())) {
 		s.execute(bank.Keyspace, "CREATE DATABASE IF NOT EXISTS "+name)
 		if name != depot {
@@ -44,32 +41,6 @@ func (s *soak) finishUpgrade() {
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS folder (id bigint PRIMARY KEY) SHARD BY (id)")
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS page (id bigint PRIMARY KEY, folder_id bigint NOT NULL, "+
 		"FOREIGN KEY (folder_id) REFERENCES folder (id) ON DELETE CASCADE) SHARD BY (id)")
-	s.outside.start(s)
-	s.upgradedAt = time.Now()
-	close(s.upgraded)
-}
-
-// hadFurtherDatabases reports whether finishUpgrade had ended at a time.
-func (s *soak) hadFurtherDatabases(at time.Time) bool {
-	select {
-	case <-s.upgraded:
-		return at.After(s.upgradedAt)
-	default:
-		return false
-	}
-}
-
-// repeatAfterUpgrade is like repeat for requests that need the further databases.
-func (s *soak) repeatAfterUpgrade(
-	name string, workers int, interval time.Duration,
-	request func(ctx context.Context, rng *rand.Rand, worker, n int) error,
-) *loop {
-	return s.repeat(name, workers, interval, func(ctx context.Context, rng *rand.Rand, worker, n int) error {
-		if !s.hadFurtherDatabases(time.Now()) {
-			return errors.New("the databases do not exist yet")
-		}
-		return request(ctx, rng, worker, n)
-	})
 }
 
 // databases returns the databases of the bank's keyspace, except for the first.

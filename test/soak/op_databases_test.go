@@ -72,7 +72,6 @@ func (operations) MoveDatabaseInSteps() operation {
 type databaseMove struct{ name, oldHome, copyFrom, target string }
 
 func (s *soak) chooseDatabaseMove() *databaseMove {
-	s.awaitUpgrade()
 	name := pick(s.rng, slices.Sorted(maps.Keys(furtherTables()))...)
 	return &databaseMove{name: name, oldHome: s.database(name).GetHome(), copyFrom: s.copyFromFlag()}
 }
@@ -99,7 +98,6 @@ func (m *databaseMove) try(s *soak, flags string) error {
 // same name, and must inherit nothing from its predecessor.
 func (operations) ScratchDatabase() operation {
 	return operation{lane: "databases", run: func(s *soak) {
-		s.awaitUpgrade()
 		s.moment(func() {
 			s.execute(bank.Keyspace, "CREATE DATABASE IF NOT EXISTS "+scratch+pick(s.rng, "", " SHARDING = AUTO"))
 		})

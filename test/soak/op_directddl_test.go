@@ -10,7 +10,6 @@ import (
 // it.
 func (operations) DirectChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {
-		s.awaitUpgrade() // the previous release could restore half of the statement
 		s.alterDirectly(pick(s.rng, "account", "log", "member"))
 	}}
 }

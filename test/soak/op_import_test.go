@@ -18,7 +18,6 @@ import (
 // gateway on either side of the switch, and then completes or goes back.
 func (operations) Import() operation {
 	return operation{lane: "movement", run: func(s *soak) {
-		s.awaitUpgrade()
 		const password = "Soak-secret-1"
 		database := s.uniqueName("imported")
 		id := bank.Keyspace + "." + database

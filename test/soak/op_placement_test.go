@@ -54,7 +54,6 @@ func (c placementChange) statement() string {
 }
 
 func (s *soak) choosePlacement() placementChange {
-	s.awaitUpgrade()
 	// The key from page to folder is local in two of their six combinations. The folders never
 	// become a reference table, because `database move` refuses a local cascade from one.
 	choices := map[string][]string{

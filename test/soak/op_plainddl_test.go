@@ -15,7 +15,6 @@ import (
 // and an ALTER that one row refuses must change no shard.
 func (operations) PlainDDL() operation {
 	return operation{lane: "schema", run: func(s *soak) {
-		s.awaitUpgrade()
 		table, renamed := s.uniqueName(scratch), s.uniqueName(scratch)
 		placement := pick(s.rng, "(id)", "(id)", "(n)", "REFERENCE", "NONE")
 		s.moment(func() {

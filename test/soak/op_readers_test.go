@@ -14,7 +14,6 @@ func (operations) BlockingReaders() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		// Gateways choose a replica for each transaction, so several reach all of them.
 		const readers = 6
-		s.awaitUpgrade()
 		db := bank.GatewaysFor(s.t, s.Cluster, "bank@replica")[1]
 		for range readers {
 			s.insist(func() error {

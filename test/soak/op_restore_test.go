@@ -78,10 +78,8 @@ func (s *soak) restore(choose func() span) {
 		}
 	}
 	checks{}.Schema(restored)
-	if s.hadFurtherDatabases(point) {
-		restored.checkDatabases(true)
-		checks{}.StoredRows(restored)
-	}
+	restored.checkDatabases(true)
+	checks{}.StoredRows(restored)
 	checks{}.Workflows(restored)
 	// A move that had switched traffic keeps its rules, which must lead to the table that served.
 	for _, target := range restored.ruleTargets() {
@@ -125,7 +123,6 @@ func (s *soak) isAvoided(at time.Time) bool {
 // during which it is refused.
 func (operations) RestoreTable() operation {
 	return operation{lane: "movement", run: func(s *soak) {
-		s.awaitUpgrade()
 		const drop = "DROP TABLE IF EXISTS account_old"
 		s.insist(func() error {
 			// The command of an earlier attempt may have failed while its workflow went on.

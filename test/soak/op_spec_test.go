@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"time"
@@ -77,7 +76,6 @@ func (s *soak) shardNames() (names spec.Shards) {
 
 // currentSpec applies and returns a spec with the shards that manual reshards have left.
 func (s *soak) currentSpec() *spec.Spec {
-	s.awaitUpgrade()
 	declared := &spec.Spec{
 		RevertWithin: "1h", RetireAfter: "0s", ParallelRestarts: 4,
 		Keyspaces: []spec.Keyspace{
@@ -87,9 +85,6 @@ func (s *soak) currentSpec() *spec.Spec {
 	}
 	s.insist(func() error {
 		document, err := s.try("spec show --document")
-		if exit, exited := errors.AsType[*exec.ExitError](err); exited && exit.ExitCode() == exitRefused {
-			return nil // the previous release has created the cluster without a spec
-		}
 		if stored, _ := spec.Parse(document); stored != nil {
 			declared.ServerOptions = stored.ServerOptions
 		}

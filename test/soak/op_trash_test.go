@@ -12,7 +12,6 @@ import (
 // UndoDrop drops or truncates a table, and restores it from the trash.
 func (operations) UndoDrop() operation {
 	return operation{lane: "schema", run: func(s *soak) {
-		s.awaitUpgrade()
 		table := s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (id int PRIMARY KEY, n int) SHARD BY %s",

@@ -14,7 +14,6 @@ import (
 // may be impossible after a fault or a change of primaries, but is never partial.
 func (operations) UndoDelete() operation {
 	return operation{lane: "schema", run: func(s *soak) {
-		s.awaitUpgrade()
 		parent, child := s.uniqueName(scratch), s.uniqueName(scratch)
 		s.moment(func() {
 			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+parent+" (id int PRIMARY KEY, n int) SHARD BY (id)")

@@ -33,5 +33,4 @@ func (s *soak) upgrade() {
 	restart(s.Bin, agents...)
 	restart(s.Bin, "gateway-1", "gateway-2", "control-1", "control-2")
 	s.run("upgrade finalize")
-	s.finishUpgrade()
 }

@@ -254,16 +254,6 @@ func (s *soak) uniqueName(prefix string) string {
 	return fmt.Sprintf("%s%06x", prefix, s.rng.IntN(1<<24))
 }
 
-// awaitUpgrade waits until the cluster runs only this release. An operation calls it if it checks
-// a promise that the previous release did not make.
-func (s *soak) awaitUpgrade() {
-	select {
-	case <-s.upgraded:
-	case <-s.ctx.Done():
-		s.stopIfAborted()
-	}
-}
-
 func (s *soak) sleep(d time.Duration) {
 	_ = retry.Sleep(s.ctx, d)
 	s.stopIfAborted()

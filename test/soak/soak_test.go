@@ -91,10 +91,6 @@ type shared struct {
 	// processes is locked to start, stop or kill processes. Otherwise the nemesis could restart an
 	// agent that has just been removed, or one of the previous release after the upgrade.
 	processes sync.Mutex
-	// upgraded is closed once the cluster version has been raised and the further databases exist.
-	// upgradedAt is set before.
-	upgraded   chan struct{}
-	upgradedAt time.Time
 	// calmSince is the end of the last fault in Unix nanoseconds. It lies in the future during one.
 	calmSince atomic.Int64
 	// tables has the names of the clients' tables in the first databases.
@@ -169,7 +165,7 @@ func start(t *testing.T) *soak {
 	dir := servers.TempDir(t)
 	sh := &shared{
 		backupDir: filepath.Join(dir, "backups"), backupKey: filepath.Join(dir, "key"),
-		clients: map[string]client{}, upgraded: make(chan struct{}), done: map[string]int{},
+		clients: map[string]client{}, done: map[string]int{},
 		usage: map[processID][]usage{},
 	}
 	sh.ctx, sh.abort = context.WithCancel(t.Context())
@@ -178,8 +174,7 @@ func start(t *testing.T) *soak {
 	}
 	args := []string{"--backup-url", "file://" + sh.backupDir, "--backup-key-file", sh.backupKey}
 	if *only == "" {
-		// The first control node decides the cluster version. The agents follow in upgrade, once
-		// their servers exist, because the previous release cannot set up every tested server.
+		// The first control node decides the cluster version. The agents follow in upgrade.
 		previous := release.Previous(t).Binary(t)
 		args = append(args, "--bin", "control="+previous, "--bin", "gateway="+previous)
 	}
@@ -194,12 +189,11 @@ func start(t *testing.T) *soak {
 	// A leak shows only in a process that lives long.
 	s.faults.Spare("gateway-2", "control-2")
 	s.logf("PELORUS_SEED=%d, server %s, cluster %s", testenv.Seed(), servers.Binary(t, c.Flavor), c.Dir)
+	s.createFurtherDatabases()
 	for _, m := range methods[func(*soak) client](clients{}) {
 		s.clients[m.name] = m.call(s)
 	}
-	if *only != "" {
-		s.finishUpgrade()
-	}
+	s.outside.start(s)
 	s.WaitFor("the schema to be read", func() (err error) {
 		s.tables, err = s.uniformTables()
 		return err

@@ -81,7 +81,7 @@ func isRefusal(err error) bool {
 	code := errcode.Code(number)
 	conflicts := []errcode.Code{
 		errcode.WorkflowConflict, errcode.RefusedByState, errcode.PlacementObstacles, errcode.DatabaseMoving,
-		errcode.DatabaseInUse, errcode.NotFinalized,
+		errcode.DatabaseInUse,
 	}
 	// Cutovers, planned reparents and a shortage of connections cause the errors that invite a
 	// retry.

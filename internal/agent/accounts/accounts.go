@@ -155,8 +155,7 @@ func (m *Manager) deriveAccounts(creds credentials.Credentials, d *Desired) {
 	if previous != nil && !maps.Equal(d.Databases, previous.Databases) {
 		clear(m.records)
 	}
-	needsProcedures := d.GuardLookups && (previous == nil || !previous.GuardLookups)
-	if creds != m.creds || len(m.records) == 0 || needsProcedures {
+	if creds != m.creds || len(m.records) == 0 {
 		m.auditedAt = time.Time{}
 	}
 	// This account's grants follow the vschemas, but its password does not show a change.

@@ -30,8 +30,6 @@ type Desired struct {
 	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
 	Links privilege.Links
-	// GuardLookups says whether upgrade.GuardedLookups is active.
-	GuardLookups bool
 }
 
 // sameAccounts reports whether d and other, which may be nil, differ at most in Others and
@@ -45,8 +43,7 @@ func (d *Desired) sameAccounts(other *Desired) bool {
 
 // derivesLike reports whether a user's record gives the same accounts under d and other.
 func (d *Desired) derivesLike(other *Desired) bool {
-	sameLinks := d.GuardLookups == other.GuardLookups && slices.Equal(d.Links, other.Links)
-	return sameLinks && maps.Equal(d.Databases, other.Databases)
+	return slices.Equal(d.Links, other.Links) && maps.Equal(d.Databases, other.Databases)
 }
 
 // dbName returns the name on the server of a database, or "" if the server does not have it.
@@ -135,6 +132,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	}
 	app.grants = parseGrants(app.initial)
 	app.grants.execute(flavor.KillProcedure)
+	app.grants.execute(gatewayfence.ReadProcedure)
 	app.grants.execute(gatewayfence.WriteProcedure)
 	app.grants.execute(infoschema.SecondaryBodiesProcedure)
 	if table := fl.LockWaitsTable(); table != "" {
@@ -166,13 +164,6 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	commit.grants.execute(redo.CommitProcedure)
 	commit.grants.execute(redo.ProofProcedure)
 	commit.grants.execute(gatewayfence.ReadProcedure)
-	list := []*account{
-		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
-		commit, owner, recovery, sequence,
-	}
-	if !d.GuardLookups {
-		return list
-	}
 
 	lookup := newAccount(fl, c.DBA.Derive(flavor.LookupAccount, ""))
 	for o, p := range d.Links.LookupGrants() {
@@ -183,14 +174,17 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	lookup.grants.execute(redo.StatementProcedure)
 	lookup.grants.execute(redo.StatementProofProcedure)
 	commit.grants.execute(redo.StatementProofProcedure)
-	return append(list, lookup)
+	return []*account{
+		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
+		commit, owner, recovery, sequence, lookup,
+	}
 }
 
 // userAccounts returns the accounts that follow from a user's record.
 func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *topov1.User) (list []*account) {
 	for _, user := range users.Accounts(rec) {
 		for keyspace, db := range d.Databases {
-			want := privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links, d.GuardLookups)
+			want := privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links)
 			a := newAccount(fl, app.Derive(want.Name, want.Version()))
 			a.passwords, a.gateway = a.passwords[:1], true
 			for o, p := range want.Grants {

@@ -25,7 +25,7 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
 	_, m.hasCounters = installed.Pairs()[autoinc.Procedure]
 	type procedure struct{ name, definer, definition string }
-	definers := []string{flavor.CommitAccount}
+	definers := []string{flavor.CommitAccount, flavor.LookupAccount}
 	procedures := []procedure{
 		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
 		{redo.CommitProcedure, flavor.CommitAccount, redo.StepDefinition()},
@@ -34,13 +34,8 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{gatewayfence.WriteProcedure, m.creds.DBA.User, gatewayfence.WriteDefinition()},
 		{infoschema.SecondaryBodiesProcedure, m.creds.DBA.User, infoschema.SecondaryBodiesDefinition(m.creds.App.User)},
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
-	}
-	if m.desired.GuardLookups {
-		definers = append(definers, flavor.LookupAccount)
-		procedures = append(procedures,
-			procedure{redo.StatementProofProcedure, flavor.CommitAccount,
-				redo.StatementProofDefinition(m.fl.IsMariaDB())},
-			procedure{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())})
+		{redo.StatementProofProcedure, flavor.CommitAccount, redo.StatementProofDefinition(m.fl.IsMariaDB())},
+		{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())},
 	}
 	var statements []string
 	for _, definer := range definers {

@@ -56,9 +56,7 @@ type Config struct {
 	DB *dba.DB
 	// Retention is the minimum age of binlogs at a purge; 0 keeps them.
 	Retention time.Duration
-	// MayCompact reports whether the cluster version allows packs.
-	MayCompact func() bool
-	Log        *slog.Logger
+	Log       *slog.Logger
 }
 
 // Archiver archives one server's binlog. It is safe for concurrent use.

@@ -22,8 +22,7 @@ func (a *Archiver) compactLoop(ctx context.Context) {
 		a.update(func() { head = a.head })
 		shard, isPrimary := a.cfg.Shard()
 		archive, err := a.cfg.Archive()
-		mayCompact := isPrimary && err == nil && a.cfg.MayCompact()
-		if !mayCompact || head == settled {
+		if !isPrimary || err != nil || head == settled {
 			continue
 		}
 		packs, err := archive.Log(backup.RefOf(shard)).Compact(ctx, time.Now().Add(-backup.PackAge))

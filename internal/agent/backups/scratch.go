@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -407,7 +408,8 @@ func (s *scratchServer) checkTable(ctx context.Context, database, name string) (
 	}
 	for i := range res.Rows {
 		if row := res.Map(i); row["Msg_type"] == "error" || row["Msg_type"] == "Error" {
-			return 0, fmt.Errorf("%w for %s: %s", errCorruptTable, table, row["Msg_text"])
+			// The text about a row in the wrong partition quotes that row.
+			return 0, rowdata.Errorf("%w for %s: %s", errCorruptTable, table, rowdata.Of(row["Msg_text"]))
 		}
 	}
 	if res, err = s.db.Query(ctx, "SELECT COUNT(*) FROM "+table); err != nil {

@@ -47,7 +47,7 @@ type Config struct {
 	// Login is the stream account, with which the agent connects to the keyspace's primaries.
 	Login credentials.Login
 	TLS   client.TLSPolicy
-	// Active reports whether the server is a writable primary and upgrade.CachedCounters is active.
+	// Active reports whether the server is a writable primary.
 	Active func() bool
 	Log    *slog.Logger
 }

@@ -32,7 +32,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/trash"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -420,14 +419,13 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 func (s *server) keep(ctx context.Context, d *topo.Database) error {
 	reading, cancel := s.Topo.WithTimeout(ctx, etcdTimeout, etcdRequests)
 	defer cancel()
-	version, versionErr := s.Topo.ClusterVersion(reading)
 	keyspace, _, keyspaceErr := s.Topo.Keyspace(reading, d.Keyspace)
 	shards, err := s.Topo.Shards(reading, d.Keyspace)
-	if err := cmp.Or(err, versionErr, keyspaceErr); err != nil {
+	if err := cmp.Or(err, keyspaceErr); err != nil {
 		return err
 	}
 	// The rows of a shard that does not serve are copies.
-	if !upgrade.Trash.Active(version) || trash.Period(keyspace) == 0 || !s.shard.GetServing() {
+	if trash.Period(keyspace) == 0 || !s.shard.GetServing() {
 		return nil
 	}
 	op, now := d.Record.GetOperation(), time.Now()

@@ -1445,8 +1445,6 @@ type Plan struct {
 	Notes []string `protobuf:"bytes,6,rep,name=notes" json:"notes,omitempty"`
 	// orphans lists what the restore removes, because the workflows that own it are not restored.
 	Orphans []*Orphan `protobuf:"bytes,7,rep,name=orphans" json:"orphans,omitempty"`
-	// write_only lists the lookup vindexes whose backfill had not ended at point, as DATABASE.VINDEX.
-	WriteOnly []string `protobuf:"bytes,8,rep,name=write_only,json=writeOnly" json:"write_only,omitempty"`
 	// partial_ddl maps DATABASE.OBJECT to the description of a restored statement that changed the
 	// object on only some shards. It explains why their definitions differ.
 	PartialDdl map[string]string `protobuf:"bytes,9,rep,name=partial_ddl,json=partialDdl" json:"partial_ddl,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -1532,13 +1530,6 @@ func (x *Plan) GetNotes() []string {
 func (x *Plan) GetOrphans() []*Orphan {
 	if x != nil {
 		return x.Orphans
-	}
-	return nil
-}
-
-func (x *Plan) GetWriteOnly() []string {
-	if x != nil {
-		return x.WriteOnly
 	}
 	return nil
 }
@@ -2347,7 +2338,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\tR\x06backup\x12\x16\n" +
-	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xec\x03\n" +
+	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xd3\x03\n" +
 	"\x04Plan\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x122\n" +
 	"\x06target\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06target\x120\n" +
@@ -2355,16 +2346,14 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\x12*\n" +
 	"\x04cuts\x18\x05 \x03(\v2\x16.pelorus.backup.v1.CutR\x04cuts\x12\x14\n" +
 	"\x05notes\x18\x06 \x03(\tR\x05notes\x123\n" +
-	"\aorphans\x18\a \x03(\v2\x19.pelorus.backup.v1.OrphanR\aorphans\x12\x1d\n" +
-	"\n" +
-	"write_only\x18\b \x03(\tR\twriteOnly\x12H\n" +
+	"\aorphans\x18\a \x03(\v2\x19.pelorus.backup.v1.OrphanR\aorphans\x12H\n" +
 	"\vpartial_ddl\x18\t \x03(\v2'.pelorus.backup.v1.Plan.PartialDdlEntryR\n" +
 	"partialDdl\x12)\n" +
 	"\x10nearby_snapshots\x18\n" +
 	" \x03(\tR\x0fnearbySnapshots\x1a=\n" +
 	"\x0fPartialDdlEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\b\x10\t\"\xa9\x02\n" +
 	"\x06Orphan\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x14\n" +

@@ -136,12 +136,10 @@ func (x *SuggestVSchemaRequest) GetTables() []string {
 
 type SuggestVSchemaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// vschema is the JSON document. It is absent for in_place, except from release 0.3.
+	// vschema is the JSON document. It is absent for in_place.
 	Vschema *string `protobuf:"bytes,1,opt,name=vschema" json:"vschema,omitempty"`
 	// tables are sorted by size, largest first.
 	Tables []*SuggestedTable `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
-	// lookups is set only by release 0.3.
-	Lookups []*SuggestedLookup `protobuf:"bytes,3,rep,name=lookups" json:"lookups,omitempty"`
 	// source is the source of queries that was used.
 	Source *string `protobuf:"bytes,4,opt,name=source" json:"source,omitempty"`
 	// calls counts the planned calls that use the tables. skipped_calls counts those without a plan.
@@ -155,9 +153,6 @@ type SuggestVSchemaResponse struct {
 	// queries has the statements, most calls first.
 	Queries  []*QueryReach `protobuf:"bytes,9,rep,name=queries" json:"queries,omitempty"`
 	Warnings []string      `protobuf:"bytes,10,rep,name=warnings" json:"warnings,omitempty"`
-	// obstacles and unobstructed are set only by release 0.3.
-	Obstacles    []string          `protobuf:"bytes,11,rep,name=obstacles" json:"obstacles,omitempty"`
-	Unobstructed []*SuggestedTable `protobuf:"bytes,12,rep,name=unobstructed" json:"unobstructed,omitempty"`
 	// statements must run in order. Without in_place, they are for the other keyspace after the move.
 	Statements []*SuggestedStatement `protobuf:"bytes,13,rep,name=statements" json:"statements,omitempty"`
 	// workflow is set only in the output of `pelorus vschema suggest --apply`.
@@ -206,13 +201,6 @@ func (x *SuggestVSchemaResponse) GetVschema() string {
 func (x *SuggestVSchemaResponse) GetTables() []*SuggestedTable {
 	if x != nil {
 		return x.Tables
-	}
-	return nil
-}
-
-func (x *SuggestVSchemaResponse) GetLookups() []*SuggestedLookup {
-	if x != nil {
-		return x.Lookups
 	}
 	return nil
 }
@@ -266,20 +254,6 @@ func (x *SuggestVSchemaResponse) GetWarnings() []string {
 	return nil
 }
 
-func (x *SuggestVSchemaResponse) GetObstacles() []string {
-	if x != nil {
-		return x.Obstacles
-	}
-	return nil
-}
-
-func (x *SuggestVSchemaResponse) GetUnobstructed() []*SuggestedTable {
-	if x != nil {
-		return x.Unobstructed
-	}
-	return nil
-}
-
 func (x *SuggestVSchemaResponse) GetStatements() []*SuggestedStatement {
 	if x != nil {
 		return x.Statements
@@ -298,8 +272,8 @@ func (x *SuggestVSchemaResponse) GetWorkflow() *workflowv1.Workflow {
 type SuggestedTable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// placement is "sharded", "reference" or "unsharded", which release 0.3 calls "pinned". Only a
-	// sharded table has a column and vindex.
+	// placement is "sharded", "reference" or "unsharded". Only a sharded table has a column and
+	// vindex.
 	Placement *string `protobuf:"bytes,2,opt,name=placement" json:"placement,omitempty"`
 	Column    *string `protobuf:"bytes,3,opt,name=column" json:"column,omitempty"`
 	Vindex    *string `protobuf:"bytes,4,opt,name=vindex" json:"vindex,omitempty"`
@@ -400,84 +374,6 @@ func (x *SuggestedTable) GetChanges() bool {
 	return false
 }
 
-// SuggestedLookup is a proposed lookup vindex on table.column.
-type SuggestedLookup struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Vindex *string                `protobuf:"bytes,1,opt,name=vindex" json:"vindex,omitempty"`
-	Table  *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
-	Column *string                `protobuf:"bytes,3,opt,name=column" json:"column,omitempty"`
-	// create_table must run in the sharded keyspace before that keyspace takes writes.
-	CreateTable   *string `protobuf:"bytes,4,opt,name=create_table,json=createTable" json:"create_table,omitempty"`
-	Reason        *string `protobuf:"bytes,5,opt,name=reason" json:"reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SuggestedLookup) Reset() {
-	*x = SuggestedLookup{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SuggestedLookup) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SuggestedLookup) ProtoMessage() {}
-
-func (x *SuggestedLookup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SuggestedLookup.ProtoReflect.Descriptor instead.
-func (*SuggestedLookup) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SuggestedLookup) GetVindex() string {
-	if x != nil && x.Vindex != nil {
-		return *x.Vindex
-	}
-	return ""
-}
-
-func (x *SuggestedLookup) GetTable() string {
-	if x != nil && x.Table != nil {
-		return *x.Table
-	}
-	return ""
-}
-
-func (x *SuggestedLookup) GetColumn() string {
-	if x != nil && x.Column != nil {
-		return *x.Column
-	}
-	return ""
-}
-
-func (x *SuggestedLookup) GetCreateTable() string {
-	if x != nil && x.CreateTable != nil {
-		return *x.CreateTable
-	}
-	return ""
-}
-
-func (x *SuggestedLookup) GetReason() string {
-	if x != nil && x.Reason != nil {
-		return *x.Reason
-	}
-	return ""
-}
-
 // SuggestedStatement is ALTER TABLE ... SHARD BY or CREATE GLOBAL INDEX.
 type SuggestedStatement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -493,7 +389,7 @@ type SuggestedStatement struct {
 
 func (x *SuggestedStatement) Reset() {
 	*x = SuggestedStatement{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +401,7 @@ func (x *SuggestedStatement) String() string {
 func (*SuggestedStatement) ProtoMessage() {}
 
 func (x *SuggestedStatement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +414,7 @@ func (x *SuggestedStatement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuggestedStatement.ProtoReflect.Descriptor instead.
 func (*SuggestedStatement) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SuggestedStatement) GetSql() string {
@@ -562,7 +458,7 @@ type ApplySuggestionRequest struct {
 
 func (x *ApplySuggestionRequest) Reset() {
 	*x = ApplySuggestionRequest{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -574,7 +470,7 @@ func (x *ApplySuggestionRequest) String() string {
 func (*ApplySuggestionRequest) ProtoMessage() {}
 
 func (x *ApplySuggestionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -587,7 +483,7 @@ func (x *ApplySuggestionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySuggestionRequest.ProtoReflect.Descriptor instead.
 func (*ApplySuggestionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ApplySuggestionRequest) GetDatabase() string {
@@ -620,7 +516,7 @@ type ApplySuggestionResponse struct {
 
 func (x *ApplySuggestionResponse) Reset() {
 	*x = ApplySuggestionResponse{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +528,7 @@ func (x *ApplySuggestionResponse) String() string {
 func (*ApplySuggestionResponse) ProtoMessage() {}
 
 func (x *ApplySuggestionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +541,7 @@ func (x *ApplySuggestionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySuggestionResponse.ProtoReflect.Descriptor instead.
 func (*ApplySuggestionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ApplySuggestionResponse) GetWorkflow() *workflowv1.Workflow {
@@ -670,7 +566,7 @@ type QueryReach struct {
 
 func (x *QueryReach) Reset() {
 	*x = QueryReach{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -682,7 +578,7 @@ func (x *QueryReach) String() string {
 func (*QueryReach) ProtoMessage() {}
 
 func (x *QueryReach) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -695,7 +591,7 @@ func (x *QueryReach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReach.ProtoReflect.Descriptor instead.
 func (*QueryReach) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *QueryReach) GetText() string {
@@ -733,7 +629,7 @@ type DiffSchemaRequest struct {
 
 func (x *DiffSchemaRequest) Reset() {
 	*x = DiffSchemaRequest{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +641,7 @@ func (x *DiffSchemaRequest) String() string {
 func (*DiffSchemaRequest) ProtoMessage() {}
 
 func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +654,7 @@ func (x *DiffSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaRequest.ProtoReflect.Descriptor instead.
 func (*DiffSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DiffSchemaRequest) GetKeyspace() string {
@@ -797,7 +693,7 @@ type DiffSchemaResponse struct {
 
 func (x *DiffSchemaResponse) Reset() {
 	*x = DiffSchemaResponse{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +705,7 @@ func (x *DiffSchemaResponse) String() string {
 func (*DiffSchemaResponse) ProtoMessage() {}
 
 func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +718,7 @@ func (x *DiffSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSchemaResponse.ProtoReflect.Descriptor instead.
 func (*DiffSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DiffSchemaResponse) GetShards() []string {
@@ -868,7 +764,7 @@ type SchemaChange struct {
 
 func (x *SchemaChange) Reset() {
 	*x = SchemaChange{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +776,7 @@ func (x *SchemaChange) String() string {
 func (*SchemaChange) ProtoMessage() {}
 
 func (x *SchemaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +789,7 @@ func (x *SchemaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaChange.ProtoReflect.Descriptor instead.
 func (*SchemaChange) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SchemaChange) GetSql() string {
@@ -936,7 +832,7 @@ type SchemaDrift struct {
 
 func (x *SchemaDrift) Reset() {
 	*x = SchemaDrift{}
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +844,7 @@ func (x *SchemaDrift) String() string {
 func (*SchemaDrift) ProtoMessage() {}
 
 func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_advisor_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +857,7 @@ func (x *SchemaDrift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchemaDrift.ProtoReflect.Descriptor instead.
 func (*SchemaDrift) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_advisor_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SchemaDrift) GetShards() []string {
@@ -997,11 +893,10 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x06tables\x18\b \x03(\tR\x06tables\x1a=\n" +
 	"\x0fPlacementsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa1\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x04\n" +
 	"\x16SuggestVSchemaResponse\x12\x18\n" +
 	"\avschema\x18\x01 \x01(\tR\avschema\x12:\n" +
-	"\x06tables\x18\x02 \x03(\v2\".pelorus.control.v1.SuggestedTableR\x06tables\x12=\n" +
-	"\alookups\x18\x03 \x03(\v2#.pelorus.control.v1.SuggestedLookupR\alookups\x12\x16\n" +
+	"\x06tables\x18\x02 \x03(\v2\".pelorus.control.v1.SuggestedTableR\x06tables\x12\x16\n" +
 	"\x06source\x18\x04 \x01(\tR\x06source\x12\x14\n" +
 	"\x05calls\x18\x05 \x01(\x04R\x05calls\x12#\n" +
 	"\rskipped_calls\x18\x06 \x01(\x04R\fskippedCalls\x12&\n" +
@@ -1009,13 +904,11 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\areaches\x18\b \x03(\v2\x1e.pelorus.control.v1.QueryReachR\areaches\x128\n" +
 	"\aqueries\x18\t \x03(\v2\x1e.pelorus.control.v1.QueryReachR\aqueries\x12\x1a\n" +
 	"\bwarnings\x18\n" +
-	" \x03(\tR\bwarnings\x12\x1c\n" +
-	"\tobstacles\x18\v \x03(\tR\tobstacles\x12F\n" +
-	"\funobstructed\x18\f \x03(\v2\".pelorus.control.v1.SuggestedTableR\funobstructed\x12F\n" +
+	" \x03(\tR\bwarnings\x12F\n" +
 	"\n" +
 	"statements\x18\r \x03(\v2&.pelorus.control.v1.SuggestedStatementR\n" +
 	"statements\x129\n" +
-	"\bworkflow\x18\x0e \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xd0\x01\n" +
+	"\bworkflow\x18\x0e \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflowJ\x04\b\x03\x10\x04J\x04\b\v\x10\fJ\x04\b\f\x10\r\"\xd0\x01\n" +
 	"\x0eSuggestedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tplacement\x18\x02 \x01(\tR\tplacement\x12\x16\n" +
@@ -1024,13 +917,7 @@ const file_pelorus_control_v1_advisor_proto_rawDesc = "" +
 	"\x04rows\x18\x05 \x01(\x03R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x18\n" +
 	"\areasons\x18\a \x03(\tR\areasons\x12\x18\n" +
-	"\achanges\x18\b \x01(\bR\achanges\"\x92\x01\n" +
-	"\x0fSuggestedLookup\x12\x16\n" +
-	"\x06vindex\x18\x01 \x01(\tR\x06vindex\x12\x14\n" +
-	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
-	"\x06column\x18\x03 \x01(\tR\x06column\x12!\n" +
-	"\fcreate_table\x18\x04 \x01(\tR\vcreateTable\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"l\n" +
+	"\achanges\x18\b \x01(\bR\achanges\"l\n" +
 	"\x12SuggestedStatement\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x14\n" +
@@ -1088,48 +975,45 @@ func file_pelorus_control_v1_advisor_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_advisor_proto_rawDescData
 }
 
-var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_pelorus_control_v1_advisor_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_pelorus_control_v1_advisor_proto_goTypes = []any{
 	(*SuggestVSchemaRequest)(nil),   // 0: pelorus.control.v1.SuggestVSchemaRequest
 	(*SuggestVSchemaResponse)(nil),  // 1: pelorus.control.v1.SuggestVSchemaResponse
 	(*SuggestedTable)(nil),          // 2: pelorus.control.v1.SuggestedTable
-	(*SuggestedLookup)(nil),         // 3: pelorus.control.v1.SuggestedLookup
-	(*SuggestedStatement)(nil),      // 4: pelorus.control.v1.SuggestedStatement
-	(*ApplySuggestionRequest)(nil),  // 5: pelorus.control.v1.ApplySuggestionRequest
-	(*ApplySuggestionResponse)(nil), // 6: pelorus.control.v1.ApplySuggestionResponse
-	(*QueryReach)(nil),              // 7: pelorus.control.v1.QueryReach
-	(*DiffSchemaRequest)(nil),       // 8: pelorus.control.v1.DiffSchemaRequest
-	(*DiffSchemaResponse)(nil),      // 9: pelorus.control.v1.DiffSchemaResponse
-	(*SchemaChange)(nil),            // 10: pelorus.control.v1.SchemaChange
-	(*SchemaDrift)(nil),             // 11: pelorus.control.v1.SchemaDrift
-	nil,                             // 12: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
-	(*workflowv1.Workflow)(nil),     // 13: pelorus.workflow.v1.Workflow
+	(*SuggestedStatement)(nil),      // 3: pelorus.control.v1.SuggestedStatement
+	(*ApplySuggestionRequest)(nil),  // 4: pelorus.control.v1.ApplySuggestionRequest
+	(*ApplySuggestionResponse)(nil), // 5: pelorus.control.v1.ApplySuggestionResponse
+	(*QueryReach)(nil),              // 6: pelorus.control.v1.QueryReach
+	(*DiffSchemaRequest)(nil),       // 7: pelorus.control.v1.DiffSchemaRequest
+	(*DiffSchemaResponse)(nil),      // 8: pelorus.control.v1.DiffSchemaResponse
+	(*SchemaChange)(nil),            // 9: pelorus.control.v1.SchemaChange
+	(*SchemaDrift)(nil),             // 10: pelorus.control.v1.SchemaDrift
+	nil,                             // 11: pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	(*workflowv1.Workflow)(nil),     // 12: pelorus.workflow.v1.Workflow
 }
 var file_pelorus_control_v1_advisor_proto_depIdxs = []int32{
-	12, // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
+	11, // 0: pelorus.control.v1.SuggestVSchemaRequest.placements:type_name -> pelorus.control.v1.SuggestVSchemaRequest.PlacementsEntry
 	2,  // 1: pelorus.control.v1.SuggestVSchemaResponse.tables:type_name -> pelorus.control.v1.SuggestedTable
-	3,  // 2: pelorus.control.v1.SuggestVSchemaResponse.lookups:type_name -> pelorus.control.v1.SuggestedLookup
-	7,  // 3: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
-	7,  // 4: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
-	2,  // 5: pelorus.control.v1.SuggestVSchemaResponse.unobstructed:type_name -> pelorus.control.v1.SuggestedTable
-	4,  // 6: pelorus.control.v1.SuggestVSchemaResponse.statements:type_name -> pelorus.control.v1.SuggestedStatement
-	13, // 7: pelorus.control.v1.SuggestVSchemaResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	4,  // 8: pelorus.control.v1.ApplySuggestionRequest.statements:type_name -> pelorus.control.v1.SuggestedStatement
-	13, // 9: pelorus.control.v1.ApplySuggestionResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	10, // 10: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
-	11, // 11: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
-	10, // 12: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
-	0,  // 13: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
-	5,  // 14: pelorus.control.v1.AdvisorService.ApplySuggestion:input_type -> pelorus.control.v1.ApplySuggestionRequest
-	8,  // 15: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
-	1,  // 16: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
-	6,  // 17: pelorus.control.v1.AdvisorService.ApplySuggestion:output_type -> pelorus.control.v1.ApplySuggestionResponse
-	9,  // 18: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
-	16, // [16:19] is the sub-list for method output_type
-	13, // [13:16] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	6,  // 2: pelorus.control.v1.SuggestVSchemaResponse.reaches:type_name -> pelorus.control.v1.QueryReach
+	6,  // 3: pelorus.control.v1.SuggestVSchemaResponse.queries:type_name -> pelorus.control.v1.QueryReach
+	3,  // 4: pelorus.control.v1.SuggestVSchemaResponse.statements:type_name -> pelorus.control.v1.SuggestedStatement
+	12, // 5: pelorus.control.v1.SuggestVSchemaResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	3,  // 6: pelorus.control.v1.ApplySuggestionRequest.statements:type_name -> pelorus.control.v1.SuggestedStatement
+	12, // 7: pelorus.control.v1.ApplySuggestionResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	9,  // 8: pelorus.control.v1.DiffSchemaResponse.statements:type_name -> pelorus.control.v1.SchemaChange
+	10, // 9: pelorus.control.v1.DiffSchemaResponse.drift:type_name -> pelorus.control.v1.SchemaDrift
+	9,  // 10: pelorus.control.v1.SchemaDrift.statements:type_name -> pelorus.control.v1.SchemaChange
+	0,  // 11: pelorus.control.v1.AdvisorService.SuggestVSchema:input_type -> pelorus.control.v1.SuggestVSchemaRequest
+	4,  // 12: pelorus.control.v1.AdvisorService.ApplySuggestion:input_type -> pelorus.control.v1.ApplySuggestionRequest
+	7,  // 13: pelorus.control.v1.AdvisorService.DiffSchema:input_type -> pelorus.control.v1.DiffSchemaRequest
+	1,  // 14: pelorus.control.v1.AdvisorService.SuggestVSchema:output_type -> pelorus.control.v1.SuggestVSchemaResponse
+	5,  // 15: pelorus.control.v1.AdvisorService.ApplySuggestion:output_type -> pelorus.control.v1.ApplySuggestionResponse
+	8,  // 16: pelorus.control.v1.AdvisorService.DiffSchema:output_type -> pelorus.control.v1.DiffSchemaResponse
+	14, // [14:17] is the sub-list for method output_type
+	11, // [11:14] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_advisor_proto_init() }
@@ -1143,7 +1027,7 @@ func file_pelorus_control_v1_advisor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_advisor_proto_rawDesc), len(file_pelorus_control_v1_advisor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

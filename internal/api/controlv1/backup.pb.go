@@ -1198,7 +1198,7 @@ type FoundTransaction struct {
 	Shard *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
 	Gtid  *string                `protobuf:"bytes,3,opt,name=gtid" json:"gtid,omitempty"`
 	Text  *string                `protobuf:"bytes,4,opt,name=text" json:"text,omitempty"`
-	// database is the name on the servers. It is absent in an archive of release 0.3.
+	// database is the name on the servers.
 	Database      *string `protobuf:"bytes,5,opt,name=database" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

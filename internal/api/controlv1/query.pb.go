@@ -435,11 +435,8 @@ type DigestPeriod struct {
 	Step *durationpb.Duration `protobuf:"bytes,3,opt,name=step" json:"step,omitempty"`
 	// omitted_calls and omitted_time sum the statements whose digests were too minor to be kept,
 	// whatever the filters.
-	OmittedCalls *uint64              `protobuf:"varint,4,opt,name=omitted_calls,json=omittedCalls" json:"omitted_calls,omitempty"`
-	OmittedTime  *durationpb.Duration `protobuf:"bytes,5,opt,name=omitted_time,json=omittedTime" json:"omitted_time,omitempty"`
-	// stored is false until the cluster version allows the history. The figures then cover only the
-	// last hour of the running gateways.
-	Stored        *bool `protobuf:"varint,6,opt,name=stored" json:"stored,omitempty"`
+	OmittedCalls  *uint64              `protobuf:"varint,4,opt,name=omitted_calls,json=omittedCalls" json:"omitted_calls,omitempty"`
+	OmittedTime   *durationpb.Duration `protobuf:"bytes,5,opt,name=omitted_time,json=omittedTime" json:"omitted_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,13 +504,6 @@ func (x *DigestPeriod) GetOmittedTime() *durationpb.Duration {
 		return x.OmittedTime
 	}
 	return nil
-}
-
-func (x *DigestPeriod) GetStored() bool {
-	if x != nil && x.Stored != nil {
-		return *x.Stored
-	}
-	return false
 }
 
 // QueryDigest has the statistics of the statements that one user ran in one keyspace and that have
@@ -2448,14 +2438,13 @@ const file_pelorus_control_v1_query_proto_rawDesc = "" +
 	"total_time\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\ttotalTime\x12\x18\n" +
 	"\aevicted\x18\x04 \x01(\x04R\aevicted\x12?\n" +
 	"\bgateways\x18\x05 \x01(\v2#.pelorus.control.v1.GatewayCoverageR\bgateways\x128\n" +
-	"\x06period\x18\x06 \x01(\v2 .pelorus.control.v1.DigestPeriodR\x06period\"\x9c\x02\n" +
+	"\x06period\x18\x06 \x01(\v2 .pelorus.control.v1.DigestPeriodR\x06period\"\x8a\x02\n" +
 	"\fDigestPeriod\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x120\n" +
 	"\x05until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12-\n" +
 	"\x04step\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04step\x12#\n" +
 	"\romitted_calls\x18\x04 \x01(\x04R\fomittedCalls\x12<\n" +
-	"\fomitted_time\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vomittedTime\x12\x16\n" +
-	"\x06stored\x18\x06 \x01(\bR\x06stored\"\xf5\x05\n" +
+	"\fomitted_time\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vomittedTimeJ\x04\b\x06\x10\a\"\xf5\x05\n" +
 	"\vQueryDigest\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1a\n" +

@@ -364,127 +364,6 @@ func (x *CreateMaterializeResponse) GetSteps() []*Step {
 	return nil
 }
 
-type BackfillLookupRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	// vindex names a lookup vindex that has write_only set.
-	Vindex        *string `protobuf:"bytes,2,opt,name=vindex" json:"vindex,omitempty"`
-	DryRun        *bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	By            *string `protobuf:"bytes,4,opt,name=by" json:"by,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackfillLookupRequest) Reset() {
-	*x = BackfillLookupRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackfillLookupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackfillLookupRequest) ProtoMessage() {}
-
-func (x *BackfillLookupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackfillLookupRequest.ProtoReflect.Descriptor instead.
-func (*BackfillLookupRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *BackfillLookupRequest) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
-	}
-	return ""
-}
-
-func (x *BackfillLookupRequest) GetVindex() string {
-	if x != nil && x.Vindex != nil {
-		return *x.Vindex
-	}
-	return ""
-}
-
-func (x *BackfillLookupRequest) GetDryRun() bool {
-	if x != nil && x.DryRun != nil {
-		return *x.DryRun
-	}
-	return false
-}
-
-func (x *BackfillLookupRequest) GetBy() string {
-	if x != nil && x.By != nil {
-		return *x.By
-	}
-	return ""
-}
-
-type BackfillLookupResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
-	Steps         []*Step                `protobuf:"bytes,2,rep,name=steps" json:"steps,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackfillLookupResponse) Reset() {
-	*x = BackfillLookupResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackfillLookupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackfillLookupResponse) ProtoMessage() {}
-
-func (x *BackfillLookupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackfillLookupResponse.ProtoReflect.Descriptor instead.
-func (*BackfillLookupResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *BackfillLookupResponse) GetWorkflow() *workflowv1.Workflow {
-	if x != nil {
-		return x.Workflow
-	}
-	return nil
-}
-
-func (x *BackfillLookupResponse) GetSteps() []*Step {
-	if x != nil {
-		return x.Steps
-	}
-	return nil
-}
-
 type ListStreamsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// workflow is KEYSPACE.NAME; absent means all workflows.
@@ -495,7 +374,7 @@ type ListStreamsRequest struct {
 
 func (x *ListStreamsRequest) Reset() {
 	*x = ListStreamsRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -507,7 +386,7 @@ func (x *ListStreamsRequest) String() string {
 func (*ListStreamsRequest) ProtoMessage() {}
 
 func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -520,7 +399,7 @@ func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsRequest.ProtoReflect.Descriptor instead.
 func (*ListStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListStreamsRequest) GetWorkflow() string {
@@ -539,7 +418,7 @@ type ListStreamsResponse struct {
 
 func (x *ListStreamsResponse) Reset() {
 	*x = ListStreamsResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +430,7 @@ func (x *ListStreamsResponse) String() string {
 func (*ListStreamsResponse) ProtoMessage() {}
 
 func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +443,7 @@ func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsResponse.ProtoReflect.Descriptor instead.
 func (*ListStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListStreamsResponse) GetStreams() []*WorkflowStream {
@@ -588,7 +467,7 @@ type WorkflowStream struct {
 
 func (x *WorkflowStream) Reset() {
 	*x = WorkflowStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +479,7 @@ func (x *WorkflowStream) String() string {
 func (*WorkflowStream) ProtoMessage() {}
 
 func (x *WorkflowStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +492,7 @@ func (x *WorkflowStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStream.ProtoReflect.Descriptor instead.
 func (*WorkflowStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WorkflowStream) GetWorkflow() string {
@@ -661,7 +540,7 @@ type TargetStream struct {
 
 func (x *TargetStream) Reset() {
 	*x = TargetStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +552,7 @@ func (x *TargetStream) String() string {
 func (*TargetStream) ProtoMessage() {}
 
 func (x *TargetStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +565,7 @@ func (x *TargetStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetStream.ProtoReflect.Descriptor instead.
 func (*TargetStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TargetStream) GetShard() string {
@@ -726,7 +605,7 @@ type FindOrphansRequest struct {
 
 func (x *FindOrphansRequest) Reset() {
 	*x = FindOrphansRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +617,7 @@ func (x *FindOrphansRequest) String() string {
 func (*FindOrphansRequest) ProtoMessage() {}
 
 func (x *FindOrphansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +630,7 @@ func (x *FindOrphansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindOrphansRequest.ProtoReflect.Descriptor instead.
 func (*FindOrphansRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FindOrphansRequest) GetRemove() bool {
@@ -772,7 +651,7 @@ type FindOrphansResponse struct {
 
 func (x *FindOrphansResponse) Reset() {
 	*x = FindOrphansResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -784,7 +663,7 @@ func (x *FindOrphansResponse) String() string {
 func (*FindOrphansResponse) ProtoMessage() {}
 
 func (x *FindOrphansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -797,7 +676,7 @@ func (x *FindOrphansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindOrphansResponse.ProtoReflect.Descriptor instead.
 func (*FindOrphansResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FindOrphansResponse) GetOrphans() []*Orphan {
@@ -836,7 +715,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -848,7 +727,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -861,7 +740,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Orphan) GetKind() string {
@@ -933,7 +812,7 @@ type CreateReshardRequest struct {
 
 func (x *CreateReshardRequest) Reset() {
 	*x = CreateReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +824,7 @@ func (x *CreateReshardRequest) String() string {
 func (*CreateReshardRequest) ProtoMessage() {}
 
 func (x *CreateReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +837,7 @@ func (x *CreateReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReshardRequest.ProtoReflect.Descriptor instead.
 func (*CreateReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateReshardRequest) GetId() string {
@@ -1041,7 +920,7 @@ type CreateReshardResponse struct {
 
 func (x *CreateReshardResponse) Reset() {
 	*x = CreateReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +932,7 @@ func (x *CreateReshardResponse) String() string {
 func (*CreateReshardResponse) ProtoMessage() {}
 
 func (x *CreateReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +945,7 @@ func (x *CreateReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReshardResponse.ProtoReflect.Descriptor instead.
 func (*CreateReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CreateReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1106,7 +985,7 @@ type CreateMoveTablesRequest struct {
 
 func (x *CreateMoveTablesRequest) Reset() {
 	*x = CreateMoveTablesRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +997,7 @@ func (x *CreateMoveTablesRequest) String() string {
 func (*CreateMoveTablesRequest) ProtoMessage() {}
 
 func (x *CreateMoveTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1010,7 @@ func (x *CreateMoveTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMoveTablesRequest.ProtoReflect.Descriptor instead.
 func (*CreateMoveTablesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CreateMoveTablesRequest) GetId() string {
@@ -1221,7 +1100,7 @@ type CreateMoveTablesResponse struct {
 
 func (x *CreateMoveTablesResponse) Reset() {
 	*x = CreateMoveTablesResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1233,7 +1112,7 @@ func (x *CreateMoveTablesResponse) String() string {
 func (*CreateMoveTablesResponse) ProtoMessage() {}
 
 func (x *CreateMoveTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1246,7 +1125,7 @@ func (x *CreateMoveTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMoveTablesResponse.ProtoReflect.Descriptor instead.
 func (*CreateMoveTablesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CreateMoveTablesResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1272,7 +1151,7 @@ type GetReshardRequest struct {
 
 func (x *GetReshardRequest) Reset() {
 	*x = GetReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1163,7 @@ func (x *GetReshardRequest) String() string {
 func (*GetReshardRequest) ProtoMessage() {}
 
 func (x *GetReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1176,7 @@ func (x *GetReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReshardRequest.ProtoReflect.Descriptor instead.
 func (*GetReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetReshardRequest) GetId() string {
@@ -1319,7 +1198,7 @@ type GetReshardResponse struct {
 
 func (x *GetReshardResponse) Reset() {
 	*x = GetReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1210,7 @@ func (x *GetReshardResponse) String() string {
 func (*GetReshardResponse) ProtoMessage() {}
 
 func (x *GetReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1223,7 @@ func (x *GetReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReshardResponse.ProtoReflect.Descriptor instead.
 func (*GetReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1385,7 +1264,7 @@ type ShardStream struct {
 
 func (x *ShardStream) Reset() {
 	*x = ShardStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1276,7 @@ func (x *ShardStream) String() string {
 func (*ShardStream) ProtoMessage() {}
 
 func (x *ShardStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1289,7 @@ func (x *ShardStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStream.ProtoReflect.Descriptor instead.
 func (*ShardStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ShardStream) GetShard() string {
@@ -1459,7 +1338,7 @@ type PauseReshardRequest struct {
 
 func (x *PauseReshardRequest) Reset() {
 	*x = PauseReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1350,7 @@ func (x *PauseReshardRequest) String() string {
 func (*PauseReshardRequest) ProtoMessage() {}
 
 func (x *PauseReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1363,7 @@ func (x *PauseReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseReshardRequest.ProtoReflect.Descriptor instead.
 func (*PauseReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PauseReshardRequest) GetId() string {
@@ -1518,7 +1397,7 @@ type PauseReshardResponse struct {
 
 func (x *PauseReshardResponse) Reset() {
 	*x = PauseReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1530,7 +1409,7 @@ func (x *PauseReshardResponse) String() string {
 func (*PauseReshardResponse) ProtoMessage() {}
 
 func (x *PauseReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1543,7 +1422,7 @@ func (x *PauseReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseReshardResponse.ProtoReflect.Descriptor instead.
 func (*PauseReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PauseReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1572,7 +1451,7 @@ type ResumeReshardRequest struct {
 
 func (x *ResumeReshardRequest) Reset() {
 	*x = ResumeReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1463,7 @@ func (x *ResumeReshardRequest) String() string {
 func (*ResumeReshardRequest) ProtoMessage() {}
 
 func (x *ResumeReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1476,7 @@ func (x *ResumeReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeReshardRequest.ProtoReflect.Descriptor instead.
 func (*ResumeReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResumeReshardRequest) GetId() string {
@@ -1638,7 +1517,7 @@ type ResumeReshardResponse struct {
 
 func (x *ResumeReshardResponse) Reset() {
 	*x = ResumeReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1529,7 @@ func (x *ResumeReshardResponse) String() string {
 func (*ResumeReshardResponse) ProtoMessage() {}
 
 func (x *ResumeReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1542,7 @@ func (x *ResumeReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeReshardResponse.ProtoReflect.Descriptor instead.
 func (*ResumeReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResumeReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1691,7 +1570,7 @@ type VerifyReshardRequest struct {
 
 func (x *VerifyReshardRequest) Reset() {
 	*x = VerifyReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1703,7 +1582,7 @@ func (x *VerifyReshardRequest) String() string {
 func (*VerifyReshardRequest) ProtoMessage() {}
 
 func (x *VerifyReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1716,7 +1595,7 @@ func (x *VerifyReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyReshardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VerifyReshardRequest) GetId() string {
@@ -1750,7 +1629,7 @@ type VerifyReshardResponse struct {
 
 func (x *VerifyReshardResponse) Reset() {
 	*x = VerifyReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1641,7 @@ func (x *VerifyReshardResponse) String() string {
 func (*VerifyReshardResponse) ProtoMessage() {}
 
 func (x *VerifyReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1654,7 @@ func (x *VerifyReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyReshardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VerifyReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1804,7 +1683,7 @@ type SwitchTrafficRequest struct {
 
 func (x *SwitchTrafficRequest) Reset() {
 	*x = SwitchTrafficRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1816,7 +1695,7 @@ func (x *SwitchTrafficRequest) String() string {
 func (*SwitchTrafficRequest) ProtoMessage() {}
 
 func (x *SwitchTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1829,7 +1708,7 @@ func (x *SwitchTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SwitchTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SwitchTrafficRequest) GetId() string {
@@ -1870,7 +1749,7 @@ type SwitchTrafficResponse struct {
 
 func (x *SwitchTrafficResponse) Reset() {
 	*x = SwitchTrafficResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1761,7 @@ func (x *SwitchTrafficResponse) String() string {
 func (*SwitchTrafficResponse) ProtoMessage() {}
 
 func (x *SwitchTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +1774,7 @@ func (x *SwitchTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SwitchTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SwitchTrafficResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1924,7 +1803,7 @@ type ReverseTrafficRequest struct {
 
 func (x *ReverseTrafficRequest) Reset() {
 	*x = ReverseTrafficRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +1815,7 @@ func (x *ReverseTrafficRequest) String() string {
 func (*ReverseTrafficRequest) ProtoMessage() {}
 
 func (x *ReverseTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +1828,7 @@ func (x *ReverseTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReverseTrafficRequest.ProtoReflect.Descriptor instead.
 func (*ReverseTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReverseTrafficRequest) GetId() string {
@@ -1990,7 +1869,7 @@ type ReverseTrafficResponse struct {
 
 func (x *ReverseTrafficResponse) Reset() {
 	*x = ReverseTrafficResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +1881,7 @@ func (x *ReverseTrafficResponse) String() string {
 func (*ReverseTrafficResponse) ProtoMessage() {}
 
 func (x *ReverseTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +1894,7 @@ func (x *ReverseTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReverseTrafficResponse.ProtoReflect.Descriptor instead.
 func (*ReverseTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReverseTrafficResponse) GetWorkflow() *workflowv1.Workflow {
@@ -2044,7 +1923,7 @@ type CompleteReshardRequest struct {
 
 func (x *CompleteReshardRequest) Reset() {
 	*x = CompleteReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +1935,7 @@ func (x *CompleteReshardRequest) String() string {
 func (*CompleteReshardRequest) ProtoMessage() {}
 
 func (x *CompleteReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +1948,7 @@ func (x *CompleteReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteReshardRequest.ProtoReflect.Descriptor instead.
 func (*CompleteReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CompleteReshardRequest) GetId() string {
@@ -2110,7 +1989,7 @@ type CompleteReshardResponse struct {
 
 func (x *CompleteReshardResponse) Reset() {
 	*x = CompleteReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2001,7 @@ func (x *CompleteReshardResponse) String() string {
 func (*CompleteReshardResponse) ProtoMessage() {}
 
 func (x *CompleteReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2014,7 @@ func (x *CompleteReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteReshardResponse.ProtoReflect.Descriptor instead.
 func (*CompleteReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CompleteReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -2164,7 +2043,7 @@ type CancelReshardRequest struct {
 
 func (x *CancelReshardRequest) Reset() {
 	*x = CancelReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2055,7 @@ func (x *CancelReshardRequest) String() string {
 func (*CancelReshardRequest) ProtoMessage() {}
 
 func (x *CancelReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2068,7 @@ func (x *CancelReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReshardRequest.ProtoReflect.Descriptor instead.
 func (*CancelReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CancelReshardRequest) GetId() string {
@@ -2230,7 +2109,7 @@ type CancelReshardResponse struct {
 
 func (x *CancelReshardResponse) Reset() {
 	*x = CancelReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2242,7 +2121,7 @@ func (x *CancelReshardResponse) String() string {
 func (*CancelReshardResponse) ProtoMessage() {}
 
 func (x *CancelReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2255,7 +2134,7 @@ func (x *CancelReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReshardResponse.ProtoReflect.Descriptor instead.
 func (*CancelReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CancelReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -2303,14 +2182,6 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\bpriority\x18\b \x01(\x05R\bpriority\x12\x1b\n" +
 	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x86\x01\n" +
 	"\x19CreateMaterializeResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"t\n" +
-	"\x15BackfillLookupRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
-	"\x06vindex\x18\x02 \x01(\tR\x06vindex\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x0e\n" +
-	"\x02by\x18\x04 \x01(\tR\x02by\"\x83\x01\n" +
-	"\x16BackfillLookupResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"0\n" +
 	"\x12ListStreamsRequest\x12\x1a\n" +
@@ -2437,7 +2308,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02by\x18\x04 \x01(\tR\x02by\"\x82\x01\n" +
 	"\x15CancelReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps2\x92\f\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps2\xa9\v\n" +
 	"\x0eReshardService\x12d\n" +
 	"\rCreateReshard\x12(.pelorus.control.v1.CreateReshardRequest\x1a).pelorus.control.v1.CreateReshardResponse\x12m\n" +
 	"\x10CreateMoveTables\x12+.pelorus.control.v1.CreateMoveTablesRequest\x1a,.pelorus.control.v1.CreateMoveTablesResponse\x12[\n" +
@@ -2450,8 +2321,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x0eReverseTraffic\x12).pelorus.control.v1.ReverseTrafficRequest\x1a*.pelorus.control.v1.ReverseTrafficResponse\x12j\n" +
 	"\x0fCompleteReshard\x12*.pelorus.control.v1.CompleteReshardRequest\x1a+.pelorus.control.v1.CompleteReshardResponse\x12d\n" +
 	"\rCancelReshard\x12(.pelorus.control.v1.CancelReshardRequest\x1a).pelorus.control.v1.CancelReshardResponse\x12p\n" +
-	"\x11CreateMaterialize\x12,.pelorus.control.v1.CreateMaterializeRequest\x1a-.pelorus.control.v1.CreateMaterializeResponse\x12g\n" +
-	"\x0eBackfillLookup\x12).pelorus.control.v1.BackfillLookupRequest\x1a*.pelorus.control.v1.BackfillLookupResponse\x12^\n" +
+	"\x11CreateMaterialize\x12,.pelorus.control.v1.CreateMaterializeRequest\x1a-.pelorus.control.v1.CreateMaterializeResponse\x12^\n" +
 	"\vListStreams\x12&.pelorus.control.v1.ListStreamsRequest\x1a'.pelorus.control.v1.ListStreamsResponse\x12^\n" +
 	"\vFindOrphans\x12&.pelorus.control.v1.FindOrphansRequest\x1a'.pelorus.control.v1.FindOrphansResponse\x12c\n" +
 	"\fWatchChanges\x12'.pelorus.control.v1.WatchChangesRequest\x1a(.pelorus.control.v1.WatchChangesResponse0\x01B?Z=github.com/pelorusdb/pelorus/internal/api/controlv1;controlv1b\beditionsp\xe8\a"
@@ -2468,131 +2338,125 @@ func file_pelorus_control_v1_reshard_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_reshard_proto_rawDescData
 }
 
-var file_pelorus_control_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_pelorus_control_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_pelorus_control_v1_reshard_proto_goTypes = []any{
 	(*WatchChangesRequest)(nil),       // 0: pelorus.control.v1.WatchChangesRequest
 	(*WatchChangesResponse)(nil),      // 1: pelorus.control.v1.WatchChangesResponse
 	(*CreateMaterializeRequest)(nil),  // 2: pelorus.control.v1.CreateMaterializeRequest
 	(*CreateMaterializeResponse)(nil), // 3: pelorus.control.v1.CreateMaterializeResponse
-	(*BackfillLookupRequest)(nil),     // 4: pelorus.control.v1.BackfillLookupRequest
-	(*BackfillLookupResponse)(nil),    // 5: pelorus.control.v1.BackfillLookupResponse
-	(*ListStreamsRequest)(nil),        // 6: pelorus.control.v1.ListStreamsRequest
-	(*ListStreamsResponse)(nil),       // 7: pelorus.control.v1.ListStreamsResponse
-	(*WorkflowStream)(nil),            // 8: pelorus.control.v1.WorkflowStream
-	(*TargetStream)(nil),              // 9: pelorus.control.v1.TargetStream
-	(*FindOrphansRequest)(nil),        // 10: pelorus.control.v1.FindOrphansRequest
-	(*FindOrphansResponse)(nil),       // 11: pelorus.control.v1.FindOrphansResponse
-	(*Orphan)(nil),                    // 12: pelorus.control.v1.Orphan
-	(*CreateReshardRequest)(nil),      // 13: pelorus.control.v1.CreateReshardRequest
-	(*CreateReshardResponse)(nil),     // 14: pelorus.control.v1.CreateReshardResponse
-	(*CreateMoveTablesRequest)(nil),   // 15: pelorus.control.v1.CreateMoveTablesRequest
-	(*CreateMoveTablesResponse)(nil),  // 16: pelorus.control.v1.CreateMoveTablesResponse
-	(*GetReshardRequest)(nil),         // 17: pelorus.control.v1.GetReshardRequest
-	(*GetReshardResponse)(nil),        // 18: pelorus.control.v1.GetReshardResponse
-	(*ShardStream)(nil),               // 19: pelorus.control.v1.ShardStream
-	(*PauseReshardRequest)(nil),       // 20: pelorus.control.v1.PauseReshardRequest
-	(*PauseReshardResponse)(nil),      // 21: pelorus.control.v1.PauseReshardResponse
-	(*ResumeReshardRequest)(nil),      // 22: pelorus.control.v1.ResumeReshardRequest
-	(*ResumeReshardResponse)(nil),     // 23: pelorus.control.v1.ResumeReshardResponse
-	(*VerifyReshardRequest)(nil),      // 24: pelorus.control.v1.VerifyReshardRequest
-	(*VerifyReshardResponse)(nil),     // 25: pelorus.control.v1.VerifyReshardResponse
-	(*SwitchTrafficRequest)(nil),      // 26: pelorus.control.v1.SwitchTrafficRequest
-	(*SwitchTrafficResponse)(nil),     // 27: pelorus.control.v1.SwitchTrafficResponse
-	(*ReverseTrafficRequest)(nil),     // 28: pelorus.control.v1.ReverseTrafficRequest
-	(*ReverseTrafficResponse)(nil),    // 29: pelorus.control.v1.ReverseTrafficResponse
-	(*CompleteReshardRequest)(nil),    // 30: pelorus.control.v1.CompleteReshardRequest
-	(*CompleteReshardResponse)(nil),   // 31: pelorus.control.v1.CompleteReshardResponse
-	(*CancelReshardRequest)(nil),      // 32: pelorus.control.v1.CancelReshardRequest
-	(*CancelReshardResponse)(nil),     // 33: pelorus.control.v1.CancelReshardResponse
-	(*changev1.TableFilter)(nil),      // 34: pelorus.change.v1.TableFilter
-	(*changev1.Transaction)(nil),      // 35: pelorus.change.v1.Transaction
-	(*workflowv1.Workflow)(nil),       // 36: pelorus.workflow.v1.Workflow
-	(*Step)(nil),                      // 37: pelorus.control.v1.Step
-	(reshardv1.OnDdl)(0),              // 38: pelorus.reshard.v1.OnDdl
-	(*reshardv1.Movement)(nil),        // 39: pelorus.reshard.v1.Movement
-	(*tabletv1.StreamStatus)(nil),     // 40: pelorus.tablet.v1.StreamStatus
-	(*workflowv1.Condition)(nil),      // 41: pelorus.workflow.v1.Condition
-	(*reshardv1.ResumeArgs)(nil),      // 42: pelorus.reshard.v1.ResumeArgs
-	(*reshardv1.SwitchArgs)(nil),      // 43: pelorus.reshard.v1.SwitchArgs
-	(*reshardv1.CompleteArgs)(nil),    // 44: pelorus.reshard.v1.CompleteArgs
-	(*reshardv1.CancelArgs)(nil),      // 45: pelorus.reshard.v1.CancelArgs
+	(*ListStreamsRequest)(nil),        // 4: pelorus.control.v1.ListStreamsRequest
+	(*ListStreamsResponse)(nil),       // 5: pelorus.control.v1.ListStreamsResponse
+	(*WorkflowStream)(nil),            // 6: pelorus.control.v1.WorkflowStream
+	(*TargetStream)(nil),              // 7: pelorus.control.v1.TargetStream
+	(*FindOrphansRequest)(nil),        // 8: pelorus.control.v1.FindOrphansRequest
+	(*FindOrphansResponse)(nil),       // 9: pelorus.control.v1.FindOrphansResponse
+	(*Orphan)(nil),                    // 10: pelorus.control.v1.Orphan
+	(*CreateReshardRequest)(nil),      // 11: pelorus.control.v1.CreateReshardRequest
+	(*CreateReshardResponse)(nil),     // 12: pelorus.control.v1.CreateReshardResponse
+	(*CreateMoveTablesRequest)(nil),   // 13: pelorus.control.v1.CreateMoveTablesRequest
+	(*CreateMoveTablesResponse)(nil),  // 14: pelorus.control.v1.CreateMoveTablesResponse
+	(*GetReshardRequest)(nil),         // 15: pelorus.control.v1.GetReshardRequest
+	(*GetReshardResponse)(nil),        // 16: pelorus.control.v1.GetReshardResponse
+	(*ShardStream)(nil),               // 17: pelorus.control.v1.ShardStream
+	(*PauseReshardRequest)(nil),       // 18: pelorus.control.v1.PauseReshardRequest
+	(*PauseReshardResponse)(nil),      // 19: pelorus.control.v1.PauseReshardResponse
+	(*ResumeReshardRequest)(nil),      // 20: pelorus.control.v1.ResumeReshardRequest
+	(*ResumeReshardResponse)(nil),     // 21: pelorus.control.v1.ResumeReshardResponse
+	(*VerifyReshardRequest)(nil),      // 22: pelorus.control.v1.VerifyReshardRequest
+	(*VerifyReshardResponse)(nil),     // 23: pelorus.control.v1.VerifyReshardResponse
+	(*SwitchTrafficRequest)(nil),      // 24: pelorus.control.v1.SwitchTrafficRequest
+	(*SwitchTrafficResponse)(nil),     // 25: pelorus.control.v1.SwitchTrafficResponse
+	(*ReverseTrafficRequest)(nil),     // 26: pelorus.control.v1.ReverseTrafficRequest
+	(*ReverseTrafficResponse)(nil),    // 27: pelorus.control.v1.ReverseTrafficResponse
+	(*CompleteReshardRequest)(nil),    // 28: pelorus.control.v1.CompleteReshardRequest
+	(*CompleteReshardResponse)(nil),   // 29: pelorus.control.v1.CompleteReshardResponse
+	(*CancelReshardRequest)(nil),      // 30: pelorus.control.v1.CancelReshardRequest
+	(*CancelReshardResponse)(nil),     // 31: pelorus.control.v1.CancelReshardResponse
+	(*changev1.TableFilter)(nil),      // 32: pelorus.change.v1.TableFilter
+	(*changev1.Transaction)(nil),      // 33: pelorus.change.v1.Transaction
+	(*workflowv1.Workflow)(nil),       // 34: pelorus.workflow.v1.Workflow
+	(*Step)(nil),                      // 35: pelorus.control.v1.Step
+	(reshardv1.OnDdl)(0),              // 36: pelorus.reshard.v1.OnDdl
+	(*reshardv1.Movement)(nil),        // 37: pelorus.reshard.v1.Movement
+	(*tabletv1.StreamStatus)(nil),     // 38: pelorus.tablet.v1.StreamStatus
+	(*workflowv1.Condition)(nil),      // 39: pelorus.workflow.v1.Condition
+	(*reshardv1.ResumeArgs)(nil),      // 40: pelorus.reshard.v1.ResumeArgs
+	(*reshardv1.SwitchArgs)(nil),      // 41: pelorus.reshard.v1.SwitchArgs
+	(*reshardv1.CompleteArgs)(nil),    // 42: pelorus.reshard.v1.CompleteArgs
+	(*reshardv1.CancelArgs)(nil),      // 43: pelorus.reshard.v1.CancelArgs
 }
 var file_pelorus_control_v1_reshard_proto_depIdxs = []int32{
-	34, // 0: pelorus.control.v1.WatchChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
-	35, // 1: pelorus.control.v1.WatchChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
-	36, // 2: pelorus.control.v1.CreateMaterializeResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 3: pelorus.control.v1.CreateMaterializeResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 4: pelorus.control.v1.BackfillLookupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 5: pelorus.control.v1.BackfillLookupResponse.steps:type_name -> pelorus.control.v1.Step
-	8,  // 6: pelorus.control.v1.ListStreamsResponse.streams:type_name -> pelorus.control.v1.WorkflowStream
-	19, // 7: pelorus.control.v1.WorkflowStream.source:type_name -> pelorus.control.v1.ShardStream
-	9,  // 8: pelorus.control.v1.WorkflowStream.targets:type_name -> pelorus.control.v1.TargetStream
-	12, // 9: pelorus.control.v1.FindOrphansResponse.orphans:type_name -> pelorus.control.v1.Orphan
-	38, // 10: pelorus.control.v1.CreateReshardRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	36, // 11: pelorus.control.v1.CreateReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 12: pelorus.control.v1.CreateReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	38, // 13: pelorus.control.v1.CreateMoveTablesRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	36, // 14: pelorus.control.v1.CreateMoveTablesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 15: pelorus.control.v1.CreateMoveTablesResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 16: pelorus.control.v1.GetReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	39, // 17: pelorus.control.v1.GetReshardResponse.movement:type_name -> pelorus.reshard.v1.Movement
-	19, // 18: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
-	40, // 19: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
-	41, // 20: pelorus.control.v1.ShardStream.condition:type_name -> pelorus.workflow.v1.Condition
-	36, // 21: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 22: pelorus.control.v1.PauseReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	42, // 23: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
-	36, // 24: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 25: pelorus.control.v1.ResumeReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 26: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 27: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	43, // 28: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 29: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 30: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	43, // 31: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 32: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 33: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	44, // 34: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
-	36, // 35: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 36: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	45, // 37: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
-	36, // 38: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 39: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	13, // 40: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
-	15, // 41: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
-	17, // 42: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
-	20, // 43: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
-	22, // 44: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
-	24, // 45: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
-	26, // 46: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
-	28, // 47: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
-	30, // 48: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
-	32, // 49: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
-	2,  // 50: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
-	4,  // 51: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
-	6,  // 52: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
-	10, // 53: pelorus.control.v1.ReshardService.FindOrphans:input_type -> pelorus.control.v1.FindOrphansRequest
-	0,  // 54: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
-	14, // 55: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
-	16, // 56: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
-	18, // 57: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
-	21, // 58: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
-	23, // 59: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
-	25, // 60: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
-	27, // 61: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
-	29, // 62: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
-	31, // 63: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
-	33, // 64: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
-	3,  // 65: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
-	5,  // 66: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
-	7,  // 67: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
-	11, // 68: pelorus.control.v1.ReshardService.FindOrphans:output_type -> pelorus.control.v1.FindOrphansResponse
-	1,  // 69: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
-	55, // [55:70] is the sub-list for method output_type
-	40, // [40:55] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	32, // 0: pelorus.control.v1.WatchChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
+	33, // 1: pelorus.control.v1.WatchChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
+	34, // 2: pelorus.control.v1.CreateMaterializeResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 3: pelorus.control.v1.CreateMaterializeResponse.steps:type_name -> pelorus.control.v1.Step
+	6,  // 4: pelorus.control.v1.ListStreamsResponse.streams:type_name -> pelorus.control.v1.WorkflowStream
+	17, // 5: pelorus.control.v1.WorkflowStream.source:type_name -> pelorus.control.v1.ShardStream
+	7,  // 6: pelorus.control.v1.WorkflowStream.targets:type_name -> pelorus.control.v1.TargetStream
+	10, // 7: pelorus.control.v1.FindOrphansResponse.orphans:type_name -> pelorus.control.v1.Orphan
+	36, // 8: pelorus.control.v1.CreateReshardRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	34, // 9: pelorus.control.v1.CreateReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 10: pelorus.control.v1.CreateReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	36, // 11: pelorus.control.v1.CreateMoveTablesRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	34, // 12: pelorus.control.v1.CreateMoveTablesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 13: pelorus.control.v1.CreateMoveTablesResponse.steps:type_name -> pelorus.control.v1.Step
+	34, // 14: pelorus.control.v1.GetReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 15: pelorus.control.v1.GetReshardResponse.movement:type_name -> pelorus.reshard.v1.Movement
+	17, // 16: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
+	38, // 17: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
+	39, // 18: pelorus.control.v1.ShardStream.condition:type_name -> pelorus.workflow.v1.Condition
+	34, // 19: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 20: pelorus.control.v1.PauseReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	40, // 21: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
+	34, // 22: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 23: pelorus.control.v1.ResumeReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	34, // 24: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 25: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	41, // 26: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	34, // 27: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 28: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	41, // 29: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	34, // 30: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 31: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 32: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
+	34, // 33: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 34: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	43, // 35: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
+	34, // 36: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	35, // 37: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	11, // 38: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
+	13, // 39: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
+	15, // 40: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
+	18, // 41: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
+	20, // 42: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
+	22, // 43: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
+	24, // 44: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
+	26, // 45: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
+	28, // 46: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
+	30, // 47: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
+	2,  // 48: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
+	4,  // 49: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
+	8,  // 50: pelorus.control.v1.ReshardService.FindOrphans:input_type -> pelorus.control.v1.FindOrphansRequest
+	0,  // 51: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
+	12, // 52: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
+	14, // 53: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
+	16, // 54: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
+	19, // 55: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
+	21, // 56: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
+	23, // 57: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
+	25, // 58: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
+	27, // 59: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
+	29, // 60: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
+	31, // 61: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
+	3,  // 62: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
+	5,  // 63: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
+	9,  // 64: pelorus.control.v1.ReshardService.FindOrphans:output_type -> pelorus.control.v1.FindOrphansResponse
+	1,  // 65: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
+	52, // [52:66] is the sub-list for method output_type
+	38, // [38:52] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_reshard_proto_init() }
@@ -2607,7 +2471,7 @@ func file_pelorus_control_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_reshard_proto_rawDesc), len(file_pelorus_control_v1_reshard_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

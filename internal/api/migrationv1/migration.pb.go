@@ -308,9 +308,6 @@ type SchemaChange struct {
 	Parents []string `protobuf:"bytes,20,rep,name=parents" json:"parents,omitempty"`
 	// irreversible, if present, says why an instant change cannot be reverted.
 	Irreversible *string `protobuf:"bytes,21,opt,name=irreversible" json:"irreversible,omitempty"`
-	// extended is true if upgrade.ExtendedMigrations was active when the change began. Only then may
-	// the table have triggers or children, and may the fields below be set.
-	Extended *bool `protobuf:"varint,22,opt,name=extended" json:"extended,omitempty"`
 	// plain and skip_foreign_key_checks come from the spec.
 	Plain                *bool `protobuf:"varint,23,opt,name=plain" json:"plain,omitempty"`
 	SkipForeignKeyChecks *bool `protobuf:"varint,24,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
@@ -506,13 +503,6 @@ func (x *SchemaChange) GetIrreversible() string {
 	return ""
 }
 
-func (x *SchemaChange) GetExtended() bool {
-	if x != nil && x.Extended != nil {
-		return *x.Extended
-	}
-	return false
-}
-
 func (x *SchemaChange) GetPlain() bool {
 	if x != nil && x.Plain != nil {
 		return *x.Plain
@@ -693,7 +683,7 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\xd7\a\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xc1\a\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -719,15 +709,14 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\x10old_foreign_keys\x18\x12 \x03(\tR\x0eoldForeignKeys\x12(\n" +
 	"\x10new_foreign_keys\x18\x13 \x03(\tR\x0enewForeignKeys\x12\x18\n" +
 	"\aparents\x18\x14 \x03(\tR\aparents\x12\"\n" +
-	"\firreversible\x18\x15 \x01(\tR\firreversible\x12\x1a\n" +
-	"\bextended\x18\x16 \x01(\bR\bextended\x12\x14\n" +
+	"\firreversible\x18\x15 \x01(\tR\firreversible\x12\x14\n" +
 	"\x05plain\x18\x17 \x01(\bR\x05plain\x125\n" +
 	"\x17skip_foreign_key_checks\x18\x18 \x01(\bR\x14skipForeignKeyChecks\x12\x1a\n" +
 	"\bblocking\x18\x19 \x01(\bR\bblocking\x12=\n" +
 	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\x12#\n" +
 	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\x12.\n" +
 	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\x12#\n" +
-	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSql\"<\n" +
+	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSqlJ\x04\b\x16\x10\x17\"<\n" +
 	"\x04Move\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
 	"\tstreaming\x18\x02 \x01(\bR\tstreaming\"B\n" +

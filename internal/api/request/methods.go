@@ -46,7 +46,7 @@ func ClassOf(method string) Class {
 	case "DeleteKeyspace", "DeleteQueryRule", "DeleteShard", "DeleteTablet", "EndMaintenance", "KillConnections",
 		"DropDatabase":
 		return Deletes
-	case "BackfillLookup", "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
+	case "CancelMigration", "CancelReshard", "CancelWorkflow", "CloneTablet", "CompleteMigration",
 		"CompleteReshard", "CreateBackup", "CreateMaterialize", "CreateMigration", "CreateMoveTables",
 		"CreateReshard", "CutOverMigration", "PauseReshard", "PauseWorkflow", "PruneBackups", "RebuildIndexes",
 		"RestoreBackup", "ResumeMigration", "ResumeReshard", "ResumeWorkflow", "ReverseTraffic",

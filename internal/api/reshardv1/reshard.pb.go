@@ -144,7 +144,7 @@ func (MovementState) EnumDescriptor() ([]byte, []int) {
 type MovementKind int32
 
 const (
-	// The ends and tables imply one of the next three kinds, which is all that release 0.3 knows.
+	// The ends and tables imply one of the next three kinds.
 	MovementKind_MOVEMENT_KIND_UNSPECIFIED MovementKind = 0
 	// All databases of a keyspace move to shards that do not serve yet.
 	MovementKind_MOVEMENT_KIND_RESHARD MovementKind = 1
@@ -399,7 +399,7 @@ type ReshardSpec struct {
 	Priority *int32 `protobuf:"varint,7,opt,name=priority" json:"priority,omitempty"`
 	// copy_from lists the types of the source tablets that supply the copied rows, best first:
 	// rdonly, replica or primary. The primary is the default and the last resort, and always
-	// supplies the binlog. Release 0.3 ignores the field and reads the primary.
+	// supplies the binlog.
 	CopyFrom      []string `protobuf:"bytes,15,rep,name=copy_from,json=copyFrom" json:"copy_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -898,60 +898,6 @@ func (x *MaterializeSpec) GetCopyFrom() []string {
 	return nil
 }
 
-// BackfillSpec is the spec of a workflow that populates a lookup vindex's table from the existing
-// rows and then enables the vindex for reads.
-type BackfillSpec struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	Vindex        *string                `protobuf:"bytes,2,opt,name=vindex" json:"vindex,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BackfillSpec) Reset() {
-	*x = BackfillSpec{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BackfillSpec) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BackfillSpec) ProtoMessage() {}
-
-func (x *BackfillSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BackfillSpec.ProtoReflect.Descriptor instead.
-func (*BackfillSpec) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *BackfillSpec) GetKeyspace() string {
-	if x != nil && x.Keyspace != nil {
-		return *x.Keyspace
-	}
-	return ""
-}
-
-func (x *BackfillSpec) GetVindex() string {
-	if x != nil && x.Vindex != nil {
-		return *x.Vindex
-	}
-	return ""
-}
-
 // SwitchArgs holds the arguments for switching or reversing traffic.
 type SwitchArgs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -976,7 +922,7 @@ type SwitchArgs struct {
 
 func (x *SwitchArgs) Reset() {
 	*x = SwitchArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -988,7 +934,7 @@ func (x *SwitchArgs) String() string {
 func (*SwitchArgs) ProtoMessage() {}
 
 func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1001,7 +947,7 @@ func (x *SwitchArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchArgs.ProtoReflect.Descriptor instead.
 func (*SwitchArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SwitchArgs) GetTypes() []string {
@@ -1057,7 +1003,7 @@ type ResumeArgs struct {
 
 func (x *ResumeArgs) Reset() {
 	*x = ResumeArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1015,7 @@ func (x *ResumeArgs) String() string {
 func (*ResumeArgs) ProtoMessage() {}
 
 func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1028,7 @@ func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeArgs.ProtoReflect.Descriptor instead.
 func (*ResumeArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ResumeArgs) GetOnDdl() OnDdl {
@@ -1115,7 +1061,7 @@ type CompleteArgs struct {
 
 func (x *CompleteArgs) Reset() {
 	*x = CompleteArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1073,7 @@ func (x *CompleteArgs) String() string {
 func (*CompleteArgs) ProtoMessage() {}
 
 func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1086,7 @@ func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteArgs.ProtoReflect.Descriptor instead.
 func (*CompleteArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CompleteArgs) GetKeepData() bool {
@@ -1200,7 +1146,7 @@ type CancelArgs struct {
 
 func (x *CancelArgs) Reset() {
 	*x = CancelArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1212,7 +1158,7 @@ func (x *CancelArgs) String() string {
 func (*CancelArgs) ProtoMessage() {}
 
 func (x *CancelArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1225,7 +1171,7 @@ func (x *CancelArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelArgs.ProtoReflect.Descriptor instead.
 func (*CancelArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CancelArgs) GetKeepData() bool {
@@ -1302,7 +1248,7 @@ type Movement struct {
 
 func (x *Movement) Reset() {
 	*x = Movement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1260,7 @@ func (x *Movement) String() string {
 func (*Movement) ProtoMessage() {}
 
 func (x *Movement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1273,7 @@ func (x *Movement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Movement.ProtoReflect.Descriptor instead.
 func (*Movement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Movement) GetWorkflow() string {
@@ -1498,7 +1444,7 @@ type MovedDatabase struct {
 
 func (x *MovedDatabase) Reset() {
 	*x = MovedDatabase{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1456,7 @@ func (x *MovedDatabase) String() string {
 func (*MovedDatabase) ProtoMessage() {}
 
 func (x *MovedDatabase) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1469,7 @@ func (x *MovedDatabase) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedDatabase.ProtoReflect.Descriptor instead.
 func (*MovedDatabase) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MovedDatabase) GetName() string {
@@ -1600,7 +1546,7 @@ type MovedObject struct {
 
 func (x *MovedObject) Reset() {
 	*x = MovedObject{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1558,7 @@ func (x *MovedObject) String() string {
 func (*MovedObject) ProtoMessage() {}
 
 func (x *MovedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1571,7 @@ func (x *MovedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedObject.ProtoReflect.Descriptor instead.
 func (*MovedObject) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MovedObject) GetKind() string {
@@ -1706,7 +1652,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1664,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1677,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -1806,7 +1752,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +1764,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +1777,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MovedTable) GetName() string {
@@ -1901,7 +1847,7 @@ type Recopy struct {
 
 func (x *Recopy) Reset() {
 	*x = Recopy{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1859,7 @@ func (x *Recopy) String() string {
 func (*Recopy) ProtoMessage() {}
 
 func (x *Recopy) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +1872,7 @@ func (x *Recopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
 func (*Recopy) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Recopy) GetNumber() uint32 {
@@ -1990,7 +1936,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +1948,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +1961,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Placement) GetVindex() string {
@@ -2064,7 +2010,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2076,7 +2022,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2089,7 +2035,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -2226,10 +2172,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\vno_throttle\x18\a \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
 	"\bpriority\x18\b \x01(\x05R\bpriority\x12\x1b\n" +
-	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"B\n" +
-	"\fBackfillSpec\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
-	"\x06vindex\x18\x02 \x01(\tR\x06vindex\"\x80\x02\n" +
+	"\tcopy_from\x18\x0f \x03(\tR\bcopyFrom\"\x80\x02\n" +
 	"\n" +
 	"SwitchArgs\x12\x14\n" +
 	"\x05types\x18\x01 \x03(\tR\x05types\x122\n" +
@@ -2380,7 +2323,7 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
@@ -2391,49 +2334,48 @@ var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(*MoveTablesSpec)(nil),        // 6: pelorus.reshard.v1.MoveTablesSpec
 	(*MoveDatabaseSpec)(nil),      // 7: pelorus.reshard.v1.MoveDatabaseSpec
 	(*MaterializeSpec)(nil),       // 8: pelorus.reshard.v1.MaterializeSpec
-	(*BackfillSpec)(nil),          // 9: pelorus.reshard.v1.BackfillSpec
-	(*SwitchArgs)(nil),            // 10: pelorus.reshard.v1.SwitchArgs
-	(*ResumeArgs)(nil),            // 11: pelorus.reshard.v1.ResumeArgs
-	(*CompleteArgs)(nil),          // 12: pelorus.reshard.v1.CompleteArgs
-	(*CancelArgs)(nil),            // 13: pelorus.reshard.v1.CancelArgs
-	(*Movement)(nil),              // 14: pelorus.reshard.v1.Movement
-	(*MovedDatabase)(nil),         // 15: pelorus.reshard.v1.MovedDatabase
-	(*MovedObject)(nil),           // 16: pelorus.reshard.v1.MovedObject
-	(*MovementEnd)(nil),           // 17: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 18: pelorus.reshard.v1.MovedTable
-	(*Recopy)(nil),                // 19: pelorus.reshard.v1.Recopy
-	(*Placement)(nil),             // 20: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 21: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 22: pelorus.reshard.v1.Movement.ObstaclesEntry
-	nil,                           // 23: pelorus.reshard.v1.Recopy.DefinitionsEntry
-	nil,                           // 24: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
+	(*SwitchArgs)(nil),            // 9: pelorus.reshard.v1.SwitchArgs
+	(*ResumeArgs)(nil),            // 10: pelorus.reshard.v1.ResumeArgs
+	(*CompleteArgs)(nil),          // 11: pelorus.reshard.v1.CompleteArgs
+	(*CancelArgs)(nil),            // 12: pelorus.reshard.v1.CancelArgs
+	(*Movement)(nil),              // 13: pelorus.reshard.v1.Movement
+	(*MovedDatabase)(nil),         // 14: pelorus.reshard.v1.MovedDatabase
+	(*MovedObject)(nil),           // 15: pelorus.reshard.v1.MovedObject
+	(*MovementEnd)(nil),           // 16: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 17: pelorus.reshard.v1.MovedTable
+	(*Recopy)(nil),                // 18: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 19: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 20: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 21: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 22: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 23: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	25, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	24, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	25, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	24, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	17, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	17, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	18, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	21, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	16, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	16, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	17, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	20, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	22, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
-	16, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
+	21, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	15, // 12: pelorus.reshard.v1.Movement.objects:type_name -> pelorus.reshard.v1.MovedObject
 	2,  // 13: pelorus.reshard.v1.Movement.kind:type_name -> pelorus.reshard.v1.MovementKind
-	15, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
-	18, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
-	16, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
-	20, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	20, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	19, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
-	23, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
-	24, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	26, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	14, // 14: pelorus.reshard.v1.Movement.databases:type_name -> pelorus.reshard.v1.MovedDatabase
+	17, // 15: pelorus.reshard.v1.MovedDatabase.tables:type_name -> pelorus.reshard.v1.MovedTable
+	15, // 16: pelorus.reshard.v1.MovedDatabase.objects:type_name -> pelorus.reshard.v1.MovedObject
+	19, // 17: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	19, // 18: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	18, // 19: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	22, // 20: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	23, // 21: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	25, // 22: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
 	23, // [23:23] is the sub-list for method output_type
 	23, // [23:23] is the sub-list for method input_type
 	23, // [23:23] is the sub-list for extension type_name
@@ -2452,7 +2394,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

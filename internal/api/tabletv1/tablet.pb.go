@@ -801,7 +801,7 @@ type FullStatus struct {
 	Alias    *string                `protobuf:"bytes,1,opt,name=alias" json:"alias,omitempty"`
 	Keyspace *string                `protobuf:"bytes,2,opt,name=keyspace" json:"keyspace,omitempty"`
 	Shard    *string                `protobuf:"bytes,3,opt,name=shard" json:"shard,omitempty"`
-	// agent_version is the agent's release, such as "0.3.0".
+	// agent_version is the agent's release, such as "1.2.0".
 	AgentVersion   *string                `protobuf:"bytes,4,opt,name=agent_version,json=agentVersion" json:"agent_version,omitempty"`
 	Capabilities   *Capabilities          `protobuf:"bytes,5,opt,name=capabilities" json:"capabilities,omitempty"`
 	AgentStartedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=agent_started_at,json=agentStartedAt" json:"agent_started_at,omitempty"`
@@ -1547,7 +1547,7 @@ type StreamStatus struct {
 	// recopies lists the tables that the stream has suspended or is copying again.
 	Recopies *TableRecopies `protobuf:"bytes,30,opt,name=recopies" json:"recopies,omitempty"`
 	// reads_from is the alias of the tablet from which the stream last read copied rows, or is about
-	// to. It is empty until the stream has chosen one. Release 0.3 omits it and reads the primary.
+	// to. It is empty until the stream has chosen one.
 	ReadsFrom *string `protobuf:"bytes,40,opt,name=reads_from,json=readsFrom" json:"reads_from,omitempty"`
 	// no_replica_reason is why the stream reads the primary although the movement asks for a replica.
 	NoReplicaReason *string `protobuf:"bytes,41,opt,name=no_replica_reason,json=noReplicaReason" json:"no_replica_reason,omitempty"`
@@ -2880,8 +2880,7 @@ type ReplicationStatus struct {
 	// then lost, in a restart (MariaDB) or with its data directory. It is empty once the server has
 	// caught up. Until then, received may not include everything that the server acknowledged.
 	RequiredPosition *string `protobuf:"bytes,21,opt,name=required_position,json=requiredPosition" json:"required_position,omitempty"`
-	// applier_blocked is true if an applier is waiting for a lock of another session. Release 0.3
-	// reports only global and table locks.
+	// applier_blocked is true if an applier is waiting for a lock of another session.
 	ApplierBlocked *bool `protobuf:"varint,22,opt,name=applier_blocked,json=applierBlocked" json:"applier_blocked,omitempty"`
 	// data_lost is true if the server lost its data directory and has not caught up. It may lack far
 	// more than the latest commits.

@@ -2238,7 +2238,7 @@ type VSchema struct {
 	Json      *string                `protobuf:"bytes,1,opt,name=json" json:"json,omitempty"`
 	UpdatedAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
 	// generation grows with each write of this record, and a change of the database's home writes it
-	// too. It is absent if release 0.3 wrote the record.
+	// too.
 	Generation    *uint64 `protobuf:"varint,3,opt,name=generation" json:"generation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2413,7 +2413,7 @@ type Account struct {
 	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,11,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
 	// grants_id is random. It changes with the grants that can apply to a database other than the
-	// first of a keyspace, and is absent until they do in cluster version 0.4.
+	// first of a keyspace, and is absent until they do.
 	GrantsId      *uint64 `protobuf:"fixed64,12,opt,name=grants_id,json=grantsId" json:"grants_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

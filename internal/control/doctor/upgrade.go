@@ -42,7 +42,7 @@ func (f *Findings) CheckTopoMembers(members []upgrade.Process, own upgrade.Versi
 	for _, m := range members {
 		if v, known := upgrade.OfRelease(m.Release).Get(); known && v.Before(own) {
 			f.Add(Info, "version_skew", "etcd "+m.Name,
-				fmt.Sprintf("this member of `pelorus topo` runs release %s, whose access rules refuse the "+
+				fmt.Sprintf("this member of `pelorus topo` runs release %s, whose access rules may refuse the "+
 					"features of %s", m.Release, own),
 				fmt.Sprintf("restart it with release %s; `pelorus upgrade finalize` requires that", own))
 		}

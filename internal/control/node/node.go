@@ -167,8 +167,8 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	dialer := discovery.NewDialer(security.Node)
 	defer dialer.Close()
 	o, err := newOrchestrator(cfg, identity{
-		clusterVersion: clusterVersion, transport: security.Node,
-		name: name, address: security.Node.Advertise(ln.Addr().String()),
+		transport: security.Node,
+		name:      name, address: security.Node.Advertise(ln.Addr().String()),
 		hooks:    hooks.New(hookConfig, name, log),
 		accounts: creds, cluster: func() string { return guard.Header().Cluster },
 	}, tp, dialer, log)

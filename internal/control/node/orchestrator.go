@@ -20,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/binlogs"
 	"github.com/pelorusdb/pelorus/internal/ops/indexes"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movedatabase"
@@ -38,9 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -68,11 +65,10 @@ type orchestrator struct {
 // identity holds the identity and settings of this control node.
 type identity struct {
 	// transport has the certificate with which this node calls others.
-	transport      *transport.Node
-	name, address  string
-	hooks          *hooks.Hooks
-	accounts       credentials.Credentials
-	clusterVersion *clusterversion.Tracker
+	transport     *transport.Node
+	name, address string
+	hooks         *hooks.Hooks
+	accounts      credentials.Credentials
 	// cluster returns the cluster's ID.
 	cluster func() string
 }
@@ -93,7 +89,7 @@ func newOrchestrator(
 	var err error
 	if o.backups, err = backups.New(backups.Deps{
 		Storage: cfg.Backup, Cluster: n.cluster, Topo: tp, Agents: dialer, Fleet: o.fleet, Owns: o.member.Owns,
-		Limits: cfg.BackupLimits, Require: n.clusterVersion.Require, Log: log,
+		Limits: cfg.BackupLimits, Log: log,
 	}); err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
@@ -104,10 +100,9 @@ func newOrchestrator(
 	}
 	o.workflows, err = run.New(run.Config{
 		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
-		Kinds:            slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions}),
-		Sealer:           n.accounts.Sealer(),
-		SealsCheckpoints: func() bool { return n.clusterVersion.Active(upgrade.SealedCheckpoints) },
-		Admit:            o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
+		Kinds:  slices.Concat(kinds, o.backups.Kinds(), []run.Kind{&o.suggestions}),
+		Sealer: n.accounts.Sealer(),
+		Admit:  o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
@@ -116,7 +111,6 @@ func newOrchestrator(
 	o.indexes = indexes.Supervisor{
 		Deps: indexes.Deps{Deps: o.movements.Deps, DBA: n.accounts.DBA}, Workflows: o.workflows,
 		Name: n.name, Owns: o.member.Owns, Log: log,
-		Enabled: func() bool { return n.clusterVersion.Active(upgrade.GlobalIndexes) },
 	}
 	o.imports = imports.Supervisor{
 		Requests: imports.Requests{Topo: tp, App: n.accounts.App, Stream: n.accounts.Stream},
@@ -174,7 +168,6 @@ func workflowKinds(
 			DropIndexes:   schemas.DropIndexesForCutover, Schemas: schemas,
 		}),
 		[]run.Kind{schemas.DDLKind(log)},
-		backfill.Kinds(backfill.Deps{Deps: movementDeps, VSchema: compiled}),
 		indexes.Kinds(indexDeps),
 		verify.Kinds(verify.Deps{
 			Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled, Indexes: &indexDeps,

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Triggers often add rows with generated keys or UUID() to an audit table. If the transaction has
@@ -32,7 +31,7 @@ type auditRows struct {
 
 // trackAudits notes the audit tables of a write that is about to run on p.
 func (b *Backend) trackAudits(ctx context.Context, p *ShardSession, pl *plan.Plan, mayBeReplayed bool) {
-	if p.endpoint == nil || !b.cfg.ClusterVersion.Active(upgrade.RedoParts) {
+	if p.endpoint == nil {
 		return
 	}
 	for _, table := range pl.Volatility.Audits {

@@ -36,7 +36,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -63,8 +62,6 @@ type Config struct {
 	AccountWait time.Duration
 	Fence       *planfence.Fence   // may be nil
 	ReadLocks   *readlock.Registry // may be nil
-	// ClusterVersion determines the grants of the users' server accounts.
-	ClusterVersion *clusterversion.Tracker
 	// Shadow is set only for the other side of the rehearsal of a SHARD BY.
 	Shadow *rewrite.Shadow
 	// ReloadCatalog returns when Targets has the current schema of a database.

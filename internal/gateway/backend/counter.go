@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -64,9 +63,6 @@ func (b *Backend) ResetCounter(database, table string) (failed bool) {
 	err := t.Reset(ctx)
 	if err != nil {
 		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "database", database, "table", table, "error", err)
-	}
-	// A legacy counter that is in use is not raised by the reset.
-	if err != nil || t.Legacy {
 		b.cfg.counters.Suspect(database, table, t.Servers.Shards())
 	}
 	return err != nil && t.Column != ""
@@ -87,7 +83,7 @@ func (b *Backend) ReadCounter(table *vschema.Table, column *catalog.Column) (uin
 	for _, sh := range db.Shards {
 		if sh.Primary != nil && sh.Primary.Healthy() {
 			reachable = append(reachable, sh.Name)
-		} else if !t.Legacy && sh == db.Find(t.Location()) {
+		} else if sh == db.Find(t.Location()) {
 			cause := errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 			return 0, errcode.Wrap(errcode.CounterUnavailable, cause, t.Name)
 		}
@@ -125,7 +121,6 @@ func (b *Backend) locateCounter(snap *discovery.Snapshot, t *autoinc.Table) erro
 	t.DBName = db.DBName
 	t.Servers = counterServers{b, db}
 	t.Layout = snap.Layout
-	t.Legacy = !b.cfg.ClusterVersion.Active(upgrade.CachedCounters)
 	if sh := db.Keyspace.First.Find(t.Location()); sh != nil {
 		t.Term = sh.Term
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // binding is a user's identity in a keyspace, with the inputs that determine it. It is immutable.
@@ -29,17 +28,13 @@ type binding struct {
 	account  *users.Account
 	keyspace string
 	links    *privilege.Links
-	guard    bool // upgrade.GuardedLookups is active
 	identity *pool.Identity
 	server   privilege.Account
 }
 
 // follows reports whether b, which may be nil, was derived from these inputs.
-func (b *binding) follows(account *users.Account, links *privilege.Links, guard bool) bool {
-	if b == nil {
-		return false
-	}
-	return b.account == account && b.links == links && b.guard == guard
+func (b *binding) follows(account *users.Account, links *privilege.Links) bool {
+	return b != nil && b.account == account && b.links == links
 }
 
 // bindings lets the sessions of a user share an identity, and thus pooled connections.
@@ -56,16 +51,16 @@ type bindingKey struct {
 // maxBindings limits the entries that dropped users and keyspaces can leave behind.
 const maxBindings = 100_000
 
-func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.Snapshot, guard bool) *binding {
+func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.Snapshot) *binding {
 	links := snap.Links
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := bindingKey{account.Name, keyspace}
 	old := t.latest[key]
-	if old.follows(account, links, guard) {
+	if old.follows(account, links) {
 		return old
 	}
-	server := privilege.ForUser(account.Name, account.Grants, account.GrantsID, keyspace, *links, guard)
+	server := privilege.ForUser(account.Name, account.Grants, account.GrantsID, keyspace, *links)
 	// Any name but a keyspace's can become a database here, which must not change the identity.
 	isKeyspace := func(name string) bool { return snap.Keyspaces[name] != nil }
 	hasNoDatabase := len(server.Grants) == 0 && !server.MayUseFurther(isKeyspace)
@@ -85,7 +80,7 @@ func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.
 	if t.latest == nil || len(t.latest) >= maxBindings {
 		t.latest = map[bindingKey]*binding{}
 	}
-	t.latest[key] = &binding{account, keyspace, links, guard, id, server}
+	t.latest[key] = &binding{account, keyspace, links, id, server}
 	return t.latest[key]
 }
 
@@ -109,9 +104,8 @@ func (b *Backend) binding(keyspace string) *binding {
 	}
 	// The session's last result saves the lock of the shared table.
 	last, snap := b.bound.Load(), b.cfg.Targets.Current()
-	guard := b.cfg.ClusterVersion.Active(upgrade.GuardedLookups)
-	if !last.follows(account, snap.Links, guard) || last.keyspace != keyspace {
-		last = b.cfg.bindings.get(account, keyspace, snap, guard)
+	if !last.follows(account, snap.Links) || last.keyspace != keyspace {
+		last = b.cfg.bindings.get(account, keyspace, snap)
 		b.bound.Store(last)
 	}
 	return last

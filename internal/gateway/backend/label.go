@@ -12,18 +12,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/undo/label"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // This file adds to a shard's binlog what only the gateway knows: the user, for an undo, and the
 // order and purpose of the writes, for a merged binlog. See docs/design/merged-binlog.md.
 
 // Labels reports whether the writes of a plan, which may be nil, get a label for the binlog.
-func (b *Backend) Labels(p *plan.Plan) bool {
-	version := b.cfg.ClusterVersion
-	isRowChange := p != nil && p.Class == plan.Write
-	return isRowChange && version != nil && version.Active(upgrade.Undo)
-}
+func (b *Backend) Labels(p *plan.Plan) bool { return p != nil && p.Class == plan.Write }
 
 // isMerged reports whether the keyspace of sh has a merged binlog.
 func isMerged(sh *discovery.Shard) bool { return sh.Keyspace.Binlog != nil }

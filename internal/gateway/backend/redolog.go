@@ -8,7 +8,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // redoLog has the statements that a replay of one shard's transaction would run.
@@ -90,15 +89,11 @@ func (b *Backend) spillRedo() error {
 	if inMemory <= b.cfg.MaxRedoBytes {
 		return nil
 	}
-	err := b.cfg.ClusterVersion.Require(upgrade.RedoParts)
 	for _, p := range t.shardSessions {
-		if err == nil {
-			err = p.redo.Spill()
+		if err := p.redo.Spill(); err != nil {
+			t.redoIsFull = true
+			return errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
 		}
-	}
-	if err != nil {
-		t.redoIsFull = true
-		return errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
 	}
 	return nil
 }
@@ -114,8 +109,7 @@ func (b *Backend) setRedo(to *txn.Participant, p *ShardSession) (err error) {
 		to.Database = p.shard.Database.DBName
 	}
 	// A single row is cheaper, but the statement that saves it must fit in max_allowed_packet.
-	prefersParts := log.Size() > redo.PartBytes && b.cfg.ClusterVersion.Active(upgrade.RedoParts)
-	if prefersParts || log.Spilled() || log.hasImages {
+	if log.Size() > redo.PartBytes || log.Spilled() || log.hasImages {
 		to.Stream = log.Reader()
 		to.Reserve = log.reserve
 		return nil

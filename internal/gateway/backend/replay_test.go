@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,8 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator,
@@ -138,7 +137,7 @@ func TestTypedLiteral(t *testing.T) {
 func TestFullRedoLogRefusesWrites(t *testing.T) {
 	b, _, _ := newTwoShardBackend(t, newFake(t))
 	b.Tx.explicit = true
-	b.cfg.ClusterVersion = clusterversion.NewTracker(nil, upgrade.Own(), nil, b.cfg.Log)
+	t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "missing"))
 	write := &plan.Plan{Class: plan.Write}
 	for _, p := range b.Tx.shardSessions {
 		if err := b.AdmitReplay(t.Context(), p, write, false); err != nil {
@@ -146,7 +145,6 @@ func TestFullRedoLogRefusesWrites(t *testing.T) {
 		}
 		b.RecordWrite(p, WriteRecord{Plan: write, SQL: make([]byte, b.cfg.MaxRedoBytes*2/3)})
 	}
-	// The cluster version is unknown, so no record may have parts.
 	last := b.Tx.shardSessions[1]
 	if err := b.AdmitReplay(t.Context(), last, write, false); !errcode.Has(err, errcode.RedoTooLarge) {
 		t.Errorf("a further write: %v, want PLR1211", err)

@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // These limit how long a snapshot waits for a shard before it leaves that shard out.
@@ -117,7 +116,7 @@ func (b *Backend) startSnapshot() error {
 			usable = append(usable, name)
 		}
 	}
-	if len(usable) > 1 && !b.pausesAllKeyspaces() {
+	if len(usable) > 1 {
 		return nil
 	}
 	return b.addToSnapshot(usable)
@@ -151,12 +150,6 @@ func (b *Backend) extendSnapshot(p *plan.Plan) error {
 		return errcode.New(errcode.NoSnapshot, "the transaction is too old to add keyspace "+wanted[0])
 	}
 	return b.addToSnapshot(wanted)
-}
-
-// pausesAllKeyspaces reports whether a snapshot must cover the whole cluster, because a gateway of
-// the previous release may commit across keyspaces without markers.
-func (b *Backend) pausesAllKeyspaces() bool {
-	return b.Route.Scope.Primary() && !b.cfg.ClusterVersion.Active(upgrade.KeyspaceSnapshots)
 }
 
 // mayUse reports whether the user's statements can reach a keyspace, if only through a lookup
@@ -226,11 +219,7 @@ func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 			pairs = append(pairs, [2]string{owner.Name, lookup.Name})
 		}
 	}
-	start := wanted
-	if b.pausesAllKeyspaces() {
-		start = append(a.snap.KeyspaceNames(), wanted...)
-	}
-	a.group = groupOf(start, pairs, a.canJoin)
+	a.group = groupOf(wanted, pairs, a.canJoin)
 	for _, name := range a.group {
 		if slices.Contains(wanted, name) || b.mayUse(name) {
 			a.joined = append(a.joined, name)

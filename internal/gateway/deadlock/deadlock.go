@@ -41,8 +41,8 @@ const (
 	calmTime = 2 * time.Second
 	// warnInterval limits the warnings about servers that cannot be observed.
 	warnInterval = time.Minute
-	// restartableOffset makes a statement younger than all that cannot restart. With a field of its
-	// own, gateways of release 0.3 would choose another victim than later ones.
+	// restartableOffset makes a statement younger than all that cannot restart, so that one
+	// comparison of ages chooses the victim.
 	restartableOffset = 1 << 60
 )
 

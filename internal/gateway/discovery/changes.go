@@ -47,12 +47,9 @@ func changesOf(before *Snapshot, version uint64, names []string) changes {
 
 // topologyChanges returns the changes of after, which follows before and has the same catalog.
 func topologyChanges(before, after *Snapshot) changes {
-	wasVersion, wasKnown := before.ClusterVersion.Get()
-	version, isKnown := after.ClusterVersion.Get()
-	sameVersion := version == wasVersion && isKnown == wasKnown
 	// A new keyspace, a dropped database and new routing rules all change the layout.
 	// From the first merged binlog on, @@server_id and similar variables depend on the session.
-	if !sameVersion || after.Layout != before.Layout || len(after.Binlogs) > len(before.Binlogs) {
+	if after.Layout != before.Layout || len(after.Binlogs) > len(before.Binlogs) {
 		return changes{shared: after.Version}
 	}
 	var names []string

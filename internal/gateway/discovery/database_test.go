@@ -7,8 +7,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // shardNames returns the serving shards of a database, or "none" if the snapshot lacks it.
@@ -27,7 +25,6 @@ func shardNames(s *Snapshot, database string) string {
 func TestDatabasesFollowTheirHomes(t *testing.T) {
 	x := newFixture(t)
 	ctx := t.Context()
-	x.must(clusterversion.Create(ctx, x.top, upgrade.Own()))
 	x.keyspace("shop", "-80", "80-")
 	awaitShards := func(tabletType, database, want string) *Snapshot {
 		t.Helper()
@@ -93,19 +90,4 @@ func TestDatabasesFollowTheirHomes(t *testing.T) {
 		return nil
 	}))
 	awaitShards("", "compact", "none")
-}
-
-func TestFinalizingAdmitsUndeclaredTables(t *testing.T) {
-	x := newFixture(t)
-	x.keyspace("shop", "-80", "80-")
-	s := x.await("the keyspace", func(s *Snapshot) bool { return shardNames(s, "shop") == "-80 80-" })
-	if _, err := s.VSchema.FindTable("shop", "", "t"); !errcode.Has(err, errcode.NoSuchTable) {
-		t.Errorf("before finalizing: %v", err)
-	}
-	_, err := x.top.Txn(t.Context(), nil, []topo.Op{clusterversion.Put(upgrade.Own())})
-	x.must(err)
-	x.await("the table is at the home", func(s *Snapshot) bool {
-		table, err := s.VSchema.FindTable("shop", "", "t")
-		return err == nil && table.Pinned != nil
-	})
 }

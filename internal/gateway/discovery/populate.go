@@ -7,7 +7,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // The read-only tablet types.
@@ -22,7 +21,6 @@ func (w *Watcher) populate(
 	snap.Keyspaces = make(map[string]*Keyspace, len(w.views))
 	inputs := make(map[string]vschema.Input, len(w.Current().Databases))
 	snap.Binlogs = w.enabledBinlogs()
-	requireEntries := !upgrade.Placement.Active(w.clusterVersion)
 	addKeyspace := func(name string) *Keyspace {
 		ks := newKeyspace(name, shards[name], serves)
 		ks.tabletType = tabletType
@@ -53,7 +51,6 @@ func (w *Watcher) populate(
 			}
 			in := stored.Input()
 			in.Shards = serving
-			in.RequireEntries = requireEntries
 			inputs[stored.Name] = in
 		}
 	}

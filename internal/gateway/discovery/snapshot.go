@@ -14,13 +14,11 @@ import (
 	"sync/atomic"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Endpoint is a server that statements can be sent to. Its pool is shared between snapshots as long
@@ -172,8 +170,6 @@ type Snapshot struct {
 	VSchema   *vschema.Cluster
 	Catalog   *catalog.Catalog // see Watcher.SetCatalog
 	Links     *privilege.Links // replaced only when the links change
-	// ClusterVersion is the last known one. VSchema has been compiled for it.
-	ClusterVersion fact.Fact[upgrade.Version]
 	// Layout is incremented when a database is dropped, or its serving shards, its home or the
 	// routing rules change. Plans built for an earlier layout are invalid.
 	Layout uint64

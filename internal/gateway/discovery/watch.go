@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -21,7 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Config configures a Watcher.
@@ -62,7 +60,6 @@ type Watcher struct {
 	stored         map[string]vschema.Input    // see VSchemas
 	terms          map[string]*termState       // by keyspace/shard
 	linker         privilege.Linker
-	clusterVersion fact.Fact[upgrade.Version]
 	version        uint64
 	changed        chan struct{} // closed and replaced at each new snapshot
 }
@@ -152,23 +149,12 @@ func (w *Watcher) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	running := map[string]context.CancelFunc{}
-	versions := w.topo.WatchRange(ctx, topo.ClusterVersionKey)
 	global := w.topo.WatchGlobal(ctx)
-	var names <-chan []string
+	names := w.topo.WatchKeyspaces(ctx)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case r, ok := <-versions:
-			if !ok {
-				return
-			}
-			w.setClusterVersion(upgrade.Parse(string(r.Records[topo.ClusterVersionKey])))
-			// The keyspaces come second. Without the version, the first snapshots would refuse
-			// every table that has no vschema entry.
-			if names == nil {
-				names = w.topo.WatchKeyspaces(ctx)
-			}
 		case g, ok := <-global:
 			if !ok {
 				global = nil
@@ -300,24 +286,11 @@ func (w *Watcher) setRules(rules string) {
 	w.rebuild()
 }
 
-func (w *Watcher) setClusterVersion(read fact.Fact[upgrade.Version]) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	version, known := read.Get()
-	last, hadVersion := w.clusterVersion.Get()
-	// Tables without an entry do not go away with a deleted or damaged record.
-	if !known || hadVersion && version == last {
-		return
-	}
-	w.clusterVersion = read
-	w.rebuild()
-}
-
 // rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.
 func (w *Watcher) rebuild() {
 	w.version++
 	before := w.Current()
-	snap := &Snapshot{Version: w.version, Catalog: before.Catalog, ClusterVersion: w.clusterVersion}
+	snap := &Snapshot{Version: w.version, Catalog: before.Catalog}
 	used := map[string]bool{}
 	var superseded []*pool.Pool
 	shards := make(map[string][]*Shard, len(w.views))

@@ -135,7 +135,7 @@ func (w *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 	if w.table.Autocommit {
 		return nil
 	}
-	// A write_only table is being filled, and the backfill may not have written the row yet.
+	// A write_only table need not have an entry for every row of its owner.
 	// Deleting a missing row would lock its gap, and two such transactions would deadlock when they
 	// insert their new values. So the row is inserted first, which needs its exact shard.
 	mayBeMissing := w.table.WriteOnly

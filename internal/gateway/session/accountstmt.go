@@ -98,7 +98,7 @@ func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error
 		if err := e.Authorize(actor, st); err != nil {
 			return err
 		}
-		return e.ApplyIn(s.shared.ClusterVersion.Version(), st)
+		return e.Apply(st)
 	})
 	if err != nil {
 		return err

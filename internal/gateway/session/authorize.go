@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // sees reports whether the user has a privilege in a database.
@@ -31,7 +30,7 @@ func (s *Session) authorize(p *plan.Plan) error {
 	}
 	// The privilege may have been revoked since USE, or since the statement was prepared.
 	if s.back.Route.Scope.Shard != "" || p.Fast != nil && p.Fast.Kind == plan.OneShard {
-		if err := s.shared.checkShardAccess(s.user.global); err != nil {
+		if err := checkShardAccess(s.user.global); err != nil {
 			return err
 		}
 	}
@@ -81,8 +80,8 @@ func hideRowValues(warnings []backend.Warning) {
 
 // checkShardAccess returns an error unless an account with the global privileges may select a
 // shard. That bypasses the vschema and the constraints across shards.
-func (sh *Shared) checkShardAccess(global grant.Privilege) error {
-	if global.Has(grant.ShardAdmin) || !sh.ClusterVersion.Active(upgrade.ShardPrivilege) {
+func checkShardAccess(global grant.Privilege) error {
+	if global.Has(grant.ShardAdmin) {
 		return nil
 	}
 	return errcode.New(errcode.PrivilegeNeeded, grant.ShardAdmin.String())
@@ -167,7 +166,7 @@ func (s *Session) authorizeLocal(snap *discovery.Snapshot, stmt parse.Statement)
 		}
 	case *parse.LoadDataStmt, *parse.LockTablesStmt, *parse.ExplainStmt:
 		if s.back.Route.Scope.Shard != "" {
-			if err := s.shared.checkShardAccess(s.user.global); err != nil {
+			if err := checkShardAccess(s.user.global); err != nil {
 				return err
 			}
 		}

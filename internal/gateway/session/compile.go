@@ -258,8 +258,6 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		SelectLimit: s.vars.SelectLimit(),
 		Visible:     s.visibleIn(snap),
 		Privileges:  s.privilegesOn,
-
-		ClusterVersion: snap.ClusterVersion,
 	}
 }
 

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // beginDDL refuses DDL that would break a constraint, hide rows or make replicas diverge. It
@@ -29,13 +28,6 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	}
 	if s.back.Mode.MariaDB {
 		if err := ddl.CheckReplicable(q.tree); err != nil {
-			return nil, err
-		}
-	}
-	// Without the journal, the servers would skip a clause in a comment, and leave the table
-	// unplaced.
-	if x := ddl.Of(q.tree); x != nil && x.ShardBy != nil {
-		if err := upgrade.Placement.Require(q.snap.ClusterVersion); err != nil {
 			return nil, err
 		}
 	}

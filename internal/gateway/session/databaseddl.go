@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -308,9 +307,6 @@ func (s *Session) alterSharding(x *parse.DDLStmt, name string, sql []byte) (wire
 	snap := s.shared.Targets.Current()
 	if liveDatabase(snap, name) == nil {
 		return wire.OK{}, errcode.New(errcode.NoSuchDatabase, name)
-	}
-	if err := upgrade.Databases.Require(snap.ClusterVersion); err != nil {
-		return wire.OK{}, err
 	}
 	client, err := s.databaseClient(x, name)
 	if err != nil {

@@ -20,7 +20,7 @@ func (s *Session) placeEvent(q *query) error {
 	}
 	name := s.databaseOfDDL(x, q.plan)
 	db, serving := q.snap.VSchema.Database(name), q.snap.Databases[name]
-	if db == nil || db.RequireEntries || serving == nil {
+	if db == nil || serving == nil {
 		return nil
 	}
 	home := serving.HomeShard()

@@ -37,10 +37,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/topo/users/userstest"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // testTimeout bounds the waits in these tests.
@@ -269,17 +267,15 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 		}
 	}
 	reg, plans := clients.New(), plancache.New()
-	version := clusterversion.NewTracker(nil, upgrade.Own(), []byte(upgrade.Own().String()), log)
 	sh := &Shared{
-		ClusterVersion: version,
-		Targets:        targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{
+		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{
 			Settings: variables.NewSettingsTable(), MaxUser: 10, WriteTimeout: time.Minute,
 		}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg,
 		Server: fakeConfig("9.7.4-pelorus"), Cutovers: new(schematrack.Cutovers),
 		Backend: &backend.Config{
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}),
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
-			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, ClusterVersion: version, Log: log,
+			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 			HotKeys: hotkeys.New(),
 		},
 		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // This file makes DDL treat global indexes as parts of their tables. See
@@ -56,12 +55,6 @@ func (s *Session) beginIndexDDL(q *query) error {
 	if db := q.snap.VSchema.Database(database); db == nil || !db.Sharded {
 		return nil
 	}
-	// No index table can exist before the feature is active. The version of this gateway can be
-	// late, though, so only what is new depends on it.
-	isActive := s.shared.ClusterVersion.Active(upgrade.GlobalIndexes)
-	if !isActive && ddl.DeclaresGlobal(x) {
-		return s.shared.ClusterVersion.Require(upgrade.GlobalIndexes)
-	}
 	// An operator must be able to repair a selected shard whose schema cannot be read.
 	onAllShards := s.back.Route.Scope.Shard == ""
 	if err := s.loadDatabase(database, onAllShards); err != nil {
@@ -75,7 +68,7 @@ func (s *Session) beginIndexDDL(q *query) error {
 	}
 	// TRUNCATE would empty a temporary table of that name instead, and report success.
 	mayMissTable := x.Verb == "TRUNCATE" && s.back.Tx.MayHaveTemporaryTables()
-	if !isActive || !onAllShards || mayMissTable {
+	if !onAllShards || mayMissTable {
 		change.OnlyDrops()
 	}
 	// Unknown syntax could do anything to the rows, but is usually a typing mistake. That must not
@@ -132,7 +125,7 @@ func (s *Session) endIndexDDL(succeeded bool, announcement *bus.SchemaChange) {
 // storeVSchema stores a vschema, and changes the index tables to match it.
 func (s *Session) storeVSchema(c VSchemaChange) error {
 	isSharded := c.Before.Database(c.Database).Sharded || c.After.Database(c.Database).Sharded
-	if !isSharded || s.shared.Schemas == nil || !s.shared.ClusterVersion.Active(upgrade.GlobalIndexes) {
+	if !isSharded || s.shared.Schemas == nil {
 		_, err := s.putVSchema(c)
 		return err
 	}
@@ -174,7 +167,7 @@ func (s *Session) putVSchema(c VSchemaChange) (fenced bool, _ error) {
 // KILL, only causes a warning.
 func (s *Session) awaitIndexes() []backend.Warning {
 	work := &s.stmt.indexes
-	if len(work.tables) == 0 || !s.shared.ClusterVersion.Active(upgrade.GlobalIndexes) {
+	if len(work.tables) == 0 {
 		return nil
 	}
 	// The database has become idle during an online schema change. Without its new schema, the

@@ -26,7 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // This file connects a session with package ddljournal. See docs/design/journaled-ddl.md.
@@ -65,7 +64,7 @@ func (s *Session) usesJournal(q *query) bool {
 	if s.changedOnSource(q) != nil {
 		return false
 	}
-	return !staysOnShard && upgrade.Placement.Require(q.snap.ClusterVersion) == nil && ddljournal.Applies(q.tree)
+	return !staysOnShard && ddljournal.Applies(q.tree)
 }
 
 // runJournaled has the journal plan q. It returns nil if the caller must run q, which may have a

@@ -51,7 +51,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
@@ -84,18 +83,16 @@ type Shared struct {
 	Topo      *topo.Topo    // for account statements and requests to other gateways
 	TopoRate  *rate.Limiter // see withTopo
 	// Sealer opens the row values in the errors of online schema changes.
-	Sealer rowdata.Sealer
-	// ClusterVersion gates new features.
-	ClusterVersion *clusterversion.Tracker
-	Digests        *digests.Recorder
-	Rules          *rules.Set
-	Insight        *insight.Cluster
-	Tracer         *tracing.Tracer // nil if tracing is off
-	Limits         Limits
-	Cell           string
-	MariaDB        bool   // announced flavor
-	Version        string // announced version, such as 9.7.4-pelorus
-	Log            *slog.Logger
+	Sealer  rowdata.Sealer
+	Digests *digests.Recorder
+	Rules   *rules.Set
+	Insight *insight.Cluster
+	Tracer  *tracing.Tracer // nil if tracing is off
+	Limits  Limits
+	Cell    string
+	MariaDB bool   // announced flavor
+	Version string // announced version, such as 9.7.4-pelorus
+	Log     *slog.Logger
 
 	// Fence is for statements that change a vschema.
 	Fence gatewayfence.Fence

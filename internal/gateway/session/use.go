@@ -40,7 +40,7 @@ func (sh *Shared) resolve(a *users.Account, currentDatabase, name string) (route
 		err = errcode.New(errcode.DatabaseDenied, a.Name.User, database)
 	}
 	if err == nil && sc.Shard != "" {
-		err = sh.checkShardAccess(a.Grants.Global())
+		err = checkShardAccess(a.Grants.Global())
 	}
 	return sc, err
 }

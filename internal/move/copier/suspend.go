@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -46,7 +47,7 @@ type Recovery struct {
 	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The
 	// stream suspends all tables and continues at the source's current position.
 	SkipBinlog string
-	// SuspendsInBulk makes SkipBinlog use Progress.AllSuspended, which release 0.3 does not know.
+	// SuspendsInBulk makes SkipBinlog use Progress.AllSuspended, which does not grow with the tables.
 	SuspendsInBulk bool
 	// StopAtAlter is true if the operator wants the stream to fail at an ALTER TABLE statement.
 	StopAtAlter bool
@@ -126,8 +127,15 @@ func suspend(reason string, tables ...Table) *SuspendError {
 	return e
 }
 
-// statementReason returns the reason for suspending a table at a statement.
-func statementReason(q tailer.Statement) string { return "the source ran " + plainText(q) }
+// statementReason returns the reason for suspending a table at a statement. Reasons are stored, and
+// every role can read them.
+func statementReason(q tailer.Statement) string {
+	text := plainText(q)
+	if ddl.ScopeOf([]byte(q.Text), q.Mode()).Unknown { // it may be a write in statement format
+		text = rowdata.Statement(text, 200).String()
+	}
+	return "the source ran " + text
+}
 
 // withStale returns p with the state of one table replaced, or removed if state is nil. It counts
 // as a batch, so that a resumed run prefers the progress of a target that has not saved it.

@@ -172,7 +172,7 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 		return nil
 	}
 	// The cutover reads the triggers itself, and moves those that the table has by then.
-	if s.GetExtended() && ddl.ScopeOf([]byte(q.Text), q.Mode()).Trigger {
+	if ddl.ScopeOf([]byte(q.Text), q.Mode()).Trigger {
 		return nil
 	}
 	// No server enforces a gained key yet, so its parent can be truncated or dropped.

@@ -18,9 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
-// untilFinalized ends the reasons that apply only to a change that is not extended.
-const untilFinalized = "until `pelorus upgrade finalize`"
-
 // blockNeeded is an errcode.NotOnline that does not apply if writes are blocked during the copy.
 type blockNeeded struct{ error }
 
@@ -65,10 +62,7 @@ func checkTable(ctx context.Context, conn *client.Conn, admin blockers.Query, c 
 		return nil, err
 	}
 	for _, k := range all {
-		switch {
-		case c.isChildKey(k) && !c.GetExtended():
-			reasons = append(reasons, "foreign key "+k.Name+" of table "+k.ChildTable+" cannot move "+untilFinalized)
-		case k.ChildTable == c.GetTable() && k.ParentDatabase != "":
+		if k.ChildTable == c.GetTable() && k.ParentDatabase != "" {
 			reasons = append(reasons, "foreign key "+k.Name+" refers to another database")
 		}
 	}

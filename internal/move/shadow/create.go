@@ -45,7 +45,7 @@ const maxNameLength = 64
 // checkName returns the name of a CHECK constraint on a helper table. MySQL requires names that are
 // unique in the database, and cannot rename a constraint. RENAME TABLE does restore generated
 // names. Other names alternately gain and lose ddl.CheckMark. A leading underscore takes its place
-// if the name has no room for it, or if gateways of release 0.3 may be running.
+// if the name has no room for it.
 func (c Change) checkName(name, helper string) string {
 	if suffix, generated := strings.CutPrefix(name, c.GetTable()+"_chk_"); generated {
 		return helper + "_chk_" + suffix
@@ -53,7 +53,7 @@ func (c Change) checkName(name, helper string) string {
 	if plain := ddl.ClientCheckName(name); plain != name && plain != "" {
 		return plain
 	}
-	if c.GetExtended() && utf8.RuneCountInString(name) < maxNameLength {
+	if utf8.RuneCountInString(name) < maxNameLength {
 		return name + ddl.CheckMark
 	}
 	if plain, ok := strings.CutPrefix(name, "_"); ok && plain != "" {
@@ -156,9 +156,6 @@ func CheckStatement(ctx context.Context, conn *client.Conn, c Change) error {
 	if err != nil {
 		return err
 	}
-	if s.ChangesForeignKeys && !c.GetExtended() {
-		return ddl.Refuse("a copy cannot add or drop a foreign key " + untilFinalized)
-	}
 	if s.ChangesForeignKeys || len(s.Constraints) > 0 {
 		return nil
 	}
@@ -198,11 +195,7 @@ func CreateShadow(
 		return l, false, err
 	}
 	for i, k := range oldKeys {
-		name := strings.ToLower(k.Name)
-		if slices.Contains(s.Constraints, name) && !c.GetExtended() {
-			return l, false, ddl.Refuse("a copy cannot drop foreign key " + k.Name + " " + untilFinalized)
-		}
-		renamed[name] = keys.own[i].Name
+		renamed[strings.ToLower(k.Name)] = keys.own[i].Name
 	}
 
 	begin := c.tag() + "ALTER TABLE " + c.qualified(shadow) + " "

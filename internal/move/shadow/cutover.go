@@ -189,12 +189,10 @@ func (c *Cutover) Block(ctx context.Context) error {
 	if err := c.block(ctx, c.GetTable(), serving); err != nil {
 		return err
 	}
-	if c.GetExtended() {
-		if err := c.checkAlone(ctx); err != nil {
-			return err
-		}
+	if err := c.checkAlone(ctx); err != nil {
+		return err
 	}
-	if c.GetExtended() && c.renames {
+	if c.renames {
 		d, err := c.findDependents(ctx)
 		if err != nil {
 			return err

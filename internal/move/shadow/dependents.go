@@ -107,32 +107,10 @@ func (c *Cutover) loadDependents(ctx context.Context) (*dependents, error) {
 	return d, nil
 }
 
-// recordedDependents returns the dependents of a change that is not extended. Release 0.3 may have
-// swapped its tables, and saves nothing. The only dependents are the foreign keys in the record.
-func (c *Cutover) recordedDependents(ctx context.Context) (_ *dependents, err error) {
-	// The helper table is named after the definition that does not serve.
-	servesOld, err := applier.TableExists(ctx, c.Conn, c.GetDatabase(), c.helper(newSide))
-	if err != nil {
-		return nil, err
-	}
-	d := &dependents{Table: c.GetTable(), Previous: c.helper(oldSide), Next: c.helper(newSide)}
-	clauses := c.GetNewForeignKeys()
-	if servesOld {
-		d.Previous, d.Next = d.Next, d.Previous
-		clauses = c.GetOldForeignKeys()
-	}
-	d.Keys, err = parseForeignKeys(clauses)
-	return d, err
-}
-
 // restoreDependents completes a swap, if there was one. Each statement is atomic, and a later call
 // continues where this one has stopped. The table and its parents must still be blocked.
 func (c *Cutover) restoreDependents(ctx context.Context) error {
 	d, err := c.loadDependents(ctx)
-	saved := d != nil
-	if err == nil && !c.GetExtended() && len(c.GetOldForeignKeys()) > 0 {
-		d, err = c.recordedDependents(ctx)
-	}
 	if err != nil || d == nil {
 		return err
 	}
@@ -152,9 +130,6 @@ func (c *Cutover) restoreDependents(ctx context.Context) error {
 		if err := c.moveOwnKeys(ctx, d); err != nil {
 			return fmt.Errorf("move the foreign keys of table %s: %w", d.Table, err)
 		}
-	}
-	if !saved {
-		return nil
 	}
 	// The row must not outlast the block, or a later swap would trust its Filled.
 	return c.Conn.ExecAll(ctx, "DELETE FROM "+move.StreamTable+" WHERE id = "+value.String(c.dependentsID()))

@@ -62,16 +62,6 @@ func TestDependents(t *testing.T) {
 				t.Errorf("got %v, but the key would stay with the old table", err)
 			}
 		})
-		t.Run("before the upgrade is finalized", func(t *testing.T) {
-			f := newFixture(t, s, related)
-			f.settings.Extended = new(false)
-			err := f.begin("FORCE")
-			for _, object := range []string{"trigger logs", "foreign key by_code"} {
-				if err == nil || !strings.Contains(err.Error(), object) {
-					t.Errorf("got %v, want a refusal that names %s", err, object)
-				}
-			}
-		})
 	})
 }
 

@@ -116,7 +116,7 @@ func (f *fixture) create(clauses string) error {
 	ctx, conn := f.t.Context(), f.dial("root")
 	f.SchemaChange = &migrationv1.SchemaChange{
 		Workflow: new("online.t"), Id: new("0123abcd"), Database: new("online"), Table: new("t"),
-		Sql: new("ALTER TABLE t " + clauses), SqlMode: new(strictMode), TimeZone: new(zone), Extended: new(true),
+		Sql: new("ALTER TABLE t " + clauses), SqlMode: new(strictMode), TimeZone: new(zone),
 	}
 	proto.Merge(f.SchemaChange, f.settings)
 	l, _, err := CreateShadow(ctx, conn, f.Change, "")

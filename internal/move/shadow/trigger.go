@@ -132,8 +132,6 @@ func triggerObstacles(
 	}
 	for _, t := range triggers {
 		switch {
-		case !c.GetExtended():
-			reasons = append(reasons, "trigger "+t.Name+" cannot move "+untilFinalized)
 		case isSystemUser(t.definer) && !isSystemUser(systemUsers[0][1]):
 			reasons = append(reasons, "the definer of trigger "+t.Name+" has SYSTEM_USER; "+
 				"run `pelorus schema apply --reassign-definers`")

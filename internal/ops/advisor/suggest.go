@@ -85,13 +85,8 @@ func (a Advisor) SuggestVSchema(
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("suggest a vschema for %s: %w", name, err))
 	}
-	if m.GetInPlace() && len(result.Statements) > 0 {
-		if placed.RequireEntries {
-			out.Warnings = append(out.Warnings, "the statements are refused until `pelorus upgrade finalize`")
-		}
-		if len(placed.Input().Shards) == 1 {
-			out.Warnings = append(out.Warnings, "the keyspace has one shard, so the rows spread only with a reshard")
-		}
+	if m.GetInPlace() && len(result.Statements) > 0 && len(placed.Input().Shards) == 1 {
+		out.Warnings = append(out.Warnings, "the keyspace has one shard, so the rows spread only with a reshard")
 	}
 	describeSuggestion(result, out)
 	return out, nil

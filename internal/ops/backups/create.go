@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/fact"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -190,10 +189,8 @@ func (m *Manager) publish(ctx context.Context, w *run.Work, spec *backupv1.Backu
 	if err := a.Publish(ctx, manifest); err != nil {
 		return err
 	}
-	if m.Require(upgrade.CompactArchive) == nil {
-		if err := a.Summarize(ctx, spec.GetKeyspace()); err != nil {
-			w.Note(spec.GetKeyspace(), "listings are slower until the next backup: "+err.Error())
-		}
+	if err := a.Summarize(ctx, spec.GetKeyspace()); err != nil {
+		w.Note(spec.GetKeyspace(), "listings are slower until the next backup: "+err.Error())
 	}
 	m.invalidate(spec.GetKeyspace())
 	return setBackupResult(w, manifest)

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -41,7 +40,7 @@ func (m *Manager) recordIdle(ctx context.Context) {
 		a, err := m.archive()
 		isDemanded := time.Since(time.Unix(0, m.idleDemandedAt.Load())) < idleDemandPeriod
 		isResponsible := isDemanded || m.Owns("idle shards")
-		if err != nil || !isResponsible || m.Require(upgrade.CompactArchive) != nil {
+		if err != nil || !isResponsible {
 			reports = nil
 			continue
 		}

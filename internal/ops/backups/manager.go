@@ -31,7 +31,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -88,8 +87,6 @@ type Fleet interface {
 type Deps struct {
 	Storage storage.Config
 	Limits  Limits
-	// Require returns an error unless the cluster version allows a feature.
-	Require func(upgrade.Feature) error
 	// Cluster returns the cluster's ID, or "" until it is known.
 	Cluster func() string
 	Topo    *topo.Topo

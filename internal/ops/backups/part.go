@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -155,7 +154,7 @@ func validatePart(spec *backupv1.RestoreSpec) error {
 func (m *Manager) restorePart(
 	ctx context.Context, req *controlv1.RestoreBackupRequest,
 ) (*connect.Response[controlv1.RestoreBackupResponse], error) {
-	if err := cmp.Or(validatePart(req.GetSpec()), m.Require(upgrade.PartialRestore)); err != nil {
+	if err := validatePart(req.GetSpec()); err != nil {
 		return nil, err
 	}
 	r := m.newPartRestore(proto.CloneOf(req.GetSpec()))

@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -137,7 +136,7 @@ func (r *restore) removeOnShard(
 func (r *restore) removeInDatabase(
 	ctx context.Context, t *topov1.Tablet, d *topo.Database, tables []string, orphans []*backupv1.Orphan,
 ) error {
-	keyspace, shard := d.Keyspace, t.GetShard()
+	shard := t.GetShard()
 	var statements []string
 	for _, o := range orphans {
 		if o.GetShard() != "" && o.GetShard() != shard {
@@ -165,16 +164,11 @@ func (r *restore) removeInDatabase(
 		}
 	}
 	if len(tables) > 0 {
-		// MySQL drops tables that refer to each other if one statement names them all. MariaDB
-		// drops them one by one.
+		// The parents and children of foreign keys can be among the tables in any order.
 		drop := "DROP TABLE IF EXISTS " + move.IdentList(slices.Compact(slices.Sorted(slices.Values(tables))))
-		if r.cuts[keyspace+"/"+shard].GetFlavor() == gtid.MariaDB.String() {
-			drop = "SET STATEMENT foreign_key_checks = 0 FOR " + drop
-		}
 		statements = append(statements, drop)
 	}
 	for _, sql := range statements {
-		// An agent of release 0.3 ignores the last field, so only a TRUNCATE relies on it.
 		_, err := r.Agents.Agent(t).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
 			Sql: &sql, Database: &d.DBName, SkipForeignKeyChecks: new(true),
 		}))

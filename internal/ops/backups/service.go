@@ -25,7 +25,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -167,9 +166,6 @@ func (m *Manager) CreateBackup(
 	if own := (Limits{}).with(req.Msg.GetLimits()); own != (Limits{}) {
 		if err := own.validate(); err != nil {
 			return nil, invalid(err)
-		}
-		if err := m.Require(upgrade.BackupLimits); err != nil {
-			return nil, err
 		}
 	}
 	r := backupRequest(req.Msg.GetKeyspace(), req.Msg, req.Msg.GetBy())

@@ -26,7 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Defaults and limits of a log's settings.
@@ -83,9 +82,6 @@ func (s *Service) GetBinlog(
 func (s *Service) EnableBinlog(
 	ctx context.Context, req *connect.Request[controlv1.EnableBinlogRequest],
 ) (*connect.Response[controlv1.EnableBinlogResponse], error) {
-	if err := s.cfg.ClusterVersion.Require(upgrade.MergedBinlog); err != nil {
-		return nil, err
-	}
 	name := req.Msg.GetKeyspace()
 	keyspace, _, err := s.readKeyspace(ctx, name)
 	if err != nil {

@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -41,8 +40,7 @@ const (
 type Config struct {
 	Feed changefeed.Deps
 	// Keyspaces returns the latest views, also while etcd is down.
-	Keyspaces      func() map[string]*topo.KeyspaceView
-	ClusterVersion *clusterversion.Tracker
+	Keyspaces func() map[string]*topo.KeyspaceView
 	// Storage has the default URL of a new log, which may be empty, and the key for all logs.
 	Storage storage.Config
 	// App is the gateways' server account. Callers prove that they know its password.

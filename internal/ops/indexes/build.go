@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -109,13 +108,6 @@ func (b *build) changeTables(
 
 // create gives each index that needs a build an index table on all shards.
 func (b *build) create(ctx context.Context, w *run.Work) error {
-	version, err := b.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return err
-	}
-	if unavailable := upgrade.GlobalIndexes.Require(version); unavailable != nil {
-		return run.Permanent(unavailable)
-	}
 	return b.changeTables(ctx, w, func(ctx context.Context, s *survey, o *others) error {
 		if table := b.spec.GetTables()[0]; b.spec.GetRebuild() && len(s.wantedOf(table)) == 0 {
 			return run.Refused("table %s has no global index; see `pelorus index list %s`", table, s.database.Name)

@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -34,16 +33,9 @@ func (d Deps) List(ctx context.Context, database string) (list []*controlv1.Glob
 	if err != nil {
 		return nil, err
 	}
-	version, err := d.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return nil, err
-	}
 	obstacle := o.keyspaceObstacle()
 	if !s.allowsBuilds() {
 		obstacle = "it is built once the keyspace has several shards"
-	}
-	if unavailable := upgrade.GlobalIndexes.Require(version); unavailable != nil {
-		obstacle = unavailable.Error()
 	}
 
 	for _, x := range s.Wanted {
@@ -98,10 +90,6 @@ func describeBuild(item *controlv1.GlobalIndex, w *workflowv1.Workflow) {
 // NeedsBuild reports whether a table lacks an index that a build would give it. It reads the schema
 // of one shard.
 func (d Deps) NeedsBuild(ctx context.Context, database, shard, table string) (bool, error) {
-	version, err := d.Topo.ClusterVersion(ctx)
-	if err != nil || upgrade.GlobalIndexes.Require(version) != nil {
-		return false, err
-	}
 	s, err := d.survey(ctx, database, shard)
 	if err != nil {
 		return false, err

@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -62,9 +61,7 @@ type Supervisor struct {
 	// Name identifies this node, and Owns reports whether it is responsible for a key.
 	Name string
 	Owns func(key string) bool
-	// Enabled reports whether the cluster version allows global indexes.
-	Enabled func() bool
-	Log     *slog.Logger
+	Log  *slog.Logger
 }
 
 // Run supervises all keyspaces until ctx is done.
@@ -351,9 +348,6 @@ func (k *watcher) pass(ctx context.Context) error {
 		}
 		return err
 	}
-	if !k.Enabled() {
-		return nil
-	}
 	k.interrupt.Store(&cancel)
 	defer k.interrupt.Store(nil)
 
@@ -477,17 +471,9 @@ func (k *watcher) dropAfterLoss(ctx context.Context) error {
 	if len(shards) == 0 || err != nil {
 		return err
 	}
-	// Enabled is also false while this node has yet to learn the version.
-	version, err := k.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return err
-	}
-	if upgrade.GlobalIndexes.Active(version) {
-		if err := k.dropAll(ctx); err != nil {
-			// The other shards have retired the tables. The new primary may be writable in a
-			// moment.
-			return fmt.Errorf("drop the indexes after a failover: %w", err)
-		}
+	if err := k.dropAll(ctx); err != nil {
+		// The other shards have retired the tables. The new primary may be writable in a moment.
+		return fmt.Errorf("drop the indexes after a failover: %w", err)
 	}
 	for _, db := range k.databases {
 		db.noteChange()

@@ -317,10 +317,7 @@ func TableNames(m *reshardv1.Movement) []string {
 func (j *Job) missingTables(
 	ctx context.Context, w *run.Work, m *reshardv1.Movement, from *client.Conn, tables, want []*move.Table,
 ) ([][]string, error) {
-	shorten, err := j.mayShortenLists(ctx, m)
-	if err != nil {
-		return nil, err
-	}
+	shorten := mayShortenLists(m)
 	all := make([]string, len(want))
 	for i, t := range want {
 		all[i] = t.Name

@@ -164,8 +164,7 @@ func (r *review) eventsAtHome(
 	db := schema.VSchema.Database(move.TargetDatabase(part))
 	atHome := map[stored.ID]bool{}
 	for _, routine := range shard.Routines {
-		// Release 0.3 expects every event on every shard, and may take the workflow over.
-		if routine.Kind == stored.Event && db != nil && !db.RequireEntries {
+		if routine.Kind == stored.Event && db != nil {
 			atHome[stored.ID{Kind: stored.Event, Name: strings.ToLower(routine.Name)}] = schema.EventAtHome(db, routine)
 		}
 	}

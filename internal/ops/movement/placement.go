@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -29,8 +28,6 @@ type Database struct {
 	// Spread is true if every shard has the database. Shards names the serving ones that have it.
 	Spread bool
 	Shards []string
-	// RequireEntries is that of vschema.Input.
-	RequireEntries bool
 }
 
 // Resolve reads a database that clients can use.
@@ -39,7 +36,7 @@ func (d Deps) Resolve(ctx context.Context, name string) (*Database, error) {
 	if err != nil {
 		return nil, err
 	}
-	return d.withVersion(ctx, resolved)
+	return NewDatabase(resolved)
 }
 
 // ResolveForReshard reads a database in any state, without its Shards. A first database counts as
@@ -51,21 +48,7 @@ func (d Deps) ResolveForReshard(ctx context.Context, name string) (*Database, er
 	}
 	resolved := db.Resolve(nil)
 	resolved.Spread = resolved.Spread || db.IsFirst()
-	return d.withVersion(ctx, resolved)
-}
-
-// withVersion is NewDatabase with the rules of the cluster version.
-func (d Deps) withVersion(ctx context.Context, resolved *topo.ResolvedDatabase) (*Database, error) {
-	version, err := d.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return nil, err
-	}
-	db, err := NewDatabase(resolved)
-	if err != nil {
-		return nil, err
-	}
-	db.RequireEntries = !upgrade.Placement.Active(version)
-	return db, nil
+	return NewDatabase(resolved)
 }
 
 // NewDatabase parses the vschema of a database. Its error is permanent.
@@ -158,8 +141,7 @@ func (db *Database) PlacementAs(
 		return nil, nil
 	}
 	doc := db.Doc.ForTable(as)
-	known, listed := doc.Tables[as]
-	if !listed {
+	if _, listed := doc.Tables[as]; !listed {
 		// With lower_case_table_names, gateways would look for the rows by that entry.
 		for name := range doc.Tables {
 			if strings.EqualFold(name, as) {
@@ -169,16 +151,7 @@ func (db *Database) PlacementAs(
 		}
 	}
 	out := db.PlacementOf(as)
-	// A vschema that is not sharded at all is the caller's to report.
-	isUndeclared := move.IsPinned(out) && known.Pinned == ""
-	lacksEntry := db.RequireEntries && doc.Sharded && isUndeclared
-	switch {
-	case lacksEntry && !listed:
-		return refuse("it is not in the vschema of "+db.Name+", so its rows cannot be routed",
-			"add it with `pelorus vschema apply`; `pelorus vschema suggest --output` proposes an entry")
-	case lacksEntry:
-		return refuse("it has no primary vindex in the vschema of "+db.Name, "add one with `pelorus vschema apply`")
-	case out == nil, move.IsPinned(out):
+	if out == nil || move.IsPinned(out) {
 		return out, nil
 	}
 	for i, c := range out.Columns {

@@ -76,12 +76,6 @@ func checkSequences(part *reshardv1.Movement, vschemas *vschema.Cluster, moved *
 	var errs []error
 	sequences := sequencesOf(part)
 	target := vschemas.Database(move.TargetDatabase(part))
-	source := cmp.Or(vschemas.Database(move.SourceDatabase(part)), target)
-	// Gateways of release 0.3 let each shard use its own copy, and do not follow a moved one.
-	if len(sequences) > 0 && (source.RequireEntries || target.RequireEntries) {
-		errs = append(errs, preflight.Obstacle("sequence "+sequences[0], "moving it needs cluster version 0.4",
-			"run `pelorus upgrade finalize`"))
-	}
 	for _, t := range moved.Tables {
 		for _, c := range t.Columns {
 			if !c.DefaultIsExpr {

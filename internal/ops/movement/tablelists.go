@@ -1,11 +1,8 @@
 package movement
 
 import (
-	"context"
-
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -20,13 +17,9 @@ const factCreated, factPreexisting, factExcept = "created ", "preexisting ", "no
 const maxListedTables = 1000
 
 // mayShortenLists reports whether setTableList may store the tables that are not in a list.
-func (j *Job) mayShortenLists(ctx context.Context, m *reshardv1.Movement) (bool, error) {
+func mayShortenLists(m *reshardv1.Movement) bool {
 	// A materialization has one table, and replaces it.
-	if len(m.GetTables())*len(m.GetTargets()) <= maxListedTables || move.Materializes(m) {
-		return false, nil
-	}
-	version, err := j.Topo.ClusterVersion(ctx)
-	return upgrade.LargeClusters.Active(version), err
+	return len(m.GetTables())*len(m.GetTargets()) > maxListedTables && !move.Materializes(m)
 }
 
 // setTableList stores a list of the movement's initial tables as a fact.

@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -62,6 +61,7 @@ func undoneByRegister(context.Context, *run.Work) error { return nil }
 func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	c := shadow.Change{SchemaChange: &migrationv1.SchemaChange{
 		Workflow: &j.ID, Id: new(changeID(j.ID)), Sql: j.spec.Sql, NoThrottle: j.spec.NoThrottle,
+		Plain: j.spec.Plain, SkipForeignKeyChecks: j.spec.SkipForeignKeyChecks,
 	}}
 	d, err := j.deps.resolve(ctx, j.spec.GetKeyspace())
 	if err != nil {
@@ -74,15 +74,6 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	}
 	if c.Shards = shardNames(d); len(c.Shards) == 0 {
 		return c, run.Refused("database %s has no serving shards", d.Name)
-	}
-	version, err := j.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return c, err
-	}
-	if upgrade.ExtendedMigrations.Active(version) {
-		c.Extended = new(true)
-		c.Plain = j.spec.Plain
-		c.SkipForeignKeyChecks = j.spec.SkipForeignKeyChecks
 	}
 
 	_, conn, err := j.deps.connect(ctx, d.Keyspace, c.Shards[0])
@@ -107,7 +98,7 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 		if err != nil {
 			return c, permanentIfRefusal(err)
 		}
-		if sql != c.GetSql() && upgrade.MergedBinlog.Active(version) {
+		if sql != c.GetSql() {
 			c.SubmittedSql = c.Sql
 		}
 		c.Sql = &sql
@@ -123,7 +114,7 @@ func (j *job) plan(ctx context.Context) (shadow.Change, error) {
 	if foldsNames := defaults[0][2].String() != "0"; foldsNames {
 		c.Table = &t.Name
 	}
-	if c.GetExtended() && len(c.Shards) > 1 && s.NumbersRows(t.Definition) {
+	if len(c.Shards) > 1 && s.NumbersRows(t.Definition) {
 		c.Numbering, err = j.numbering(ctx, d.Name, c.GetTable())
 	}
 	return c, err

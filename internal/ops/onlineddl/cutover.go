@@ -391,9 +391,8 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 
 // drain lets the short transactions end that the swap would roll back. New ones wait until unblock.
 func (a *attempt) drain(ctx context.Context) {
-	// A blocking copy lasts too long for all new transactions to wait. Gateways of release 0.3
-	// would buffer the table, and not wait.
-	if a.c.GetBlocking() || !a.c.GetExtended() {
+	// A blocking copy lasts too long for all new transactions to wait.
+	if a.c.GetBlocking() {
 		return
 	}
 	a.announce(context.WithoutCancel(ctx), bus.SchemaChange{Phase: bus.Drain})

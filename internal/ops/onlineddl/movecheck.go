@@ -205,7 +205,7 @@ func (m *mover) planRecords(
 	c.SchemaChange = &migrationv1.SchemaChange{
 		Workflow: &m.ID, Id: new(changeID(m.ID)), Keyspace: &source.Keyspace, Database: &source.DBName,
 		Table: new(plan.From.Name), Shards: source.Shards, Sql: m.spec.Sql, SqlMode: m.spec.SqlMode,
-		Extended: new(true), Move: new(migrationv1.Move),
+		Move: new(migrationv1.Move),
 	}
 	if source.Name != source.Keyspace {
 		c.DatabaseName = &source.Name

@@ -50,7 +50,6 @@ func (m *mover) restoreCheckNames(ctx context.Context, w *run.Work) error {
 	table, _ := w.Facts().Text(factTable)
 	c := m.helperTables(d.Keyspace, d.DBName)
 	c.Table = &table
-	c.Extended = new(true)
 	c.Shards = shardNames(d)
 
 	statements := make([]string, len(c.Shards))

@@ -31,7 +31,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -183,18 +182,6 @@ func (s *Service) create(
 	}
 	if statement.Moves {
 		spec.Plain = nil // no server could run the statement instead
-		if err := s.requirePlacement(ctx); err != nil {
-			return nil, nil, err
-		}
-	}
-	if spec.GetPlain() {
-		version, err := s.Topo.ClusterVersion(ctx)
-		if err != nil {
-			return nil, nil, err
-		}
-		if !upgrade.ExtendedMigrations.Active(version) {
-			return nil, nil, ddl.Refuse("it needs a strategy until `pelorus upgrade finalize`")
-		}
 	}
 	request := run.Request{
 		ID:   newID(d.Keyspace, statement.Table),
@@ -240,11 +227,6 @@ func newID(keyspace, object string) string {
 	return fmt.Sprintf("%s.%.30s-%.6s", keyspace, notInName.ReplaceAllString(object, "_"), strings.ToLower(rand.Text()))
 }
 
-func (s *Service) requirePlacement(ctx context.Context) error {
-	version, err := s.Topo.ClusterVersion(ctx)
-	return cmp.Or(err, upgrade.Placement.Require(version))
-}
-
 // reportEarly runs the checks of a request, because the journal would keep only the beginning of a
 // list of obstacles. If they take longer than a gateway waits, it leaves them to the workflow.
 func (s *Service) reportEarly(ctx context.Context, request run.Request) error {
@@ -260,9 +242,6 @@ func (s *Service) reportEarly(ctx context.Context, request run.Request) error {
 func (s *Service) createSpread(
 	ctx context.Context, req *controlv1.CreateMigrationRequest,
 ) (*workflowv1.Workflow, []*workflowv1.Step, error) {
-	if err := s.requirePlacement(ctx); err != nil {
-		return nil, nil, err
-	}
 	d, err := s.resolve(ctx, req.GetSpec().GetKeyspace())
 	if err != nil {
 		return nil, nil, err

@@ -26,8 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Defaults and limits of a request.
@@ -42,20 +40,16 @@ const (
 // Service implements RehearsalService. One control node must also be in Run.
 type Service struct {
 	movement.Deps
-	Migrations     onlineddl.Deps
-	Gateways       *insight.Cluster
-	Sealer         rowdata.Sealer
-	ClusterVersion *clusterversion.Tracker
-	Log            *slog.Logger
+	Migrations onlineddl.Deps
+	Gateways   *insight.Cluster
+	Sealer     rowdata.Sealer
+	Log        *slog.Logger
 }
 
 // StartRehearsal implements the API. When it returns, the gateways that answer are mirroring.
 func (s *Service) StartRehearsal(
 	ctx context.Context, req *connect.Request[rehearsalv1.StartRehearsalRequest],
 ) (*connect.Response[rehearsalv1.StartRehearsalResponse], error) {
-	if err := s.ClusterVersion.Require(upgrade.Rehearsal); err != nil {
-		return nil, err
-	}
 	share, duration := DefaultShare, DefaultDuration
 	if req.Msg.Share != nil {
 		share = req.Msg.GetShare()

@@ -24,7 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // maxStatements limits the number of statements in a schema change.
@@ -36,7 +35,7 @@ const maxStatements = 1000
 // one that is running.
 //
 // A DDL statement changes all shards or none. Shards succeed or fail independently if the request
-// is direct or names shards, and until upgrade.Placement is active.
+// is direct or names shards.
 func (c Client) Apply(
 	ctx context.Context, d *topo.Database, m *controlv1.ApplySchemaRequest,
 ) (*controlv1.ApplySchemaResponse, error) {
@@ -67,12 +66,12 @@ func (c Client) Apply(
 	// An operator names shards to repair a schema that differs between them. The checks assume one
 	// schema for the whole keyspace.
 	isRepair := len(m.GetShards()) > 0
-	needsJournal := !isRepair && db != nil && !db.RequireEntries
+	needsJournal := !isRepair && db != nil
 	hasAccounts := c.DBA.User != "" && c.App.User != ""
 	usesJournal := needsJournal && hasAccounts
 	var current *catalog.Database
 	if isRepair || usesJournal {
-		err = c.checkIndexSyntax(ctx, db, statements)
+		err = checkIndexSyntax(statements)
 	} else {
 		current, err = c.checkDDL(ctx, vschemas, name, statements)
 	}
@@ -86,16 +85,11 @@ func (c Client) Apply(
 			return nil, err
 		}
 		// Without the journal, the servers would skip a clause in a comment, and leave the table
-		// unplaced.
-		if x := ddl.Of(stmt); x != nil && x.ShardBy != nil {
-			version, err := c.Topo.ClusterVersion(ctx)
-			if err := cmp.Or(err, upgrade.Placement.Require(version)); err != nil {
-				return nil, err
-			}
-			// A repair changes only definitions, so it may use the text of SHOW CREATE TABLE.
-			if needsJournal && !usesJournal {
-				return nil, errcode.Refused("SHARD BY needs a control node that was started with --credentials")
-			}
+		// unplaced. A repair changes only definitions, so it may use the text of SHOW CREATE TABLE.
+		x := ddl.Of(stmt)
+		hasShardBy := x != nil && x.ShardBy != nil
+		if hasShardBy && needsJournal && !usesJournal {
+			return nil, errcode.Refused("SHARD BY needs a control node that was started with --credentials")
 		}
 	}
 

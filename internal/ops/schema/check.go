@@ -72,6 +72,7 @@ func (c Client) CheckPlacement(
 		if old.Sharded && previous != nil && !constraint.SamePlacement(previous, t) {
 			changesPlacement = true
 		}
+		changesPlacement = changesPlacement || constraint.GainsLookup(previous, t)
 		related[cmp.Or(t.Source, t).Database] = true
 		for _, cv := range t.ColumnVindexes {
 			related[cmp.Or(cv.Lookup, t).Database] = true
@@ -92,8 +93,8 @@ func (c Client) CheckPlacement(
 		case err == nil:
 			loaded = append(loaded, schema)
 		case db == next && changesPlacement:
-			// Existing rows would stay on shards where the new vschema does not look for them.
-			return nil, errcode.Refused("cannot check that the tables whose placement changes are empty: %v; "+
+			// Existing rows would stay where the new vschema does not look for them.
+			return nil, errcode.Refused("cannot check that the tables whose vindexes change are empty: %v; "+
 				"repeat the command later, or use --force", err)
 		default:
 			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", db.Name, err))
@@ -109,7 +110,7 @@ func (c Client) checkDDL(
 	ctx context.Context, vschemas *vschema.Cluster, keyspace string, statements []string,
 ) (*catalog.Database, error) {
 	db := vschemas.Database(keyspace)
-	if err := c.checkIndexSyntax(ctx, db, statements); err != nil || db == nil {
+	if err := checkIndexSyntax(statements); err != nil || db == nil {
 		return nil, err
 	}
 	// Reading the catalog takes many requests, so skip it if no rule can apply.

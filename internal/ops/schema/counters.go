@@ -12,8 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // resetTimeout limits the reset of one counter.
@@ -51,18 +49,13 @@ func (c Client) resetCountersOf(ctx context.Context, db *vschema.Database, dbNam
 		return
 	}
 	defer servers.Close()
-	// Without the version, the legacy protocol finds out whether a counter has moved.
-	version, _ := clusterversion.Read(ctx, c.Topo)
 	slices.Sort(tables)
 	for _, name := range slices.Compact(tables) {
 		// The copies of a reference table use the counter of their source.
 		if t := db.Table(name); t != nil && t.Source != nil {
 			continue
 		}
-		t := autoinc.Table{
-			Database: db.Name, DBName: dbName, Name: name, Servers: servers,
-			Legacy: !upgrade.CachedCounters.Active(version),
-		}
+		t := autoinc.Table{Database: db.Name, DBName: dbName, Name: name, Servers: servers}
 		limited, cancel := context.WithTimeout(ctx, resetTimeout)
 		err := t.Reset(limited)
 		timedOut := limited.Err() != nil

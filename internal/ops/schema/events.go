@@ -18,7 +18,7 @@ import (
 // homeOfEvents returns the name of the home shard, or "" if all events of db, which may be nil,
 // belong on all of its shards.
 func homeOfEvents(db *vschema.Database) string {
-	if db == nil || !db.Sharded || db.RequireEntries {
+	if db == nil || !db.Sharded {
 		return ""
 	}
 	home := vschema.Locate(db.Shards, db.Home)

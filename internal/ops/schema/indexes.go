@@ -1,7 +1,6 @@
 package schema
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -27,8 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // This file makes changes of a schema or vschema treat global indexes as parts of their tables. See
@@ -37,37 +34,23 @@ import (
 // maxListedTables limits the tables that a warning names.
 const maxListedTables = 5
 
-// checkIndexSyntax refuses statements that name an index table, or that declare a global index too
-// early. k may be nil.
-func (c Client) checkIndexSyntax(ctx context.Context, db *vschema.Database, statements []string) error {
+// checkIndexSyntax refuses statements that name an index table.
+func checkIndexSyntax(statements []string) error {
 	// Every versioned comment counts, because some server runs it.
 	mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}
-	declares := false
 	for _, sql := range statements {
 		for _, token := range parse.Lexemes([]byte(sql), mode) {
 			if catalog.IsIndexTable(token.Name) {
 				return errcode.New(errcode.ForbiddenObject, token.Name)
 			}
 		}
-		stmt, _ := parse.Parse([]byte(sql), mode) // the servers report syntax errors
-		if x := ddl.Of(stmt); x != nil && ddl.DeclaresGlobal(x) {
-			declares = true
-		}
 	}
-	if !declares || db == nil || !db.Sharded {
-		return nil
-	}
-	version, err := clusterversion.Read(ctx, c.Topo)
-	return cmp.Or(err, upgrade.GlobalIndexes.Require(version))
+	return nil
 }
 
 // mayHaveIndexes reports whether a keyspace, which may be nil, can have global indexes.
-func (c Client) mayHaveIndexes(ctx context.Context, db *vschema.Database) (bool, error) {
-	if db == nil || !db.Sharded || len(db.Tables()) == 0 {
-		return false, nil
-	}
-	version, err := clusterversion.Read(ctx, c.Topo)
-	return upgrade.GlobalIndexes.Active(version), err
+func mayHaveIndexes(db *vschema.Database) bool {
+	return db != nil && db.Sharded && len(db.Tables()) > 0
 }
 
 // indexedBatch runs a batch one statement at a time, with the work on index tables in between.
@@ -95,8 +78,8 @@ func (c Client) newIndexedBatch(
 	ctx context.Context, b *batch, vschemas *vschema.Cluster, keyspace string, current *catalog.Database,
 	onSomeShards bool,
 ) (*indexedBatch, error) {
-	if may, err := c.mayHaveIndexes(ctx, vschemas.Database(keyspace)); err != nil || !may {
-		return nil, err
+	if !mayHaveIndexes(vschemas.Database(keyspace)) {
+		return nil, nil
 	}
 	x := &indexedBatch{
 		batch: b, vschemas: vschemas, onlyDrops: onSomeShards || b.call.Retry, created: map[string]bool{},
@@ -280,11 +263,7 @@ func (c Client) StoreVSchema(
 ) (warnings []string, _ error) {
 	old, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
 	next, _ := vschema.NewCluster(to, "", 0)
-	had, err := c.mayHaveIndexes(ctx, old.Database(keyspace))
-	has, nextErr := c.mayHaveIndexes(ctx, next.Database(keyspace))
-	if err := cmp.Or(err, nextErr); err != nil {
-		return nil, err
-	}
+	had, has := mayHaveIndexes(old.Database(keyspace)), mayHaveIndexes(next.Database(keyspace))
 	putAndFence := func() (unfenced []string, _ error) {
 		if err := put(); err != nil {
 			return nil, err
@@ -343,8 +322,8 @@ func (c Client) DropIndexesForCutover(
 		return nil, err
 	}
 	db := vschemas.Database(keyspace)
-	if may, err := c.mayHaveIndexes(ctx, db); err != nil || !may {
-		return func() {}, err
+	if !mayHaveIndexes(db) {
+		return func() {}, nil
 	}
 	servers, current, err := c.readForIndexes(ctx, db)
 	if err != nil {

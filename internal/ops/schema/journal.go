@@ -26,7 +26,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -121,13 +120,11 @@ func (k cluster) loginOf(ctx context.Context, user *ddlv1.User, keyspace string)
 	}
 	inputs, err := k.c.Topo.VSchemaInputs(ctx)
 	rules, _, rulesErr := k.c.Topo.RoutingRules(ctx)
-	version, versionErr := k.c.Topo.ClusterVersion(ctx)
-	if err := cmp.Or(err, rulesErr, versionErr); err != nil {
+	if err := cmp.Or(err, rulesErr); err != nil {
 		return credentials.Login{}, err
 	}
 	a := accounts[i]
-	account := privilege.ForUser(a.Name, a.Grants, a.GrantsID, keyspace, privilege.NewLinks(inputs, rules.GetJson()),
-		upgrade.GuardedLookups.Active(version))
+	account := privilege.ForUser(a.Name, a.Grants, a.GrantsID, keyspace, privilege.NewLinks(inputs, rules.GetJson()))
 	return k.c.App.Derive(account.Name, account.Version()), nil
 }
 

@@ -42,7 +42,7 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange,
 		return ddl.Refuse(reason)
 	}
 	statements := []string{m.GetSql()}
-	if err := c.checkIndexSyntax(ctx, vschemas.Database(database), statements); err != nil {
+	if err := checkIndexSyntax(statements); err != nil {
 		return err
 	}
 	if err := globalindex.CheckDeclarations(p.before, database, statements); err != nil {

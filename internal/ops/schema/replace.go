@@ -23,12 +23,8 @@ func (c Client) ReplaceTables(
 		return nil, err
 	}
 	db := vschemas.Database(database)
-	mayHaveIndexes, err := c.mayHaveIndexes(ctx, db)
-	if err != nil {
-		return nil, err
-	}
 	dropIndexes := func() error {
-		if !mayHaveIndexes {
+		if !mayHaveIndexes(db) {
 			return nil
 		}
 		return c.dropIndexesOf(ctx, database, tables)
@@ -51,7 +47,7 @@ func (c Client) ReplaceTables(
 		cluster{c}.ResetCounters(ctx, database, tables)
 	}
 	phase(bus.Resume)
-	if err != nil || !mayHaveIndexes {
+	if err != nil || !mayHaveIndexes(db) {
 		return nil, err
 	}
 	return c.awaitIndexes(ctx, constraint.Schema{VSchema: vschemas}, vschemas, database, tables...), nil

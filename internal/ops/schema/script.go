@@ -132,7 +132,7 @@ func (s *script) finish(ctx context.Context) {
 	if err != nil || !succeeded || s.first == nil {
 		return
 	}
-	if may, _ := s.c.mayHaveIndexes(ctx, schema.VSchema.Database(s.db.Name)); may && len(s.indexed) > 0 {
+	if mayHaveIndexes(schema.VSchema.Database(s.db.Name)) && len(s.indexed) > 0 {
 		slices.Sort(s.indexed)
 		s.warnings = append(s.warnings,
 			s.c.awaitIndexes(ctx, *s.first, schema.VSchema, s.db.Name, slices.Compact(s.indexed)...)...)

@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -71,10 +70,6 @@ func (s *shard) path() string { return s.GetKeyspace() + "/" + s.GetName() }
 // read asks all primaries for their records, or for those with an ID. An entry can have parts in
 // several keyspaces, and the topology no longer knows where a dropped database was.
 func (s Service) read(ctx context.Context, id string) (shards []*shard, _ error) {
-	version, err := s.Topo.ClusterVersion(ctx)
-	if err != nil || !upgrade.Trash.Active(version) {
-		return nil, err
-	}
 	keyspaces, err := s.Topo.Keyspaces(ctx)
 	if err != nil {
 		return nil, err

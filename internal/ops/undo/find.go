@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -36,9 +35,6 @@ const (
 func (s *Service) ListUndoable(
 	ctx context.Context, request *connect.Request[undov1.ListUndoableRequest],
 ) (*connect.Response[undov1.ListUndoableResponse], error) {
-	if err := s.ClusterVersion.Require(upgrade.Undo); err != nil {
-		return nil, err
-	}
 	filter := proto.CloneOf(request.Msg)
 	c := s.newCluster()
 	shards, err := c.shardsOf(ctx, filter.GetDatabase())

@@ -24,9 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/undo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -41,10 +39,9 @@ const (
 
 // Deps holds what a Service needs.
 type Deps struct {
-	Movement       movement.Deps
-	Agent          func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
-	Gateways       *insight.Cluster
-	ClusterVersion *clusterversion.Tracker
+	Movement movement.Deps
+	Agent    func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
+	Gateways *insight.Cluster
 }
 
 // Service implements UndoService.
@@ -69,9 +66,6 @@ func (s *Service) Undo(
 	ctx context.Context, request *connect.Request[undov1.UndoRequest],
 ) (*connect.Response[undov1.UndoResponse], error) {
 	req := request.Msg
-	if err := s.ClusterVersion.Require(upgrade.Undo); err != nil {
-		return nil, err
-	}
 	id, err := undo.ParseID(req.GetId())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)

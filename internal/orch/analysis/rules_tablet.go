@@ -174,8 +174,7 @@ func replicaServerRules() []rule {
 		{
 			code: ReplicaBlocked, scope: TabletScope, description: "another session's lock blocks replication",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				// Brief waits are normal. The agent names a session only after a second, and one of
-				// release 0.3 never does.
+				// Brief waits are normal. The agent names a session only after a second.
 				named := fact.EqualTo(use(s, t.Alias, "replication.blocked_by", t.Status.Replication.BlockedBy),
 					"").Not()
 				return fact.And(s.responding(t), s.configured(t), s.applierBlocked(t), fact.Or(named, s.farBehind(t)))

@@ -345,7 +345,7 @@ func detail(text string) string {
 	return ": " + firstLine(text)
 }
 
-// firstLine shortens a text for a table. An agent of release 0.3.0 appends the server's error log.
+// firstLine shortens a text for a table.
 func firstLine(text string) string {
 	if first, _, more := strings.Cut(text, "\n"); more {
 		return first + " ... (see \"pelorus tablet status\")"

@@ -14,7 +14,7 @@ import (
 // Workflow facts of a recovery that restores writes. Such a recovery is done only when the primary
 // has acknowledged a write. Its workflow ends before that, and so releases the shard for the repair
 // that may have to supply the ACK, or for another failover. The orchestrator then adds the result
-// to the finished record. Release 0.3 ignores these facts.
+// to the finished record.
 const (
 	// FactWriteTerm is the term in which a write must be acknowledged. A step sets it.
 	FactWriteTerm = "write_term"
@@ -83,7 +83,7 @@ func ResultOf(w *workflowv1.Workflow) Result {
 		if workflow.Final(w.GetState()) {
 			r.EndedAt = w.GetUpdatedAt().AsTime()
 		}
-		r.Reason, _ = facts.Text(FactNotWritable) // a record of release 0.3
+		r.Reason, _ = facts.Text(FactNotWritable)
 	case WriteAwaited:
 		r.State = workflowv1.State_STATE_RUNNING
 		r.Reason = fmt.Sprintf("waiting for the first acknowledged write of term %d", term)
@@ -112,7 +112,7 @@ func FindFirstWrite(o evidence.Observation, term uint64, newTerm bool, stepsEnde
 	s, writes := o.Status, o.Status.GetAcknowledgedWrites()
 	recent := o.ReceivedAt.After(stepsEnded)
 	if writes == nil {
-		// An agent of release 0.3 tells only that its last heartbeat has returned.
+		// Without that report, a heartbeat that has returned proves a write, but not its time.
 		inTerm := s.GetPrimaryTerm() == term
 		beat := s.GetServer().GetCommitBlockedFor()
 		returned := beat != nil && beat.AsDuration() == 0

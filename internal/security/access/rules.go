@@ -103,7 +103,7 @@ func ControlRules() Rules {
 		service:  "Reshard",
 		viewer:   "GetReshard ListStreams",
 		operator: "CreateReshard PauseReshard ResumeReshard VerifyReshard SwitchTraffic ReverseTraffic",
-		admin:    "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans",
+		admin:    "CreateMoveTables CreateMaterialize CompleteReshard CancelReshard FindOrphans",
 	}, {
 		service: "Import",
 		viewer:  "ListImports",

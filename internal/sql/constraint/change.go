@@ -31,6 +31,8 @@ type change struct {
 	before, after Schema
 	query         Query
 	advice        string
+	// isDDL is true if a statement makes the change, and the vschema only follows its new names.
+	isDDL bool
 }
 
 // CheckDDL returns an error if running the statements on all shards of a database would create a
@@ -69,25 +71,25 @@ func (s Schema) CheckDDL(database string, statements []string, query Query) erro
 // key. after is the schema that it leads to. origins has the tables of the database to check, under
 // their new names.
 func (s Schema) CheckRows(after Schema, database string, origins map[string]*ddl.Origin, query Query) error {
-	c := change{s, after, query, "first run ALTER TABLE ... SHARD BY NONE, or copy the rows into a new table"}
-	if db := s.VSchema.Database(database); db != nil && db.RequireEntries {
-		c.advice = "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`"
+	c := change{
+		before: s, after: after, query: query, isDDL: true,
+		advice: "first run ALTER TABLE ... SHARD BY NONE, or copy the rows into a new table",
 	}
 	return c.checkRows(after.VSchema.Database(database), origins)
 }
 
 // CheckVSchema is like CheckDDL for new vschemas. It checks the databases that the catalog has.
 func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
-	c := change{s, s, query, "move the rows with ALTER TABLE ... SHARD BY, or use pelorus vschema apply --force"}
+	c := change{
+		before: s, after: s, query: query,
+		advice: "move the rows with ALTER TABLE ... SHARD BY, or use pelorus vschema apply --force",
+	}
 	c.after.VSchema = next
 	for _, current := range s.Catalog.Databases() {
 		old := s.VSchema.Database(current.Name)
 		db := next.Database(current.Name)
 		if db == nil || old == nil {
 			continue
-		}
-		if db.RequireEntries {
-			c.advice = "move the rows with pelorus movetables, or use pelorus vschema apply --force"
 		}
 		if err := keepsDefinitions(current, old, db); err != nil {
 			return err
@@ -233,10 +235,9 @@ func (r *rowCheck) placement() {
 	t := r.table
 	db := r.before.VSchema.Database(r.database)
 	old := placed(db, r.old.Name)
-	missing := func(name string) bool { return r.old.Column(name) == nil }
 	// An entry that names a missing column has not placed the rows. The column was renamed on each
 	// shard, and the vschema now follows.
-	wasPlaced := old != nil && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing))
+	wasPlaced := old != nil && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, r.lacksColumn))
 	// The shards of an adopted keyspace have their rows before any table has an entry.
 	if _, hasEntry := db.Document().Tables[r.old.Name]; !hasEntry {
 		wasPlaced = false
@@ -253,18 +254,11 @@ func (r *rowCheck) placement() {
 	}
 	for i := 1; i < len(t.ColumnVindexes); i++ {
 		cv := &t.ColumnVindexes[i]
-		lookup, isLookup := cv.Vindex.(vindex.Lookup)
-		switch {
-		case old != nil && slices.ContainsFunc(old.ColumnVindexes, func(o vschema.ColumnVindex) bool {
-			return sameVindex(&o, cv, r.origin)
-		}):
-		case !isLookup:
+		isSame := func(o vschema.ColumnVindex) bool { return sameVindex(&o, cv, r.origin) }
+		if _, isLookup := cv.Vindex.(vindex.Lookup); isLookup {
+			r.lookup(old, cv)
+		} else if old == nil || !slices.ContainsFunc(old.ColumnVindexes, isSame) {
 			r.sample(cv)
-		case lookup.Table().WriteOnly || r.before.def(cv.Lookup) == nil || missing(r.origin.Column(cv.Columns[0])):
-		case hasRows(r.rows("1", value.Ident(r.origin.Column(cv.Columns[0]))+" IS NOT NULL", 1)) &&
-			!hasRows(r.read(cv.Lookup.Database.Name, cv.Lookup.Name, "1", "TRUE", 1)):
-			r.advice = `set its parameter "write_only" to "true" and backfill it`
-			r.refuse("adding the empty lookup vindex " + cv.Name)
 		}
 	}
 }

@@ -74,7 +74,7 @@ func (c *checker) routine(db *vschema.Database, r *catalog.Routine, everyShard b
 		(&code{
 			checker: c, result: c.routines[use], database: db, params: r.Params, everyShard: everyShard,
 			object:      strings.ToLower(r.Kind) + " " + db.Name + "." + r.Name,
-			routineHint: routineOptOut(db, r),
+			routineHint: routineOptOut(r),
 		}).analyze(r.Body, r.SQLMode)
 	}
 	return c.routines[use]

@@ -56,10 +56,7 @@ func optOut(f vschema.Feature, where string) string {
 }
 
 // routineOptOut returns the narrowest opt-out that accepts a routine or event.
-func routineOptOut(db *vschema.Database, r *catalog.Routine) string {
-	if db.RequireEntries { // release 0.3 has no other
-		return optOut(vschema.Routines, "its tables or the keyspace")
-	}
+func routineOptOut(r *catalog.Routine) string {
 	return fmt.Sprintf(`"shard_local_routines": [%q] in the vschema`, r.Kind+" "+r.Name)
 }
 

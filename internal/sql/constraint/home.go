@@ -34,10 +34,6 @@ func (c *checker) eventAtHome(db *vschema.Database, event *catalog.Routine) bool
 	if !db.Sharded {
 		return true
 	}
-	// A reshard by release 0.3 expects every event on every shard.
-	if db.RequireEntries {
-		return false
-	}
 	r := c.routine(db, event, false)
 	if r.Fault != nil || r.UsesSharded {
 		return false
@@ -61,7 +57,7 @@ func (c *checker) event(db *vschema.Database, event *catalog.Routine) *Fault {
 			Object: "event " + db.Name + "." + event.Name,
 			Reason: "it uses sharded tables, but not every shard has it (" + event.Drift.Detail + ")",
 			Fix:    "drop it, and create it again once the tables are sharded",
-			OptOut: routineOptOut(db, event),
+			OptOut: routineOptOut(event),
 		}
 	}
 	return c.routine(db, event, true).Fault
@@ -79,7 +75,7 @@ func (s Schema) CheckEvents(after Schema, database string, read func(shard strin
 		return nil
 	}
 	home := vschema.Locate(old.Shards, old.Home)
-	if !db.Sharded || db.RequireEntries || home < 0 {
+	if !db.Sharded || home < 0 {
 		return nil
 	}
 	events, err := read(old.Shards[home].Name)
@@ -119,7 +115,7 @@ func (c *checker) provenFault(db *vschema.Database, event *catalog.Routine) *Fau
 // statements, and false for syntax that the parser rejects.
 func (s Schema) KeyspaceIDOf(db *vschema.Database, sql string, compound bool) []byte {
 	// Without the catalog, any name may be a view or a routine.
-	if db.RequireEntries || s.Catalog.Database(db.Name) == nil {
+	if s.Catalog.Database(db.Name) == nil {
 		return nil
 	}
 	x := &code{checker: s.checker(), result: &Routine{}, database: db, mode: s.Mode, object: "the statement"}
@@ -158,9 +154,7 @@ func (x *code) settleHome() {
 	if x.awayFromHome == nil || !x.database.Sharded {
 		return
 	}
-	// Gateways of release 0.3 would refuse to call the code.
-	mayMove := !x.result.UsesSharded && !x.database.RequireEntries
-	if !mayMove || !x.pinnedHere(x.database.Home) {
+	if x.result.UsesSharded || !x.pinnedHere(x.database.Home) {
 		x.fail(nil, x.awayFromHome)
 	}
 }

@@ -43,7 +43,7 @@ func (s Schema) Scope(t *vschema.Table, index catalog.Index) KeyScope {
 		if !isLookup || i == 0 { // duplicates meet on one shard
 			return LocalKey
 		}
-		// Duplicates meet in the lookup table, unless its backfill is still running.
+		// Duplicates meet in the lookup table, unless it is write_only and so may lack rows.
 		if cv.Owned && !lookup.Table().WriteOnly {
 			scope = LookupKey
 		}

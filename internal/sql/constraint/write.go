@@ -212,9 +212,6 @@ func (c *checker) foreignKey(child *vschema.Table, key *catalog.ForeignKey) *Fau
 		Fix: "place the tables with ALTER TABLE ... SHARD BY, or drop the key and add it through a gateway; " +
 			"gateways then enforce it",
 	}
-	if child.Database.RequireEntries {
-		f.Fix = "run pelorus upgrade finalize, after which gateways enforce such a key"
-	}
 	switch parent := c.parentOf(child, key); {
 	case !child.Database.Sharded:
 		return nil

@@ -195,7 +195,7 @@ func (v *survey) wantedIn(t *vschema.Table, def *catalog.Table) (wanted []*Index
 // obstacle returns the reason why gateways could not keep an index complete, or "".
 func (v *survey) obstacle(x *Index, index catalog.Index) string {
 	if v.lookupTables[x.Table] {
-		return "the table belongs to a lookup vindex, whose backfill writes it directly"
+		return "the table belongs to a lookup vindex, which writes it directly"
 	}
 	if drift := x.Def.Drift; drift != nil {
 		lacksIndex := func(def *catalog.Table) bool {

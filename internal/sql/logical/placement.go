@@ -436,7 +436,7 @@ func (t *Tree) VindexOn(c *semantics.Column) (*shardkey.Key, *vschema.Table) {
 		if !isLookup || cv.Lookup == nil || cv.Index(c.Name) != 0 {
 			continue
 		}
-		// The table must have every row. It does not during a backfill, and a row with NULL in any
+		// The table must have every row. A write_only one need not, and a row with NULL in any
 		// of the columns has no lookup row.
 		omitsNulls := slices.ContainsFunc(cv.Columns[1:], func(name string) bool {
 			def := s.Def.Column(name)

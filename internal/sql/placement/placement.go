@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Statement is a DDL statement with the state of its session. It must not be about an existing
@@ -109,7 +108,7 @@ func Databases(c *vschema.Cluster, st Statement) []string {
 		return nil
 	}
 	db := c.Database(named[0])
-	if db == nil || db.RequireEntries {
+	if db == nil {
 		return nil
 	}
 	scope := related(c, named)
@@ -213,7 +212,7 @@ func isBeside(a, b *vschema.Database) bool {
 // *wire.MySQLError. All other errors are from package errcode.
 func Plan(s constraint.Schema, st Statement) (*Change, error) {
 	x := st.Tree
-	if err := refuseClause(s.VSchema, st); err != nil {
+	if err := refuseClause(st); err != nil {
 		return nil, err
 	}
 	scope := Databases(s.VSchema, st)
@@ -248,14 +247,10 @@ func Plan(s constraint.Schema, st Statement) (*Change, error) {
 }
 
 // refuseClause refuses SHARD BY in the statements that Databases leaves out.
-func refuseClause(c *vschema.Cluster, st Statement) error {
+func refuseClause(st Statement) error {
 	x := st.Tree
 	if x.ShardBy == nil || isNone(x.ShardBy) {
 		return nil
-	}
-	if db := c.Database(st.databases()[0]); db != nil && db.RequireEntries {
-		feature := upgrade.Placement
-		return errcode.New(errcode.NotFinalized, feature.Name, feature.Since, feature.Since.Oldest().String())
 	}
 	if x.Temporary {
 		return errcode.New(errcode.PlacementRefused, "shard temporary table "+x.Tables[0].Name.Name,

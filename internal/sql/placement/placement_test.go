@@ -344,21 +344,6 @@ func TestDatabases(t *testing.T) {
 	}
 }
 
-func TestBeforeFinalize(t *testing.T) {
-	c := newCluster(t, catalogtest.MySQL, "")
-	c.VSchema, _ = vschema.NewCluster(map[string]vschema.Input{
-		"main": {RequireEntries: true}, "shop": {JSON: vitess, RequireEntries: true},
-	}, "", 0)
-	c.mustRun(t, "CREATE TABLE a (id INT PRIMARY KEY)")
-	if _, err := c.run("CREATE TABLE t (id INT) SHARD BY (id)"); !errcode.Has(err, errcode.NotFinalized) {
-		t.Errorf("SHARD BY: %v", err)
-	}
-	_, err := c.run("CREATE TABLE b (id INT, a INT, FOREIGN KEY (a) REFERENCES a (id))")
-	if !errcode.Has(err, errcode.NotShardLocal) {
-		t.Errorf("a key across shards: %v", err)
-	}
-}
-
 func TestPlanMoveAndRevert(t *testing.T) {
 	c := newCluster(t, catalogtest.MySQL, vitess)
 	c.mustRun(t, "CREATE TABLE num (id INT PRIMARY KEY)",

@@ -28,8 +28,7 @@ type Supplement struct {
 // SupplementOf returns the remote keys and the placement of a table. c must have its database.
 func SupplementOf(c *catalog.Catalog, t *vschema.Table) Supplement {
 	db := c.Database(t.Database.Name)
-	// Until the cluster is finalized, gateways would refuse a dump with SHARD BY.
-	if db == nil || t.Database.RequireEntries {
+	if db == nil {
 		return Supplement{}
 	}
 	s := Supplement{Flavor: db.Flavor, Clause: Clause(c, t)}

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -9,7 +8,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // Counted returns the AUTO_INCREMENT column of t if gateways fill it from a counter, or nil.
@@ -63,9 +61,6 @@ type Env struct {
 	// Privileges returns those of the user on a table, which decide whether information_schema
 	// shows its remote foreign keys. Nil allows all.
 	Privileges func(database, table string) grant.Privilege
-	// ClusterVersion is the one under which VSchema was compiled. It decides which gated features a
-	// statement may use; see upgrade.Feature.Require.
-	ClusterVersion fact.Fact[upgrade.Version]
 }
 
 // Hides reports whether a temporary table has the name of a table or view, or of an entry in the

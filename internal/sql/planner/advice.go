@@ -221,8 +221,7 @@ func adviseIndex(env plan.Env, s *semantics.Source, index catalog.Index) string 
 		return "No global index on " + subject + " can route this statement, because " + reason + "."
 	}
 	if index.Global || env.Schema().Scope(s.Table, index) == plan.GlobalKey {
-		return "The global index on " + subject + " will route this statement, but is still being built. " +
-			"A control node builds it once the cluster version is 0.4."
+		return "The global index on " + subject + " will route this statement, but is still being built."
 	}
 	// The statement comes last, so that it can be copied.
 	return "If few rows share a value, so would this index: " +

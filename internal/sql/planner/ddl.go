@@ -34,7 +34,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	}
 	onlyTemporary := b.changesOnlyTemporary(x, database)
 	if onlyTemporary && database.Sharded {
-		if err := checkTemporary(x, database); err != nil {
+		if err := checkTemporary(x); err != nil {
 			return nil, err
 		}
 	}
@@ -139,7 +139,6 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		return nil, errcode.New(errcode.NoSuchDatabase, b.defaultAmong(list))
 	}
 	onlyMovesNames := x.Object == "TABLE" && (x.Verb == "RENAME" || x.Verb == "DROP")
-	isJournaled := database.Sharded && !database.RequireEntries
 	for _, name := range list {
 		other := b.database(name)
 		switch {
@@ -149,7 +148,7 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		case other.Keyspace != database.Keyspace:
 			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 		// Both are on all shards, and the vschema entries follow the tables.
-		case onlyMovesNames && other.Sharded && isJournaled:
+		case onlyMovesNames && other.Sharded && database.Sharded:
 		case other.Sharded || database.Sharded:
 			return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 		case !isWherever(other, database):

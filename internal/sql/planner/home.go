@@ -203,8 +203,7 @@ func (a *analysis) pinOfSequence(u *semantics.Unit, f *parse.FuncCall) *pin {
 	if name, ok := f.Args[0].(*parse.ColumnRef); ok { // shop.ids is parsed like a column
 		qualifier = name.Table.Name.Name
 	}
-	// Release 0.3 lets each shard use its own copy, and all gateways must agree.
-	if db := a.databaseOfName(u, qualifier); db != nil && db.Sharded && !db.RequireEntries {
+	if db := a.databaseOfName(u, qualifier); db != nil && db.Sharded {
 		return &pin{db, db.Home}
 	}
 	return nil

@@ -254,8 +254,8 @@ func (b *builder) setStatement(x *parse.SetStmt) (*plan.Plan, error) {
 		return nil, err
 	}
 	// DDL keeps its text. Only the checks of the journal look inside SET STATEMENT.
-	op, isBroadcast := inner.Root.(*plan.Broadcast)
-	keepsPrefix := isBroadcast && inner.Class == plan.DDL && !b.database(op.Database).RequireEntries
+	_, isBroadcast := inner.Root.(*plan.Broadcast)
+	keepsPrefix := isBroadcast && inner.Class == plan.DDL
 	inner.NeedsSettings = inner.Fast == nil && !keepsPrefix // generated queries would lack it
 	if inner.NeedsSettings && !b.env.Mode.MariaDB {
 		return nil, errcode.New(errcode.SyntaxError, "MySQL has no SET STATEMENT")

@@ -49,12 +49,7 @@ func (b *builder) changesOnlyTemporary(x *parse.DDLStmt, db *vschema.Database) b
 }
 
 // checkTemporary refuses DDL on temporary tables that a spread database cannot run.
-func checkTemporary(x *parse.DDLStmt, db *vschema.Database) error {
-	// Until then, a name without an entry is an error, and not a table at the home.
-	if db.RequireEntries {
-		return errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
-			"run pelorus upgrade finalize, or choose one shard with USE `KEYSPACE:SHARD`")
-	}
+func checkTemporary(x *parse.DDLStmt) error {
 	if x.ShardBy != nil {
 		return errcode.New(errcode.Unsupported, "SHARD BY for a temporary table",
 			"remove the clause, since a temporary table is always unsharded")

@@ -46,10 +46,6 @@ func (e Env) findPermanent(database, name string) (*vschema.Table, error) {
 	}
 	t, err := e.VSchema.FindTableOn(tabletType, database, "", name)
 	if err != nil {
-		// Under RequireEntries, a spread database knows only the tables in its vschema.
-		if db := e.VSchema.Database(database); db != nil && db.Sharded && isView(database, name) {
-			return &vschema.Table{Database: db, Name: name}, nil
-		}
 		return nil, err
 	}
 	db := t.Database
@@ -86,7 +82,7 @@ func DeclaredName(c *catalog.Catalog, db *vschema.Database, name string) string 
 // bound. Any name in the query counts as a table or function.
 func (e Env) viewStaysAtHome(view *vschema.Table, def *catalog.View) bool {
 	db := view.Database
-	if db.RequireEntries || db.Table(view.Name) != nil {
+	if db.Table(view.Name) != nil {
 		return false
 	}
 	known := e.Catalog.Database(db.Name)

@@ -2,7 +2,6 @@ package suggest
 
 import (
 	"cmp"
-	"encoding/hex"
 	"maps"
 	"slices"
 	"strings"
@@ -109,7 +108,6 @@ func spread(s constraint.Schema, database string) (constraint.Schema, error) {
 		in := db.Input()
 		if db.Name == database {
 			in.JSON = text
-			in.RequireEntries = false
 			if len(in.Shards) < 2 {
 				in.Shards = imaginedShards()
 			}
@@ -168,11 +166,10 @@ func addVindex(doc *vschema.Document, target placement.Target) vschema.ColumnVin
 	return vschema.ColumnVindexDoc{Name: name, Columns: target.Columns}
 }
 
-// importDocument returns the vschema for another keyspace. With pins, it has an entry for each
-// unsharded table too, as release 0.3 requires.
-func (p *problem) importDocument(a assignment, pins bool) *vschema.Document {
+// importDocument returns the vschema for another keyspace.
+func (p *problem) importDocument(a assignment) *vschema.Document {
 	doc := p.document(a, slices.Sorted(maps.Values(p.index)))
-	for i, t := range p.tables {
+	for _, t := range p.tables {
 		old := p.current.Tables[t.def.Name]
 		entry, exists := doc.Tables[t.def.Name]
 		// The servers lack the remote keys, so only the vschema can bring them along.
@@ -182,9 +179,6 @@ func (p *problem) importDocument(a assignment, pins bool) *vschema.Document {
 			if !strings.Contains(entry.AutoIncrement.Sequence, ".") {
 				entry.AutoIncrement.Sequence = p.source.Name + "." + entry.AutoIncrement.Sequence
 			}
-		}
-		if pins && t.options[a[i]].placement() == Unsharded {
-			entry.Pinned = cmp.Or(entry.Pinned, hex.EncodeToString(vschema.DefaultHome()))
 		}
 		hasSettings := entry.Pinned != "" || entry.AutoIncrement != nil || len(entry.ForeignKeys) > 0
 		if exists || hasSettings {

@@ -51,7 +51,7 @@ func (p *problem) findRoute() (r route) {
 
 // moveTogether checks an import, which switches all tables at once.
 func (p *problem) moveTogether(goal assignment) route {
-	after := p.with(p.importDocument(goal, false))
+	after := p.with(p.importDocument(goal))
 	faults := p.present.NewFaults(after, p.source.Name)
 	if len(faults) == 0 {
 		return route{reached: goal, after: after}

@@ -107,7 +107,7 @@ func Suggest(in Input) (*Result, error) {
 		out.Warnings = append(out.Warnings, p.tables[i].warnings(r.reached[i])...)
 	}
 	if in.ForImport {
-		out.VSchema = p.importDocument(r.reached, in.Schema.VSchema.Database(in.Database).RequireEntries)
+		out.VSchema = p.importDocument(r.reached)
 	}
 	for _, i := range r.order {
 		t := p.tables[i]

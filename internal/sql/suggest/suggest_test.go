@@ -252,17 +252,6 @@ func TestLargeTables(t *testing.T) {
 	}
 }
 
-// Until an upgrade is finalized, every table of a sharded keyspace needs an entry.
-func TestImportBeforeFinalize(t *testing.T) {
-	in := input("9000 big (id bigint primary key)\n9 small (id bigint primary key)")
-	in.ForImport = true
-	in.Schema.VSchema, _ = vschema.NewCluster(
-		map[string]vschema.Input{"shop": {Shards: []string{"-"}, RequireEntries: true}}, "", 0)
-	if r, got := suggest(t, in); got != "big=id" || r.VSchema.Tables["small"].Pinned != "00" {
-		t.Errorf("got %s", r.VSchema.Encode())
-	}
-}
-
 func TestReach(t *testing.T) {
 	for query, want := range map[string]Reach{
 		"SELECT * FROM orders WHERE customer_id = ?":                                OneShard,

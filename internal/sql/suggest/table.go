@@ -189,8 +189,7 @@ func (p *problem) setOptions(t *table, fixed string, uses map[string]float64) er
 	if fixed != "" {
 		t.isFixed = true
 		wanted := option{target: placement.Target{Reference: fixed == Reference}}
-		// Release 0.3 called an unsharded table pinned.
-		if !slices.Contains([]string{Reference, Unsharded, "pinned"}, fixed) {
+		if fixed != Reference && fixed != Unsharded {
 			wanted.target.Columns = []string{fixed}
 		}
 		wanted, err := resolve(wanted)

@@ -3,6 +3,7 @@ package vindex
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -37,7 +38,7 @@ type LookupTable struct {
 	Autocommit           bool // written outside the transaction and never deleted; orphans are harmless
 	MultiShardAutocommit bool // like Autocommit, and shards may commit an insert independently
 	IgnoreNulls          bool // no effect: rows with NULL never have a lookup row
-	WriteOnly            bool // backfill in progress: maintained, but reads scatter
+	WriteOnly            bool // may lack rows: maintained, but reads scatter
 	NoVerify             bool // inserts into non-owner tables are not verified
 	BatchLookup          bool // batch lookups regardless of the value type
 	ReadLock             ReadLock
@@ -46,6 +47,13 @@ type LookupTable struct {
 	folded  bool // the from column stores the first 8 bytes of unicode_loose_md5 as a number
 	des     des64
 	fold    folder
+}
+
+// SameEntries reports whether t and other would store the same entries for the same rows.
+func (t *LookupTable) SameEntries(other *LookupTable) bool {
+	sameColumns := slices.Equal(t.FromColumns, other.FromColumns) && t.ToColumn == other.ToColumn
+	sameEncoding := t.numbers == other.numbers && t.folded == other.folded
+	return sameColumns && sameEncoding && t.Unique == other.Unique
 }
 
 // lookup is the Vindex around a LookupTable.

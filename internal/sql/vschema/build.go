@@ -56,8 +56,8 @@ func (b *builder) addDatabase(name string, src *source) *Database {
 	in := src.Input
 	db := &Database{
 		Name: name, Keyspace: cmp.Or(in.Keyspace, name), Home: in.Home, AutoShard: in.AutoShard,
-		Generation: in.Generation, RequireEntries: in.RequireEntries,
-		tables: map[string]*Table{}, vindexes: map[string]vindex.Vindex{}, source: src,
+		Generation: in.Generation,
+		tables:     map[string]*Table{}, vindexes: map[string]vindex.Vindex{}, source: src,
 	}
 	if len(db.Home) == 0 {
 		db.Home = DefaultHome()
@@ -89,8 +89,7 @@ func (b *builder) addDatabase(name string, src *source) *Database {
 		db.Sharded = doc.Sharded
 		db.RequireExplicitRouting = doc.RequireExplicitRouting
 		db.ForeignKeyMode = doc.ForeignKeyMode
-		// Gateways of release 0.3 ignore the field, and would take the same locks elsewhere.
-		db.OwnNamedLocks = doc.OwnNamedLocks && !in.RequireEntries
+		db.OwnNamedLocks = doc.OwnNamedLocks
 		if mustBeSpread && !db.Sharded {
 			db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
 				strings.Join(in.Shards, ", ")))
@@ -126,7 +125,7 @@ func (b *builder) addTables(db *Database, doc *Document) {
 		case td.Source != "" && !t.Reference:
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
 		case !db.Sharded: // the other rules are about placement
-		case !fixedLocation && !hasVindexes && !db.RequireEntries:
+		case !fixedLocation && !hasVindexes:
 			t.Pinned = db.Home
 		case t.Type == TypeSequence && td.Pinned == "":
 			b.invalidateTable(t, ".type",
@@ -134,10 +133,6 @@ func (b *builder) addTables(db *Database, doc *Document) {
 		case fixedLocation && hasVindexes:
 			b.invalidateTable(t, ".column_vindexes",
 				errors.New("a reference or pinned table has no vindexes: remove column_vindexes"))
-		case !fixedLocation && !hasVindexes:
-			b.invalidateTable(t, ".column_vindexes",
-				errors.New(
-					"is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
 		}
 		db.leavesHome = db.leavesHome || !t.AtHome()
 	}
@@ -169,10 +164,6 @@ func (b *builder) addVindexes(db *Database, doc *Document) {
 			b.problem(db, path, err)
 			continue
 		}
-		if db.RequireEntries && isUnknownToPreviousRelease(vd) {
-			b.problem(db, path, errors.New("the previous release lacks this type: run pelorus upgrade finalize first"))
-			continue
-		}
 		if vd.Owner != "" {
 			if err := checkOwner(doc, name, vd.Owner); err != nil {
 				b.problem(db, path+".owner", err)
@@ -181,11 +172,6 @@ func (b *builder) addVindexes(db *Database, doc *Document) {
 		}
 		db.vindexes[name] = v
 	}
-}
-
-func isUnknownToPreviousRelease(v VindexDoc) bool {
-	types := v.Type + "," + v.Params["column_vindex"] + "," + v.Params["fallback_type"]
-	return v.Type == "multicol_xxhash" || strings.Contains(types, "general_ci_xxhash")
 }
 
 // checkOwner checks that the owner's writes will maintain the lookup table. An unused vindex has no

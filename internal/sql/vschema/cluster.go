@@ -46,10 +46,9 @@ type Database struct {
 	// Shards are the serving shards that had the database when the Cluster was built, sorted by
 	// range.
 	Shards []ShardInfo
-	// These three are copied from Input.
-	AutoShard      bool
-	Generation     uint64
-	RequireEntries bool
+	// These two are copied from Input.
+	AutoShard  bool
+	Generation uint64
 
 	RequireExplicitRouting bool   // exclude its tables from global routing
 	ForeignKeyMode         string // "" or unspecified, disallow, unmanaged, managed

@@ -286,8 +286,6 @@ func TestProblems(t *testing.T) {
 			sharded(`"t": {"column_list_authoritative": true, "columns": [{"name": "b"}], "column_vindexes": [{"column": "a", "name": "hash"}]}`), "column a is not in the table's columns", "t"},
 		{"columns twice", sharded(`"t": {"pinned": "00", "columns": [{"name": "b"}, {"name": "B"}]}`),
 			"tables.t.columns[1].name: column B is duplicated", "t"},
-		{"sharded sequence", sharded(`"t": {"type": "sequence"}`),
-			"tables.t.type: a sequence belongs in an unsharded keyspace", "t"},
 		{"no such sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "nosuch"}}`),
 			"tables.t.auto_increment: sequence \"nosuch\"", "t"},
 		{"not a sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "ks.t"}}`),
@@ -312,7 +310,7 @@ func TestProblems(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			c, problems := NewCluster(map[string]Input{
-				"ks":   {JSON: test.json, Shards: []string{"-80", "80-"}, RequireEntries: true},
+				"ks":   {JSON: test.json, Shards: []string{"-80", "80-"}},
 				"main": {JSON: `{"tables": {"l": {}}}`},
 			}, "", 1)
 			all := ""

@@ -25,9 +25,6 @@ type Input struct {
 	AutoShard bool
 	// Generation is that of the stored vschema, or 0 if it has none.
 	Generation uint64
-	// RequireEntries is true until upgrade.Placement is active. A table of a spread database then
-	// needs an entry with a vindex, the type reference or a pin, as in release 0.3.
-	RequireEntries bool
 }
 
 // WithJSON returns in with another vschema.
@@ -40,10 +37,9 @@ func (in Input) WithJSON(text string) Input {
 func (in Input) Equal(other Input) bool {
 	sameVSchema := in.Generation == other.Generation && in.JSON == other.JSON
 	samePlace := in.Keyspace == other.Keyspace && bytes.Equal(in.Home, other.Home)
-	sameOptions := in.AutoShard == other.AutoShard && in.RequireEntries == other.RequireEntries
 	return sameVSchema &&
 		samePlace &&
-		sameOptions &&
+		in.AutoShard == other.AutoShard &&
 		slices.Equal(in.Shards, other.Shards)
 }
 

@@ -123,8 +123,6 @@ func (b *builder) addForeignKeys(db *Database, doc *Document) {
 func checkForeignKey(t *Table, d ForeignKeyDoc) error {
 	hasName := func(other *ForeignKey) bool { return strings.EqualFold(other.Name, d.Name) }
 	switch {
-	case t.Database.RequireEntries:
-		return errors.New("a gateway of the previous release would not enforce it: run pelorus upgrade finalize first")
 	case d.Name == "" || d.ParentTable == "":
 		return errors.New("name or parent_table is missing")
 	case len(d.Columns) == 0 || len(d.Columns) != len(d.ParentColumns):

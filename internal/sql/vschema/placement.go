@@ -29,8 +29,8 @@ func (db *Database) IsFirst() bool { return db.Keyspace == "" || db.Keyspace == 
 
 // Resolve returns the named table, whether the vschema declares it or not, and ignores routing
 // rules. The table need not exist, and may have an Err. Two results for an undeclared table are
-// different pointers. The result is nil if nothing says where the rows are: for an index table, in
-// an invalid vschema, and for a missing entry under RequireEntries.
+// different pointers. The result is nil if nothing says where the rows are: for an index table, and
+// in an invalid vschema.
 func (db *Database) Resolve(name string) *Table {
 	if t := db.tables[name]; t != nil {
 		return t
@@ -41,8 +41,6 @@ func (db *Database) Resolve(name string) *Table {
 		return nil
 	case !db.Sharded:
 		return &Table{Database: db, Name: name}
-	case db.RequireEntries:
-		return nil
 	}
 	return &Table{Database: db, Name: name, Pinned: db.Home}
 }
@@ -70,7 +68,7 @@ func (db *Database) AllAtHome() bool {
 	if !db.Sharded {
 		return true
 	}
-	return db.broken == nil && !db.RequireEntries && !db.leavesHome
+	return db.broken == nil && !db.leavesHome
 }
 
 // KeyspaceID returns the keyspace ID of all rows of an unsharded table, and nil for other tables.

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"testing"
-
-	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
 const spreadJSON = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
@@ -48,17 +46,6 @@ func TestPlacement(t *testing.T) {
 	}
 	if shards := c.Database("compact").Shards; len(shards) != 1 || shards[0].Name != "80-" {
 		t.Errorf("the compact database is on %v", shards)
-	}
-}
-
-func TestRequireEntries(t *testing.T) {
-	inputs := map[string]Input{"shop": {JSON: spreadJSON, RequireEntries: true}}
-	c, _ := NewCluster(inputs, "", 1)
-	for table, want := range map[string]errcode.Code{"undeclared": errcode.NoSuchTable,
-		"empty": errcode.InvalidVSchema} {
-		if _, err := c.FindTable("shop", "", table); !errcode.Has(err, want) {
-			t.Errorf("%s: %v, want code %d", table, err, want)
-		}
 	}
 }
 

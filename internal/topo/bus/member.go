@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -121,18 +120,9 @@ func (m *Member) join(ctx context.Context) error {
 		}
 	}
 
-	version, err := m.Topo.ClusterVersion(ctx)
-	if err != nil {
-		return err
-	}
-	unavailable := upgrade.LargeClusters.Require(version)
-	limit := MaxMembers
-	if unavailable != nil {
-		limit = wideRanges
-	}
 	// In a fixed order, gateways that start together would all compete for each number.
 	for range maxGuesses {
-		if err := m.take(ctx, uint32(rand.N(limit)), 0, lease); !errors.Is(err, topo.ErrConflict) {
+		if err := m.take(ctx, uint32(rand.N(MaxMembers)), 0, lease); !errors.Is(err, topo.ErrConflict) {
 			return err
 		}
 	}
@@ -144,7 +134,7 @@ func (m *Member) join(ctx context.Context) error {
 	for _, kv := range registered {
 		taken[kv.Key] = true
 	}
-	for _, number := range rand.Perm(limit) {
+	for _, number := range rand.Perm(MaxMembers) {
 		if taken[gatewayKey(uint32(number))] {
 			continue
 		}
@@ -152,7 +142,7 @@ func (m *Member) join(ctx context.Context) error {
 			return err
 		}
 	}
-	return errors.Join(fmt.Errorf("all %d gateway numbers are in use", limit), unavailable)
+	return fmt.Errorf("all %d gateway numbers are in use", MaxMembers)
 }
 
 // take registers the gateway under a number, if that key is still at revision.

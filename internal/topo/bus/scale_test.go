@@ -9,15 +9,12 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // countingStore counts the transactions, the bytes that they write, and the registrations that are
@@ -51,42 +48,6 @@ func TestConnectionRangesAreDisjoint(t *testing.T) {
 			t.Fatalf("gateway %d starts at %d", number, first)
 		}
 		seen[first] = true
-		if number < 512 && first != number<<22 {
-			t.Fatalf("gateway %d starts at %d, outside its range in release 0.3", number, first)
-		}
-	}
-}
-
-func TestNumbersWaitForClusterVersion(t *testing.T) {
-	ctx := t.Context()
-	top := topo.New(mem.New())
-	defer top.Close()
-	var others []topo.Op
-	for number := range uint32(512) {
-		others = append(others, topo.Op{Key: gatewayKey(number), Value: []byte("{}")})
-	}
-	lease, err := top.Grant(ctx, time.Hour)
-	for i := range others {
-		others[i].Lease = lease
-	}
-	if _, txnErr := top.Txn(ctx, nil, others); err != nil || txnErr != nil {
-		t.Fatal(err, txnErr)
-	}
-	m := &Member{Topo: top, Describe: func() Gateway { return Gateway{} }, Joined: func(uint32) {}}
-	if err := m.join(ctx); !errcode.Has(err, errcode.NotFinalized) {
-		t.Fatalf("the 513th gateway before finalizing: %v", err)
-	}
-	finalize(t, top)
-	if err := m.join(ctx); err != nil || m.number < 512 {
-		t.Fatalf("the 513th gateway has number %d: %v", m.number, err)
-	}
-}
-
-func finalize(t *testing.T, top *topo.Topo) {
-	t.Helper()
-	version := topo.Op{Key: topo.ClusterVersionKey, Value: []byte(upgrade.Own().String())}
-	if _, err := top.Txn(t.Context(), nil, []topo.Op{version}); err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -102,7 +63,6 @@ func TestTwoThousandGateways(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		store := &countingStore{Store: mem.New()}
 		top := topo.New(store)
-		finalize(t, top)
 		var running sync.WaitGroup
 		defer running.Wait()
 		ctx, stop := context.WithCancel(t.Context())

@@ -276,19 +276,17 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	return resp.Header.Revision, nil
 }
 
-// denialHint returns the likely causes of a denied transaction, or "". The members of `pelorus
-// topo` do not report their release, so `upgrade finalize` cannot find one that still has the
-// access rules of 0.3. Those lack the keys of databases and of journaled DDL.
+// denialHint returns the likely causes of a denied transaction, or "". An external etcd is easily
+// set up without the keys that gateways write for databases and journaled DDL.
 func denialHint(ops []topo.Op) string {
-	isNewToGateways := func(op topo.Op) bool {
+	isWrittenForDDL := func(op topo.Op) bool {
 		isWorkflowLock := strings.HasPrefix(op.Key, topo.LocksRange+"workflows/")
 		return isWorkflowLock || topo.IsJournalKey(op.Key) || topo.Classify(op.Key) == topo.ClassDatabase
 	}
-	if !slices.ContainsFunc(ops, isNewToGateways) {
+	if !slices.ContainsFunc(ops, isWrittenForDDL) {
 		return ""
 	}
-	return "; if a member of `pelorus topo` still runs release 0.3, restart it with this release; otherwise check " +
-		"its --restrict-gateways, or the permissions of an external etcd"
+	return "; check --restrict-gateways of `pelorus topo`, or the permissions of an external etcd"
 }
 
 // commit sends a transaction once. It waits until ctx is done or the member is found to be

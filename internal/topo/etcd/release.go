@@ -13,7 +13,7 @@ import (
 // maxMetricsBytes limits how much of a member's metrics is searched for its release.
 const maxMetricsBytes = 8 << 20
 
-// buildInfo matches the sample of obs.BuildInfo, which is all that release 0.3 tells about itself.
+// buildInfo matches the sample of obs.BuildInfo, in which a member reports its release.
 var buildInfo = regexp.MustCompile(`^pelorus_build_info\{.*\bversion="(\d+\.\d+\.\d+)"`)
 
 // MemberRelease returns the release of the `pelorus topo` at one of the endpoints. It returns ""

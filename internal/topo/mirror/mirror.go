@@ -59,15 +59,7 @@ type Mirror struct {
 
 // New creates a Mirror that starts from a result of Load.
 func New(cfg Config, last Copy) *Mirror {
-	m := &Mirror{cfg: cfg, copy: last, changed: make(chan struct{}, 1)}
-	// Release 0.3 saved all ranges on every tablet. Nothing would keep the others current.
-	if !copiesKeyspace(cfg.Shard) {
-		m.copy.Ranges = maps.Clone(last.Ranges)
-		maps.DeleteFunc(m.copy.Ranges, func(prefix string, _ topo.Range) bool {
-			return !slices.Contains(m.fixedRanges(), prefix)
-		})
-	}
-	return m
+	return &Mirror{cfg: cfg, copy: last, changed: make(chan struct{}, 1)}
 }
 
 // copiesKeyspace reports whether the tablets of a shard copy their whole keyspace. Those do whose

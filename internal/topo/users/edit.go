@@ -10,10 +10,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -79,42 +77,6 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 			if !actor.Grants.Covers(a.Grants) {
 				return errcode.New(errcode.PrivilegeNeeded, "privileges of "+a.Name.String()+" and the CREATE USER")
 			}
-		}
-	}
-	return nil
-}
-
-// ApplyIn is Apply in a cluster with the given version. Until release 0.4 is finalized, its new
-// privileges cannot be named, and an account has them exactly if it has all others. Its record then
-// means the same to release 0.3.
-func (e *Edit) ApplyIn(cluster fact.Fact[upgrade.Version], st *grant.Statement) error {
-	// Release 0.3 would take a pattern for a name.
-	if err := upgrade.Databases.Require(cluster); err != nil && st.Object.Pattern {
-		return err
-	}
-	refusal := upgrade.ShardPrivilege.Require(cluster)
-	if refusal == nil {
-		return e.Apply(st)
-	}
-	switch {
-	case st.Privileges.Has(grant.GlobalLevel):
-	case st.Privileges.Has(grant.ShardAdmin):
-		return refusal
-	case st.Privileges&grant.KeyspaceLevel != 0:
-		return upgrade.MergedBinlog.Require(cluster)
-	}
-	if err := e.Apply(st); err != nil {
-		return err
-	}
-	changesGlobal := (st.Verb == grant.VerbGrant || st.Verb == grant.VerbRevoke) && st.Object == grant.Object{}
-	for _, t := range st.Targets {
-		a := e.Find(t.Name)
-		switch {
-		case a == nil || !changesGlobal:
-		case a.Grants.Global().Has(allOfRelease03):
-			a.Grants = a.Grants.With(grant.Object{}, newInRelease04)
-		default:
-			a.Grants = a.Grants.Without(grant.Object{}, newInRelease04)
 		}
 	}
 	return nil

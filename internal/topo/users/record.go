@@ -4,8 +4,6 @@
 package users
 
 import (
-	"slices"
-
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
@@ -30,25 +28,6 @@ type Account struct {
 	MaxReplicaLagSeconds *uint32
 }
 
-// Release 0.3 has stored ALL PRIVILEGES ON *.* as the list allOfRelease03. That list therefore
-// implies each privilege of newInRelease04, unless it also has the name after withheldPrefix.
-const (
-	newInRelease04 = grant.ShardAdmin | grant.KeyspaceLevel
-	allOfRelease03 = grant.GlobalLevel &^ newInRelease04
-	withheldPrefix = "NO "
-)
-
-func storedNames(p grant.Privilege) []string {
-	if !p.Has(allOfRelease03) {
-		return p.Names()
-	}
-	names := (p &^ newInRelease04).Names()
-	for _, name := range (newInRelease04 &^ p).Names() {
-		names = append(names, withheldPrefix+name)
-	}
-	return names
-}
-
 // Accounts decodes a user record. A nil record has no accounts. Privileges that this release does
 // not know grant nothing.
 func Accounts(rec *topov1.User) []Account {
@@ -60,11 +39,6 @@ func Accounts(rec *topov1.User) []Account {
 			for _, name := range g.GetPrivileges() {
 				if p := grant.Named(name) & o.Grantable(); p != 0 && (o.Database != "" || o.Table == "") {
 					grants[o] |= p
-				}
-			}
-			for _, name := range newInRelease04.Names() {
-				if grants[o].Has(allOfRelease03) && !slices.Contains(g.GetPrivileges(), withheldPrefix+name) {
-					grants[o] |= grant.Named(name)
 				}
 			}
 		}
@@ -101,7 +75,7 @@ func Encode(rec *topov1.User, accounts []Account) {
 			out.GrantsId = &a.GrantsID
 		}
 		for _, o := range a.Grants.Objects() {
-			g := &topov1.Grant{Keyspace: &o.Database, Table: &o.Table, Privileges: storedNames(a.Grants[o])}
+			g := &topov1.Grant{Keyspace: &o.Database, Table: &o.Table, Privileges: a.Grants[o].Names()}
 			if o.Pattern {
 				g.Pattern = new(true)
 			}

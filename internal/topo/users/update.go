@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 const (
@@ -128,11 +127,6 @@ func changedObjects(before, after grant.Set) (changed []grant.Object) {
 func concernsFurtherDatabases(ctx context.Context, t *topo.Topo, objects []grant.Object) (bool, error) {
 	if len(objects) == 0 {
 		return false, nil
-	}
-	// Release 0.3 derives the passwords without the ID.
-	version, err := t.ClusterVersion(ctx)
-	if err != nil || !upgrade.Databases.Active(version) {
-		return false, err
 	}
 	keyspaces, err := t.Keyspaces(ctx)
 	if err != nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // run applies statements as a user, or without checks if the user is "".
@@ -143,38 +142,23 @@ func TestShardAdmin(t *testing.T) {
 	name := grant.Name{User: "ann", Host: "%"}
 	e := &Edit{Accounts: map[string][]Account{"ann": {{Name: name}}}}
 	for _, step := range []struct {
-		cluster    string
 		verb       grant.Verb
 		privileges grant.Privilege
-		// stored is the name of SHARD_ADMIN in the record, which release 0.3 must never find.
-		stored       string
-		has, refused bool
+		has        bool
 	}{
-		{"0.3", grant.VerbGrant, grant.ShardAdmin, "", false, true},
-		{"0.3", grant.VerbGrant, grant.GlobalLevel, "", true, false},
-		{"0.3", grant.VerbRevoke, grant.ShardAdmin, "", true, true},
-		{"0.3", grant.VerbRevoke, grant.Process, "", false, false},
-		{"0.3", grant.VerbGrant, grant.Process, "", true, false},
-		{"0.4", grant.VerbRevoke, grant.ShardAdmin, "NO SHARD_ADMIN", false, false},
-		{"0.4", grant.VerbGrant, grant.ShardAdmin, "", true, false},
-		{"0.4", grant.VerbRevoke, grant.Process, "SHARD_ADMIN", true, false},
+		{grant.VerbGrant, grant.GlobalLevel, true},
+		{grant.VerbRevoke, grant.ShardAdmin, false},
+		{grant.VerbGrant, grant.ShardAdmin, true},
+		{grant.VerbRevoke, grant.Process, true},
 	} {
 		st := &grant.Statement{Verb: step.verb, Privileges: step.privileges, Targets: []grant.Target{{Name: name}}}
-		err := e.ApplyIn(upgrade.Parse(step.cluster), st)
+		err := e.Apply(st)
 		rec := new(topov1.User)
 		Encode(rec, e.Accounts["ann"])
 		e.Accounts["ann"] = Accounts(rec)
-		stored := ""
-		for _, g := range rec.GetAccounts()[0].GetGrants() {
-			for _, p := range g.GetPrivileges() {
-				if strings.Contains(p, "SHARD") {
-					stored = p
-				}
-			}
-		}
 		has := e.Find(name).Grants.Global().Has(grant.ShardAdmin)
-		if has != step.has || stored != step.stored || errcode.Has(err, errcode.NotFinalized) != step.refused {
-			t.Errorf("%+v: has it: %t, stored as %q, error %v", step, has, stored, err)
+		if has != step.has || err != nil {
+			t.Errorf("%+v: has it: %t, error %v", step, has, err)
 		}
 	}
 }
@@ -183,34 +167,26 @@ func TestReplicationPrivileges(t *testing.T) {
 	name := grant.Name{User: "ann", Host: "%"}
 	e := &Edit{Accounts: map[string][]Account{"ann": {{Name: name}}}}
 	for _, step := range []struct {
-		cluster, sql string
-		refused      bool
-		want         grant.Privilege // on keyspace shop
+		sql  string
+		want grant.Privilege // on keyspace shop
 	}{
-		{"0.3", "GRANT REPLICATION SLAVE ON *.* TO ann", true, 0},
-		{"0.3", "GRANT BINLOG MONITOR ON shop.* TO ann", true, 0},
-		{"0.3", "GRANT ALL ON *.* TO ann", false, grant.Replication},
-		{"0.3", "REVOKE PROCESS ON *.* FROM ann", false, 0},
-		{"0.4", "GRANT PROCESS ON *.* TO ann", false, 0},
-		{"0.4", "GRANT ALL ON shop.* TO ann", false, 0},
-		{"0.4", "GRANT REPLICATION REPLICA ON shop.* TO ann", false, grant.ReplicationSlave},
-		{"0.4", "GRANT SELECT, RELOAD, SHOW DATABASES, REPLICATION CLIENT ON *.* TO ann", false, grant.Replication},
-		{"0.4", "REVOKE REPLICATION SLAVE ON shop.* FROM ann", false, grant.ReplicationClient},
+		{"GRANT PROCESS ON *.* TO ann", 0},
+		{"GRANT ALL ON shop.* TO ann", 0},
+		{"GRANT REPLICATION REPLICA ON shop.* TO ann", grant.ReplicationSlave},
+		{"GRANT SELECT, RELOAD, SHOW DATABASES, REPLICATION CLIENT ON *.* TO ann", grant.Replication},
+		{"REVOKE REPLICATION SLAVE ON shop.* FROM ann", grant.ReplicationClient},
 	} {
 		st, err := grant.Parse([]byte(step.sql), parse.Mode{}, name, "")
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = e.ApplyIn(upgrade.Parse(step.cluster), st)
+		err = e.Apply(st)
 		rec := new(topov1.User)
 		Encode(rec, e.Accounts["ann"])
 		e.Accounts["ann"] = Accounts(rec)
 		got := e.Find(name).Grants.On("shop", "") & grant.Replication
-		if got != step.want || errcode.Has(err, errcode.NotFinalized) != step.refused {
+		if got != step.want || err != nil {
 			t.Errorf("%+v: got %v, error %v", step, got, err)
-		}
-		if step.cluster == "0.3" && strings.Contains(rec.String(), "REPLICATION") {
-			t.Errorf("%s: release 0.3 would find %v", step.sql, rec)
 		}
 	}
 }

@@ -78,7 +78,7 @@ func (d *driver) writeBoth(ctx context.Context, first, second workflow.Outcome, 
 		record, err = workflow.Apply(record, second, now)
 	}
 	if err == nil {
-		err = d.r.journal.checkLarge(ctx, d.entry.Record, record)
+		err = checkLarge(record)
 	}
 	if err != nil {
 		return err

@@ -294,7 +294,6 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	}
 	at := d.entry // d.entry may change concurrently; write retries on conflict
 	work.sealer = d.r.cfg.Sealer
-	work.sealsCheckpoints = d.r.cfg.SealsCheckpoints
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
 		_, err := d.locks.write(ctx, at, workflow.Checkpoint{Run: run, Facts: facts})
 		return err

@@ -12,7 +12,6 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
 	"google.golang.org/protobuf/proto"
@@ -119,7 +118,7 @@ func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, 
 
 // create stores a new workflow. If the response is lost, it retries and recognizes its own record.
 func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
-	if err := j.checkLarge(ctx, nil, w); err != nil {
+	if err := checkLarge(w); err != nil {
 		return err
 	}
 	for ambiguous := false; ; ambiguous = true {
@@ -149,21 +148,12 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 	}
 }
 
-// checkLarge returns errcode.WorkflowInvalid if next is a large record that cannot be stored.
-// before is the stored record, or nil. A record that passes has room for the results of all later
-// steps, so a workflow can always record its failure and roll back.
-func (j *Journal) checkLarge(ctx context.Context, before, next *workflowv1.Workflow) error {
+// checkLarge returns errcode.WorkflowInvalid if next is a large record that cannot be stored. A
+// record that passes has room for the results of all later steps, so a workflow can always record
+// its failure and roll back.
+func checkLarge(next *workflowv1.Workflow) error {
 	if !workflow.IsLarge(next) {
 		return nil
-	}
-	if !workflow.IsLarge(before) {
-		version, err := j.topo.ClusterVersion(ctx)
-		if err != nil {
-			return err
-		}
-		if err := upgrade.LargeClusters.Require(version); err != nil {
-			return errcode.Wrap(errcode.WorkflowInvalid, err, "workflow "+next.GetId()+" has too many shards or tables")
-		}
 	}
 	growing := &workflowv1.Workflow{Facts: next.GetFacts(), Claims: next.GetClaims()}
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(growing)
@@ -195,7 +185,7 @@ func (j *Journal) checkAvailable(ctx context.Context, w *workflowv1.Workflow) er
 		}
 		return err
 	}
-	return j.checkLarge(ctx, nil, w)
+	return checkLarge(w)
 }
 
 // Decline records that a workflow was considered but not started. times is the number of declines
@@ -308,7 +298,7 @@ func (j *Journal) write(
 		if err != nil {
 			return at, err
 		}
-		if err := j.checkLarge(ctx, at.Record, next); err != nil {
+		if err := checkLarge(next); err != nil {
 			return at, err
 		}
 		put := j.topo.PutWorkflow

@@ -9,9 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -33,18 +31,7 @@ func onShards(n int) *workflowv1.Workflow {
 func TestLargeRecords(t *testing.T) {
 	ctx := t.Context()
 	log := slog.New(slog.DiscardHandler)
-	unfinalized := NewJournal(topo.New(mem.New()), log)
-	if err := unfinalized.create(ctx, onShards(workflow.PlainClaims)); err != nil {
-		t.Errorf("a record that release 0.3 can read: %v", err)
-	}
-	if err := unfinalized.create(ctx, onShards(workflow.PlainClaims+1)); !errcode.Has(err, errcode.WorkflowInvalid) {
-		t.Errorf("a large record before the upgrade is finalized: %v", err)
-	}
-
 	tp := topo.New(mem.New())
-	if err := clusterversion.Create(ctx, tp, upgrade.Own()); err != nil {
-		t.Fatal(err)
-	}
 	journal := NewJournal(tp, log)
 	w := onShards(3072)
 	if err := journal.create(ctx, w); err != nil {

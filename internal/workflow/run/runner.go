@@ -55,11 +55,9 @@ type Config struct {
 	// or stopped to wait for an operator; it must not block. Both may be nil.
 	Admit     func(context.Context, Request) error
 	OnStopped func(context.Context, *workflowv1.Workflow)
-	// Sealer encrypts the row values in errors and results, so that the journal has none. Without
-	// it they are left out. SealsCheckpoints reports whether checkpoints may be encrypted too; nil
-	// means that they may not.
-	Sealer           rowdata.Sealer
-	SealsCheckpoints func() bool
+	// Sealer encrypts the row values in errors, results and checkpoints, so that the journal has
+	// none. Without it they are left out of errors and results.
+	Sealer rowdata.Sealer
 	// LockTTL, PollInterval and MaxActive use their defaults if they are zero.
 	LockTTL      time.Duration
 	PollInterval time.Duration

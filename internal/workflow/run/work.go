@@ -31,9 +31,7 @@ type Work struct {
 	save      func(ctx context.Context, facts workflow.Facts) error
 	// progress is nil if the step has no ProgressTimeout.
 	progress func()
-	// See Config for these.
-	sealer           rowdata.Sealer
-	sealsCheckpoints func() bool
+	sealer   rowdata.Sealer // see Config
 
 	mu       sync.Mutex
 	facts    workflow.Facts // the record's facts merged with set
@@ -71,9 +69,6 @@ func (w *Work) Seal(text rowdata.Text) string { return text.Quote(w.sealer.Style
 // SealCheckpoint returns the form for a fact of a checkpoint that contains row values. It adds only
 // ASCII.
 func (w *Work) SealCheckpoint(data []byte) []byte {
-	if w.sealsCheckpoints == nil || !w.sealsCheckpoints() {
-		return data
-	}
 	if sealed, ok := w.sealer.SealData(data); ok {
 		return sealed
 	}

@@ -27,7 +27,7 @@ import (
 const longCommand = 10 * time.Minute
 
 func eachFlavor(t *testing.T, f func(t *testing.T, flavor string)) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) { f(t, flavor) })
 	}
 }

@@ -29,7 +29,7 @@ func buildPackages(t *testing.T, bin string) string {
 }
 
 // TestManualGuide runs every shell block of the guide for hand-configured roles where its first
-// line says. Installations of release 0.3 have these files and units.
+// line says.
 func TestManualGuide(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	lan.SkipIfUnsupported(t)

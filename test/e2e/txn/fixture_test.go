@@ -164,7 +164,7 @@ func (n *node) setUp() {
 
 // rootIdentity returns the identity of the user that setUp creates.
 func rootIdentity() *pool.Identity {
-	a := privilege.ForUser(grant.Name{User: "root", Host: "%"}, grant.Administrator(), 0, "bank", nil, false)
+	a := privilege.ForUser(grant.Name{User: "root", Host: "%"}, grant.Administrator(), 0, "bank", nil)
 	return &pool.Identity{User: "root", Account: a.Name, Version: a.Version()}
 }
 

@@ -314,7 +314,7 @@ func (fx *fixture) workflows() []string {
 	}
 	var out []string
 	for _, w := range res.GetWorkflows() {
-		// A healthy cluster builds its global indexes once the upgrade is finalized.
+		// A healthy cluster builds its global indexes by itself.
 		if w.GetKind() != indexes.Kind {
 			out = append(out, w.GetKind()+" "+w.GetId()+" "+workflow.StateName(w.GetState()))
 		}

@@ -15,20 +15,15 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// hiddenFields are the fields of FullStatus from which failures are detected: primary_term,
-// replication, semi_sync, lag, host, lease and peers. Read as zero, they describe a broken shard.
-const hiddenFields = "11,13,14,18,21,22,23"
-
 // TestUpgrade takes a cluster under load from the last release to this tree, as the guide does.
 func TestUpgrade(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) {
 			const o, n = older, newer
 			fx := newFixture(t, flavor, 2)
@@ -36,32 +31,30 @@ func TestUpgrade(t *testing.T) {
 			if before.GetPrimary() != fx.tablets[0] {
 				t.Fatalf("the first primary is %s", before.GetPrimary())
 			}
-			primary, replica := "tablet-"+fx.tablets[0], "tablet-"+fx.tablets[1]
+			replica := "tablet-" + fx.tablets[1]
 
 			// The last release may happen to report all that this tree needs, so its agents are
 			// made to report less. New control nodes must not take the missing facts for failures.
-			fx.Env = []string{"PELORUS_TABLET_HIDE_STATUS_FIELDS=" + hiddenFields}
-			fx.restartWith(fx.process(replica), o)
-			fx.restartWith(fx.process(primary), o)
-			fx.Env = nil
+			hidden := fx.omittableFields()
+			fx.restartWithout(hidden, fx.tablets[1], fx.tablets[0])
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, n}})
+			fx.awaitReportsWithout(hidden, fx.tablets[1], fx.tablets[0])
 			<-time.After(observeDuration())
 			fx.wantUndisturbed(before)
 			fx.wantFinalizeRefused("agent "+fx.tablets[0]+" runs", "agent "+fx.tablets[1]+" runs", "topo ")
-			fx.wantFeedRoleRefused()
-			fx.wantLargeWorkflowRefused()
-			fx.createClerk()
-			fx.wantClerkServed(true)
-			fx.wantRefused(errcode.NotFinalized, "user", "grant", "clerk", "shard_admin", "*.*")
+
+			// The third agent does not even report whether its server is up.
+			hidden = append(hidden, serverField())
+			fx.restartWithout(hidden, fx.tablets[2])
+			fx.awaitReportsWithout(hidden, fx.tablets[2])
 
 			// Each role can go back. The first control node, which answers, is then old itself.
 			fx.roll(versionMix{[2]binaryVersion{o, n}, o, [3]binaryVersion{o, o, o}})
 			fx.wantFinalizeRefused("agent ", "agent ", "agent ", "gateway ", "gateway ", "control ")
 
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}})
-			// The access rules of the last release keep gateways from recording databases and DDL.
 			fx.wantFinalizeRefused("topo ")
-			fx.waitForOutput("whose access rules refuse", "doctor", "--json")
+			fx.waitForOutput("whose access rules may refuse", "doctor", "--json")
 			fx.restartWith(fx.process("topo"), n)
 			fx.waitHealthy()
 			fx.Kill(replica)
@@ -73,9 +66,6 @@ func TestUpgrade(t *testing.T) {
 			if status := fx.upgradeStatus(); !status.GetReady() {
 				t.Fatalf("after a dry run: %v", status)
 			}
-			fx.wantFeedTokenIgnored()
-			fx.wantDatabasesRefused()
-			fx.wantPlacementRefused()
 
 			fx.Pelorus("upgrade", "finalize")
 			status := fx.upgradeStatus()
@@ -83,9 +73,6 @@ func TestUpgrade(t *testing.T) {
 				t.Fatalf("after finalizing: %v", status)
 			}
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
-			fx.wantFeedRole()
-			fx.wantClerkServed(false)
-			fx.wantDatabases()
 			fx.wantAdopted()
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
@@ -99,7 +86,6 @@ func TestUpgrade(t *testing.T) {
 			}
 			fx.waitHealthy()
 			fx.wantUndisturbed(before)
-			fx.wantPlacement() // after wantUndisturbed, because it starts workflows
 			fx.checkHistory()
 
 			if testenv.AtLeast(testenv.Full) {
@@ -164,25 +150,6 @@ func (fx *fixture) waitForOutput(want string, args ...string) {
 		}
 		return nil
 	})
-}
-
-// wantLargeWorkflowRefused checks that no workflow can have more shards than release 0.3 can read.
-// The journal refuses it before any step looks for the keyspace.
-func (fx *fixture) wantLargeWorkflowRefused() {
-	fx.t.Helper()
-	ranges, err := vindex.SplitEven(128)
-	if err != nil {
-		fx.t.Fatal(err)
-	}
-	var shards []string
-	for _, r := range ranges {
-		shards = append(shards, r.Name())
-	}
-	_, err = fx.Try("reshard", "create", "large.split", "--dry-run", "--source-shards=-",
-		"--target-shards="+strings.Join(shards, ","))
-	if err == nil || !strings.Contains(err.Error(), upgrade.LargeClusters.Name) {
-		fx.t.Fatalf("%v: a reshard to %d shards gives %v", fx.mix, len(shards), err)
-	}
 }
 
 // wantAdopted applies the file from which the old release has created the cluster, with one more

@@ -55,12 +55,8 @@ func TestWorkflowsInMixedCluster(t *testing.T) {
 				fx.Pelorus("reshard", "create", id, "--source-shards=-", "--target-shards=-80,80-",
 					"--copy-from=replica", "--wait")
 			}
-			// First the old agent ignores --copy-from, and then the old control nodes do.
 			restartControls(n)
 			create("shop.trial")
-			if out := fx.Pelorus("reshard", "show", "shop.trial"); !strings.Contains(out, "ignores --copy-from") {
-				t.Errorf("show does not say that the old agent reads the primary:\n%s", out)
-			}
 			restartControls(o)
 			fx.Pelorus("reshard", "cancel", "shop.trial", "--wait")
 			create("shop.split")

@@ -80,7 +80,8 @@ func TestCorrectedFile(t *testing.T) {
 	c.Pelorus(append(up, "--config", clusterFile(t, ""))...)
 }
 
-// TestOlderControlNode creates and restarts a cluster whose control node has no reconciler.
+// TestOlderControlNode creates and restarts a cluster whose control node is of the last release.
+// The cluster must follow a changed file, although its version is not that of this tree.
 func TestOlderControlNode(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	c := cluster.Start(t, cluster.Options{
@@ -88,19 +89,10 @@ func TestOlderControlNode(t *testing.T) {
 	})
 	c.Down()
 	c.Up()
-	changed := []string{"up", "--detach", "--dir", c.Dir, "--config", clusterFile(t, "gateways: 2")}
-	_, err := c.Try(changed...)
-	wantExit(t, err, 3, "upgrade finalize")
-
-	c.Pelorus("local", "restart", "control-1", "--bin", c.Bin, "--dir", c.Dir)
-	c.WaitFor("the upgrade to be finalized", func() error {
-		_, err := c.Try("upgrade", "finalize")
-		return err
-	})
 	before := c.Running()
-	c.Pelorus(changed...)
+	c.Pelorus("up", "--detach", "--dir", c.Dir, "--config", clusterFile(t, "gateways: 2"))
 	c.Kill("gateway-2")
 	if after := c.Running(); !maps.Equal(before, after) {
-		t.Errorf("the first spec has changed the processes from %v to %v", before, after)
+		t.Errorf("a second gateway has changed the processes from %v to %v", before, after)
 	}
 }

@@ -24,7 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -34,8 +33,6 @@ type Server struct {
 	flavor    *flavor.Flavor
 	databases map[string]string
 	others    []*topo.Database
-	// guardLookups follows the cluster version, as in an agent.
-	guardLookups bool
 }
 
 // New creates the system accounts. databases maps keyspaces to their databases.
@@ -61,8 +58,7 @@ func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, datab
 // Sync creates the accounts of the users.
 func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
 	// A Desired is immutable, and the caller may go on to change its map.
-	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: maps.Clone(records), Links: links,
-		GuardLookups: s.guardLookups}
+	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: maps.Clone(records), Links: links}
 	for more := true; more && err == nil; {
 		more, err = s.manager.Sync(ctx, s.flavor, d)
 	}
@@ -77,7 +73,6 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {
 		globals, vschemas := top.WatchGlobal(ctx), top.WatchVSchemas(ctx)
-		versions := top.WatchRange(ctx, topo.ClusterVersionKey)
 		for global, documents := <-globals, <-vschemas; ctx.Err() == nil; {
 			s.setDatabases(ctx, top, documents)
 			var again <-chan time.Time
@@ -89,9 +84,6 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 			select {
 			case global = <-globals:
 			case documents = <-vschemas:
-			case r := <-versions:
-				version := upgrade.Parse(string(r.Records[topo.ClusterVersionKey]))
-				s.guardLookups = upgrade.GuardedLookups.Active(version)
 			case <-again:
 			}
 		}

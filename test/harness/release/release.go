@@ -27,6 +27,11 @@ type Release struct {
 // linePattern matches one line of RELEASES.
 var linePattern = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40}) (\d{4}-\d{2}-\d{2})$`)
 
+// versionFile declares the version of a commit, in a line that versionPattern matches.
+const versionFile = "internal/version/version.go"
+
+var versionPattern = regexp.MustCompile(`const Version = "(.*)"`)
+
 // parse parses the content of RELEASES, which lists the oldest release first.
 func parse(text string) ([]Release, error) {
 	var out []Release
@@ -116,6 +121,9 @@ func (r Release) build(root, source, path string) error {
 	if out, err := tar.CombinedOutput(); err != nil {
 		return fmt.Errorf("unpack the source: %w\n%s", err, out)
 	}
+	if err := r.stampVersion(filepath.Join(source, versionFile)); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
@@ -128,6 +136,20 @@ func (r Release) build(root, source, path string) error {
 		return fmt.Errorf("go build in %s: %w\n%s", source, err, out)
 	}
 	return os.Rename(unfinished, path)
+}
+
+// stampVersion makes the source file at path declare the release's version. The commit of an oldest
+// release that was never published can declare a later one; see "Changing a format" in
+// CONTRIBUTING.md.
+func (r Release) stampVersion(path string) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	if !versionPattern.Match(text) {
+		return fmt.Errorf("%s declares no version", versionFile)
+	}
+	return os.WriteFile(path, versionPattern.ReplaceAll(text, fmt.Appendf(nil, "const Version = %q", r.Version)), 0o644)
 }
 
 func git(root string, args ...string) ([]byte, error) {

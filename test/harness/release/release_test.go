@@ -28,16 +28,19 @@ func TestParse(t *testing.T) {
 }
 
 // TestReleases checks that versions increase, that this tree's version is the highest, and that
-// each commit declares the version listed for it.
+// each commit declares the version listed for it. Before 1.0, the only release may be a commit of
+// this tree's version, which has changed a format.
 func TestReleases(t *testing.T) {
 	last := ""
-	for _, r := range All(t) {
+	all := All(t)
+	for _, r := range all {
 		if sortKey(r.Version) <= sortKey(last) {
 			t.Errorf("release %s comes after %s", r.Version, last)
 		}
-		if own := r.File(t, "internal/version/version.go"); !strings.Contains(own,
-			fmt.Sprintf("const Version = %q", r.Version)) {
-			t.Errorf("the commit of release %s declares a different version:\n%s", r.Version, own)
+		declared := versionPattern.FindStringSubmatch(r.File(t, versionFile))[1]
+		isMovedForward := len(all) == 1 && upgrade.Own().Major == 0 && declared == version.Version
+		if declared != r.Version && !isMovedForward {
+			t.Errorf("the commit of release %s declares version %s", r.Version, declared)
 		}
 		last = r.Version
 	}

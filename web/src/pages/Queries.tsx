@@ -89,19 +89,12 @@ export function Coverage({ gateways }: { gateways?: GatewayCoverage }) {
 function PeriodNote({ period }: { period?: DigestPeriod }) {
   if (!period) return null;
   return (
-    <>
-      {!period.stored && (
-        <Notice tone="unknown" title="The history has only the last hour of the running gateways">
-          It is stored once you have run <code>pelorus upgrade finalize</code>.
-        </Notice>
-      )}
-      <p className="dim small">
-        From {show(seconds(period.since), dateTime)} to {show(seconds(period.until), dateTime)}.
-        {period.omittedCalls > 0 &&
-          ` The history omits minor digests with ${plural(period.omittedCalls, "call")} and a total time of ` +
-            `${duration(period.omittedTime)}.`}
-      </p>
-    </>
+    <p className="dim small">
+      From {show(seconds(period.since), dateTime)} to {show(seconds(period.until), dateTime)}.
+      {period.omittedCalls > 0 &&
+        ` The history omits minor digests with ${plural(period.omittedCalls, "call")} and a total time of ` +
+          `${duration(period.omittedTime)}.`}
+    </p>
   );
 }
 

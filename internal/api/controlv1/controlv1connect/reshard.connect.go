@@ -69,9 +69,6 @@ const (
 	// ReshardServiceCreateMaterializeProcedure is the fully-qualified name of the ReshardService's
 	// CreateMaterialize RPC.
 	ReshardServiceCreateMaterializeProcedure = "/pelorus.control.v1.ReshardService/CreateMaterialize"
-	// ReshardServiceBackfillLookupProcedure is the fully-qualified name of the ReshardService's
-	// BackfillLookup RPC.
-	ReshardServiceBackfillLookupProcedure = "/pelorus.control.v1.ReshardService/BackfillLookup"
 	// ReshardServiceListStreamsProcedure is the fully-qualified name of the ReshardService's
 	// ListStreams RPC.
 	ReshardServiceListStreamsProcedure = "/pelorus.control.v1.ReshardService/ListStreams"
@@ -108,8 +105,6 @@ type ReshardServiceClient interface {
 	CancelReshard(context.Context, *connect.Request[controlv1.CancelReshardRequest]) (*connect.Response[controlv1.CancelReshardResponse], error)
 	// CreateMaterialize starts maintaining a table with the result of a query on another keyspace.
 	CreateMaterialize(context.Context, *connect.Request[controlv1.CreateMaterializeRequest]) (*connect.Response[controlv1.CreateMaterializeResponse], error)
-	// BackfillLookup populates the table of a lookup vindex and then enables the vindex for reads.
-	BackfillLookup(context.Context, *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error)
 	// ListStreams returns the status of all streams. For a single workflow, it also returns the
 	// stream state stored on the targets.
 	ListStreams(context.Context, *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error)
@@ -199,12 +194,6 @@ func NewReshardServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(reshardServiceMethods.ByName("CreateMaterialize")),
 			connect.WithClientOptions(opts...),
 		),
-		backfillLookup: connect.NewClient[controlv1.BackfillLookupRequest, controlv1.BackfillLookupResponse](
-			httpClient,
-			baseURL+ReshardServiceBackfillLookupProcedure,
-			connect.WithSchema(reshardServiceMethods.ByName("BackfillLookup")),
-			connect.WithClientOptions(opts...),
-		),
 		listStreams: connect.NewClient[controlv1.ListStreamsRequest, controlv1.ListStreamsResponse](
 			httpClient,
 			baseURL+ReshardServiceListStreamsProcedure,
@@ -239,7 +228,6 @@ type reshardServiceClient struct {
 	completeReshard   *connect.Client[controlv1.CompleteReshardRequest, controlv1.CompleteReshardResponse]
 	cancelReshard     *connect.Client[controlv1.CancelReshardRequest, controlv1.CancelReshardResponse]
 	createMaterialize *connect.Client[controlv1.CreateMaterializeRequest, controlv1.CreateMaterializeResponse]
-	backfillLookup    *connect.Client[controlv1.BackfillLookupRequest, controlv1.BackfillLookupResponse]
 	listStreams       *connect.Client[controlv1.ListStreamsRequest, controlv1.ListStreamsResponse]
 	findOrphans       *connect.Client[controlv1.FindOrphansRequest, controlv1.FindOrphansResponse]
 	watchChanges      *connect.Client[controlv1.WatchChangesRequest, controlv1.WatchChangesResponse]
@@ -300,11 +288,6 @@ func (c *reshardServiceClient) CreateMaterialize(ctx context.Context, req *conne
 	return c.createMaterialize.CallUnary(ctx, req)
 }
 
-// BackfillLookup calls pelorus.control.v1.ReshardService.BackfillLookup.
-func (c *reshardServiceClient) BackfillLookup(ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error) {
-	return c.backfillLookup.CallUnary(ctx, req)
-}
-
 // ListStreams calls pelorus.control.v1.ReshardService.ListStreams.
 func (c *reshardServiceClient) ListStreams(ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {
 	return c.listStreams.CallUnary(ctx, req)
@@ -345,8 +328,6 @@ type ReshardServiceHandler interface {
 	CancelReshard(context.Context, *connect.Request[controlv1.CancelReshardRequest]) (*connect.Response[controlv1.CancelReshardResponse], error)
 	// CreateMaterialize starts maintaining a table with the result of a query on another keyspace.
 	CreateMaterialize(context.Context, *connect.Request[controlv1.CreateMaterializeRequest]) (*connect.Response[controlv1.CreateMaterializeResponse], error)
-	// BackfillLookup populates the table of a lookup vindex and then enables the vindex for reads.
-	BackfillLookup(context.Context, *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error)
 	// ListStreams returns the status of all streams. For a single workflow, it also returns the
 	// stream state stored on the targets.
 	ListStreams(context.Context, *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error)
@@ -432,12 +413,6 @@ func NewReshardServiceHandler(svc ReshardServiceHandler, opts ...connect.Handler
 		connect.WithSchema(reshardServiceMethods.ByName("CreateMaterialize")),
 		connect.WithHandlerOptions(opts...),
 	)
-	reshardServiceBackfillLookupHandler := connect.NewUnaryHandler(
-		ReshardServiceBackfillLookupProcedure,
-		svc.BackfillLookup,
-		connect.WithSchema(reshardServiceMethods.ByName("BackfillLookup")),
-		connect.WithHandlerOptions(opts...),
-	)
 	reshardServiceListStreamsHandler := connect.NewUnaryHandler(
 		ReshardServiceListStreamsProcedure,
 		svc.ListStreams,
@@ -480,8 +455,6 @@ func NewReshardServiceHandler(svc ReshardServiceHandler, opts ...connect.Handler
 			reshardServiceCancelReshardHandler.ServeHTTP(w, r)
 		case ReshardServiceCreateMaterializeProcedure:
 			reshardServiceCreateMaterializeHandler.ServeHTTP(w, r)
-		case ReshardServiceBackfillLookupProcedure:
-			reshardServiceBackfillLookupHandler.ServeHTTP(w, r)
 		case ReshardServiceListStreamsProcedure:
 			reshardServiceListStreamsHandler.ServeHTTP(w, r)
 		case ReshardServiceFindOrphansProcedure:
@@ -539,10 +512,6 @@ func (UnimplementedReshardServiceHandler) CancelReshard(context.Context, *connec
 
 func (UnimplementedReshardServiceHandler) CreateMaterialize(context.Context, *connect.Request[controlv1.CreateMaterializeRequest]) (*connect.Response[controlv1.CreateMaterializeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.ReshardService.CreateMaterialize is not implemented"))
-}
-
-func (UnimplementedReshardServiceHandler) BackfillLookup(context.Context, *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.ReshardService.BackfillLookup is not implemented"))
 }
 
 func (UnimplementedReshardServiceHandler) ListStreams(context.Context, *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {

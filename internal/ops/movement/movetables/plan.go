@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -115,9 +116,7 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 				errs = append(errs,
 					preflight.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, database, name),
 						"it has no entries for the moved rows",
-						fmt.Sprintf("empty its table %s, set the parameter write_only, and run "+
-							"`pelorus backfill %s.%s` "+
-							"after switching traffic", lookup.Table().Name, database, cv.Name)))
+						"remove it from the vschema, and after switching traffic run "+constraint.IndexInsteadOf(t, &cv)))
 			}
 		}
 	}

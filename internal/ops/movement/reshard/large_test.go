@@ -15,9 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/clusterversion"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/upgrade"
 )
 
 // TestLargestCutoverIsOneTransaction changes all records of a reshard with movement.MaxShards and
@@ -31,7 +29,6 @@ func TestLargestCutoverIsOneTransaction(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	check(clusterversion.Create(ctx, tp, upgrade.Own()))
 	keyspace := "commerce"
 	var shards []*topov1.Shard
 	add := func(n int, serving bool) (ends []*reshardv1.MovementEnd) {

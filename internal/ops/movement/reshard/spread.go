@@ -19,9 +19,9 @@ func (j *job) spreadVSchema(ctx context.Context, first *movement.Database) (stri
 		return "", nil
 	}
 	object := "the vschema of " + first.Name
-	if first.RequireEntries || j.Compile == nil {
+	if j.Compile == nil {
 		return "", preflight.Obstacle(object, "it is not sharded",
-			"set `sharded` and a vindex for each table with `pelorus vschema apply`, or run `pelorus upgrade finalize`")
+			"set `sharded` and a vindex for each table with `pelorus vschema apply`")
 	}
 	compiled, err := j.Compile(ctx)
 	if err != nil {

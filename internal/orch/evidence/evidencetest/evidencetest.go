@@ -42,7 +42,7 @@ type Shard struct {
 func New(flavor string) *Shard {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	s := &Shard{Now: now, Flavor: flavor, Input: evidence.Input{
-		Observer: "c1", Release: "0.3.0", RecordsAt: now,
+		Observer: "c1", Release: "1.2.0", RecordsAt: now,
 		Keyspace: &topov1.Keyspace{Name: proto.String("shop")},
 		Shard: &topov1.Shard{
 			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(Term),
@@ -104,7 +104,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 	primary := alias == Primary
 	at := s.GTIDs(100, 0, 0)
 	st := &tabletv1.FullStatus{
-		Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("0"), AgentVersion: proto.String("0.3.0"),
+		Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("0"), AgentVersion: proto.String("1.2.0"),
 		AgentStartedAt: timestamppb.New(s.Now.Add(-time.Hour)),
 		TakenAt:        timestamppb.New(s.Now), TopoType: &typ, OwnType: &typ, Term: proto.Uint64(Term),
 		PrimaryTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),

@@ -11,7 +11,7 @@ import (
 // BodiesProcedure names a procedure that reads routines with the administrator's privileges. A
 // server shows a routine's body only to its definer and to accounts with global privileges. Given a
 // kind and a name, the procedure runs SHOW CREATE. Given empty strings, it lists the bodies of all
-// routines. It serves the first database of a keyspace, and release 0.3 has no other.
+// routines. It serves the first database of a keyspace.
 const BodiesProcedure = flavor.Sidecar + ".routine_bodies"
 
 // BodiesDefinition returns the parameter list and body of BodiesProcedure for a database.

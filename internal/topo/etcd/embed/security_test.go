@@ -142,7 +142,7 @@ func TestWritesAreAuthorized(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if err := denied["gateway workflows/open/k.w"]; !strings.Contains(fmt.Sprint(err), "still runs release 0.3") {
+	if err := denied["gateway workflows/open/k.w"]; !strings.Contains(fmt.Sprint(err), "--restrict-gateways") {
 		t.Errorf("a denied journal record does not name the likely cause: %v", err)
 	}
 	if _, err := owner.PutMovement(ctx, movement, revision-1); !errors.Is(err, topo.ErrConflict) {

@@ -66,7 +66,6 @@ func (fx *healthFixture) refusals() {
 	fx.expect(3, "movetables create dst.m --source=src --tables=absent", "absent")
 	fx.expect(3, "movetables create dst.m --source=src --tables=absent --wait", `check +failed +1 `)
 	fx.expect(3, "verify src --tables=absent", "absent")
-	fx.expect(3, "backfill src.absent", "absent")
 	fx.expect(3, "movetables show dst.absent --watch")
 	fx.expect(0, createMove+" --wait")
 	fx.expect(3, createMove, "dst.m already exists; choose another name")
@@ -167,25 +166,6 @@ func (fx *healthFixture) stalledMaterialize() {
 	fx.waitState("idle")
 	fx.Kill("tablet-" + fx.primary("src/0"))
 	fx.waitState("unknown")
-}
-
-// A failed backfill has finished, but is reported until another one succeeds.
-func TestFailedBackfillIsReported(t *testing.T) {
-	testenv.Require(t, testenv.Full)
-	for _, flavor := range sampleFlavors(t) {
-		fx := start(t, flavor, 1000, "--replicas=0")
-		fx.exec("ALTER VSCHEMA ON item_name ADD VINDEX hash(name)",
-			"ALTER VSCHEMA CREATE VINDEX by_name USING consistent_lookup WITH owner=item, table=shop.item_name, "+
-				"from=name, to=keyspace_id, write_only=true", "ALTER VSCHEMA ON item ADD VINDEX by_name(name)")
-		fx.expect(3, "backfill shop.by_name --wait", "item_name")
-		fx.expect(0, "workflow list", "backfill +failed")
-		fx.expect(0, "workflow show shop.by_name", "failed")
-		fx.expect(1, "doctor", "pelorus backfill shop.by_name")
-		fx.exec("CREATE TABLE item_name (name VARCHAR(50), keyspace_id VARBINARY(128), PRIMARY KEY (name, " +
-			"keyspace_id))")
-		fx.expect(0, "backfill shop.by_name --wait")
-		fx.expect(0, "doctor")
-	}
 }
 
 // expectFailed checks that every report shows the failure of dst.m with a matching reason.

@@ -15,7 +15,7 @@ import (
 // switches traffic in both directions and completes it. A change feed runs throughout and must
 // deliver each change exactly once.
 func TestReshardLifecycle(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) {
 			const rows = 5000
 			targets := []string{lowShard, highShard}

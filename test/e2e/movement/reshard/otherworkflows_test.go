@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/backfill"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/changefeed"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/materialize"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/verify"
@@ -33,7 +32,7 @@ const otherWorkflowsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "
 	"names": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "later": {"column_vindexes": [{"column": "id", "name": "hash"}]},
 	"parcel": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "name", "name": "by_name"}]}, "parcel_name": {"column_vindexes": [{"column": "name", "name": "hash"}]}}}`
 
-// TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. The full tier
+// TestSweepOtherWorkflows is like TestSweep for materialize and verify. The full tier
 // picks one flavor at random.
 func TestSweepOtherWorkflows(t *testing.T) {
 	testenv.Require(t, testenv.Full)
@@ -103,18 +102,6 @@ func TestSweepOtherWorkflows(t *testing.T) {
 					ID: workflowID, Kind: verify.Kind, Title: "test", By: "a test",
 					Spec: &reshardv1.VerifySpec{Keyspace: proto.String("shop")},
 				}), w.verifyState)
-
-			w.kindOverride = backfill.Kinds(backfill.Deps{Deps: deps, VSchema: compiled})[0]
-			sweep("backfill", func() {
-				w.resetVSchema()
-				w.await("the lookup table is empty", func() error {
-					return errors.Join(w.sql(lowShard, "TRUNCATE parcel_name"),
-						w.sql(highShard, "TRUNCATE parcel_name"))
-				})
-			}, begin(run.Request{
-				ID: workflowID, Kind: backfill.Kind, Title: "test", By: "a test",
-				Spec: &reshardv1.BackfillSpec{Keyspace: proto.String("shop"), Vindex: proto.String("by_name")},
-			}), w.backfillState)
 
 			t.Run("a feed ends when its shard stops serving without a cutover", func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -217,16 +204,6 @@ func (w *workflowEnv) verifyState() (string, error) {
 		w.t.Errorf("%d rows reported as wrong, want 300", wrong)
 	}
 	return "compared", nil
-}
-
-// backfillState describes whether the lookup vindex is active. An active vindex must cover all
-// rows.
-func (w *workflowEnv) backfillState() (string, error) {
-	rec, _, err := w.topo.VSchema(context.Background(), "shop")
-	if err != nil || strings.Contains(rec.GetJson(), "write_only") {
-		return "write-only", err
-	}
-	return "used", w.checkTargetRowCount("SELECT name FROM parcel_name", 300)
 }
 
 // checkCopyPriority checks that a copy waits for a higher-priority copy on the same shards and
