@@ -119,14 +119,10 @@ func swapOf(id, sql string) string {
 }
 
 func changeRecord(id string, generation uint32, decided bool, foreignKeys ...string) proto.Message {
-	c := &migrationv1.SchemaChange{
+	return &migrationv1.SchemaChange{
 		Workflow: new("k." + id), Id: &id, Keyspace: new("k"), Table: new("t"), Generation: &generation,
 		Decided: &decided, OldForeignKeys: foreignKeys,
 	}
-	if len(foreignKeys) == 0 {
-		c.InstantAlgorithm = new("INSTANT")
-	}
-	return c
 }
 
 func moveRecord(from, to string, generation uint32, state reshardv1.MovementState) *reshardv1.Movement {
@@ -151,8 +147,11 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		return [2]map[int]string{{first: text}, {second: text}}
 	}
 	decided := map[int][]proto.Message{10: {changeRecord(id, 1, false)}, 19: {changeRecord(id, 1, true)}}
-	copied := changeRecord(id, 1, true).(*migrationv1.SchemaChange)
-	copied.InstantAlgorithm = nil
+	// A cutover ends with the statement that adds the table's foreign keys, even if it has none.
+	closing := move.ChangeComment + id + " */ ALTER TABLE `k`.`t`"
+	swaps := func(sql string) [2]map[int]string {
+		return [2]map[int]string{{20: swapOf(id, sql), 21: closing}, {79: swapOf(id, sql), 80: closing}}
+	}
 	idle := map[string]int64{}
 	cases := map[string]struct {
 		scenario
@@ -161,12 +160,9 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		// partial is true if the latest plan explains a difference in t.
 		partial bool
 	}{
-		"swaps far apart": {scenario{ddl: both(swapOf(id, alter), 20, 80), records: decided}, [][2]int{{20, 79}},
-			false},
-		"a long statement": {
-			scenario{ddl: both(swapOf(id, long), 20, 80), records: decided}, [][2]int{{20, 79}}, false,
-		},
-		"no record yet": {scenario{ddl: both(swapOf(id, alter), 22, 20)}, [][2]int{{20, 21}}, false},
+		"swaps far apart":  {scenario{ddl: swaps(alter), records: decided}, [][2]int{{20, 79}}, false},
+		"a long statement": {scenario{ddl: swaps(long), records: decided}, [][2]int{{20, 79}}, false},
+		"no record yet":    {scenario{ddl: both(swapOf(id, alter), 22, 20)}, [][2]int{{20, 21}}, false},
 		"disaster between swaps": {
 			scenario{ddl: [2]map[int]string{{20: swapOf(id, long)}}, records: decided}, [][2]int{{20, 99}}, false,
 		},
@@ -184,9 +180,9 @@ func TestPlanAtEveryMoment(t *testing.T) {
 		"disaster before the triggers": {scenario{
 			ddl: [2]map[int]string{
 				{20: swapOf(id, alter), 22: move.RelatedComment + id + " */ ALTER TABLE `k`.`t` DROP FOREIGN KEY f"},
-				{21: swapOf(id, alter), 25: move.ChangeComment + id + " */ ALTER TABLE `k`.`t`"},
+				{21: swapOf(id, alter), 25: closing},
 			},
-			records: map[int][]proto.Message{19: {copied}},
+			records: map[int][]proto.Message{19: {changeRecord(id, 1, true)}},
 		}, [][2]int{{20, 99}}, false},
 		"two cutovers in succession": {scenario{records: map[int][]proto.Message{
 			10: {changeRecord(id, 1, false), changeRecord("b", 1, false)},

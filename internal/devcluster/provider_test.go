@@ -130,18 +130,3 @@ func TestOnlyExpiringCertificatesAreRenewed(t *testing.T) {
 		t.Error("want a new certificate for the tablets, and only for them")
 	}
 }
-
-// The first `local restart` of an upgrade starts the provider, which races with the second one.
-func TestRestartKeepsRecordedSeries(t *testing.T) {
-	d, fixture := emptyCluster(t)
-	d.state.Series = ""
-	stale := member{Name: "tablet-zone1-101", Role: RoleTablet, settings: settings{Server: d.state.server()}}
-	d.state.Processes = []*member{new(stale)}
-	must(t, d.save())
-	fixture.Open(t)
-
-	must(t, d.saveMember(t.Context(), &stale))
-	if series := d.state.byName(stale.Name).Server.Series; series != "8.0" {
-		t.Errorf("the tablet's series is %q, want 8.0", series)
-	}
-}

@@ -29,9 +29,13 @@ func CheckVSchemaChange(movements []*reshardv1.Movement, before, after *vschema.
 		}
 		for _, t := range tables {
 			old, next := before.Table(t.GetName()), after.Table(t.GetName())
-			// A stream writes no lookup entries for the rows that it is yet to copy.
-			changesVindexes := next != nil && (old != nil && !constraint.SamePlacement(old, next) || constraint.GainsLookup(old, next))
-			if changesVindexes {
+			// A stream writes no lookup entries for the rows that it has yet to copy.
+			isFilledByStream := AcrossDatabases(m) && TargetDatabase(m) == before.Name
+			if isFilledByStream && next != nil && constraint.GainsLookup(old, next) {
+				return errcode.Refused("cannot give table %s a lookup vindex while a workflow copies rows into it; "+
+					"create a global index after the workflow has completed", next)
+			}
+			if old != nil && next != nil && !constraint.SamePlacement(old, next) {
 				return errcode.New(errcode.RefusedByState, "cannot change the placement of table "+old.String()+
 					" while a workflow moves it; complete or cancel the workflow first (see `pelorus workflow list`)")
 			}

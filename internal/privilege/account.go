@@ -119,7 +119,7 @@ func (a Account) In(database string) grant.Set {
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
 		if !within[whole].Has(grant.Select) {
-			// With SELECT, a user who may rename tables could give any of them this name and read it.
+			// With SELECT, a user could rename any table to this name, and then read it.
 			within = within.With(grant.Object{Database: database, Table: DescribeTable}, grant.References)
 		}
 	}

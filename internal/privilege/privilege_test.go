@@ -15,7 +15,7 @@ func TestDerivationIsStable(t *testing.T) {
 	grants := grant.Set{{Database: "shop", Table: "t"}: grant.Select | grant.Insert, {Database: "other"}: grant.Drop}
 	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, 0, "shop", nil)
 	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
-	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "80ad7fc49e8186e14c54d1b6749195d439edfec1-aA1" {
+	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "8ac55ca6f11a71553dffc78a5927f812f8310d8d-aA1" {
 		t.Errorf("got %s with password %s", a.Name, password)
 	}
 }

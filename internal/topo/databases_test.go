@@ -162,8 +162,8 @@ func TestDeleteKeyspaceWithDatabases(t *testing.T) {
 	must(t, tp.DeleteKeyspace(ctx, "shop"))
 	kvs, _, err := tp.List(ctx, "")
 	must(t, err)
-	if len(kvs) != 1 {
-		t.Errorf("%d keys are left, want only the cluster version", len(kvs))
+	if len(kvs) != 0 {
+		t.Errorf("%d keys are left, want none", len(kvs))
 	}
 }
 

@@ -47,7 +47,7 @@ type Recovery struct {
 	// SkipBinlog, if not empty, is why the binlog cannot be read from the saved position. The
 	// stream suspends all tables and continues at the source's current position.
 	SkipBinlog string
-	// SuspendsInBulk makes SkipBinlog use Progress.AllSuspended, which does not grow with the tables.
+	// SuspendsInBulk makes SkipBinlog use Progress.AllSuspended, whose size is fixed.
 	SuspendsInBulk bool
 	// StopAtAlter is true if the operator wants the stream to fail at an ALTER TABLE statement.
 	StopAtAlter bool

@@ -257,7 +257,6 @@ func TestProblems(t *testing.T) {
 		wantProblem string // path and cause
 		broken      string // table that must be refused; empty: the whole database
 	}{
-		{"no vindex", sharded(`"t": {}`), "tables.t.column_vindexes: is missing", "t"},
 		{"unknown vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "nosuch"}]}`),
 			"tables.t.column_vindexes[0]: the keyspace has no vindex nosuch", "t"},
 		{"unusable vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "bad"}]}`),

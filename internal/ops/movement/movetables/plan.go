@@ -116,7 +116,8 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 				errs = append(errs,
 					preflight.Obstacle(fmt.Sprintf("lookup vindex %s of table %s.%s", cv.Name, database, name),
 						"it has no entries for the moved rows",
-						"remove it from the vschema, and after switching traffic run "+constraint.IndexInsteadOf(t, &cv)))
+						"remove it from the vschema, and after switching traffic run "+
+							constraint.IndexInsteadOf(t, &cv)))
 			}
 		}
 	}
