@@ -16,10 +16,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
-// processID identifies one life of a process.
+// processID identifies one life of a process in one role. The agent of a primary runs services that
+// that of a replica does not, so only its counts in the same role can be compared.
 type processID struct {
-	name string
-	pid  int
+	name       string
+	pid        int
+	tabletType string
 }
 
 // usage has the values of a process's metrics by name.
@@ -56,7 +58,7 @@ func (checks) Resources(s *soak) {
 				return err
 			})
 		}
-		id := processID{p.Name, *p.Pid}
+		id := processID{p.Name, *p.Pid, p.TabletType}
 		seriesOf := func(metric string) (series []float64) {
 			for _, u := range s.usage[id] {
 				series = append(series, u[metric])

@@ -48,7 +48,7 @@ func TestPositionOfDump(t *testing.T) {
 			fx.run("privileges", fixture.testLockPrivileges)
 			fx.run("mydumper", load.testMydumper)
 			fx.run("dumps", load.testDumps)
-			fx.run("dumps without a position", load.testPlainDump)
+			fx.run("dumps without a position", fixture.testPlainDump)
 			if failure := load.failure.Load(); failure != nil {
 				t.Errorf("a write has failed: %v", *failure)
 			}
@@ -409,9 +409,8 @@ func (l *ticks) testDumps(fx fixture) {
 }
 
 // testPlainDump checks that a user who may not see the log takes no lock, and still gets every
-// database.
-func (l *ticks) testPlainDump(fx fixture) {
-	defer l.pause()() // LOCK TABLES gives way to transactions that span shards
+// database. The writers keep running, so LOCK TABLES meets transactions that span shards.
+func (fx fixture) testPlainDump() {
 	fx.exec("CREATE USER reader", "GRANT SELECT, SHOW VIEW, TRIGGER, LOCK TABLES ON *.* TO reader")
 	for _, options := range []string{"--single-transaction", "--lock-tables"} {
 		text, err := fx.dump(fx.replica.Tool("dump"), fx.Gateway, "-u reader --all-databases "+options)

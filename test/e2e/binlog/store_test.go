@@ -353,44 +353,66 @@ func (fx fixture) disableLog() {
 	awaitNoObjects()
 }
 
-// TestLargeTransaction has a replica apply a cross-shard transaction that is larger than the
-// memory of any process in between.
+// TestLargeTransaction has a replica apply two cross-shard transactions, of which the second is four
+// times as large. The processes in between must not need memory in proportion.
 func TestLargeTransaction(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	const rows, maxMemory = 300, 550 << 20 // an update logs each row of 1 MiB twice
+	const fewRows, manyRows = 100, 400 // an update logs each row of 1 MiB twice
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			o := cluster.Options{Flavor: flavor, Env: []string{"GOGC=100"}}
 			fx := start(t, options{Options: o}).withReplica()
 			fx.exec("CREATE TABLE wide (id INT PRIMARY KEY, n INT NOT NULL, v LONGBLOB) SHARD BY (id)")
-			for id := range rows {
+			for id := range manyRows {
 				fx.exec(fmt.Sprintf("INSERT INTO wide VALUES (%d, 0, REPEAT('x', 1 << 20))", id))
 			}
-			awaitSum := func() {
-				fx.WaitFor("the replica", func() error {
-					fx.must(fx.replica.Check(t.Context()))
-					return fx.replica.CompareQuery(t.Context(), fx.db, "SELECT COUNT(*), SUM(n) FROM shop.wide")
-				})
+			fx.awaitWideRows()
+
+			processes := []string{"control-1", "gateway-1"}
+			smallSize := fx.updateWideRows(fewRows)
+			smallPeaks := map[string]int{}
+			for _, name := range processes {
+				smallPeaks[name] = fx.peakMemory(name)
 			}
-			awaitSum()
-			before := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
-			fx.exec("UPDATE wide SET n = 1")
-			awaitSum()
-			after := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
-			size := after.GetBytes() - before.GetBytes()
-			if after.GetTransactions() != before.GetTransactions()+1 || size < 2*rows<<20 {
-				t.Errorf("the log has gone from %v to %v", before, after)
-			}
-			for _, name := range []string{"control-1", "gateway-1"} {
-				status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", fx.Running()[name]))
-				fx.must(err)
-				kilobytes, err := strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)[1]))
-				fx.must(err)
-				t.Logf("%s needed %d MiB for a transaction of %d MiB", name, kilobytes>>10, size>>20)
-				if kilobytes<<10 > maxMemory {
-					t.Errorf("%s needed too much memory", name)
+			largeSize := fx.updateWideRows(manyRows)
+			for _, name := range processes {
+				peak := fx.peakMemory(name)
+				t.Logf("%s needed %d MiB for a transaction of %d MiB, and %d MiB for one of %d MiB",
+					name, smallPeaks[name]>>20, smallSize>>20, peak>>20, largeSize>>20)
+				// A process that held even one shard's part would grow by half of the difference.
+				if peak-smallPeaks[name] > (largeSize-smallSize)/4 {
+					t.Errorf("the memory of %s grows with the size of a transaction", name)
 				}
 			}
 		})
 	}
+}
+
+func (fx fixture) awaitWideRows() {
+	fx.WaitFor("the replica", func() error {
+		fx.must(fx.replica.Check(fx.t.Context()))
+		return fx.replica.CompareQuery(fx.t.Context(), fx.db, "SELECT COUNT(*), SUM(n) FROM shop.wide")
+	})
+}
+
+// updateWideRows changes n rows in one transaction, and returns its size in the log, in bytes.
+func (fx fixture) updateWideRows(n int) int {
+	before := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
+	fx.exec(fmt.Sprint("UPDATE wide SET n = n + 1 WHERE id < ", n))
+	fx.awaitWideRows()
+	after := fx.awaitLog(fx.Control, "the log", isRunning).GetStored()
+	size := int(after.GetBytes() - before.GetBytes())
+	if after.GetTransactions() != before.GetTransactions()+1 || size < 2*n<<20 {
+		fx.t.Errorf("the log has gone from %v to %v", before, after)
+	}
+	return size
+}
+
+// peakMemory returns the largest resident size that a process has had, in bytes.
+func (fx fixture) peakMemory(name string) int {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", fx.Running()[name]))
+	fx.must(err)
+	kilobytes, err := strconv.Atoi(string(regexp.MustCompile(`VmHWM:\s*(\d+)`).FindSubmatch(status)[1]))
+	fx.must(err)
+	return kilobytes << 10
 }
