@@ -24,6 +24,8 @@ func TestDDL(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := &ddlCluster{cluster: startWholeCluster(t, flavor), flavor: flavor}
+			// Otherwise the reference server's definitions would name the system tablespace.
+			execute(t, c.reference.conn, "SET GLOBAL innodb_file_per_table = ON")
 			if *replayFlag != savedScripts {
 				c.replayFile(*replayFlag)
 				return
@@ -239,7 +241,7 @@ func (c *ddlCluster) compareDatabases(tables []ddlgen.Table) *difference {
 			continue
 		}
 		want, got = c.ask("SHOW CREATE TABLE " + t.String())
-		if a, b := definitionOf(want), definitionOf(got); !slices.Equal(a, b) {
+		if a, b := definitionOf(t, want), definitionOf(t, got); !slices.Equal(a, b) {
 			return &difference{"definition", "table " + t.String() + "\n" + compareBags(a, b)}
 		}
 	}
@@ -258,9 +260,14 @@ func (c *ddlCluster) compareDatabases(tables []ddlgen.Table) *difference {
 var ownClauses = regexp.MustCompile(`\s*/\*!999999 SHARD BY .*? \*/| DEFINER=\S+`)
 
 // definitionOf returns the lines of the answer to SHOW CREATE TABLE.
-func definitionOf(a answer) []string {
+func definitionOf(t ddlgen.Table, a answer) []string {
 	if a.err != nil {
 		return []string{a.outcome()}
 	}
-	return strings.Split(ownClauses.ReplaceAllString(string(a.values[0][1]), ""), "\n")
+	text := ownClauses.ReplaceAllString(string(a.values[0][1]), "")
+	// In a view, a server omits the name of the session's database, and a gateway that of the view's.
+	if strings.HasPrefix(text, "CREATE ALGORITHM") {
+		text = strings.ReplaceAll(text, "`"+t.Database+"`.", "")
+	}
+	return strings.Split(text, "\n")
 }
