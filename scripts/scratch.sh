@@ -17,7 +17,8 @@ has_space() {
 
 if [ -z "${TMPDIR:-}" ] && has_space; then
   TMPDIR=$(mktemp -d $memory/p.XXXX) # socket paths must be short
-  export TMPDIR
+  # Two runs at once would otherwise reserve their ports separately, and choose the same ones.
+  export TMPDIR PELORUS_PORT_LOCKS=/tmp
   trap 'rm -rf "$TMPDIR"' EXIT
   chmod 1777 "$TMPDIR"
 fi

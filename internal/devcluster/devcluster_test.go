@@ -331,13 +331,13 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 
 // TestPortClaimsAreRestored simulates a cleanup of the temporary directory that holds the claims.
 func TestPortClaimsAreRestored(t *testing.T) {
-	t.Setenv("TMPDIR", t.TempDir())
+	t.Setenv("PELORUS_PORT_LOCKS", t.TempDir())
 	owner := filepath.Join(t.TempDir(), stateFile)
 	if err := os.WriteFile(owner, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	port := servers.FreePort(t)
-	t.Setenv("TMPDIR", t.TempDir())
+	t.Setenv("PELORUS_PORT_LOCKS", t.TempDir())
 	s := &state{Processes: []*member{{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Port: port}}}
 	alloc := newAllocator(owner, s)
 	if err := alloc.reserveAll(s, nil); err != nil {

@@ -6,6 +6,7 @@
 package ports
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"os"
@@ -81,7 +82,9 @@ func CheckLockDir() error {
 // lockDir returns the directory of this user's locks and claims. Its parent is world-writable, so
 // ownership is checked: another user who created it could redirect writes to arbitrary files.
 func lockDir() (string, error) {
-	dir := filepath.Join(os.TempDir(), fmt.Sprintf("pelorus-ports-%d", os.Geteuid()))
+	// Test runs have a TMPDIR each but share the machine's ports, so they name a common parent.
+	parent := cmp.Or(os.Getenv("PELORUS_PORT_LOCKS"), os.TempDir())
+	dir := filepath.Join(parent, fmt.Sprintf("pelorus-ports-%d", os.Geteuid()))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("create the port lock directory: %w", err)
 	}

@@ -87,7 +87,7 @@ func TestClaim(t *testing.T) {
 func TestUnsafeLockDir(t *testing.T) {
 	port := freePort(t)
 	tmp := t.TempDir()
-	t.Setenv("TMPDIR", tmp)
+	t.Setenv("PELORUS_PORT_LOCKS", tmp)
 	if err := CheckLockDir(); err != nil {
 		t.Fatal(err)
 	}

@@ -113,11 +113,15 @@ func (g *Generator) alter(t Table) string {
 }
 
 func (g *Generator) dropTable() string {
-	names := g.name(g.existing())
+	names, ifExists := g.name(g.existing()), g.maybe(40, "IF EXISTS ")
 	if g.chance(35) {
 		names += ", " + g.name(g.anyTable())
+		// If one table is missing, MariaDB drops the others. A gateway drops none, as MySQL does.
+		if g.mariaDB {
+			ifExists = "IF EXISTS "
+		}
 	}
-	return "DROP " + g.maybe(15, "TEMPORARY ") + "TABLE " + g.maybe(40, "IF EXISTS ") + names
+	return "DROP " + g.maybe(15, "TEMPORARY ") + "TABLE " + ifExists + names
 }
 
 func (g *Generator) truncate() string { return "TRUNCATE " + g.name(g.existing()) }
