@@ -50,7 +50,7 @@ func (f *Findings) CheckSchemas(c *catalog.Catalog, vschemas *vschema.Cluster) {
 					fmt.Sprintf(
 						"reads of table %s by %s may go to all shards, because vindex %s separates values that "+
 							"the collation treats as equal", t.Name, strings.Join(cv.Columns, ", "), cv.Name),
-					`give the column a binary collation, or a Unicode collation for a unicode_loose vindex; `+
+					`give the column a binary collation, or shard the table with the vindex for its collation; `+
 						`if a key is always spelled the same way, list the column `+
 						`in the vschema with "collation_name": "binary"`)
 			}

@@ -44,11 +44,18 @@ func (s Schema) Scope(t *vschema.Table, index catalog.Index) KeyScope {
 			return LocalKey
 		}
 		// Duplicates meet in the lookup table, unless it is write_only and so may lack rows.
-		if cv.Owned && !lookup.Table().WriteOnly {
+		if cv.Owned && !lookup.Table().WriteOnly && s.keepsEqualKeysTogether(cv.Lookup) {
 			scope = LookupKey
 		}
 	}
 	return scope
+}
+
+// keepsEqualKeysTogether reports whether the rows of t with equal sharding keys are on one shard.
+// t may be nil.
+func (s Schema) keepsEqualKeysTogether(t *vschema.Table) bool {
+	isSharded := t != nil && t.Database.Sharded && t.Primary() != nil
+	return !isSharded || s.key(t, t.Primary()).Exact()
 }
 
 // hasWhole reports whether an index has the whole values of the columns.

@@ -274,7 +274,9 @@ func (c *cluster) mustRun(t *testing.T, statements ...string) {
 func TestClause(t *testing.T) {
 	cases := []struct{ columns, clause, vindex string }{
 		{"k TINYINT UNSIGNED", "(k)", "hash"},
-		{"k VARCHAR(9)", "(k)", "unicode_loose_xxhash"},
+		{"k VARCHAR(9)", "(k)", "uca900_xxhash"},
+		{"k VARCHAR(9) COLLATE utf8mb4_unicode_ci", "(k)", "uca400_xxhash"},
+		{"k VARCHAR(9) COLLATE utf8mb4_sv_0900_ai_ci", "(k)", "unicode_loose_xxhash"},
 		{"k VARCHAR(9) COLLATE utf8mb4_bin", "(k)", "unicode_loose_xxhash"},
 		{"k VARCHAR(9) COLLATE utf8mb4_general_ci", "(k)", "general_ci_xxhash"},
 		{"k CHAR(9) CHARSET latin1", "(k)", "general_ci_xxhash"},
@@ -287,7 +289,7 @@ func TestClause(t *testing.T) {
 		{"k INT, s CHAR(2)", "(k, s) USING multicol", "multicol"},
 		{"k INT, s CHAR(2)", "(k, s) USING (numeric, binary)", "multicol_xxhash"},
 	}
-	name := func(i int) string { return "t" + string(rune('a'+i)) }
+	name := func(i int) string { return "x" + string(rune('a'+i)) }
 	original := newCluster(t, catalogtest.MySQL, "")
 	table := func(c *cluster, i int) *vschema.Table { return c.VSchema.Database("shop").Table(name(i)) }
 	for i, c := range cases {
@@ -296,7 +298,7 @@ func TestClause(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", c.columns, got, c.vindex)
 		}
 		got := Comment(Clause(original.Catalog, table(original, 0)))
-		if isPlain := got == "/*!999999 SHARD BY (`k`) */"; isPlain != (i < 9) {
+		if isPlain := got == "/*!999999 SHARD BY (`k`) */"; isPlain != (i < 11) {
 			t.Errorf("after %s: got %s", c.clause, got)
 		}
 	}

@@ -83,7 +83,6 @@ const (
 	forIntegers = "hash" // it maps a number alike in all integer types, with or without a sign
 	forBytes    = "xxhash"
 	forText     = "unicode_loose_xxhash"
-	forGeneral  = "general_ci_xxhash"
 	forColumns  = "multicol_xxhash"
 
 	maxKeyColumns = 8 // the limit of forColumns
@@ -104,18 +103,19 @@ func Unfit(c *catalog.Column) string {
 	return ""
 }
 
-// defaultType returns the type of vindex that maps all values of a column, and equal ones alike.
+// defaultType returns the type of vindex that maps all values of a column, and if possible equal
+// ones alike.
 func defaultType(t *catalog.Type) string {
 	switch {
 	case t.Kind == value.KindInt, t.Kind == value.KindUint:
 		return forIntegers
 	case t.Kind != value.KindString:
 		return forBytes
-	case shardkey.IsGeneralCollation(t.Collation):
-		return forGeneral
 	}
-	// Bytes would do for a binary collation, but a migration can make it case-insensitive.
-	return forText
+	// Any vindex on text will do for a binary collation. None agrees with that of a particular
+	// language, so gateways then enforce the table's unique keys themselves.
+	typ, _ := shardkey.Fitting(t.Collation)
+	return cmp.Or(typ, forText)
 }
 
 // alternatives returns the types that map all values of a column, map equal ones alike, and spread
@@ -126,7 +126,7 @@ func alternatives(t *catalog.Type) []string {
 		return []string{first, forBytes, "binary_md5"}
 	case first == forBytes:
 		return []string{first, "binary_md5"}
-	case first == forGeneral:
+	case first != forText:
 		return []string{first}
 	case strings.HasSuffix(t.Collation, "_bin"):
 		return []string{first, "unicode_loose_md5", forBytes, "binary_md5"}
@@ -165,15 +165,17 @@ func suits(doc vschema.VindexDoc, def *catalog.Table, columns []string) bool {
 	for i, name := range columns {
 		t := &def.Column(name).Type
 		var fits bool
-		switch want := defaultType(t); vindex.InputOf(v, i) {
+		want := defaultType(t)
+		switch input := vindex.InputOf(v, i); input {
 		case vindex.InputNumber:
 			fits = want == forIntegers
 		case vindex.InputLoose:
 			fits = want == forText
-		case vindex.InputGeneral:
-			fits = want == forGeneral
 		case vindex.InputBytes:
 			fits = slices.Contains(alternatives(t), forBytes)
+		default:
+			_, fitting := shardkey.Fitting(t.Collation)
+			fits = input == fitting
 		}
 		if !fits {
 			return false

@@ -406,7 +406,8 @@ func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
 	// The first group hashes any bytes. The second rejects a string such as 'x', for which a server
 	// would store 0.
 	switch v.Type() {
-	case "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash":
+	case "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash",
+		"uca400_xxhash", "uca520_xxhash", "uca900_xxhash", "uca1400_xxhash":
 		return true
 	case "hash", "reverse_bits", "numeric":
 		return lit.Kind == parse.LitInt

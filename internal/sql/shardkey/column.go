@@ -138,14 +138,8 @@ func (c *column) hashesExactly() bool {
 	if c.Type == nil || c.Kind != value.KindString {
 		return true
 	}
-	if isBinary(c.Type) || c.exactSpelling {
-		return true
-	}
-	if c.input == vindex.InputGeneral {
-		return IsGeneralCollation(c.Collation)
-	}
-	// A vindex on numbers parses the string. One that folds text must fold as the collation does.
-	return c.input == vindex.InputNumber || c.input == vindex.InputLoose && foldsLikeVindex(c.Collation)
+	// A vindex on numbers parses the string.
+	return c.exactSpelling || c.input == vindex.InputNumber || Agrees(c.input, c.Type)
 }
 
 // foundIn reports whether searching a lookup column of type t finds all equal values of c.
@@ -174,7 +168,7 @@ func (c *column) comparesLike(t *catalog.Type, unconverted bool) bool {
 			return true
 		}
 		// The comparison may use t's collation, which must equate no more than the vindex does.
-		if c.input == vindex.InputLoose && (isBinary(t) || foldsLikeVindex(t.Collation)) {
+		if c.input != vindex.InputBytes && Agrees(c.input, t) {
 			return true
 		}
 		return isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()

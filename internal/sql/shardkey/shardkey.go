@@ -58,7 +58,7 @@ func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Sessi
 			col.bind(&def.Type, database.Flavor.IsMariaDB(), database.UTC)
 			col.nullable = def.Nullable
 			col.variants = variants(col, table.Drift, database.UTC)
-			// Even if the collation folds differently than the vindex, most values can be routed.
+			// Under some collations that disagree with the vindex, most values can be routed.
 			foldsText := col.input == vindex.InputLoose && col.Kind == value.KindString
 			if foldsText && !col.exactSpelling && col.variants == nil {
 				col.doubtful = doubtfulRunes(col.Collation)

@@ -53,7 +53,11 @@ func TestRouting(t *testing.T) {
 		{"xxhash", binaryText, "2", "", "2"},
 		{"xxhash", binaryText, "'a '", "", "'a'"},
 		{"xxhash", "varchar(4)", "'a'", "", "'a'"},
-		{"unicode_loose_md5", "varchar(4)", "'abcde'", "'ABCDE'", "'ABCD'"},
+		{"uca900_xxhash", "varchar(4)", "'abcde'", "'ABCDE'", "'ABCD'"},
+		// A row with an ignorable character in its key may be on another shard.
+		{"unicode_loose_md5", "varchar(4)", "'abcde'", "", "'ABCD'"},
+		{"uca900_xxhash", "varchar(4) collate utf8mb4_unicode_ci", "'a'", "", "'a'"},
+		{"uca900_xxhash", "varchar(4) collate utf8mb4_sv_0900_ai_ci", "'a'", "", "'a'"},
 		{"xxhash", "date", "240102", "'2024-01-02'", "'2024-01-02'"},
 		{"xxhash", "date", "'2024-02-30'", "", ""},
 		{"xxhash", "timestamp", "'2024-01-02'", "", ""},
@@ -84,7 +88,8 @@ func TestColocated(t *testing.T) {
 		{"hash", "int", "bigint unsigned", true}, {"hash", "int", "decimal(5,2)", true},
 		{"xxhash", "int", "decimal(5,2)", false}, {"xxhash", "int", binaryText, false},
 		{"xxhash", binaryText, binaryText, true}, {"xxhash", "varchar(4)", "varchar(4)", false},
-		{"unicode_loose_md5", "varchar(4)", binaryText, true}, {"xxhash", "date", "datetime", false},
+		{"uca900_xxhash", "varchar(4)", binaryText, true}, {"unicode_loose_md5", "varchar(4)", "varchar(4)", false},
+		{"xxhash", "date", "datetime", false},
 	} {
 		if got := Colocated(newKey(t, c.vindex, c.a), newKey(t, c.vindex, c.b)); got != c.want {
 			t.Errorf("%v: got %t", c, got)

@@ -9,6 +9,11 @@ const (
 	InputNumber               // the integer that the value spells
 	InputLoose                // the text without regard to case, accents and trailing spaces
 	InputGeneral              // the text as utf8mb4_general_ci or latin1_swedish_ci compares it
+	// These are the text as one version of the Unicode Collation Algorithm compares it.
+	InputUCA400
+	InputUCA520
+	InputUCA900
+	InputUCA1400
 )
 
 // InputOf returns what v uses of its i-th column.
@@ -20,6 +25,8 @@ func InputOf(v Vindex, i int) Input {
 		return InputLoose
 	case *general:
 		return InputGeneral
+	case *uca:
+		return v.input
 	case *multiColHash:
 		return InputOf(v.multiCol, i)
 	case *multiCol:

@@ -80,6 +80,14 @@ func definitionOf(typ string) (definition, bool) {
 		return plain(costHash, func(b base) Vindex { return &loose{base: b, folder: newFolder(), add: appendXX} })
 	case "general_ci_xxhash":
 		return plain(costHash, newGeneral)
+	case "uca400_xxhash":
+		return plain(costHash, func(b base) Vindex { return newUCA(b, InputUCA400, uca400Table) })
+	case "uca520_xxhash":
+		return plain(costHash, func(b base) Vindex { return newUCA(b, InputUCA520, uca520Table) })
+	case "uca900_xxhash":
+		return plain(costHash, func(b base) Vindex { return newUCA(b, InputUCA900, uca900Table) })
+	case "uca1400_xxhash":
+		return plain(costHash, func(b base) Vindex { return newUCA(b, InputUCA1400, uca1400Table) })
 	case "null":
 		return plain(costNull, func(b base) Vindex { return &null{b} })
 	case "numeric_static_map":
@@ -145,8 +153,8 @@ func Types() []string {
 		"lookup", "lookup_hash", "lookup_hash_unique",
 		"lookup_unicodeloosemd5_hash", "lookup_unicodeloosemd5_hash_unique", "lookup_unique", "multicol",
 		"multicol_xxhash", "null", "numeric",
-		"numeric_static_map", "region_experimental", "region_json", "reverse_bits", "unicode_loose_md5",
-		"unicode_loose_xxhash", "xxhash",
+		"numeric_static_map", "region_experimental", "region_json", "reverse_bits", "uca1400_xxhash", "uca400_xxhash",
+		"uca520_xxhash", "uca900_xxhash", "unicode_loose_md5", "unicode_loose_xxhash", "xxhash",
 	}
 }
 

@@ -1,5 +1,5 @@
 // Package vindex maps column values to keyspace IDs. The results are byte-for-byte compatible with
-// Vitess, which lacks the types general_ci_xxhash and multicol_xxhash.
+// Vitess, which lacks the types general_ci_xxhash, multicol_xxhash and those that start with uca.
 //
 // Functional vindexes are pure functions of the value. For lookup vindexes, this package describes
 // the table and builds its SQL statements, and the executor runs them.

@@ -57,7 +57,7 @@ func NewORM(prefix string, users, clients int, lookups bool) *ORM {
 
 // Schema implements Workload.
 func (w *ORM) Schema() []string {
-	// Both flavors have this collation, and unicode_loose_xxhash agrees with it on every value.
+	// Both flavors have this collation, and uca520_xxhash agrees with it on every value.
 	const options = " CHARSET utf8mb4 COLLATE utf8mb4_unicode_520_ci"
 	statements := []string{
 		"CREATE TABLE " + w.users + ` (id bigint NOT NULL AUTO_INCREMENT PRIMARY KEY, email varchar(80) NOT NULL,
@@ -85,7 +85,7 @@ func (w *ORM) Declare(v *VSchema, keyspace string) {
 		return
 	}
 	for _, key := range []struct{ owner, column, vindexType string }{
-		{w.users, "email", "unicode_loose_xxhash"}, {w.posts, "id", "xxhash"},
+		{w.users, "email", "uca520_xxhash"}, {w.posts, "id", "xxhash"},
 	} {
 		name := key.owner + "_by_" + key.column
 		v.shard(name, key.column, key.vindexType)
