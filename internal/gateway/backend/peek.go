@@ -192,7 +192,8 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
 		ok, err := r.runUndoable(ctx, p, in, sink)
-		if err = r.lockDuplicate(ctx, err); errors.Is(err, errDuplicateGone) {
+		err = r.lockDuplicate(ctx, err)
+		if errors.Is(err, errDuplicateGone) || errors.Is(err, exec.ErrRowMoved) {
 			err = &dml.ContendedError{Key: strings.Join(p.OwnTables(), ", ")}
 		}
 		contended, is := errors.AsType[*dml.ContendedError](err)

@@ -112,7 +112,10 @@ func (r *indexReader) keepsView() bool {
 func (r *indexReader) access(now, readable time.Time) exec.IndexAccess {
 	// Under SERIALIZABLE, a plain read takes shared locks. Locks are on the latest rows.
 	if !r.onReplicas && (r.lock || r.level == levelSerializable) {
-		return exec.IndexAccess{Usable: true, Read: globalindex.Current, Locks: true, LocksGaps: r.keepsView()}
+		return exec.IndexAccess{
+			Usable: true, Read: globalindex.Current, Locks: true, LocksGaps: r.keepsView(),
+			SkipsGaps: r.level == levelCommitted || r.level == levelUncommitted,
+		}
 	}
 	if readable.IsZero() { // the plan is older than the catalog
 		return exec.IndexAccess{}

@@ -3,8 +3,10 @@ package exec
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -20,8 +22,15 @@ import (
 // short list then does not depend on unrelated shards.
 const minSearchValues = 8
 
+// maxWatchedValues is the number of values whose entries a statement without gap locks reads.
+const maxWatchedValues = 10_000
+
 // maxRememberedHashes limits IndexAccess.Remembered.
 const maxRememberedHashes = 10_000
+
+// ErrRowMoved means that a locking statement may have missed a row that moved to another shard
+// while it ran. The client has got no rows. The caller must undo the statement and run it again.
+var ErrRowMoved = errors.New("a row has moved to another shard during the statement")
 
 // IndexAccess says how a statement may use a global index, given the rows that it can see.
 type IndexAccess struct {
@@ -34,6 +43,9 @@ type IndexAccess struct {
 	Locks bool
 	// LocksGaps is true if it must also keep others from inserting a row that it has not found.
 	LocksGaps bool
+	// SkipsGaps is true if its isolation level takes no gap locks. A row can then move to a shard
+	// on which the statement has already looked for it.
+	SkipsGaps bool
 	// Remembered is set if the transaction's reads are repeatable. It has the keyspace IDs that its
 	// earlier reads of the index have found, by hash. Written has one for each shard that it has
 	// changed.
@@ -121,6 +133,10 @@ func (e *Executor) locate(
 	l := &Located{search: search, access: access, tuples: tuples, shards: shards}
 	// Each value costs up to two queries, and a scatter costs one for each shard.
 	limit := min(max(minSearchValues, len(shards)), globalindex.MaxBatch)
+	// Without gap locks, only the entries can show that a scatter has missed no row.
+	if l.mayMissMoves() {
+		limit = maxWatchedValues
+	}
 	pays := len(shards) > 1 && len(tuples) <= limit
 	// Only a row of a unique key locks its value on all shards, through the uniqueness check.
 	needsAllGaps := access.LocksGaps && !search.Counted
@@ -196,6 +212,22 @@ func shardsOfIDs(shards []vschema.ShardInfo, ids [][]byte) (positions []int) {
 	}
 	slices.Sort(positions)
 	return slices.Compact(positions)
+}
+
+// mayMissMoves reports whether the statement can miss the row of a unique value although it asks
+// both the shard that the row leaves and the one on which it arrives.
+func (l *Located) mayMissMoves() bool { return l.access.SkipsGaps && l.search.Index.Unique }
+
+// hasSameEntries reports whether no row with one of the values has been inserted or has moved since
+// l was read. Any such write claims an entry before it commits, and each claim changes Claimed. If
+// the claim precedes the first read, the row was already on its new shard then, and locked there.
+func (l *Located) hasSameEntries(now *Entries) bool {
+	unchanged := func(a, b globalindex.Entry) bool {
+		return bytes.Equal(a.KeyspaceID, b.KeyspaceID) && a.Claimed == b.Claimed
+	}
+	return !slices.ContainsFunc(l.hashes, func(hash []byte) bool {
+		return !slices.EqualFunc(now.Of(hash), l.entries.Of(hash), unchanged)
+	})
 }
 
 // omitsShards reports whether a value is looked for on only some of the shards.
@@ -308,15 +340,13 @@ func (e *Executor) confirmEmpty(
 	if err != nil {
 		return false, err
 	}
-	// The statement may have released its locks, so the row could have left and come back. Any move
-	// claims an entry before it commits, and each claim changes Claimed.
-	unchanged := func(a, b globalindex.Entry) bool {
-		return bytes.Equal(a.KeyspaceID, b.KeyspaceID) && a.Claimed == b.Claimed
-	}
-	if now != nil && slices.EqualFunc(now.Of(l.hashes[0]), l.entries.Of(l.hashes[0]), unchanged) {
+	// The statement may have released its locks, so the row could have left and come back.
+	if now != nil && l.hasSameEntries(now) {
 		return true, nil
 	}
 	l.places = nil
+	// Without gap locks, a scatter could miss the row too, so the operators must search again.
+	l.reused = l.mayMissMoves()
 	return false, nil
 }
 
@@ -340,7 +370,8 @@ func (e *Executor) narrow(
 	} else if l, err = e.locate(ctx, search, tuples, access); err != nil {
 		return nil, err
 	}
-	if access.Locks && l.omitsShards() {
+	watchesMoves := l.places != nil && l.mayMissMoves()
+	if access.Locks && (l.omitsShards() || watchesMoves) {
 		e.unconfirmed = append(e.unconfirmed, l)
 	}
 	if !access.Locks {
@@ -365,8 +396,8 @@ func (l *Located) answers(search *plan.IndexSearch, tuples [][]vindex.Value, acc
 }
 
 // confirmSearches reports whether the locking routes have missed no row, now that the statement has
-// returned or matched some rows. It still holds its locks, so a row that it has not found can only
-// be on a shard that it has not asked.
+// returned or matched some rows. If it holds gap locks, a row that it has not found can only be on
+// a shard that it has not asked. Without them it can be on any, and the error is ErrRowMoved.
 func (e *Executor) confirmSearches(ctx context.Context, rows uint64) (confirmed bool, err error) {
 	searches := e.unconfirmed
 	e.unconfirmed = nil
@@ -377,6 +408,9 @@ func (e *Executor) confirmSearches(ctx context.Context, rows uint64) (confirmed 
 		now, err := e.reread(ctx, l)
 		if now == nil || err != nil {
 			return false, err
+		}
+		if l.mayMissMoves() && !l.hasSameEntries(now) {
+			return false, ErrRowMoved
 		}
 		for i, hash := range l.hashes {
 			isNew := func(at int) bool { return !slices.Contains(l.places[i], at) }
@@ -428,12 +462,20 @@ func (e *Executor) writeByIndex(ctx context.Context, route *plan.Route, sink Sin
 	}
 	// Even one shard needs a transaction if others may follow.
 	err = e.Atomic(ctx, len(targets) > 1 || len(e.unconfirmed) > 0, func() error {
+		returned := &countingSink{Sink: sink}
+		if sink != nil {
+			sink = returned
+		}
 		ok, err = e.writeInOrder(ctx, route, targets, sink)
 		if err != nil {
 			return err
 		}
 		matched, _ := UpdateCounts(ok)
-		confirmed, err := e.confirmSearches(ctx, matched)
+		confirmed, err := e.confirmSearches(ctx, max(matched, returned.rows))
+		// The client has some rows of RETURNING, so only it can repeat the statement.
+		if errors.Is(err, ErrRowMoved) && returned.rows > 0 {
+			return errcode.New(errcode.KeyWaitTimeout, route.Dest.Search.Index.Table.String())
+		}
 		if confirmed || err != nil {
 			return err
 		}
@@ -453,4 +495,20 @@ func (e *Executor) writeByIndex(ctx context.Context, route *plan.Route, sink Sin
 		return wire.OK{}, err
 	}
 	return ok, nil
+}
+
+// countingSink counts the rows that pass through it.
+type countingSink struct {
+	Sink
+	rows uint64
+}
+
+func (s *countingSink) Row(values [][]byte) error {
+	s.rows++
+	return s.Sink.Row(values)
+}
+
+func (s *countingSink) RawRow(raw []byte) error {
+	s.rows++
+	return s.Sink.RawRow(raw)
 }
