@@ -170,6 +170,8 @@ type Result struct {
 	// Remaining, if not nil, has passed all checks, and the caller must run it in place of its
 	// statement. That is the case if it changes no vschema, and is Direct or needs only one server.
 	Remaining []byte
+	// Redefined is the fence that must follow Remaining, if writes depend on what that changes.
+	Redefined []gatewayfence.Change
 	OK        wire.OK
 	Warnings  []Warning
 	// Notices are warnings of Pelorus itself, from package errcode. They can accompany Remaining.

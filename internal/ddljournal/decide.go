@@ -192,7 +192,11 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	staysDirect := x.Direct && !x.isLogged(db.Keyspace)
 	isDirect := staysDirect || x.NotUTF8 && !x.hasASCIINames()
 	changesShards := len(db.Shards) > 1 && change.SQL != nil && !x.AtHome
-	d.needsJournal = changesVSchemas || changesShards && !isDirect
+	stopsWrites := len(d.redefined()) > 0 && !x.AtHome
+	// Only the journal can keep writes away between a check of the rows and the last shard.
+	checksRows := changesShards && isDirect && change.ChecksRows()
+	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
+	d.needsJournal = changesVSchemas || checksRows || needsAllOrNone
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil

@@ -135,6 +135,9 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 	for database, tables := range byDatabase(j.plan.Counters) {
 		j.cluster.ResetCounters(ctx, database, tables)
 	}
+	if err := j.closeRedefinitions(ctx, w, true); err != nil {
+		return err
+	}
 	// The gateways may still be holding writes for an earlier attempt, or for an earlier owner.
 	if j.hold == nil && (j.leftHold || j.first == nil) {
 		j.announcePhase(ctx, bus.Resume)
@@ -158,6 +161,12 @@ func (j *job) runRest(ctx context.Context, w *run.Work, statement int) error {
 	if j.chosen == nil && statement == 0 {
 		if err := j.tryLocks(ctx, waiting); err != nil {
 			return cmp.Or(inspectErr, err)
+		}
+		// With a shard that is down, the fence fails after it has done its work on the others.
+		err := j.stopWrites(ctx, w)
+		lacksShard := inspectErr != nil && errcode.Has(err, errcode.FenceIncomplete)
+		if err != nil && !lacksShard {
+			return err
 		}
 		if err := j.dropIndexesOnce(ctx); err != nil {
 			return err

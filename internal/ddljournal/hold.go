@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // This file keeps clients from seeing some shards before a statement and others after it, and keeps
@@ -42,14 +43,16 @@ func (h *hold) stop() {
 	h.wg.Wait()
 }
 
-// awaitLocks repeats tryLocks for as long as the statement may wait. It then returns the server's
+// awaitLocks repeats tryTables for as long as the statement may wait. It then returns the server's
 // own error.
-func (j *job) awaitLocks(ctx context.Context) error {
+func (j *job) awaitLocks(ctx context.Context, w *run.Work) error {
 	for attempt := 1; ; attempt++ {
-		err := j.tryLocks(ctx, j.targets[0])
+		err := j.tryTables(ctx, w)
 		if !errno.IsLockConflict(err) {
 			return err
 		}
+		j.resumeWrites(ctx)
+		j.release(ctx)
 		remaining := time.Until(j.lockDeadline(ctx))
 		if remaining <= 0 {
 			return err
@@ -58,6 +61,25 @@ func (j *job) awaitLocks(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// tryTables is one attempt to get the tables for the statement alone.
+func (j *job) tryTables(ctx context.Context, w *run.Work) error {
+	if err := j.tryLocks(ctx, j.targets[0]); err != nil {
+		return err
+	}
+	if err := j.stopWrites(ctx, w); err != nil {
+		return err
+	}
+	if j.plan.HoldsBriefly {
+		j.release(ctx)
+	}
+	if !j.plan.ChecksRows {
+		return nil
+	}
+	// A gateway that has missed the hold may have begun a transaction since the last probe. The
+	// check must see its rows.
+	return j.probe(ctx, j.targets[0])
 }
 
 // tryLocks returns nil if the targets are reachable and no transaction uses their tables. None can
@@ -123,6 +145,7 @@ func (j *job) release(ctx context.Context) {
 // keep the others from following, gateways are left to end it by themselves. Another attempt, or a
 // control node, can usually go on before they do.
 func (j *job) abandonHold(ctx context.Context) {
+	j.resumeWrites(ctx)
 	if j.hold == nil || !j.plan.ReadsRows {
 		j.release(ctx)
 		return

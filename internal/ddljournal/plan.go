@@ -20,8 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -42,6 +42,10 @@ type plan struct {
 	ChecksKeys bool
 	// ReadsRows is true if the first statement can fail because of a shard's rows.
 	ReadsRows bool
+	// ChecksRows is true if Pelorus itself must check the rows, as for a unique key across shards.
+	ChecksRows bool `json:",omitempty"`
+	// HoldsBriefly is true if gateways buffer statements only until the writes have been stopped.
+	HoldsBriefly bool `json:",omitempty"`
 	// SameRows is true if every shard has the same rows, so that one stands for all.
 	SameRows bool
 	// OneTime is true if all shards must take Planned for the current time.
@@ -56,6 +60,8 @@ type plan struct {
 	// Gateways buffer statements on Buffered, and refuse those on Marked.
 	Buffered, Marked []name
 	Edits            []edit
+	// Redefined has the tables on whose old definitions no write may rely afterward.
+	Redefined []name `json:",omitempty"`
 	// Reverts takes the entry of a table away again, if Fills.
 	Reverts     []edit
 	Fences      []gatewayfence.Change
@@ -168,6 +174,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		Planned: time.Now(), Session: o.Session, Mode: o.Mode, Home: shardOf(d.db, d.db.Home), ChecksKeys: o.checksKeys,
 		NeedsEmptyTable: d.Move != nil && len(d.db.Shards) > 1, Fills: o.Fill != nil, By: o.By,
 		Marked: d.marks(), Edits: d.edits(), Fences: d.fences(), Conversions: d.Conversions,
+		Redefined: d.redefined(), ChecksRows: d.Move == nil && d.ChecksRows(),
 	}
 	p.Mode.Seed = 0 // it is a secret of this process, and only fingerprints need it
 	if p.Statements, err = o.shardStatements(ctx, d, x); err != nil {
@@ -381,14 +388,19 @@ func (d *decision) describeRows(p *plan, x *parse.DDLStmt) {
 	}
 
 	// Statements need not wait while a large table gets an index, which no plan depends on.
-	changesPlans := ddl.RedefinesColumns(x) || ddl.Renames(x)
+	changesPlans := len(p.Redefined) > 0 || ddl.RedefinesColumns(x) || ddl.Renames(x)
 	isHarmless := d.isLarge && !p.ReadsRows && !changesPlans
 	isOnOneServer := p.isUnsharded() || len(main.Shards) == 1
 	// The client's own locks keep other sessions away, and one server changes its tables at once.
 	// The trash empties them before the statement, though.
 	isOneStep := len(p.Marked) == 0 && isOnOneServer && !main.Keeps
 	isAtomic := d.x.HoldsLocks || isOneStep
-	if isHarmless || isAtomic {
+	// Under a remote foreign key, even the writes to an unsharded table are stopped. Transactions
+	// that write it more than once must end first, or they and the statement would wait for each
+	// other in every attempt.
+	stopsTransactions := len(p.Redefined) > 0 && d.db.HasForeignKeys && !d.x.HoldsLocks
+	p.HoldsBriefly = isAtomic && stopsTransactions
+	if isHarmless || isAtomic && !p.HoldsBriefly {
 		return
 	}
 	for _, o := range main.Objects {

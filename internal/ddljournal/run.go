@@ -87,7 +87,7 @@ func (x *execution) run(ctx context.Context) (*Result, error) {
 		if err := d.check(ctx); err != nil {
 			return nil, err
 		}
-		return &Result{Remaining: d.SQL}, nil
+		return &Result{Remaining: d.SQL, Redefined: redefinitionFences(d.redefined())}, nil
 	}
 	if x.NotUTF8 && !x.hasASCIINames() {
 		return nil, errcode.New(errcode.Unsupported, "a name with non-ASCII characters in this character set",

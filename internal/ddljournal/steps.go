@@ -95,6 +95,10 @@ type job struct {
 	hold         *hold
 	// leftHold is true if the gateways may still buffer writes because of an earlier attempt.
 	leftHold bool
+	// stopped is set from the time that this owner stops the writes until it lets them go on.
+	stopped *writeStop
+	// isChecked is true from the end of the first step on.
+	isChecked bool
 	// chosen is set while the checks of prepare hold.
 	chosen *choice
 	// indexes is nil unless this owner has prepared the index tables for the statement.
@@ -199,6 +203,7 @@ func (j *job) load(w *run.Work) error {
 			return run.Permanent(fmt.Errorf("decode the plan: %w", cmp.Or(err, errors.New("it has no statement"))))
 		}
 		j.adopt(w, p)
+		j.isChecked = true // the first step records the plan at its end
 	}
 	if j.plan == nil {
 		return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "its first owner has stopped"))
@@ -242,7 +247,7 @@ func setJSON(w *run.Work, name string, v any) error {
 	return w.Set(name, workflow.Data(data))
 }
 
-// check is the first step. It changes nothing but the marks and the index tables.
+// check is the first step. It changes nothing but marks, redefinitions and index tables.
 func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 	defer func() {
 		j.failure = err
@@ -251,6 +256,7 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 		}
 	}()
 	if j.first != nil {
+		j.isChecked = false
 		p, err := j.first.makePlan(ctx)
 		if err != nil {
 			return err
@@ -273,6 +279,7 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 	for _, t := range slices.Concat(j.targets...) {
 		baselines = append(baselines, t.baseline)
 	}
+	j.isChecked = true
 	return cmp.Or(setJSON(w, factPlan, j.plan), setJSON(w, factBaselines, baselines))
 }
 
@@ -283,7 +290,10 @@ func (j *job) prepare(ctx context.Context, w *run.Work) error {
 	}
 	waiting, cancel := j.interruptible(ctx)
 	defer cancel()
-	if err := j.awaitLocks(waiting); err != nil {
+	if err := j.awaitLocks(waiting, w); err != nil {
+		return err
+	}
+	if err := j.checkRowsAgain(waiting); err != nil {
 		return err
 	}
 	if err := j.mark(waiting, w); err != nil {
@@ -378,7 +388,7 @@ func (j *job) undo(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.store(ctx, w, nil)
+	return cmp.Or(j.closeRedefinitions(ctx, w, false), j.store(ctx, w, nil))
 }
 
 // stop ends all that this owner has begun for a statement that no shard has run.
@@ -389,6 +399,7 @@ func (j *job) stop(ctx context.Context) {
 		j.announceIndexTables(ctx, j.spec.GetDatabase(), j.indexes.End(ctx, false))
 		j.indexes = nil
 	}
+	j.resumeWrites(ctx)
 	j.release(ctx)
 }
 

@@ -40,9 +40,9 @@ func ddlErrors() []Info {
 			Hint: "Remove the obstacle. Or SET ddl_strategy = 'direct', with which the statement can fail on only " +
 				"some shards."},
 		{Code: TableChanging, Errno: errno.LockWaitTimeout, RPC: Unavailable, Retry: true,
-			Text: "table %s is being created or renamed by workflow %s", Args: []string{"table", "workflow"},
-			Cause: "A DDL statement that changes the table's vschema entry has not finished. If its gateway has " +
-				"died, it needs a control node.",
+			Text: "table %s is being changed by workflow %s", Args: []string{"table", "workflow"},
+			Cause: "A DDL statement that changes the table's definition or its vschema entry has not finished. " +
+				"If its gateway has died, it needs a control node.",
 			Hint: "Retry, and see \"pelorus workflow show\" and docs/runbooks/unfinished-ddl.md."},
 		{Code: DDLAbandoned, Errno: errno.Unknown, RPC: Aborted, Retry: true,
 			Text: "workflow %s has changed nothing: %s", Args: []string{"workflow", "reason"},

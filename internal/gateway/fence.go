@@ -2,12 +2,17 @@ package gateway
 
 import (
 	"context"
+	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/mysql/capacity"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // storedGeneration reads the generation of a database's vschema from etcd.
@@ -17,6 +22,33 @@ func (g *gateway) storedGeneration(ctx context.Context, database string) (uint64
 		return 0, err
 	}
 	return d.Generation, nil
+}
+
+// isAbandoned implements planfence.Config.IsAbandoned.
+func (g *gateway) isAbandoned(ctx context.Context, db *discovery.Database, r *topov1.Redefinition) bool {
+	// A control node takes a journaled statement over and closes its redefinition. One is left open
+	// only if the topology has lost the workflow.
+	if r.GetSchemaChange() == "" {
+		w, _, err := g.topo.Workflow(ctx, r.GetWorkflow())
+		return errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState())
+	}
+	// The agents end a cutover whose control node has died. Writes must not depend on etcd or on
+	// another control node then, so the servers are asked.
+	for _, shard := range db.Shards {
+		if shard.Primary == nil {
+			return false
+		}
+		c, err := shard.Primary.Pool.DialUnpooled(ctx, capacity.Auxiliary, gatewayfence.SessionSQL)
+		if err != nil {
+			return false
+		}
+		isCuttingOver, err := shadow.IsCuttingOver(ctx, c, db.DBName, r.GetSchemaChange())
+		_ = c.Close() // it has no transaction
+		if isCuttingOver || err != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // dialPrimary implements gatewayfence.Fence.Dial with the gateway's account and TLS settings.

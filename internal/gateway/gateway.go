@@ -422,7 +422,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 			ReloadCatalog: g.schemas.Reload,
 			Replicas:      replicaread.NewMonitor(g.targets, g.reg),
 			Fence: planfence.New(planfence.Config{
-				Targets: g.targets, Reload: g.schemas.Reload, StoredGeneration: g.storedGeneration,
+				Targets: g.targets, Reload: g.schemas.Reload, ReloadTables: g.schemas.ReloadTables,
+				IsAbandoned: g.isAbandoned, StoredGeneration: g.storedGeneration,
 			}),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,

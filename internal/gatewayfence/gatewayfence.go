@@ -42,10 +42,17 @@ const (
 	// rejoinDelay is how long a connection is spared although all registered gateways have
 	// answered. After an outage of etcd, its gateway needs a moment to register again.
 	rejoinDelay = 5 * time.Second
+	// busyTimeout is how long a fence of a redefinition waits for older writes. New writes to the
+	// tables wait meanwhile, and one of them may hold the lock that an older one waits for.
+	busyTimeout = time.Second
 	// serverTimeout limits each step on one server.
 	serverTimeout     = 10 * time.Second
 	maxParallelShards = 32
 )
+
+// ErrBusy means that the fence of a redefinition has given up on an older write that is still
+// running. The caller should let writes go on, and try again later.
+var ErrBusy = errors.New("a write that was planned with the old definition of the table is still running")
 
 // roundDelay returns the pause after a round of a fence. Each round costs a write to etcd for every
 // gateway. The first pauses are short, because most old statements end within milliseconds.
@@ -63,6 +70,10 @@ type Change struct {
 	Tables []string
 	// AllTables selects every statement in the database, and DDL every DDL statement.
 	AllTables, DDL bool
+	// Redefined says that Tables are those of a redefinition (see topo.Topo.Redefine). It selects
+	// only the running writes whose plans depend on them, because a server makes DDL wait for open
+	// transactions by itself. It must be the same in all changes of a fence.
+	Redefined bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
@@ -117,9 +128,10 @@ const SessionSQL = "SET autocommit = 1, sql_select_limit = 18446744073709551615,
 // ends. It kills the idle connections of a gateway that is paused or cut off from etcd.
 //
 // Require can be repeated. If a shard is down, it fences the others and then fails. Errors are
-// errcode.FenceIncomplete.
+// ErrBusy or errcode.FenceIncomplete.
 func (f Fence) Require(ctx context.Context, changes ...Change) error {
-	if err := f.require(ctx, changes); err != nil {
+	err := f.require(ctx, changes)
+	if err != nil && !errors.Is(err, ErrBusy) {
 		var names []string
 		for _, c := range changes {
 			names = append(names, c.Database)
@@ -127,7 +139,7 @@ func (f Fence) Require(ctx context.Context, changes ...Change) error {
 		// The cause is kept as text, because a server's error is no response to the caller's DDL.
 		return errcode.New(errcode.FenceIncomplete, prose.List(names, 3), err.Error())
 	}
-	return nil
+	return err
 }
 
 func (f Fence) require(ctx context.Context, changes []Change) error {
@@ -141,7 +153,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		databases = append(databases, d)
 		request.Databases = append(request.Databases, &busv1.Fence_Database{
 			Name: &d.Name, Generation: &d.Generation, Tables: c.Tables, AllTables: &c.AllTables, Ddl: &c.DDL,
-			IndexTables: c.IndexTables,
+			IndexTables: c.IndexTables, Redefined: &c.Redefined,
 		})
 	}
 	servers, err := f.findServers(ctx, changes, databases)
@@ -155,6 +167,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 	}()
 	each(ctx, servers, func(ctx context.Context, s *server) error { return s.open(ctx, f) })
 
+	isRedefinition := slices.ContainsFunc(changes, func(c Change) bool { return c.Redefined })
 	began := time.Now()
 	for round := 1; ; round++ {
 		request.Uptimes = map[string]*durationpb.Duration{}
@@ -176,6 +189,11 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		if err != nil {
 			return err
 		}
+		// The first round can take long because of a silent gateway, so it never gives up.
+		hasWaited := round > 1 && time.Since(began) > busyTimeout
+		if isRedefinition && hasWaited && len(busy) > 0 {
+			return ErrBusy
+		}
 		killDelay := rejoinDelay
 		if len(silent) > 0 {
 			killDelay = replyDelay
@@ -183,8 +201,8 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		each(ctx, servers, func(ctx context.Context, s *server) error { return s.review(ctx, f, killDelay) })
 
 		// A gateway may have connections only to replicas, where no fence looks for them. It relies
-		// on being waited for as long as it is registered.
-		if time.Since(began) > replyDelay {
+		// on being waited for as long as it is registered. A redefinition concerns only writes.
+		if isRedefinition || time.Since(began) > replyDelay {
 			silent = nil
 		}
 		reason := describeWait(servers, busy, silent)

@@ -30,6 +30,8 @@ type Database struct {
 	// Generation grows with each change of the vschema or the home. Unlike a revision, it survives
 	// an export and import of the topology. It is 0 if unknown.
 	Generation uint64
+	// Redefinitions is nil until DDL changes a table on which the plans of writes depend.
+	Redefinitions *topov1.Redefinitions
 	// sharded is the vschema's field of that name.
 	sharded bool
 }
@@ -416,6 +418,7 @@ func (x *databaseDecoder) build(kvs map[string]KV) map[string]*Database {
 		}
 		d.VSchemaRevision = kv.ModRevision
 		d.Generation = rec.GetGeneration()
+		d.Redefinitions = rec.GetRedefinitions()
 		// Each change of one database comes here, and must not parse the vschemas of all.
 		if last := x.last[name]; last != nil && last.VSchema == d.VSchema {
 			d.sharded = last.sharded

@@ -48,7 +48,7 @@ func (t *Topo) CreateDatabase(ctx context.Context, rec *topov1.Database, vschema
 		return nil, err
 	}
 	// The vschema is stored even if it is empty, so that the database has a generation.
-	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, 0))
+	vschemaOp, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, 0, nil))
 	if err != nil {
 		return nil, err
 	}
@@ -125,12 +125,14 @@ func databaseIndexOps(rec *topov1.Database) []Op {
 }
 
 // nextVSchema returns the record that follows one with the given generation.
-func nextVSchema(text string, previous uint64) *topov1.VSchema {
+func nextVSchema(text string, previous uint64, redefinitions *topov1.Redefinitions) *topov1.VSchema {
 	now := time.Now()
 	// A counter alone would repeat values after a database is dropped and created again, or an
 	// older export is imported.
 	generation := max(previous+1, uint64(now.UnixMicro()))
-	return &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.New(now), Generation: &generation}
+	return &topov1.VSchema{
+		Json: &text, UpdatedAt: timestamppb.New(now), Generation: &generation, Redefinitions: redefinitions,
+	}
 }
 
 // DatabaseEdit is a change of a database. A nil field keeps its value.
@@ -166,7 +168,7 @@ func (d *Database) Change(edit DatabaseEdit) (_ Change, generation uint64, _ err
 	if text == nil {
 		return change, d.Generation, nil
 	}
-	next := nextVSchema(*text, d.Generation)
+	next := nextVSchema(*text, d.Generation, d.Redefinitions)
 	op, err := encode(vschemaKey(d.Keyspace, d.Name), next)
 	if err != nil {
 		return Change{}, 0, err
@@ -257,7 +259,7 @@ func RestoreDatabase(keyspace string, stored *Database, rec *topov1.Database, vs
 	}
 	// The new generation exceeds every one that the restored servers have recorded.
 	if changesRecord || vschemaJSON != stored.VSchema {
-		op, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, stored.Generation))
+		op, err := encode(vschemaKey(keyspace, name), nextVSchema(vschemaJSON, stored.Generation, nil))
 		if err != nil {
 			return Change{}, err
 		}
@@ -332,7 +334,7 @@ func (t *Topo) PutVSchema(ctx context.Context, database string, rec *topov1.VSch
 	}
 	previous := new(topov1.VSchema)
 	_ = Unmarshal(stored.Value, previous) // a damaged record must be replaceable
-	next := nextVSchema(rec.GetJson(), previous.GetGeneration())
+	next := nextVSchema(rec.GetJson(), previous.GetGeneration(), previous.GetRedefinitions())
 	next.UpdatedAt = cmp.Or(rec.GetUpdatedAt(), next.UpdatedAt)
 	return t.write(ctx, "vschema of "+database, key, next, rev)
 }

@@ -165,7 +165,10 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 
 // startGateway returns the address of a new gateway, which stops when t ends.
 func (f *fleet) startGateway(t *testing.T, top *topo.Topo) string {
-	cfg := gateway.DefaultConfig()
+	return f.startGatewayWith(t, top, gateway.DefaultConfig())
+}
+
+func (f *fleet) startGatewayWith(t *testing.T, top *topo.Topo, cfg gateway.Config) string {
 	cfg.Listen = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
 	cfg.HTTP = "127.0.0.1:0"
 	cfg.DrainTime = 0

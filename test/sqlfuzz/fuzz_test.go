@@ -42,6 +42,7 @@ func TestSQL(t *testing.T) {
 			t.Run("random-application", f.randomApplication)
 			t.Run("planted-concurrent", f.plantedConcurrent)
 			t.Run("random-concurrent", f.randomConcurrent)
+			t.Run("overlapping-ddl", f.overlappingDDL)
 		})
 	}
 }

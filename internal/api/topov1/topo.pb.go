@@ -2239,7 +2239,8 @@ type VSchema struct {
 	UpdatedAt *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=updated_at,json=updatedAt" json:"updated_at,omitempty"`
 	// generation grows with each write of this record, and a change of the database's home writes it
 	// too.
-	Generation    *uint64 `protobuf:"varint,3,opt,name=generation" json:"generation,omitempty"`
+	Generation    *uint64        `protobuf:"varint,3,opt,name=generation" json:"generation,omitempty"`
+	Redefinitions *Redefinitions `protobuf:"bytes,4,opt,name=redefinitions" json:"redefinitions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2295,6 +2296,150 @@ func (x *VSchema) GetGeneration() uint64 {
 	return 0
 }
 
+func (x *VSchema) GetRedefinitions() *Redefinitions {
+	if x != nil {
+		return x.Redefinitions
+	}
+	return nil
+}
+
+// Redefinitions tells gateways which tables of a database DDL is changing or has changed. Each
+// update gives the vschema a new generation, so a fence can require it.
+type Redefinitions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// list has all open redefinitions and the latest closed ones, in the order of their generations.
+	List []*Redefinition `protobuf:"bytes,1,rep,name=list" json:"list,omitempty"`
+	// forgotten is the generation of the latest one that has been removed from the list.
+	Forgotten     *uint64 `protobuf:"varint,2,opt,name=forgotten" json:"forgotten,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Redefinitions) Reset() {
+	*x = Redefinitions{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Redefinitions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Redefinitions) ProtoMessage() {}
+
+func (x *Redefinitions) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Redefinitions.ProtoReflect.Descriptor instead.
+func (*Redefinitions) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Redefinitions) GetList() []*Redefinition {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+func (x *Redefinitions) GetForgotten() uint64 {
+	if x != nil && x.Forgotten != nil {
+		return *x.Forgotten
+	}
+	return 0
+}
+
+// Redefinition is a change of the definitions of some tables.
+type Redefinition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// workflow is the ID of the workflow that makes the change. It is absent for direct DDL.
+	Workflow *string  `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Tables   []string `protobuf:"bytes,2,rep,name=tables" json:"tables,omitempty"`
+	// open is true while the definitions may change at any moment, so that writes must wait.
+	Open *bool `protobuf:"varint,3,opt,name=open" json:"open,omitempty"`
+	// generation is that of the vschema in which it was opened or closed.
+	Generation *uint64 `protobuf:"varint,4,opt,name=generation" json:"generation,omitempty"`
+	// schema_change is the ID of the online schema change, if the change is its cutover.
+	SchemaChange  *string `protobuf:"bytes,5,opt,name=schema_change,json=schemaChange" json:"schema_change,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Redefinition) Reset() {
+	*x = Redefinition{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Redefinition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Redefinition) ProtoMessage() {}
+
+func (x *Redefinition) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Redefinition.ProtoReflect.Descriptor instead.
+func (*Redefinition) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *Redefinition) GetWorkflow() string {
+	if x != nil && x.Workflow != nil {
+		return *x.Workflow
+	}
+	return ""
+}
+
+func (x *Redefinition) GetTables() []string {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *Redefinition) GetOpen() bool {
+	if x != nil && x.Open != nil {
+		return *x.Open
+	}
+	return false
+}
+
+func (x *Redefinition) GetGeneration() uint64 {
+	if x != nil && x.Generation != nil {
+		return *x.Generation
+	}
+	return 0
+}
+
+func (x *Redefinition) GetSchemaChange() string {
+	if x != nil && x.SchemaChange != nil {
+		return *x.SchemaChange
+	}
+	return ""
+}
+
 // RoutingRules are the cluster's routing rules in JSON form.
 type RoutingRules struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2305,7 +2450,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2462,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[22]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2475,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -2352,7 +2497,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2509,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[23]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2522,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *User) GetName() string {
@@ -2421,7 +2566,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2578,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[24]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2591,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Account) GetHost() string {
@@ -2537,7 +2682,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2549,7 +2694,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[25]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2562,7 +2707,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -2608,7 +2753,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2765,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[26]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2778,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -2681,7 +2826,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2838,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[27]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2851,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -2774,7 +2919,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +2931,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[28]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +2944,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Lease) GetAlias() string {
@@ -2845,7 +2990,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2857,7 +3002,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[29]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2870,7 +3015,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -3050,14 +3195,26 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x06tables\x18\x04 \x01(\x04R\x06tables\x12\x1e\n" +
 	"\n" +
 	"heartbeats\x18\x05 \x01(\x04R\n" +
-	"heartbeats\"x\n" +
+	"heartbeats\"\xbe\x01\n" +
 	"\aVSchema\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x129\n" +
 	"\n" +
 	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\"\n" +
+	"generation\x12D\n" +
+	"\rredefinitions\x18\x04 \x01(\v2\x1e.pelorus.topo.v1.RedefinitionsR\rredefinitions\"`\n" +
+	"\rRedefinitions\x121\n" +
+	"\x04list\x18\x01 \x03(\v2\x1d.pelorus.topo.v1.RedefinitionR\x04list\x12\x1c\n" +
+	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\"\x9b\x01\n" +
+	"\fRedefinition\x12\x1a\n" +
+	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x12\n" +
+	"\x04open\x18\x03 \x01(\bR\x04open\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\x04R\n" +
+	"generation\x12#\n" +
+	"\rschema_change\x18\x05 \x01(\tR\fschemaChange\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
@@ -3173,7 +3330,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -3205,67 +3362,71 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*DatabaseOperation)(nil),     // 27: pelorus.topo.v1.DatabaseOperation
 	(*DatabaseReport)(nil),        // 28: pelorus.topo.v1.DatabaseReport
 	(*VSchema)(nil),               // 29: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 30: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 31: pelorus.topo.v1.User
-	(*Account)(nil),               // 32: pelorus.topo.v1.Account
-	(*Password)(nil),              // 33: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 34: pelorus.topo.v1.Grant
-	(*ClientConnection)(nil),      // 35: pelorus.topo.v1.ClientConnection
-	(*Lease)(nil),                 // 36: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 37: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 38: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
-	(*errorv1.Error)(nil),         // 40: pelorus.error.v1.Error
+	(*Redefinitions)(nil),         // 30: pelorus.topo.v1.Redefinitions
+	(*Redefinition)(nil),          // 31: pelorus.topo.v1.Redefinition
+	(*RoutingRules)(nil),          // 32: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 33: pelorus.topo.v1.User
+	(*Account)(nil),               // 34: pelorus.topo.v1.Account
+	(*Password)(nil),              // 35: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 36: pelorus.topo.v1.Grant
+	(*ClientConnection)(nil),      // 37: pelorus.topo.v1.ClientConnection
+	(*Lease)(nil),                 // 38: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 39: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
+	(*errorv1.Error)(nil),         // 42: pelorus.error.v1.Error
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	38, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	39, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
+	40, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	41, // 2: pelorus.topo.v1.Keyspace.trash_period:type_name -> google.protobuf.Duration
 	15, // 3: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
 	10, // 4: pelorus.topo.v1.Keyspace.imports:type_name -> pelorus.topo.v1.Imports
 	9,  // 5: pelorus.topo.v1.Keyspace.binlog:type_name -> pelorus.topo.v1.MergedBinlog
-	39, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
-	38, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
+	41, // 6: pelorus.topo.v1.MergedBinlog.retention:type_name -> google.protobuf.Duration
+	40, // 7: pelorus.topo.v1.MergedBinlog.enabled_at:type_name -> google.protobuf.Timestamp
 	11, // 8: pelorus.topo.v1.Imports.list:type_name -> pelorus.topo.v1.Import
 	14, // 9: pelorus.topo.v1.Import.source:type_name -> pelorus.topo.v1.ExternalServer
 	12, // 10: pelorus.topo.v1.Import.databases:type_name -> pelorus.topo.v1.DatabaseNames
 	13, // 11: pelorus.topo.v1.ExternalServer.sealed_passwords:type_name -> pelorus.topo.v1.SealedPasswords
 	3,  // 12: pelorus.topo.v1.ExternalServer.tls:type_name -> pelorus.topo.v1.ExternalTls
-	39, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
-	38, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	38, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	41, // 13: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	40, // 14: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	40, // 15: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	19, // 16: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	18, // 17: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	17, // 18: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	20, // 19: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 20: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	38, // 21: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	40, // 21: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 22: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	37, // 23: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	39, // 23: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
 	22, // 24: pelorus.topo.v1.Tablet.source_of:type_name -> pelorus.topo.v1.SourceOf
 	11, // 25: pelorus.topo.v1.SourceOf.import:type_name -> pelorus.topo.v1.Import
 	5,  // 26: pelorus.topo.v1.Database.sharding:type_name -> pelorus.topo.v1.Sharding
 	4,  // 27: pelorus.topo.v1.Database.state:type_name -> pelorus.topo.v1.DatabaseState
-	38, // 28: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
+	40, // 28: pelorus.topo.v1.Database.created_at:type_name -> google.protobuf.Timestamp
 	27, // 29: pelorus.topo.v1.Database.operation:type_name -> pelorus.topo.v1.DatabaseOperation
 	25, // 30: pelorus.topo.v1.Database.move:type_name -> pelorus.topo.v1.DatabaseMove
 	6,  // 31: pelorus.topo.v1.DatabaseOperation.action:type_name -> pelorus.topo.v1.DatabaseAction
 	7,  // 32: pelorus.topo.v1.DatabaseOperation.phase:type_name -> pelorus.topo.v1.DatabasePhase
 	26, // 33: pelorus.topo.v1.DatabaseOperation.options:type_name -> pelorus.topo.v1.DatabaseOption
 	28, // 34: pelorus.topo.v1.DatabaseOperation.report:type_name -> pelorus.topo.v1.DatabaseReport
-	40, // 35: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
-	40, // 36: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
-	38, // 37: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	32, // 38: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	33, // 39: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	34, // 40: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	38, // 41: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 42: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	43, // [43:43] is the sub-list for method output_type
-	43, // [43:43] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	42, // 35: pelorus.topo.v1.DatabaseReport.error:type_name -> pelorus.error.v1.Error
+	42, // 36: pelorus.topo.v1.DatabaseReport.warnings:type_name -> pelorus.error.v1.Error
+	40, // 37: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	30, // 38: pelorus.topo.v1.VSchema.redefinitions:type_name -> pelorus.topo.v1.Redefinitions
+	31, // 39: pelorus.topo.v1.Redefinitions.list:type_name -> pelorus.topo.v1.Redefinition
+	34, // 40: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	35, // 41: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	36, // 42: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	40, // 43: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 44: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -3279,7 +3440,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

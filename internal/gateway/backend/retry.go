@@ -23,6 +23,10 @@ type effect struct {
 // another client.
 func (b *Backend) MarkRetry() { b.effects.retry = true }
 
+// ForgetEffects must precede each statement of a command. A statement can start again before it has
+// run, and must not then reuse the generated values of the statement before it.
+func (b *Backend) ForgetEffects() { b.effects = effectMemo{} }
+
 // KeepEffects declares that the next statement continues the previous one. A retry repeats both.
 func (b *Backend) KeepEffects() { b.effects.keep = true }
 

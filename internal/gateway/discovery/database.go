@@ -44,6 +44,8 @@ type Database struct {
 	// Record has the home, the ID and the options. For a first database without a record, it has
 	// the defaults. Snapshot.VSchema has the generation.
 	Record *topov1.Database
+	// Redefinitions belongs to the generation in Snapshot.VSchema. It may be nil.
+	Redefinitions *topov1.Redefinitions
 	// Import is the import that has the database, whichever side serves it, or nil.
 	Import *topov1.Import
 
@@ -84,7 +86,10 @@ func newKeyspace(name string, shards []*Shard, serves func(*Shard) bool) *Keyspa
 // addDatabase returns the snapshot's value for a database of ks, and sets First if it is that.
 // spread is the field Sharded of its compiled vschema.
 func (ks *Keyspace) addDatabase(stored *topo.Database, spread bool) *Database {
-	db := &Database{Name: stored.Name, DBName: stored.DBName, Keyspace: ks, Record: stored.Record}
+	db := &Database{
+		Name: stored.Name, DBName: stored.DBName, Keyspace: ks, Record: stored.Record,
+		Redefinitions: stored.Redefinitions,
+	}
 	if db.DBName != db.Name && db.DBName != "" {
 		ks.Renamed = append(ks.Renamed, rewrite.Database{Name: db.Name, DBName: db.DBName})
 	}

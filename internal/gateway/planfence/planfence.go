@@ -1,5 +1,5 @@
-// Package planfence keeps a gateway from running a plan that lacks a change of a vschema or a new
-// global index. It is the gateway's side of package gatewayfence.
+// Package planfence keeps a gateway from running a plan that lacks a change of a vschema, a change
+// of a table's definition or a new global index. It is the gateway's side of package gatewayfence.
 //
 // The gateway learns of a change from the request of a fence, or from the server on a connection
 // that the fence has not seen. It then refuses older plans, and counts those that are still
@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/pelorusdb/pelorus/internal/api/busv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
@@ -47,6 +48,11 @@ type Config struct {
 	// Reload must return only when Targets has every schema change that had ended on all shards
 	// before the call.
 	Reload func(ctx context.Context, database string) error
+	// ReloadTables is like Reload, for the changes of some tables.
+	ReloadTables func(ctx context.Context, database string, tables []string) error
+	// IsAbandoned reports whether an open redefinition can change no definition any more, because
+	// its owner is gone. It must return false if that is unknown.
+	IsAbandoned func(ctx context.Context, db *discovery.Database, r *topov1.Redefinition) bool
 	// StoredGeneration reads the generation of a database from etcd.
 	StoredGeneration func(ctx context.Context, database string) (uint64, error)
 }
@@ -59,6 +65,7 @@ type Fence struct {
 	// registration is nil until the gateway has joined the bus.
 	registration atomic.Pointer[registration]
 	verifying    singleflight.Group
+	definitions  definitions
 
 	mu sync.Mutex
 	// records has the highest generations that fences and servers have required.
@@ -110,6 +117,7 @@ func (f *Fence) Confirm(ctx context.Context, request *busv1.Fence) (*busv1.Fence
 		}
 		x := newSelection(f.current(), gatewayfence.Change{
 			Database: d.GetName(), Tables: d.GetTables(), AllTables: d.GetAllTables(), DDL: d.GetDdl(),
+			Redefined: d.GetRedefined(),
 		})
 		x.generation = d.GetGeneration()
 		x.indexedSince = indexedSince

@@ -182,6 +182,9 @@ func (s *Session) checkVSchemas(ctx context.Context) error {
 		// A statement that has begun to send rows cannot start again, so it goes on unless its own
 		// tables have changed.
 		current := f.current()
+		if isRedefinedSince(current, database, generationIn(s.planned, database), s.running) {
+			return true
+		}
 		return newSelection(current, gatewayfence.Between(s.planned.VSchema, current.VSchema, database)).
 			includesPlan(s.running)
 	})
@@ -196,6 +199,9 @@ func (s *Session) checkVSchemas(ctx context.Context) error {
 }
 
 func (x selection) includesPlan(p *plan.Plan) bool {
+	if x.Redefined && !dependsOnDefinitions(p) {
+		return false
+	}
 	coversDatabase := x.AllTables || x.DDL && p.Class == plan.DDL
 	if coversDatabase {
 		return findDatabase(p, func(database string) bool { return database == x.Database }) != ""
@@ -209,6 +215,9 @@ func (s *Session) hasOld(x selection) bool {
 	defer s.mu.Unlock()
 	if s.running != nil && generationIn(s.planned, x.Database) < x.generation && x.includesPlan(s.running) {
 		return true
+	}
+	if x.Redefined {
+		return false
 	}
 	return slices.ContainsFunc(s.writes, func(w write) bool {
 		lacksIndex := w.table != anyRoutine && !w.since.After(x.indexedSince)

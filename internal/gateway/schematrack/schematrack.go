@@ -363,6 +363,15 @@ func (t *Tracker) Check(ctx context.Context, name string, suspects shardschema.C
 // Of the shards that announce the same schema, Reload asks one, and the others only if that has
 // changed. So a change that only some shards have may appear a second later.
 func (t *Tracker) Reload(ctx context.Context, name string) error {
+	return t.reload(ctx, name, request{check: true, strict: true})
+}
+
+// ReloadTables is like Reload, but reads only the named tables and the views that use them.
+func (t *Tracker) ReloadTables(ctx context.Context, name string, tables []string) error {
+	return t.reload(ctx, name, request{changes: shardschema.ChangesOf("TABLE", tables)})
+}
+
+func (t *Tracker) reload(ctx context.Context, name string, r request) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	db := t.enter(ctx, name)
@@ -371,8 +380,9 @@ func (t *Tracker) Reload(ctx context.Context, name string) error {
 	}
 	defer db.leave()
 	w := wait{ticket: db.newTicket(), straggler: reloadTimeout, retries: true}
+	r.ticket = w.ticket
 	for _, s := range db.shards {
-		s.request(request{ticket: w.ticket, check: true, strict: true})
+		s.request(r)
 	}
 	if done := t.awaitReads(ctx, db, w, reloadTimeout); !done || !db.hasServed(w.ticket) {
 		return fmt.Errorf("reload the schema of database %s: %w", name, db.failure())

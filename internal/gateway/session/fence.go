@@ -4,25 +4,103 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // enterFence makes fences wait for q until the statement ends or Backend.LeaveFence is called. It
 // fails with planfence.ErrStale if q must be planned again. planned is the snapshot from before
-// planning. q.snap can have a later catalog, with an index that the plan lacks.
+// planning. q.snap can have a later catalog, with an index that the plan lacks. A write first waits
+// for DDL that is changing its tables.
 func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 	// The vschema does not route these statements, and an operator may need them for a repair.
 	if s.back.Route.Scope.Shard != "" {
 		return nil
 	}
-	if err := s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan); err != nil {
+	err := s.back.Fence.Fence.CheckDefinitions(s.back.WaitContext(), planned, q.plan)
+	if err != nil {
+		err = s.awaitDefinitions(err, planned, q.plan)
+	} else {
+		err = s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan)
+	}
+	if err != nil {
 		return cmp.Or(s.back.Interrupted(), err)
 	}
 	return nil
+}
+
+// awaitDefinitions handles an error of planfence.Fence.CheckDefinitions. It returns
+// planfence.ErrStale once the write can be planned with the current definitions, and never nil.
+func (s *Session) awaitDefinitions(err error, planned *discovery.Snapshot, p *plan.Plan) error {
+	fence := s.back.Fence.Fence
+	// An earlier step of the statement has ended, and the DDL must not wait for it.
+	s.back.LeaveFence()
+	// During a failover, the write waits for a server to read as it would wait for its primary.
+	failover, cancel := context.WithTimeout(s.back.WaitContext(), s.shared.Backend.WaitPrimary)
+	defer cancel()
+	for errcode.Has(err, errcode.SchemaUnavailable) && retry.Sleep(failover, catalogRetry) == nil {
+		if err = fence.CheckDefinitions(s.back.WaitContext(), planned, p); err == nil {
+			return planfence.ErrStale
+		}
+	}
+	open, isOpen := errors.AsType[*planfence.RedefinitionError](err)
+	if !isOpen {
+		return err
+	}
+
+	// The write waits for DDL as it would on a server. Reading lock_wait_timeout costs a query,
+	// which a wait within its lowest value does without.
+	const lowestTimeout = time.Second
+	awaitFor := func(limit time.Duration) error {
+		ctx, cancel := context.WithTimeout(s.back.WaitContext(), limit)
+		defer cancel()
+		return fence.AwaitRedefinition(ctx, open)
+	}
+	if err := awaitFor(lowestTimeout); planIsStale(err) {
+		return err
+	}
+	timeout, err := s.back.ReadTimeout("lock_wait_timeout")
+	if err != nil {
+		return err
+	}
+	if err := awaitFor(timeout - lowestTimeout); planIsStale(err) {
+		return err
+	}
+	return open.Timeout()
+}
+
+// fenceDirectDDL follows DDL that has run without the journal, and so has not stopped the writes to
+// its tables. It returns when no gateway can run a write with the old definitions. Otherwise the
+// statement gets a warning.
+func (s *Session) fenceDirectDDL(changes []gatewayfence.Change) {
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), gatewayfence.ApplyTimeout)
+	defer cancel()
+	var err error
+	for _, c := range changes {
+		err = cmp.Or(err, s.shared.Topo.Redefine(ctx, c.Database, &topov1.Redefinition{Tables: c.Tables}))
+	}
+	if err == nil {
+		err = s.requireVSchemas(ctx, changes...)
+	}
+	// The older writes may be waiting for the session's table locks.
+	for errors.Is(err, gatewayfence.ErrBusy) && !s.back.Tx.Locked() {
+		err = s.requireVSchemas(ctx, changes...)
+	}
+	if err == nil {
+		return
+	}
+	if !errcode.Has(err, errcode.FenceIncomplete) {
+		err = errcode.New(errcode.FenceIncomplete, changes[0].Database, err.Error())
+	}
+	s.stmt.conditions = append(s.stmt.conditions, warningOf(err))
 }
 
 // planIsStale reports whether a statement failed because its plan had an old vschema or a global

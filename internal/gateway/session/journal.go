@@ -42,6 +42,8 @@ type journalState struct {
 	fill func() error
 	// hasRun is true once the journal has run a statement.
 	hasRun bool
+	// redefined is ddljournal.Result.Redefined for the statement that the session runs itself.
+	redefined []gatewayfence.Change
 }
 
 // ddlResult is the response to a statement that the journal has run.
@@ -105,6 +107,7 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	s.back.LeaveFence() // the statement's own fence would wait for it
 	result, err := s.shared.DDL.Run(context.WithoutCancel(s.ctx), journalClient{s, q}, st)
 	if err == nil && result.Remaining != nil {
+		state.redefined = result.Redefined
 		for _, notice := range result.Notices {
 			s.AddWarnings([]backend.Warning{warningOf(notice)})
 		}

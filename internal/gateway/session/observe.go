@@ -23,6 +23,7 @@ func (s *Session) begin() *statement {
 	st.digest.Began = s.shared.Digests.Now()
 	s.resp.returned, s.resp.affected = 0, 0
 	s.back.Visits.Reset()
+	s.back.ForgetEffects()
 	return st
 }
 

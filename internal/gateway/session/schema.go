@@ -440,6 +440,12 @@ func (s *Session) publishDDL(succeeded bool) {
 		err := s.shared.Schemas.Changed(s.ctx, *c)
 		s.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
 	}
+	redefined := s.stmt.journal.redefined
+	s.stmt.journal.redefined = nil
+	// Direct DDL is the way to change a table while etcd is down, so it must not wait for etcd.
+	if succeeded && len(redefined) > 0 && !s.stmt.indexes.lacksEtcd {
+		s.fenceDirectDDL(redefined)
+	}
 }
 
 // showDrift lists the objects that differ between shards.

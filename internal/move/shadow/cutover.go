@@ -114,6 +114,26 @@ func (c *Cutover) getLock(ctx context.Context, wait time.Duration) error {
 
 func (c Change) lockName() string { return value.String(c.streamPrefix()) }
 
+// IsCuttingOver reports whether a server may yet swap the tables of a change without a new attempt
+// of its workflow. That needs either the named lock, or a write block that an agent will find.
+func IsCuttingOver(ctx context.Context, conn *client.Conn, database, id string) (bool, error) {
+	c := Change{SchemaChange: &migrationv1.SchemaChange{Id: &id}}
+	// The lock is asked for first, because its holder creates the write block.
+	for _, query := range []string{
+		"SELECT 1 FROM DUAL WHERE IS_USED_LOCK(" + c.lockName() + ") IS NOT NULL",
+		"SELECT 1 FROM information_schema.triggers WHERE trigger_schema = " + value.String(database) + " AND " +
+			flavor.HasPrefixSQL("trigger_name", c.blockPrefix()) + " LIMIT 1",
+	} {
+		if _, rows, err := conn.QueryAll(ctx, query); len(rows) > 0 || err != nil {
+			return len(rows) > 0, err
+		}
+	}
+	return false, nil
+}
+
+// RevertStatements returns the DDL that a revert amounts to. Prepare must have succeeded.
+func (c *Cutover) RevertStatements() []string { return c.revert.statements }
+
 // BreakLock kills the session that holds the named lock.
 func (c *Cutover) BreakLock(ctx context.Context) error {
 	rows, err := c.Admin(ctx, "SELECT COALESCE(IS_USED_LOCK("+c.lockName()+"), 0)")

@@ -217,6 +217,12 @@ type attempt struct {
 	edits []topo.VSchemaEdit
 	// decided is true once the decision is known to be recorded.
 	decided bool
+
+	// stopsWrites is true if gateways plan writes by the table's definition. hasStoppedWrites is
+	// true once the attempt may have opened its redefinition.
+	stopsWrites, hasStoppedWrites bool
+	// rowChecks read the rows of all shards, for the constraints that no single shard can check.
+	rowChecks []func(context.Context) error
 }
 
 // phase returns the context for one phase of the attempt. Canceling a statement closes its
@@ -251,7 +257,14 @@ func (a *attempt) run(ctx context.Context) error {
 		return cmp.Or(err, context.Cause(ctx))
 	}
 
-	err := a.swap(ctx)
+	stopKeeping := a.keepSessions(ctx) // reading a large schema takes long
+	err := a.planWriteStop(ctx)
+	stopKeeping()
+	if err != nil {
+		return err
+	}
+
+	err = a.swap(ctx)
 	if slices.ContainsFunc(a.servers, func(s *server) bool { return s.notInstant }) {
 		return a.fallBackToCopy(ctx, err)
 	}
@@ -356,6 +369,9 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 		stopBuffering()
 		stopBuffering = a.buffer(ctx, bus.HoldWrites)
 	}
+	if err := a.stopWrites(ctx); err != nil {
+		return err
+	}
 	if err := a.filler.complete(ctx); err != nil {
 		return err
 	}
@@ -458,11 +474,13 @@ func (a *attempt) unblock(ctx context.Context, stopBuffering func()) (released t
 	// Gateways then read the new definition from one shard, and not from each.
 	allSwapped := len(a.pending()) == 0
 	var writable, announced sync.WaitGroup
+	var resumeErr error
 	writable.Add(len(a.servers))
 	announced.Go(func() {
 		writable.Wait()
 		stopBuffering()
 		a.announce(ctx, bus.SchemaChange{Phase: bus.Release, Succeeded: a.decided, AllSwapped: allSwapped})
+		resumeErr = a.resumeWrites(ctx)
 		released = time.Now()
 	})
 	err := forEach(a.servers, func(_ int, s *server) error {
@@ -471,7 +489,7 @@ func (a *attempt) unblock(ctx context.Context, stopBuffering func()) (released t
 		return onShard(s.shard, s.Unblock(ctx))
 	})
 	announced.Wait()
-	return released, err
+	return released, cmp.Or(err, resumeErr)
 }
 
 // announce tells the gateways about a phase of the cutover. The write block protects the data from

@@ -345,6 +345,9 @@ func (m *mover) finishCutover(ctx context.Context, w *run.Work) error {
 			return fmt.Errorf("raise the AUTO_INCREMENT counter: %w", err)
 		}
 	}
+	// The swap can add foreign keys to the servers. A gateway that has missed the announcement must
+	// read them before it writes with the new vschema.
+	a.hasStoppedWrites = true
 	if _, err := a.unblock(ctx, func() {}); err != nil {
 		return err
 	}

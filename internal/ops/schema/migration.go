@@ -54,6 +54,23 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange,
 	return p.Check(c.shardQuery(ctx, vschemas))
 }
 
+// PlanRowCheck returns the part of CheckMigration that reads the table's rows, or nil if the
+// statement needs none. A cutover repeats that part while it blocks the writes. The table must not
+// have been swapped yet.
+func (c Client) PlanRowCheck(
+	ctx context.Context, m *migrationv1.SchemaChange, sql string,
+) (func(context.Context) error, error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p, err := c.planMigration(ctx, vschemas, m, sql)
+	if err != nil || p == nil || !p.ChecksRows() {
+		return nil, err
+	}
+	return func(ctx context.Context) error { return p.Check(c.shardQuery(ctx, vschemas)) }, nil
+}
+
 // MigrationSQL returns what the servers get of the statement of an online schema change.
 func (c Client) MigrationSQL(ctx context.Context, m *migrationv1.SchemaChange) (string, error) {
 	vschemas, err := c.Topo.CompileVSchemas(ctx)

@@ -68,6 +68,18 @@ func Applies(db *vschema.Database) bool {
 	return db.Sharded || db.HasCopies || db.HasForeignKeys
 }
 
+// NeedsDefinitions reports whether gateways can decide by the catalog what a write to a table
+// does. db may be nil. One server does all the work if it has every row and every foreign key.
+func NeedsDefinitions(db *vschema.Database, table string) bool {
+	if !Applies(db) {
+		return false
+	}
+	t := db.Table(table)
+	isCopied := t != nil && (t.Source != nil || len(t.ReferencedBy) > 0)
+	// A cascade can lead from any table to one with a remote key.
+	return len(db.Shards) > 1 || db.HasForeignKeys || isCopied
+}
+
 // checker holds the results of one question, which may reach an object several times.
 type checker struct {
 	Schema

@@ -12,6 +12,7 @@ package placement
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -260,6 +261,14 @@ func refuseClause(st Statement) error {
 }
 
 func isNone(by *parse.ShardBy) bool { return !by.Reference && len(by.Columns) == 0 }
+
+// ChecksRows reports whether Check reads the rows of a table, as it does for a unique key that the
+// change adds or makes stricter. Its result then holds only until the next write.
+func (c *Change) ChecksRows() bool {
+	errQueried := errors.New("the check needs rows")
+	err := c.Check(func(string, string) (map[string][]string, error) { return nil, errQueried })
+	return errors.Is(err, errQueried)
+}
 
 // Check returns an error if the change has Obstacles, would create a constraint.Fault, or would
 // hide or misplace rows. It replaces constraint.Schema.CheckDDL, and may read rows.

@@ -50,9 +50,20 @@ func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
 	case w.Role == certs.Gateway && topo.IsJournalKey(op.Key):
 		return w.mayWriteJournal(op, txn)
 	case w.Role == certs.Gateway:
-		return !w.Restricted && w.gatewayAllows(op, txn)
+		return !w.Restricted && w.gatewayAllows(op, txn) || w.keepsDocument(op)
 	}
 	return w.Role == certs.Tablet && w.agentAllows(op, txn)
+}
+
+// keepsDocument reports whether op rewrites a vschema record without changing its document. DDL
+// does that to record a redefinition, also through a restricted gateway.
+func (w Writer) keepsDocument(op topo.Op) bool {
+	if topo.Classify(op.Key) != topo.ClassVSchema || op.Delete {
+		return false
+	}
+	stored, next := decode[topov1.VSchema](w.Get(op.Key)), decode[topov1.VSchema](op.Value)
+	isRedefinition := next.GetRedefinitions() != nil && next.GetGeneration() > stored.GetGeneration()
+	return isRedefinition && next.GetJson() == stored.GetJson()
 }
 
 // gatewayAllows covers what account statements, DDL and ALTER VSCHEMA store.

@@ -7,13 +7,16 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/acl"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -78,5 +81,29 @@ func testJournal(t *testing.T) {
 	}
 	if w = gateway.Execute(limited(), w); w.GetState() != workflowv1.State_STATE_DONE {
 		t.Errorf("the gateway has left %v", w)
+	}
+}
+
+// A restricted gateway may record a redefinition, but no other vschema along with it.
+func TestRedefinition(t *testing.T) {
+	encode := func(document string, generation uint64) []byte {
+		value, err := proto.Marshal(&topov1.VSchema{
+			Json: &document, Generation: &generation, Redefinitions: &topov1.Redefinitions{Forgotten: &generation},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return value
+	}
+	w := acl.Writer{Role: certs.Gateway, Restricted: true, Get: func(string) []byte { return encode("{}", 5) }}
+	for _, c := range []struct {
+		document   string
+		generation uint64
+		want       bool
+	}{{"{}", 6, true}, {"{}", 4, false}, {`{"sharded": true}`, 6, false}} {
+		op := topo.Op{Key: topo.VSchemaKey("k", "k"), Value: encode(c.document, c.generation)}
+		if got := w.Allows(op, []topo.Op{op}); got != c.want {
+			t.Errorf("%v: got %t", c, got)
+		}
 	}
 }

@@ -17,6 +17,7 @@ func TestMigrations(t *testing.T) {
 		f.run("instant and revert under load", instantAndRevert)
 		f.run("pause, postpone and cancel", pauseAndCancel)
 		f.run("a row on one shard does not fit", misfit)
+		f.run("a duplicate commits during the cutover", lateDuplicate)
 		f.run("SQL", fromSQL)
 		f.run("open transactions", openTransactions)
 		f.run("foreign keys", foreignKeys)
@@ -104,6 +105,40 @@ func misfit(f *fixture) {
 	f.wantError("error 1426", apply("online", "ALTER TABLE t ADD price DECIMAL(70, 2)", "--wait")...)
 	f.wantError("must use InnoDB", apply("online", "ALTER TABLE t ENGINE = MyISAM", "--wait")...)
 	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
+}
+
+// lateDuplicate commits a duplicate on another shard after the rows have been checked.
+func lateDuplicate(f *fixture) {
+	set := func(n int) string { return fmt.Sprintf("UPDATE t SET n = %d WHERE id = %d", n, highKey) }
+	f.exec("UPDATE t SET n = id")
+	id := f.want("ready", apply("online", "ALTER TABLE t ADD UNIQUE (n)", "--postpone", "--wait")...).ID
+	writer := f.session("BEGIN", set(lowKey))
+	done := make(chan error, 1)
+	go func() {
+		_, err := f.migrate("migration", "cutover", id, "--wait", "--no-verify")
+		done <- err
+	}()
+	f.WaitFor("the cutover to wait for the transaction", func() error {
+		if out, _ := f.Try("migration", "show", id); !strings.Contains(out, "cannot lock table") {
+			return fmt.Errorf("the migration is at %s", out)
+		}
+		return nil
+	})
+	if _, err := writer.ExecContext(f.t.Context(), "COMMIT"); err != nil {
+		f.t.Fatal(err)
+	}
+	if err := <-done; err == nil || !strings.Contains(err.Error(), "Duplicate entry") {
+		f.t.Fatalf("the cutover has returned %v", err)
+	}
+	f.exec(set(highKey))
+	f.want("switched", "migration", "cutover", id, "--wait", "--no-verify")
+
+	// A revert brings a key back, so it needs the same check.
+	id = f.want("switched", apply("online", "ALTER TABLE t DROP KEY n, FORCE", "--wait")...).ID
+	f.exec(set(lowKey))
+	f.wantError("Duplicate entry", "migration", "revert", id, "--wait", "--no-verify")
+	f.exec(set(highKey))
+	f.want("reverted", "migration", "revert", id, "--wait", "--no-verify")
 }
 
 func fromSQL(f *fixture) {

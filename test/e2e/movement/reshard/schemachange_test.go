@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/onlineddl"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -25,6 +26,7 @@ func TestSweepSchemaChange(t *testing.T) {
 			w.kindOverride = onlineddl.Kinds(onlineddl.Deps{
 				Deps:          movement.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream},
 				Trusted:       []string{w.creds.Stream.User, w.creds.DBA.User},
+				Schemas:       schema.Client{Topo: w.topo, Agents: w.dialer, Streams: w.creds.Stream, DBA: w.creds.DBA},
 				CheckDDL:      func(context.Context, *migrationv1.SchemaChange, string) error { return nil },
 				ResetCounters: func(context.Context, string, string, string) {},
 				DropIndexes: func(context.Context, string, string, string, bool) (func(), error) {

@@ -1,0 +1,134 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// TestKeysHold checks keys whose rows are on different shards. The ID 1 belongs on the first
+// server, and 4 on the second. Package sqlfuzz overlaps DDL with writes.
+func TestKeysHold(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		keyspaces := []keyspaceLayout{{"app", `{"sharded": true}`, []string{"-80", "80-"}}}
+		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
+		t.Run("equal strings", b.equalStringsAreOneKey)
+		t.Run("generated values", b.restartGeneratesNewValues)
+		t.Run("moving row", b.findsMovingRow)
+	})
+}
+
+func (b *fixture) equalStringsAreOneKey(t *testing.T) {
+	c := b.dial(t, "app")
+	collation := map[string]string{servers.MySQL: "utf8mb4_0900_ai_ci", servers.MariaDB: "utf8mb4_uca1400_ai_ci"}
+	name := "name VARCHAR(20) COLLATE " + collation[b.flavor]
+	// The second vindex separates the spellings, so the gateway must enforce the keys.
+	for _, by := range []string{" SHARD BY (name)", " SHARD BY (name) USING unicode_loose_xxhash"} {
+		mustExec(t, c, "DROP TABLE IF EXISTS visit, login")
+		mustExec(t, c, "CREATE TABLE login ("+name+" PRIMARY KEY)"+by)
+		mustExec(t, c, "CREATE TABLE visit ("+name+", FOREIGN KEY (name) REFERENCES login (name))"+by)
+		for i := range 8 {
+			plain, hidden := fmt.Sprintf("'admin%d'", i), fmt.Sprintf("'admin\u2066%d'", i)
+			mustExec(t, c, "INSERT INTO login VALUES ("+hidden+")")
+			expect(t, c, "INSERT INTO login VALUES ("+plain+")", "error 1062")
+			expect(t, c, "SELECT COUNT(*) FROM login WHERE name = "+plain, "1")
+			mustExec(t, c, "INSERT INTO visit VALUES ("+plain+"), ("+hidden+")")
+			expect(t, c, "SELECT COUNT(*) FROM visit WHERE name = "+plain, "2")
+		}
+		expect(t, c, "SELECT COUNT(*) FROM login JOIN visit USING (name)", "16")
+		expect(t, c, "SELECT COUNT(DISTINCT name) FROM visit", "8")
+		expect(t, c, "SELECT COUNT(*) FROM (SELECT name FROM visit GROUP BY name) g", "8")
+	}
+}
+
+// restartGeneratesNewValues has an INSERT start again for a redefinition, after another in the same
+// command has generated a value.
+func (b *fixture) restartGeneratesNewValues(t *testing.T) {
+	c := b.dial(t, "app")
+	mustExec(t, c, "CREATE TABLE ticket (id INT AUTO_INCREMENT PRIMARY KEY) SHARD BY (id)")
+	mustExec(t, c, "INSERT INTO ticket VALUES ()")
+	script := "INSERT INTO ticket VALUES (); DO SLEEP(1); INSERT INTO ticket VALUES ()"
+	db := b.open(t, "app", "multiStatements=true")
+	done := make(chan error, 1)
+	go func() {
+		_, err := db.ExecContext(t.Context(), script)
+		done <- err
+	}()
+	_ = retry.Sleep(t.Context(), 300*time.Millisecond) // any other order must succeed too
+	r := &topov1.Redefinition{Workflow: new("lost"), Tables: []string{"ticket"}, Open: new(true)}
+	if err := b.topo.Redefine(t.Context(), "app", r); err != nil {
+		t.Fatal(err)
+	}
+	// No workflow has that ID, so the gateway ends the wait by itself.
+	if err := <-done; err != nil {
+		t.Error(err)
+	}
+	expect(t, c, "SELECT COUNT(*) FROM ticket", "3")
+}
+
+func (b *fixture) findsMovingRow(t *testing.T) {
+	mover, c := b.dial(t, "app"), b.dial(t, "app")
+	mustExec(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	mustExec(t, c, "CREATE TABLE task (id INT PRIMARY KEY, owner INT, n INT) SHARD BY (owner)")
+	for _, test := range []struct{ sql, rows string }{
+		{"UPDATE task SET n = n + 1 WHERE id = 1", "1 1 2 0"},
+		{"UPDATE task SET n = n + 1 WHERE id IN (1, 2)", "1 1 2 1"},
+		{"UPDATE task SET n = n + 1 WHERE id IN (1, 2, 11, 12, 13, 14, 15, 16, 17, 18)", "1 1 2 1"},
+		{"UPDATE task SET owner = 6, n = n + 1 WHERE id = 1", "1 1 2 0"},
+		{"DELETE FROM task WHERE id = 1", "2 0"},
+		{"SELECT n FROM task WHERE id = 1 FOR UPDATE", "1 0 2 0"},
+	} {
+		for _, inTransaction := range []bool{false, true} {
+			mustExec(t, mover, "DELETE FROM task")
+			mustExec(t, mover, "INSERT INTO task VALUES (1, 1, 0), (2, 1, 0)")
+			mustExec(t, mover, "UPDATE task SET owner = 4 WHERE id = 1") // it leaves an entry for the first shard
+			mustExec(t, mover, "BEGIN")
+			mustExec(t, mover, "SELECT * FROM task WHERE owner = 4 AND id = 1 FOR UPDATE")
+			if inTransaction {
+				mustExec(t, c, "BEGIN")
+			}
+			done := make(chan error, 1)
+			go func() { done <- requireRow(t.Context(), c, test.sql) }()
+			b.awaitRowLockWait(t, 1)
+			mustExec(t, mover, "UPDATE task SET owner = 1 WHERE owner = 4 AND id = 1")
+			mustExec(t, mover, "COMMIT")
+			if err := <-done; err != nil {
+				t.Errorf("%s (in a transaction: %t): %v", test.sql, inTransaction, err)
+			}
+			mustExec(t, c, "COMMIT")
+			expect(t, mover, "SELECT GROUP_CONCAT(id, ' ', n ORDER BY id SEPARATOR ' ') FROM task", test.rows)
+		}
+	}
+}
+
+// requireRow runs a statement, which must return a row if it is a query.
+func requireRow(ctx context.Context, c *client.Conn, sql string) error {
+	_, rows, err := c.QueryAll(ctx, sql)
+	if err == nil && strings.HasPrefix(sql, "SELECT") && len(rows) != 1 {
+		return fmt.Errorf("got %d rows, want one", len(rows))
+	}
+	return err
+}
+
+// awaitRowLockWait returns when a statement waits for a row lock on a server.
+func (b *fixture) awaitRowLockWait(t *testing.T, server int) {
+	t.Helper()
+	db := b.direct(t, server, "")
+	defer db.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
+		return strings.Contains(rows(t, db, "SHOW ENGINE INNODB STATUS"), "LOCK WAIT"), nil
+	}); err != nil {
+		t.Fatalf("no statement waits: %v", err)
+	}
+}

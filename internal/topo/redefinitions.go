@@ -1,0 +1,94 @@
+package topo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+)
+
+const (
+	// maxClosedRedefinitions limits the history in a vschema record. A gateway that has missed more
+	// checks the whole schema.
+	maxClosedRedefinitions = 32
+	// maxRedefineAttempts allows for many statements on other tables, which write the same record.
+	maxRedefineAttempts = 50
+)
+
+// Redefine stores the opening or the closing of a redefinition, if conds hold. It replaces the open
+// one of the same workflow, and gives the vschema a new generation. See docs/design/fence.md.
+//
+// A redefinition without tables closes the workflow's open one, and does nothing if there is none.
+// A database that does not exist is no error, because nothing can write to it.
+func (t *Topo) Redefine(ctx context.Context, database string, r *topov1.Redefinition, conds ...Cmp) (err error) {
+	for range maxRedefineAttempts {
+		if err = t.tryRedefine(ctx, database, r, conds); !errors.Is(err, ErrConflict) {
+			break
+		}
+	}
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return fmt.Errorf("record the change of tables in database %s: %w", database, err)
+	}
+	return nil
+}
+
+func (t *Topo) tryRedefine(ctx context.Context, database string, r *topov1.Redefinition, conds []Cmp) error {
+	keyspace, err := t.keyspaceOf(ctx, database)
+	if err != nil {
+		return err
+	}
+	key := vschemaKey(keyspace, database)
+	stored := new(topov1.VSchema)
+	revision, err := t.read(ctx, "vschema of "+database, key, stored)
+	// Only a first database can lack a vschema.
+	if errors.Is(err, ErrNotFound) && database == keyspace {
+		_, err = t.Get(ctx, nameKey(keyspace))
+	}
+	if err != nil {
+		return err
+	}
+	next := nextVSchema(stored.GetJson(), stored.GetGeneration(), nil)
+	next.UpdatedAt = cmp.Or(stored.GetUpdatedAt(), next.UpdatedAt) // the document is the same
+	next.Redefinitions = withRedefinition(stored.GetRedefinitions(), r, next.GetGeneration())
+	if next.Redefinitions == nil {
+		return nil
+	}
+	op, err := encode(key, next)
+	if err != nil {
+		return err
+	}
+	return t.Commit(ctx, Change{If: conds}, Change{If: []Cmp{{Key: key, Revision: revision}}, Do: []Op{op}})
+}
+
+// withRedefinition returns the result of Redefine, or nil if it changes nothing.
+func withRedefinition(old *topov1.Redefinitions, r *topov1.Redefinition, generation uint64) *topov1.Redefinitions {
+	r = proto.CloneOf(r)
+	r.Generation = &generation
+	next := &topov1.Redefinitions{Forgotten: new(old.GetForgotten())}
+	closed := 0
+	for _, other := range old.GetList() {
+		if other.GetOpen() && other.GetWorkflow() == r.GetWorkflow() {
+			r.Tables = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Tables, other.Tables))))
+			continue
+		}
+		next.List = append(next.List, other)
+		if !other.GetOpen() {
+			closed++
+		}
+	}
+	if len(r.Tables) == 0 {
+		return nil
+	}
+	if closed >= maxClosedRedefinitions && !r.GetOpen() {
+		oldest := slices.IndexFunc(next.List, func(other *topov1.Redefinition) bool { return !other.GetOpen() })
+		next.Forgotten = next.List[oldest].Generation
+		next.List = slices.Delete(next.List, oldest, oldest+1)
+	}
+	next.List = append(next.List, r)
+	return next
+}

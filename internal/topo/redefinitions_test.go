@@ -1,0 +1,32 @@
+package topo
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+)
+
+func TestRedefinitionsAreBounded(t *testing.T) {
+	all := withRedefinition(nil, &topov1.Redefinition{Workflow: new("slow"), Tables: []string{"t"}, Open: new(true)}, 1)
+	const last = 100
+	for generation := uint64(2); generation <= last; generation++ {
+		all = withRedefinition(all, &topov1.Redefinition{Tables: []string{fmt.Sprint(generation)}}, generation)
+	}
+	if !all.List[0].GetOpen() || len(all.List) != maxClosedRedefinitions+1 {
+		t.Fatalf("want the open one and the latest closed ones, got %v", all)
+	}
+	if got := all.GetForgotten(); got != last-maxClosedRedefinitions {
+		t.Errorf("generation %d counts as forgotten", got)
+	}
+
+	if withRedefinition(all, &topov1.Redefinition{Workflow: new("other")}, last+1) != nil {
+		t.Error("closing what is not open has changed the record")
+	}
+	all = withRedefinition(all, &topov1.Redefinition{Workflow: new("slow")}, last+1)
+	closed := all.List[len(all.List)-1]
+	if slices.ContainsFunc(all.List, (*topov1.Redefinition).GetOpen) || !slices.Equal(closed.Tables, []string{"t"}) {
+		t.Errorf("after closing: %v", all)
+	}
+}
