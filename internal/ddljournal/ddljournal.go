@@ -163,6 +163,8 @@ type Progress struct {
 	restarts int
 	// lockWait is the session's lock_wait_timeout, or nil until a wait needs it.
 	lockWait *time.Duration
+	// keepFailures has the reason of each attempt that could not put the tables into the trash.
+	keepFailures []string
 }
 
 // Result is the outcome of a statement that has succeeded, or that is left to the caller.

@@ -19,14 +19,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// This file has the agents move the rows of DROP TABLE and TRUNCATE into the trash, directly before
-// the statement runs on the empty tables that they leave. See docs/design/trash.md.
+// This file has the agents put the rows of DROP TABLE and TRUNCATE into the trash, directly before
+// the statement runs. See docs/design/trash.md.
 
 const (
 	// keepTimeout limits the wait for the agents, which need a few statements for each table.
 	keepTimeout = 5 * time.Minute
 	// maxKeptStatement limits the text of a statement in the trash.
 	maxKeptStatement = 1000
+	// maxKeepFailures is how often a statement starts again because its tables could not be kept.
+	// It then runs without the trash, which waits for locks that the statement may not need.
+	maxKeepFailures = 3
 )
 
 func removesRows(verb, object string) bool {
@@ -56,6 +59,8 @@ func (x *execution) wantsKeeping(ctx context.Context) bool {
 	// An outage of these is no concern of applications, some of which take warnings for errors.
 	case err != nil, !x.hasControlNode(ctx):
 		x.runner.Log.Warn("tables_not_kept", "statement", x.title(), "error", "no control node is reachable")
+	case len(x.Progress.keepFailures) >= maxKeepFailures:
+		x.notices = append(x.notices, errcode.New(errcode.NotKept, x.Progress.keepFailures[0]))
 	case x.HoldsLocks: // the agent would wait for this session
 		x.notices = append(x.notices, errcode.New(errcode.NotKept, "the session holds table locks"))
 	case x.NotUTF8 && !x.hasASCIINames():
@@ -135,8 +140,8 @@ func (j *job) findTemporary(ctx context.Context) error {
 	return nil
 }
 
-// keep has the tables replaced with empty ones. If the servers refuse, the statement runs without
-// that, since it may be the only way to get rid of a table.
+// keep has the agents keep the rows of the tables. If the servers refuse, the statement runs
+// without that, since it may be the only way to get rid of a table.
 func (j *job) keep(ctx context.Context, w *run.Work) error {
 	parts := j.plan.doomedTables()
 	// MariaDB drops the other tables of a statement that fails for one.
@@ -168,6 +173,9 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 	j.hasCalledKeep = true
 	j.isReturned = kept.Refusal != nil
 	if err != nil {
+		if j.first != nil {
+			j.first.Progress.keepFailures = append(j.first.Progress.keepFailures, err.Error())
+		}
 		// The cause is kept as text, because a server's error is no response to the statement.
 		return fmt.Errorf("%w: keep the tables in the trash: %s", errStale, err.Error())
 	}

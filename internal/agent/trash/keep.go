@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strconv"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -29,22 +29,28 @@ func (s *Service) KeepTables(
 		r, err := c.load(ctx, wanted.GetId(), wanted.GetDatabase().GetName())
 		if err == nil && r == nil {
 			r = wanted
-			if err = c.describe(ctx, r, !req.Msg.GetSkipForeignKeyChecks()); err == nil {
+			err = admit(s.recentSummaries(), r.GetUser())
+			if err == nil {
+				err = c.describe(ctx, r, !req.Msg.GetSkipForeignKeyChecks())
+			}
+			if err == nil {
 				err = c.save(ctx, r)
 			}
 		}
-		if err == nil {
-			err = c.begin(ctx, r)
+		// A repeated call can arrive after the statement has run, and must not copy its result.
+		if err != nil || r.GetComplete() {
+			return err
 		}
-		if err != nil {
+		if err := c.begin(ctx, r); err != nil {
 			return err
 		}
 		for _, t := range r.GetTables() {
-			if err := c.replace(ctx, r, t); err != nil {
+			if err := c.keepTable(ctx, r, t); err != nil {
 				return err
 			}
 		}
-		return c.measure(ctx, r)
+		r.Complete = new(true)
+		return c.save(ctx, r)
 	})
 	if isRefusal(err) {
 		return connect.NewResponse(&tabletv1.KeepTablesResponse{Refusal: new(err.Error())}), nil
@@ -72,11 +78,17 @@ func (c server) describe(ctx context.Context, r *tabletv1.TrashRecord, checksKey
 				hasRows, err = c.hasRows(ctx, live)
 			}
 		}
-		t.HasRows = &hasRows
+		// An empty table is kept too if its text is not enough to create it again.
+		needsTable := def != nil && mayHaveLostCharacters(def.Text)
+		t.HasRows = new(hasRows || needsTable)
+		if t.GetHasRows() && err == nil {
+			err = c.chooseMethod(ctx, r, t, def)
+		}
 		switch {
 		// One damaged table must not cost a database its other tables.
 		case isRefusal(err) && r.GetKind() == trash.DropDatabase:
 			t.Problem = new(err.Error())
+			t.HasRows = new(false)
 		case err != nil:
 			return err
 		case def == nil:
@@ -100,6 +112,48 @@ func (c server) describe(ctx context.Context, r *tabletv1.TrashRecord, checksKey
 	return nil
 }
 
+// chooseMethod measures a table, and decides whether to try a copy or a rename first.
+func (c server) chooseMethod(
+	ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable, def *ddl.Definition,
+) error {
+	live := table{r.GetDatabase().GetDbName(), t.GetName()}
+	bytes, err := c.sizeOf(ctx, live)
+	if err != nil {
+		return err
+	}
+	t.Bytes = &bytes
+	// A rename of such a table has nothing to put back, so a copy could only be slower.
+	if r.GetKind() == trash.DropDatabase && len(staying(r, t).GetKeys()) == 0 {
+		return nil
+	}
+	isCopyable, err := c.isCopyable(ctx, live, def)
+	if err != nil {
+		return err
+	}
+	columns, err := c.columnsOf(ctx, live)
+	isSmall := bytes <= smallBytes
+	hasRoom := isSmall || bytes <= maxCopiedBytes && !c.isShort
+	t.MayCopy = new(isCopyable && hasRoom)
+	// A copy computes stored columns again, and their values can depend on the writer's time zone.
+	// A rename would leave the user's table with a rounded default.
+	prefersCopy := isSmall && !columns.hasStored || columns.hasLongDefault
+	t.IsCopy = new(t.GetMayCopy() && prefersCopy)
+	return err
+}
+
+// staying returns the dependents of a table that must exist after the agent has kept it. DROP TABLE
+// can still fail, so that is all of them. DROP DATABASE has been decided, and leaves only the keys
+// of children in other databases.
+func staying(r *tabletv1.TrashRecord, t *tabletv1.KeptTable) *tabletv1.TableDependents {
+	if r.GetKind() != trash.DropDatabase {
+		return t.GetDependents()
+	}
+	outside := slices.DeleteFunc(slices.Clone(t.GetDependents().GetKeys()), func(key *tabletv1.KeptForeignKey) bool {
+		return key.GetDbName() == r.GetDatabase().GetDbName()
+	})
+	return &tabletv1.TableDependents{Keys: outside}
+}
+
 // begin creates the holding database, unless it exists. It precedes all changes of live tables.
 func (c server) begin(ctx context.Context, r *tabletv1.TrashRecord) error {
 	name := holdingDatabase(r)
@@ -112,59 +166,98 @@ func (c server) begin(ctx context.Context, r *tabletv1.TrashRecord) error {
 	return c.write(ctx, marker+"CREATE DATABASE "+value.Ident(name))
 }
 
-// replace exchanges a table that has rows for an empty one.
-func (c server) replace(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
+// keepTable puts the rows of a table into the holding database. If the server refuses the chosen
+// method, it tries the other one.
+func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
 	if !t.GetHasRows() {
 		return nil
 	}
+	live, kept := table{r.GetDatabase().GetDbName(), t.GetName()}, table{holdingDatabase(r), t.GetName()}
+	err := c.prepare(ctx, r, t)
+	if isRefusal(err) && t.GetMayCopy() {
+		if t.GetIsCopy() {
+			// Once the record says that the table is renamed, a kept table counts as the original.
+			err = c.write(ctx, "DROP TABLE IF EXISTS "+kept.sql())
+		} else {
+			// An earlier call may have been interrupted after it had detached the dependents.
+			_, err = c.attach(ctx, live, staying(r, t))
+		}
+		if err != nil {
+			return err
+		}
+		t.IsCopy = new(!t.GetIsCopy())
+		if err := c.save(ctx, r); err != nil {
+			return err
+		}
+		err = c.prepare(ctx, r, t)
+	}
+	if err != nil || t.GetIsCopy() {
+		return err
+	}
+	return c.rename(ctx, r, t)
+}
+
+// prepare does the part of a table's method that leaves the table alone. For a copy, that is all of
+// it. For a rename, it shows that everything that stays can be put back.
+func (c server) prepare(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
 	live := table{r.GetDatabase().GetDbName(), t.GetName()}
 	kept, spare := table{holdingDatabase(r), t.GetName()}, table{spareDatabase(r), t.GetName()}
-	keptType, err := c.typeOf(ctx, kept)
+	def, err := ddl.ParseDefinition(string(t.GetDefinition()))
 	if err != nil {
 		return err
 	}
-	if keptType == "" {
-		def, err := ddl.ParseDefinition(string(t.GetDefinition()))
-		if err != nil {
-			return err
-		}
-		// The empty table keeps the counter. It is the user's statement that resets it.
-		err = c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database),
-			"DROP TABLE IF EXISTS "+spare.sql(), unseen+createSQL(def, spare, isNoKey))
-		if err == nil {
-			err = c.detach(ctx, live, t.GetDependents())
-		}
-		if err == nil {
-			err = c.write(ctx, unseen+exchangeSQL(live, kept, spare))
-		}
-		if err != nil {
-			return err
+	if t.GetIsCopy() {
+		return c.copyTable(ctx, live, kept, def)
+	}
+	if keptType, err := c.typeOf(ctx, kept); err != nil || keptType != "" {
+		return err
+	}
+	if err := c.tryDependents(ctx, r, live, staying(r, t)); err != nil || r.GetKind() == trash.DropDatabase {
+		return err
+	}
+	if err := c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database)); err != nil {
+		return err
+	}
+	// The empty table keeps the counter. It is the user's statement that resets it.
+	created, err := c.createLike(ctx, live, spare, def)
+	// After TRUNCATE, the empty table is the user's table for good.
+	if err == nil && r.GetKind() == trash.Truncate && shapeOf(created) != shapeOf(def) {
+		return errcode.Refused("the server cannot create an empty table with the definition of %s", live)
+	}
+	return err
+}
+
+// rename moves a table into the holding database after prepare. Unless its database is being
+// dropped, the empty table takes its place.
+func (c server) rename(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
+	live := table{r.GetDatabase().GetDbName(), t.GetName()}
+	kept, spare := table{holdingDatabase(r), t.GetName()}, table{spareDatabase(r), t.GetName()}
+	sql := exchangeSQL(live, kept, spare)
+	if r.GetKind() == trash.DropDatabase {
+		sql = "RENAME TABLE " + live.sql() + " TO " + kept.sql()
+	}
+	keptType, err := c.typeOf(ctx, kept)
+	if err == nil && keptType == "" {
+		if err = c.detach(ctx, live, t.GetDependents()); err == nil {
+			err = c.write(ctx, unseen+sql)
 		}
 	}
 	// Even for DROP TABLE: the keys decide whether the server accepts it, and children keep theirs.
-	return c.attach(ctx, live, t.GetDependents())
-}
-
-// measure stores the sizes of the kept tables.
-func (c server) measure(ctx context.Context, r *tabletv1.TrashRecord) error {
-	for _, t := range r.GetTables() {
-		if !t.GetHasRows() || t.Bytes != nil {
-			continue
-		}
-		// The statistics of a table that has just been filled can be those of an empty one.
-		kept := table{holdingDatabase(r), t.GetName()}
-		if _, err := c.Query(ctx, "ANALYZE NO_WRITE_TO_BINLOG TABLE "+kept.sql(), 0); err != nil {
-			return err
-		}
-		size, err := c.Query(ctx, "SELECT DATA_LENGTH + INDEX_LENGTH FROM information_schema.TABLES "+
-			"WHERE TABLE_SCHEMA = "+value.String(kept.database)+" AND TABLE_NAME = "+value.String(kept.name), 1)
-		if err != nil {
-			return err
-		}
-		bytes, _ := strconv.ParseUint(size.Text(0, 0), 10, 64) // an engine may report none
-		t.Bytes = &bytes
+	// This also follows a failure, which may have come after the dependents were detached.
+	lost, attachErr := c.attach(ctx, live, staying(r, t))
+	if err := cmp.Or(attachErr, err); err != nil || r.GetKind() == trash.DropDatabase {
+		return err
 	}
-	return c.save(ctx, r)
+	if len(lost) > 0 { // another session has changed a related table since the trial
+		return errcode.Refused("%s", strings.Join(lost, "; "))
+	}
+	// The key of a child that was created since describe has followed the rename. It comes back
+	// when the table is returned.
+	children, err := c.childrenIn(ctx, kept.database)
+	if err == nil && len(children) > 0 {
+		return errcode.Refused("table %s has got a new child", live)
+	}
+	return err
 }
 
 // ReturnTables implements the API.
@@ -195,17 +288,18 @@ func (s *Service) ReturnTables(
 	return connect.NewResponse(new(tabletv1.ReturnTablesResponse)), err
 }
 
-// giveBack reverses replace, however far that has got. It returns false if the table must stay.
+// giveBack reverses keepTable, however far that has got. It returns false if the table must stay.
 func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) (bool, error) {
 	live := table{r.GetDatabase().GetDbName(), t.GetName()}
 	liveType, err := c.typeOf(ctx, live)
-	if err != nil || liveType == "" || !t.GetHasRows() {
+	wasLeftAlone := !t.GetHasRows() || t.GetIsCopy()
+	if err != nil || liveType == "" || wasLeftAlone {
 		return liveType != "", err
 	}
 	// A stream may have read the empty table, so it must see this statement and copy the table
 	// again. For a change feed, no row has changed.
 	const tag = move.ChangeComment + move.KeysChangeID + " */ "
-	err = c.bringBack(ctx, r, t.GetName(), live, t.GetDependents(), tag)
+	_, err = c.bringBack(ctx, r, t.GetName(), live, t.GetDependents(), tag) // attach logs what it leaves out
 	if errcode.Has(err, errcode.RestoreNameTaken) {
 		c.log.Error("table_left_in_trash", "table", live.String(), "id", r.GetId(), "reason",
 			"its statement has failed, and the empty table has got rows", "hint", "use pelorus trash restore --into")
@@ -222,16 +316,18 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 	err := s.change(ctx, name, func(ctx context.Context, c server) error {
 		r, err := c.load(ctx, wanted.GetId(), name)
 		if err == nil && r == nil {
-			r, err = c.describeDatabase(ctx, wanted)
+			if err = admit(s.recentSummaries(), wanted.GetUser()); err == nil {
+				r, err = c.describeDatabase(ctx, wanted)
+			}
 		}
-		if err != nil || r == nil {
+		if err != nil || r == nil || r.GetComplete() {
 			return err
 		}
 		if err := c.begin(ctx, r); err != nil {
 			return err
 		}
 		for _, t := range r.GetTables() {
-			err := c.moveOut(ctx, r, t)
+			err := c.keepTable(ctx, r, t)
 			if isRefusal(err) {
 				t.Problem = new(err.Error())
 				t.HasRows = new(false)
@@ -242,7 +338,8 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 				c.log.Error("table_not_kept", "database", name, "table", t.GetName(), "error", t.GetProblem())
 			}
 		}
-		return c.measure(ctx, r)
+		r.Complete = new(true)
+		return c.save(ctx, r)
 	})
 	if isRefusal(err) {
 		s.cfg.Log.Error("database_not_kept", "database", name, "error", err)
@@ -283,38 +380,10 @@ func (c server) describeDatabase(ctx context.Context, r *tabletv1.TrashRecord) (
 	r.Objects = slices.DeleteFunc(found.GetObjects(), func(o *stored.Object) bool {
 		return o.GetKind() == stored.Trigger || stored.IsSequence(o)
 	})
-	defaults, err := c.Query(ctx, "SELECT DEFAULT_COLLATION_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = "+
-		value.String(database), 1)
+	collation, err := c.collationOf(ctx, database)
 	if err := cmp.Or(err, c.describe(ctx, r, false)); err != nil {
 		return nil, err
 	}
-	r.Collation = new(defaults.Text(0, 0))
+	r.Collation = &collation
 	return r, c.save(ctx, r)
-}
-
-// moveOut moves a table that has rows into the holding database, and leaves nothing in its place.
-func (c server) moveOut(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
-	if !t.GetHasRows() {
-		return nil
-	}
-	live, kept := table{r.GetDatabase().GetDbName(), t.GetName()}, table{holdingDatabase(r), t.GetName()}
-	keptType, err := c.typeOf(ctx, kept)
-	if err == nil && keptType == "" {
-		if err = c.detach(ctx, live, t.GetDependents()); err == nil {
-			err = c.write(ctx, unseen+"RENAME TABLE "+live.sql()+" TO "+kept.sql())
-		}
-	}
-	if err != nil {
-		return err
-	}
-	// As after DROP DATABASE, the children in other databases go on referring to the name.
-	outside := slices.DeleteFunc(slices.Clone(t.GetDependents().GetKeys()), func(key *tabletv1.KeptForeignKey) bool {
-		return key.GetDbName() == live.database
-	})
-	if err := c.setKeys(ctx, outside, true); isRefusal(err) {
-		c.log.Error("foreign_key_lost", "parent", live.String(), "error", err)
-	} else if err != nil {
-		return err
-	}
-	return nil
 }

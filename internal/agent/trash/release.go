@@ -21,8 +21,6 @@ const (
 	retryInterval = 10 * time.Second
 	// minAge protects the tables of a statement that may still fail and need them back.
 	minAge = 2 * time.Minute
-	// maxRecords limits the records of a shard. Each has its own databases on the server.
-	maxRecords = 1000
 	// The agent releases tables early to keep reservedBytes free, or one part in reservedShare of a
 	// small disk. That is more than package binlogs keeps free, so the trash gives way first.
 	reservedBytes = 4 << 30
@@ -34,7 +32,19 @@ const (
 )
 
 // Bytes returns the size of the shard's kept tables. It is 0 unless the tablet is the primary.
-func (s *Service) Bytes() uint64 { return s.bytes.Load() }
+func (s *Service) Bytes() (total uint64) {
+	for _, r := range s.recentSummaries() {
+		total += bytesOf(r)
+	}
+	return total
+}
+
+func (s *Service) recentSummaries() []*tabletv1.TrashRecord {
+	if summaries := s.summaries.Load(); summaries != nil {
+		return *summaries
+	}
+	return nil
+}
 
 // DiscardTrash implements the API.
 func (s *Service) DiscardTrash(
@@ -64,11 +74,14 @@ func (s *Service) Run(ctx context.Context) {
 	// readIn is the term in which records was read. Only this agent changes them during its term.
 	var readIn uint64
 	var pausedUntil time.Time
-	for retry.Tick(ctx, passInterval) == nil {
+	// A test suite adds entries much faster than one for each passInterval.
+	var hasBacklog bool
+	for hasBacklog && ctx.Err() == nil || retry.Tick(ctx, passInterval) == nil {
+		hasBacklog = false
 		term := s.cfg.Term()
 		if term == 0 {
 			readIn = 0
-			s.bytes.Store(0)
+			s.summaries.Store(nil)
 			continue
 		}
 		if s.hasChanged.Swap(false) || term != readIn {
@@ -89,6 +102,7 @@ func (s *Service) Run(ctx context.Context) {
 		}
 		released, err := s.release(ctx, r, reason)
 		pausedUntil = time.Now().Add(time.Duration(released/bytesPerSecond) * time.Second)
+		hasBacklog = err == nil && len(records) > maxRecords
 		if err != nil {
 			s.cfg.Log.Warn("trash_not_released", "id", r.GetId(), "error", err)
 		}
@@ -110,11 +124,7 @@ func (s *Service) reload(ctx context.Context, isNewTerm bool) (records []*tablet
 	}); err != nil {
 		return nil, err
 	}
-	var total uint64
 	for _, summary := range records {
-		for _, t := range summary.GetTables() {
-			total += t.GetBytes()
-		}
 		if !isNewTerm || summary.GetDiscarded() || !slices.ContainsFunc(summary.GetTables(), isUnfinished) {
 			continue
 		}
@@ -124,13 +134,14 @@ func (s *Service) reload(ctx context.Context, isNewTerm bool) (records []*tablet
 			if err != nil || r == nil {
 				return err
 			}
-			return c.restoreTables(ctx, r)
+			_, err = c.restoreTables(ctx, r) // attach has logged the warnings
+			return err
 		}); err != nil {
 			s.cfg.Log.Warn("restore_not_finished", "id", summary.GetId(), "error", err,
 				"hint", "repeat pelorus trash restore")
 		}
 	}
-	s.bytes.Store(total)
+	s.summaries.Store(&records)
 	return records, nil
 }
 
@@ -154,28 +165,27 @@ const (
 func nextToRelease(
 	records []*tabletv1.TrashRecord, now time.Time, isShort bool,
 ) (_ *tabletv1.TrashRecord, reason string) {
-	var oldest, due *tabletv1.TrashRecord
+	var due *tabletv1.TrashRecord
 	for _, r := range records {
 		if r.GetDiscarded() {
 			return r, discarded
 		}
-		if now.Sub(r.GetTime().AsTime()) < minAge {
-			continue
-		}
-		if !now.Before(r.GetExpires().AsTime()) {
+		if isReleasable(r, now) && !now.Before(r.GetExpires().AsTime()) {
 			due = cmp.Or(due, r)
 		}
-		if oldest == nil || r.GetTime().AsTime().Before(oldest.GetTime().AsTime()) {
-			oldest = r
+	}
+	if due != nil {
+		return due, expired
+	}
+	if isShort {
+		if r := victim(records, bytesOf, now); r != nil {
+			return r, diskShort
 		}
 	}
-	switch {
-	case due != nil:
-		return due, expired
-	case oldest != nil && isShort:
-		return oldest, diskShort
-	case oldest != nil && len(records) > maxRecords:
-		return oldest, tooMany
+	if len(records) > maxRecords {
+		if r := victim(records, countOf, now); r != nil {
+			return r, tooMany
+		}
 	}
 	return nil, ""
 }
@@ -190,7 +200,8 @@ func (s *Service) release(ctx context.Context, r *tabletv1.TrashRecord, reason s
 		if reason == expired {
 			log = s.cfg.Log.Info
 		}
-		log("trash_released", "id", r.GetId(), "database", r.GetDatabase().GetName(), "reason", reason)
+		log("trash_released", "id", r.GetId(), "database", r.GetDatabase().GetName(), "user", r.GetUser(),
+			"reason", reason)
 		// No restore may find a part of the tables.
 		if err := s.discard(ctx, r.GetId(), r.GetDatabase().GetName(), false); err != nil {
 			return 0, err
@@ -223,7 +234,7 @@ func (s *Service) release(ctx context.Context, r *tabletv1.TrashRecord, reason s
 
 // remove drops the databases of a record, and then deletes it.
 func (c server) remove(ctx context.Context, r *tabletv1.TrashRecord) error {
-	for _, name := range []string{spareDatabase(r), holdingDatabase(r)} {
+	for _, name := range []string{trialDatabase(r), spareDatabase(r), holdingDatabase(r)} {
 		// An account without privileges on the name cannot have created the database.
 		err := c.write(ctx, unseen+"DROP DATABASE IF EXISTS "+value.Ident(name))
 		if err != nil && !errno.Is(err, errno.DatabaseAccessDenied) {

@@ -3,6 +3,7 @@ package trash
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -40,10 +41,12 @@ func (s *Service) RestoreTables(
 		if err := c.save(ctx, r); err != nil {
 			return err
 		}
-		if err := c.restoreTables(ctx, r); err != nil || m.GetTable() != "" {
+		warnings, err := c.restoreTables(ctx, r)
+		resp.Warnings = append(resp.Warnings, warnings...)
+		if err != nil || m.GetTable() != "" {
 			return err
 		}
-		warnings, err := c.restoreObjects(ctx, r, m.GetDbName())
+		warnings, err = c.restoreObjects(ctx, r, m.GetDbName())
 		resp.Warnings = append(resp.Warnings, warnings...)
 		return err
 	})
@@ -99,6 +102,9 @@ func (c server) planRestore(
 		case liveType != "":
 			resp.Existing = append(resp.Existing, live.name)
 			t.Destination.Dependents, err = c.checkReplaceable(ctx, live, def, children)
+			if err == nil && t.GetHasRows() {
+				err = c.checkDetachable(ctx, r, live, t.Destination.Dependents)
+			}
 		case m.GetInto() == "": // a copy gets none, since the original may still have their names
 			t.Destination.Dependents = ownDependents(r, t, live.database)
 			err = c.checkNames(live, def, t.Destination.Dependents, taken)
@@ -137,6 +143,17 @@ func (c server) checkReplaceable(
 	return c.dependents(ctx, live, current, children)
 }
 
+// checkDetachable refuses to replace a table whose dependents would not survive the rename.
+func (c server) checkDetachable(
+	ctx context.Context, r *tabletv1.TrashRecord, live table, d *tabletv1.TableDependents,
+) error {
+	err := c.tryDependents(ctx, r, live, d)
+	if isRefusal(err) {
+		return errcode.New(errcode.RestoreNameTaken, "table "+live.String(), err.Error())
+	}
+	return err
+}
+
 // shapeOf returns text that is equal for tables that differ only in their foreign keys and
 // counters.
 func shapeOf(def *ddl.Definition) string {
@@ -159,7 +176,10 @@ func ownDependents(r *tabletv1.TrashRecord, t *tabletv1.KeptTable, database stri
 		}
 	}
 	for _, trigger := range t.GetDependents().GetTriggers() {
-		d.Triggers = append(d.Triggers, destinationOf(r, database).Translate(trigger, trigger.GetDefiner()))
+		if trigger.Sql != nil { // otherwise attach reports it
+			trigger = destinationOf(r, database).Translate(trigger, trigger.GetDefiner())
+		}
+		d.Triggers = append(d.Triggers, trigger)
 	}
 	return d
 }
@@ -216,40 +236,47 @@ func (c server) checksWithSharedNames(def *ddl.Definition) []*parse.CheckDef {
 	return parse.ElementsOf[*parse.CheckDef](def.Elements)
 }
 
-// restoreTables moves the tables of r to their destinations, and saves r.
-func (c server) restoreTables(ctx context.Context, r *tabletv1.TrashRecord) error {
+// restoreTables moves the tables of r to their destinations, and saves r. It returns a warning for
+// each trigger or foreign key that the server refuses.
+func (c server) restoreTables(ctx context.Context, r *tabletv1.TrashRecord) (warnings []string, _ error) {
 	// A new table can need one of MariaDB's sequences, which all have rows.
 	for _, withRows := range []bool{true, false} {
 		for _, t := range r.GetTables() {
 			if !isUnfinished(t) || t.GetHasRows() != withRows {
 				continue
 			}
-			err := c.restoreTable(ctx, r, t)
-			if errcode.Has(err, errcode.RestoreNameTaken) {
+			lost, err := c.restoreTable(ctx, r, t)
+			// The table is still in the trash, and the next restore may choose another name.
+			if isRefusal(err) {
 				t.Destination = nil
 			}
 			if err != nil {
-				return cmp.Or(c.save(ctx, r), err)
+				saveErr := c.save(ctx, r)
+				return nil, errors.Join(err, saveErr)
 			}
+			warnings = append(warnings, lost...)
 			t.Destination.Done = new(true)
 		}
 	}
-	return c.save(ctx, r)
+	return warnings, c.save(ctx, r)
 }
 
-func (c server) restoreTable(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
+// restoreTable moves one table to its destination. lost is the result of attach.
+func (c server) restoreTable(
+	ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable,
+) (lost []string, _ error) {
 	live, kept := liveOf(t), table{holdingDatabase(r), t.GetName()}
-	isCopy := live.name != t.GetName()
+	isRenamed := live.name != t.GetName()
 	if t.GetHasRows() {
 		def, err := c.definition(ctx, kept)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		if def != nil && isCopy {
+		if def != nil && isRenamed {
 			for _, check := range c.checksWithSharedNames(def) {
 				sql := unseen + "ALTER TABLE " + kept.sql() + " DROP CHECK " + value.Ident(check.Name.Name)
 				if err := c.write(ctx, sql); err != nil {
-					return err
+					return nil, err
 				}
 			}
 		}
@@ -259,7 +286,7 @@ func (c server) restoreTable(ctx context.Context, r *tabletv1.TrashRecord, t *ta
 
 	def, err := ddl.ParseDefinition(string(t.GetDefinition()))
 	if err != nil {
-		return err
+		return nil, err
 	}
 	liveType, err := c.typeOf(ctx, live)
 	switch {
@@ -267,13 +294,13 @@ func (c server) restoreTable(ctx context.Context, r *tabletv1.TrashRecord, t *ta
 	case liveType == "":
 		err = c.write(ctx, createSQL(def, live, func(e parse.TableElement) bool {
 			check, _ := e.(*parse.CheckDef)
-			return isNoKey(e) && !(isCopy && slices.Contains(c.checksWithSharedNames(def), check))
+			return isNoKey(e) && !(isRenamed && slices.Contains(c.checksWithSharedNames(def), check))
 		}))
 	case def.Counter() > 0: // this shard may have had the highest value
 		err = c.write(ctx, fmt.Sprintf("%sALTER TABLE %s AUTO_INCREMENT = %d", unseen, live.sql(), def.Counter()))
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	return c.attach(ctx, live, t.Destination.GetDependents())
 }

@@ -3,6 +3,7 @@ package trash
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -21,7 +23,8 @@ import (
 
 // This file moves one table. RENAME TABLE refuses to take triggers into another database, and the
 // foreign keys of a table and of its children would follow it. These dependents are therefore
-// detached before a rename and attached after it. Each function can be repeated.
+// detached before a rename and attached after it. A caller may detach a dependent that must come
+// back only after tryDependents has accepted it. Each function can be repeated.
 
 // table names a table on the server.
 type table struct{ database, name string }
@@ -70,6 +73,15 @@ func (c server) definition(ctx context.Context, t table) (*ddl.Definition, error
 		return nil, errcode.Refused("the definition of table %s cannot be read: %v", t, err)
 	}
 	return def, nil
+}
+
+// existingDefinition is definition for a table that must exist.
+func (c server) existingDefinition(ctx context.Context, t table) (*ddl.Definition, error) {
+	def, err := c.definition(ctx, t)
+	if def == nil && err == nil {
+		return nil, errcode.Refused("table %s has disappeared", t)
+	}
+	return def, err
 }
 
 // hasRows is false for a table that does not exist.
@@ -149,11 +161,6 @@ func (c server) dependents(
 			return nil, err
 		}
 	}
-	for _, trigger := range d.GetTriggers() {
-		if trigger.Sql == nil {
-			return nil, errcode.Refused("trigger %s cannot be read: %s", trigger.GetName(), trigger.GetProblem())
-		}
-	}
 	for _, child := range children[strings.ToLower(t.name)] {
 		childDef, err := c.definition(ctx, child)
 		if err != nil {
@@ -186,18 +193,81 @@ func (c server) detach(ctx context.Context, t table, d *tabletv1.TableDependents
 	return nil
 }
 
-// attach creates those dependents of t that are missing.
-func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents) error {
-	if err := c.setKeys(ctx, d.GetKeys(), true); err != nil || len(d.GetTriggers()) == 0 {
+// attach creates those dependents of t that are missing. It leaves out the ones that the server
+// refuses, because no further attempt could succeed. It logs their definitions, and returns a
+// message about each.
+func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents) (lost []string, _ error) {
+	giveUp := func(object string, definition []byte, cause error) {
+		c.log.Error("dependent_not_created", "table", t.String(), "object", object, "sql", string(definition),
+			"error", cause)
+		lost = append(lost, fmt.Sprintf("%s could not be created again: %v", object, cause))
+	}
+	err := c.setKeys(ctx, d.GetKeys(), true)
+	if isRefusal(err) {
+		for _, key := range d.GetKeys() {
+			if err := c.setKeys(ctx, []*tabletv1.KeptForeignKey{key}, true); isRefusal(err) {
+				giveUp("foreign key "+key.GetName()+" of table "+key.GetTable(), key.GetClause(), err)
+			} else if err != nil {
+				return nil, err
+			}
+		}
+	} else if err != nil {
+		return nil, err
+	}
+	err = c.attachTriggers(ctx, t, d.GetTriggers(), giveUp)
+	return lost, err
+}
+
+// attachTriggers is the part of attach for triggers.
+func (c server) attachTriggers(
+	ctx context.Context, t table, triggers []*stored.Object, giveUp func(string, []byte, error),
+) error {
+	if len(triggers) == 0 {
+		return nil
+	}
+	database := objects.Database{DB: c.pool, Name: t.database, IsHidden: true}
+	present, err := database.ReadTriggers(ctx, t.name)
+	if err != nil || firstMissing(triggers, present) < 0 {
 		return err
 	}
-	names, err := c.triggerNames(ctx, t)
-	if err != nil || len(names) >= len(d.GetTriggers()) {
-		return err
+	var wanted []*stored.Object
+	// A client may have added a trigger since the others were read.
+	for _, trigger := range slices.Concat(triggers, present) {
+		switch {
+		case hasTrigger(wanted, trigger):
+		case trigger.Sql == nil:
+			giveUp(stored.Describe(trigger), nil, errors.New(trigger.GetProblem()))
+		default:
+			wanted = append(wanted, trigger)
+		}
 	}
 	// All are created again, because their order is that of their creation.
-	return objects.Database{DB: c.pool, Name: t.database, IsHidden: true}.Apply(ctx,
-		&tabletv1.ApplyObjectsRequest{TriggerTables: []string{d.Triggers[0].GetTable()}, Create: d.Triggers}, c.log)
+	for len(wanted) > 0 {
+		request := &tabletv1.ApplyObjectsRequest{TriggerTables: []string{wanted[0].GetTable()}, Create: wanted}
+		refusal := database.Apply(ctx, request, c.log)
+		if !isRefusal(refusal) {
+			return refusal
+		}
+		if present, err = database.ReadTriggers(ctx, t.name); err != nil {
+			return err
+		}
+		refused := firstMissing(wanted, present)
+		if refused < 0 {
+			return nil
+		}
+		giveUp(stored.Describe(wanted[refused]), wanted[refused].GetSql(), refusal)
+		wanted = slices.Concat(wanted[:refused], wanted[refused+1:])
+	}
+	return nil
+}
+
+func hasTrigger(list []*stored.Object, trigger *stored.Object) bool {
+	return slices.ContainsFunc(list, func(o *stored.Object) bool { return o.GetName() == trigger.GetName() })
+}
+
+// firstMissing returns the index of the first wanted trigger that is not present, or -1.
+func firstMissing(wanted, present []*stored.Object) int {
+	return slices.IndexFunc(wanted, func(o *stored.Object) bool { return !hasTrigger(present, o) })
 }
 
 // setKeys adds or drops foreign keys where that is necessary. It skips children that do not exist.
@@ -229,13 +299,8 @@ func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wa
 		if len(clauses) == 0 {
 			continue
 		}
-		// A new key would replace the index that the server has generated for the old one, under
-		// another name. Renaming an index makes it an ordinary one.
-		for _, index := range parse.ElementsOf[*parse.IndexDef](def.Elements) {
-			if !wanted && mayBeGenerated(index, def) {
-				name := value.Ident(index.Name.Name)
-				clauses = append(clauses, "RENAME INDEX "+name+" TO "+name)
-			}
+		if !wanted {
+			clauses = append(clauses, keepIndexClauses(def)...)
 		}
 		if err := c.write(ctx, unseen+"ALTER TABLE "+child.sql()+" "+strings.Join(clauses, ", ")); err != nil {
 			return err
@@ -263,20 +328,27 @@ func exchangeSQL(live, out, in table) string {
 
 // bringBack moves a kept table to live, which is missing or empty, and attaches the dependents. tag
 // starts the statements that change the rows of live. If that has got rows, both tables stay where
-// they are and the error is errcode.RestoreNameTaken.
+// they are and the error is errcode.RestoreNameTaken. lost is the result of attach.
 func (c server) bringBack(
 	ctx context.Context, r *tabletv1.TrashRecord, name string, live table, d *tabletv1.TableDependents, tag string,
-) error {
+) (lost []string, _ error) {
 	kept, spare := table{holdingDatabase(r), name}, table{spareDatabase(r), name}
 	keptType, err := c.typeOf(ctx, kept)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	liveType, err := c.typeOf(ctx, live)
 	switch {
 	case err != nil, keptType == "":
 	case liveType == "":
 		err = c.write(ctx, tag+"RENAME TABLE "+kept.sql()+" TO "+live.sql())
+		// For example, a foreign key of another type refers to the name.
+		if isRefusal(err) {
+			return nil, errcode.New(errcode.RestoreNameTaken, "table "+live.String(), "the server says: "+err.Error())
+		}
+		if err != nil {
+			return nil, err
+		}
 	default:
 		err = c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database),
 			"DROP TABLE IF EXISTS "+spare.sql())
@@ -297,5 +369,7 @@ func (c server) bringBack(
 		err = cmp.Or(c.write(ctx, tag+exchangeSQL(live, kept, spare)),
 			errcode.New(errcode.RestoreNameTaken, "table "+live.String(), "it has new rows"))
 	}
-	return cmp.Or(c.attach(ctx, live, d), err)
+	// This also follows a failure, which may have come after the dependents were detached.
+	lost, attachErr := c.attach(ctx, live, d)
+	return lost, cmp.Or(attachErr, err)
 }

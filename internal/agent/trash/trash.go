@@ -1,6 +1,6 @@
 // Package trash keeps the tables that DROP and TRUNCATE remove, on the server of a primary. It
-// moves them into holding databases, brings them back, and drops them when they expire or the disk
-// runs short. All of its state is on the server and replicates. See docs/design/trash.md.
+// copies or moves them into holding databases, brings them back, and drops them when they expire or
+// the disk runs short. All of its state is on the server and replicates. See docs/design/trash.md.
 package trash
 
 import (
@@ -35,8 +35,10 @@ const (
 
 	// sessionSQL makes a session independent of the server's defaults. A statement that waits for a
 	// metadata lock blocks all other users of its table, so the wait is short. Without the checks,
-	// adding a foreign key reads no rows.
-	sessionSQL = "SET NAMES utf8mb4, sql_mode = 'NO_ENGINE_SUBSTITUTION', autocommit = 1, foreign_key_checks = 0, " +
+	// adding a foreign key reads no rows. The sql_mode and the time zone let a copy store every
+	// value unchanged.
+	sessionSQL = "SET NAMES utf8mb4, autocommit = 1, foreign_key_checks = 0, time_zone = '+00:00', " +
+		"sql_mode = 'NO_ENGINE_SUBSTITUTION,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', " +
 		"lock_wait_timeout = 3, sql_quote_show_create = 1, sql_select_limit = 18446744073709551615, " +
 		"sql_big_selects = 1 /*!80003 , information_schema_stats_expiry = 0 */ " +
 		"/*!80400 , restrict_fk_on_non_standard_key = OFF */"
@@ -70,7 +72,8 @@ type Service struct {
 	locks [lockStripes]chan struct{}
 	// hasChanged tells Run to read the records again.
 	hasChanged atomic.Bool
-	bytes      atomic.Uint64
+	// summaries has the records that Run has read last. It is nil unless the tablet is the primary.
+	summaries atomic.Pointer[[]*tabletv1.TrashRecord]
 }
 
 // New returns a Service. It releases no space until Run is called.
@@ -87,6 +90,8 @@ type server struct {
 	*dba.Conn
 	pool *dba.DB
 	log  *slog.Logger
+	// isShort is true if the disk has no room for copies.
+	isShort bool
 }
 
 func (s *Service) session(ctx context.Context, f func(server) error) error {
@@ -99,7 +104,7 @@ func (s *Service) session(ctx context.Context, f func(server) error) error {
 		if err := c.Exec(ctx, sessionSQL, ddlnote.HideSQL()); err != nil {
 			return err
 		}
-		return f(server{Conn: c, pool: pool, log: s.cfg.Log})
+		return f(server{Conn: c, pool: pool, log: s.cfg.Log, isShort: isShortOfSpace(s.cfg.Status().GetServer())})
 	})
 }
 

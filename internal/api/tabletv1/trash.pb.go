@@ -49,7 +49,9 @@ type TrashRecord struct {
 	Objects   []*StoredObject `protobuf:"bytes,12,rep,name=objects" json:"objects,omitempty"`
 	Collation *string         `protobuf:"bytes,13,opt,name=collation" json:"collation,omitempty"`
 	// discarded is true once the agent may drop the tables.
-	Discarded     *bool `protobuf:"varint,14,opt,name=discarded" json:"discarded,omitempty"`
+	Discarded *bool `protobuf:"varint,14,opt,name=discarded" json:"discarded,omitempty"`
+	// complete is true once the agent has kept all tables.
+	Complete      *bool `protobuf:"varint,15,opt,name=complete" json:"complete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,6 +184,13 @@ func (x *TrashRecord) GetDiscarded() bool {
 	return false
 }
 
+func (x *TrashRecord) GetComplete() bool {
+	if x != nil && x.Complete != nil {
+		return *x.Complete
+	}
+	return false
+}
+
 // KeptTable is a table of a TrashRecord.
 type KeptTable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -195,7 +204,11 @@ type KeptTable struct {
 	// problem says why the table of a dropped database could not be kept.
 	Problem *string `protobuf:"bytes,6,opt,name=problem" json:"problem,omitempty"`
 	// destination is present once a restore has begun.
-	Destination   *RestoreDestination `protobuf:"bytes,7,opt,name=destination" json:"destination,omitempty"`
+	Destination *RestoreDestination `protobuf:"bytes,7,opt,name=destination" json:"destination,omitempty"`
+	// is_copy is true if the agent copies the rows and leaves the table alone. Otherwise it renames
+	// the table. may_copy is true if the table's size and engine allow a copy.
+	IsCopy        *bool `protobuf:"varint,8,opt,name=is_copy,json=isCopy" json:"is_copy,omitempty"`
+	MayCopy       *bool `protobuf:"varint,9,opt,name=may_copy,json=mayCopy" json:"may_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -277,6 +290,20 @@ func (x *KeptTable) GetDestination() *RestoreDestination {
 		return x.Destination
 	}
 	return nil
+}
+
+func (x *KeptTable) GetIsCopy() bool {
+	if x != nil && x.IsCopy != nil {
+		return *x.IsCopy
+	}
+	return false
+}
+
+func (x *KeptTable) GetMayCopy() bool {
+	if x != nil && x.MayCopy != nil {
+		return *x.MayCopy
+	}
+	return false
 }
 
 // TableDependents are the objects that must not follow a table into another database.
@@ -989,7 +1016,7 @@ var File_pelorus_tablet_v1_trash_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\n" +
-	"\x1dpelorus/tablet/v1/trash.proto\x12\x11pelorus.tablet.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/tablet/v1/objects.proto\x1a\x1apelorus/topo/v1/topo.proto\"\xfd\x03\n" +
+	"\x1dpelorus/tablet/v1/trash.proto\x12\x11pelorus.tablet.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1fpelorus/tablet/v1/objects.proto\x1a\x1apelorus/topo/v1/topo.proto\"\x99\x04\n" +
 	"\vTrashRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
@@ -1005,7 +1032,8 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\x06tables\x18\v \x03(\v2\x1c.pelorus.tablet.v1.KeptTableR\x06tables\x129\n" +
 	"\aobjects\x18\f \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\aobjects\x12\x1c\n" +
 	"\tcollation\x18\r \x01(\tR\tcollation\x12\x1c\n" +
-	"\tdiscarded\x18\x0e \x01(\bR\tdiscarded\"\x97\x02\n" +
+	"\tdiscarded\x18\x0e \x01(\bR\tdiscarded\x12\x1a\n" +
+	"\bcomplete\x18\x0f \x01(\bR\bcomplete\"\xcb\x02\n" +
 	"\tKeptTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1017,7 +1045,9 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"dependents\x18\x05 \x01(\v2\".pelorus.tablet.v1.TableDependentsR\n" +
 	"dependents\x12\x18\n" +
 	"\aproblem\x18\x06 \x01(\tR\aproblem\x12G\n" +
-	"\vdestination\x18\a \x01(\v2%.pelorus.tablet.v1.RestoreDestinationR\vdestination\"\x85\x01\n" +
+	"\vdestination\x18\a \x01(\v2%.pelorus.tablet.v1.RestoreDestinationR\vdestination\x12\x17\n" +
+	"\ais_copy\x18\b \x01(\bR\x06isCopy\x12\x19\n" +
+	"\bmay_copy\x18\t \x01(\bR\amayCopy\"\x85\x01\n" +
 	"\x0fTableDependents\x12;\n" +
 	"\btriggers\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StoredObjectR\btriggers\x125\n" +
 	"\x04keys\x18\x02 \x03(\v2!.pelorus.tablet.v1.KeptForeignKeyR\x04keys\"k\n" +

@@ -179,6 +179,9 @@ func (l logging) logDefinition(ctx context.Context, kept *tabletv1.KeptTable, in
 		destination.Names[strings.ToLower(name)] = true
 	}
 	for _, trigger := range triggers {
+		if trigger.Sql == nil { // the agents cannot create it either
+			continue
+		}
 		settings := fmt.Sprintf("SET character_set_client = %s, collation_connection = %s, sql_mode = %s",
 			value.String(trigger.GetCharacterSetClient()), value.String(trigger.GetCollationConnection()),
 			value.String(trigger.GetSqlMode()))

@@ -44,6 +44,7 @@ func TestTrash(t *testing.T) {
 		{"sharded", (*fixture).sharded},
 		{"placements", (*fixture).placements},
 		{"dependents", (*fixture).dependents},
+		{"broken dependents", (*fixture).brokenDependents},
 		{"refusals", (*fixture).refusals},
 		{"plain statements", (*fixture).plainStatements},
 		{"lookup table", (*fixture).lookupTable},
@@ -202,6 +203,37 @@ func (fx *fixture) dependents() {
 	fx.want("SELECT id FROM child ORDER BY id", "1;3")
 }
 
+// brokenDependents removes tables whose trigger and foreign key no server would create again. The
+// agents copy a small table at once, and try to rename a large one first.
+func (fx *fixture) brokenDependents() {
+	const triggers = "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_TABLE = 'marked' " +
+		"AND TRIGGER_SCHEMA = DATABASE()"
+	fx.exec("CREATE DATABASE broken")
+	for database, bytes := range map[string]int{"shop": 1, "broken": 5 << 20} {
+		insert := fmt.Sprintf(" VALUES (1, 1, REPEAT('x', %d))", bytes)
+		fx.exec("USE "+database, "CREATE TABLE marked (id INT PRIMARY KEY, seen INT, pad LONGBLOB)",
+			"INSERT INTO marked"+insert, "CREATE TRIGGER mark BEFORE UPDATE ON marked FOR EACH ROW SET NEW.seen = 1",
+			"ALTER TABLE marked RENAME COLUMN seen TO was_seen")
+		id := fx.remove("TRUNCATE marked")
+		fx.want("SELECT COUNT(*) FROM marked", "0")
+		fx.refused("trash restore "+id, "--into")
+		fx.want(triggers, "mark")
+		fx.run("trash restore --into marked_old " + id)
+		fx.want("SELECT LENGTH(pad) FROM marked_old", fmt.Sprint(bytes))
+
+		fx.exec("CREATE TABLE account (id INT PRIMARY KEY)", "INSERT INTO account VALUES (1)",
+			"CREATE TABLE bill (id INT PRIMARY KEY, account INT, pad LONGBLOB, "+
+				"FOREIGN KEY (account) REFERENCES account (id))",
+			"INSERT INTO bill"+insert, "SET foreign_key_checks = 0", "DROP TABLE account")
+		if fx.Flavor == servers.MariaDB { // MySQL refuses a parent with another type
+			fx.exec("CREATE TABLE account (id BIGINT PRIMARY KEY)")
+		}
+		fx.run("trash restore " + fx.remove("DROP TABLE bill"))
+		fx.want("SELECT LENGTH(pad) FROM bill", fmt.Sprint(bytes))
+		fx.exec("DROP TABLE IF EXISTS bill, account, marked, marked_old", "SET foreign_key_checks = 1")
+	}
+}
+
 func (fx *fixture) refusals() {
 	definitions := fx.createRelated("refused")
 	original := definitions()
@@ -209,7 +241,7 @@ func (fx *fixture) refusals() {
 	fx.keepsNothing(func() {
 		fx.wantError("TRUNCATE parent", truncateParent)
 		fx.wantError("DROP TABLE parent", errno.CannotDropParent, errno.RowIsReferenced)
-		// The server refuses this one after its table has been replaced.
+		// The server refuses this one after its table has been kept.
 		fx.exec("SET SESSION TRANSACTION READ ONLY")
 		fx.wantError("TRUNCATE child", errno.ReadOnlyTransaction)
 		fx.exec("SET SESSION TRANSACTION READ WRITE")
@@ -336,7 +368,7 @@ func (fx *fixture) spreadDatabase() {
 	fx.wantError("INSERT INTO big (name) VALUES ('n9')", errno.DuplicateEntry)
 }
 
-// gatewayDies kills the gateway while one shard has replaced the table, and the other has not.
+// gatewayDies kills the gateway while one shard has kept the table, and the other has not.
 func (fx *fixture) gatewayDies() {
 	fx.exec("CREATE TABLE doomed (" + columns + ") SHARD BY (id)")
 	fx.fill("doomed", 20)

@@ -54,9 +54,9 @@ const (
 
 // AgentTrashServiceClient is a client for the pelorus.tablet.v1.AgentTrashService service.
 type AgentTrashServiceClient interface {
-	// KeepTables moves tables into the trash, and leaves empty ones with the same definitions.
+	// KeepTables copies tables into the trash, or exchanges them for empty ones with the same definitions.
 	KeepTables(context.Context, *connect.Request[tabletv1.KeepTablesRequest]) (*connect.Response[tabletv1.KeepTablesResponse], error)
-	// ReturnTables reverses KeepTables for the tables that still exist and are still empty.
+	// ReturnTables reverses KeepTables for the tables that still exist.
 	ReturnTables(context.Context, *connect.Request[tabletv1.ReturnTablesRequest]) (*connect.Response[tabletv1.ReturnTablesResponse], error)
 	ReadTrash(context.Context, *connect.Request[tabletv1.ReadTrashRequest]) (*connect.Response[tabletv1.ReadTrashResponse], error)
 	RestoreTables(context.Context, *connect.Request[tabletv1.RestoreTablesRequest]) (*connect.Response[tabletv1.RestoreTablesResponse], error)
@@ -143,9 +143,9 @@ func (c *agentTrashServiceClient) DiscardTrash(ctx context.Context, req *connect
 
 // AgentTrashServiceHandler is an implementation of the pelorus.tablet.v1.AgentTrashService service.
 type AgentTrashServiceHandler interface {
-	// KeepTables moves tables into the trash, and leaves empty ones with the same definitions.
+	// KeepTables copies tables into the trash, or exchanges them for empty ones with the same definitions.
 	KeepTables(context.Context, *connect.Request[tabletv1.KeepTablesRequest]) (*connect.Response[tabletv1.KeepTablesResponse], error)
-	// ReturnTables reverses KeepTables for the tables that still exist and are still empty.
+	// ReturnTables reverses KeepTables for the tables that still exist.
 	ReturnTables(context.Context, *connect.Request[tabletv1.ReturnTablesRequest]) (*connect.Response[tabletv1.ReturnTablesResponse], error)
 	ReadTrash(context.Context, *connect.Request[tabletv1.ReadTrashRequest]) (*connect.Response[tabletv1.ReadTrashResponse], error)
 	RestoreTables(context.Context, *connect.Request[tabletv1.RestoreTablesRequest]) (*connect.Response[tabletv1.RestoreTablesResponse], error)
