@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/prose"
 )
 
 const (
@@ -274,4 +275,19 @@ func (c *Catalog) servingIn(period int, keyspace string) []*backupv1.ShardRef {
 // LogCatalog returns a Catalog without the history of the topology, for Inventory and Decided.
 func (a Archive) LogCatalog() *Catalog {
 	return &Catalog{Archive: a, inventories: map[string]*Inventory{}}
+}
+
+// DescribeIncomplete returns a phrase such as "lacks the rows of shop.log" if the bases of a backup
+// have incomplete tables, and otherwise "". A base may be nil.
+func DescribeIncomplete(bases ...*backupv1.Base) string {
+	const maxListed = 5
+	var tables []string
+	for _, b := range bases {
+		tables = append(tables, b.GetIncompleteTables()...)
+	}
+	if len(tables) == 0 {
+		return ""
+	}
+	slices.Sort(tables)
+	return "lacks the rows of " + prose.List(slices.Compact(tables), maxListed)
 }

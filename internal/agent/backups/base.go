@@ -71,7 +71,7 @@ func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive
 		Shard: shard, Tablet: &s.cfg.Alias, Flavor: &binary.FlavorName, ServerVersion: &binary.Version,
 		BinlogState: &state,
 	}
-	if base.Stream, err = s.upload(ctx, j, archive.Repo, archive.BaseDir(id, shard)); err != nil {
+	if base.Stream, err = s.upload(ctx, j, archive.Repo, archive.BaseDir(id, shard), base); err != nil {
 		return err
 	}
 	j.total.Store(j.bytes.Load())
@@ -155,8 +155,11 @@ func awaitArchived(ctx context.Context, log backup.Log, position gtid.Position, 
 	return seen, err
 }
 
-// upload writes a physical copy of the server as a stream below dir.
-func (s *Service) upload(ctx context.Context, j *job, repo *storage.Repository, dir string) (*backupv1.Stream, error) {
+// upload writes a physical copy of the server as a stream below dir. On MySQL it notes in base what
+// it has done about the tables that a clone lacks.
+func (s *Service) upload(
+	ctx context.Context, j *job, repo *storage.Repository, dir string, base *backupv1.Base,
+) (*backupv1.Stream, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	w := repo.NewWriter(ctx, dir)
@@ -177,7 +180,7 @@ func (s *Service) upload(ctx context.Context, j *job, repo *storage.Repository, 
 	if mariaDB {
 		err = s.cfg.Donor.Send(ctx, counted)
 	} else {
-		err = s.sendMySQL(ctx, counted, j.total.Load())
+		err = s.sendMySQL(ctx, counted, j.total.Load(), base)
 	}
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
@@ -213,15 +216,10 @@ func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseF
 func (s *Service) stagingDir() string { return filepath.Join(s.cfg.Server.Dir(), "backup-staging") }
 
 // sendMySQL clones the server to a local directory and writes that as a tar file.
-func (s *Service) sendMySQL(ctx context.Context, to io.Writer, size uint64) (err error) {
-	res, err := s.cfg.DB.Query(ctx, "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME), ENGINE"+userTables+
-		" AND ENGINE NOT IN ('InnoDB', 'MEMORY', 'BLACKHOLE') LIMIT 1")
+func (s *Service) sendMySQL(ctx context.Context, to io.Writer, size uint64, base *backupv1.Base) (err error) {
+	fileTables, err := s.listFileTables(ctx)
 	if err != nil {
-		return fmt.Errorf("check the storage engines: %w", err)
-	}
-	if len(res.Rows) > 0 {
-		return errcode.New(errcode.BackupRefused, fmt.Sprintf("table %s uses %s, whose rows MySQL's clone plugin "+
-			"does not copy; convert it with ALTER TABLE ... ENGINE=InnoDB", res.Text(0, 0), res.Text(0, 1)))
+		return err
 	}
 	if err := s.removeStaging(ctx); err != nil {
 		return err
@@ -232,6 +230,9 @@ func (s *Service) sendMySQL(ctx context.Context, to io.Writer, size uint64) (err
 	defer func() { err = errors.Join(err, s.removeStaging(context.WithoutCancel(ctx))) }()
 	if err := s.cfg.DB.Exec(ctx, "CLONE LOCAL DATA DIRECTORY = "+value.String(s.stagingDir())); err != nil {
 		return fmt.Errorf("clone the server to %s: %w", s.stagingDir(), err)
+	}
+	if err := s.copyFileTables(ctx, fileTables, base); err != nil {
+		return err
 	}
 	w := tar.NewWriter(to)
 	if err := w.AddFS(os.DirFS(s.stagingDir())); err != nil {

@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"sort"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -41,6 +42,7 @@ var errNotReached = errors.New("the applier has read all of it without reaching 
 
 // relayFile is a binlog file that the server's applier can run as a relay log.
 type relayFile struct {
+	// path is empty for the marker that says that the data has reached Base.FilesPosition.
 	path string
 	// end is the GTID position after it, and segments counts the segments up to there.
 	end      gtid.Position
@@ -56,6 +58,16 @@ func (s *scratchServer) replay(ctx context.Context, r *recipe, report func(uint6
 		return fmt.Errorf("read the position of the backup: %w", err)
 	}
 	w := &relayWriter{dir: s.Dir(), recipe: r, log: r.archive.Log(r.shard), position: base, state: s.state}
+	isIncomplete := len(r.start.Base.GetIncompleteTables()) > 0
+	if r.start.Base != nil && r.start.Base.FilesPosition != nil {
+		w.awaitsFiles = true
+		if w.filesPosition, err = gtid.Parse(s.flavor.Kind(), r.start.Base.GetFilesPosition()); err != nil {
+			return errcode.Wrap(errcode.BackupDamaged, err, r.archive.BaseDir(r.start.Backup, r.shard))
+		}
+	}
+	if err := s.allowMissingRows(ctx, isIncomplete || w.awaitsFiles); err != nil {
+		return err
+	}
 	files := make(chan relayFile)
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() error {
@@ -64,6 +76,15 @@ func (s *scratchServer) replay(ctx context.Context, r *recipe, report func(uint6
 	})
 	group.Go(func() error {
 		for f := range files {
+			if f.path == "" {
+				if err := s.installFiles(groupCtx); err != nil {
+					return err
+				}
+				if err := s.allowMissingRows(groupCtx, isIncomplete); err != nil {
+					return err
+				}
+				continue
+			}
 			err := s.apply(groupCtx, f)
 			if _, stopped := s.Find(); err != nil && stopped != nil {
 				err = fmt.Errorf("the server crashed; its error log ends with: %s", s.LogTail(800))
@@ -207,6 +228,9 @@ type relayWriter struct {
 	// position and state describe the data once everything written so far is applied.
 	position gtid.Position
 	state    string
+	// awaitsFiles is true until the writer has sent the marker for filesPosition.
+	awaitsFiles   bool
+	filesPosition gtid.Position
 
 	file *os.File
 	out  *bufio.Writer
@@ -222,43 +246,86 @@ func (w *relayWriter) run(ctx context.Context, files chan<- relayFile) error {
 			w.file.Close()
 		}
 	}()
-	finish := func() error {
-		if w.file == nil {
-			return nil
-		}
-		f := relayFile{path: w.file.Name(), end: w.position, segments: w.segments}
-		err := errors.Join(w.out.Flush(), w.file.Close())
-		w.file = nil
-		if err != nil {
-			return err
-		}
-		select {
-		case files <- f:
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if err := w.markFiles(ctx, files); err != nil {
+		return err
 	}
 	if err := w.log.Each(ctx, w.recipe.start.Segments, func(ref backup.SegmentRef, s *backupv1.Segment) error {
 		if s.GetFile() != w.source || w.bytes >= maxRelayBytes {
-			if err := finish(); err != nil {
+			if err := w.finish(ctx, files); err != nil {
 				return err
 			}
 		}
 		w.segments++
-		return w.add(ctx, ref, s)
+		txns := s.GetTransactions()
+		if c := w.recipe.cut; c != nil && ref.Seq == c.GetEnd().GetSeq() {
+			txns = txns[:min(len(txns), int(c.GetEnd().GetIndex()))]
+		}
+		if w.awaitsFiles {
+			if err := w.add(ctx, ref, s, txns[:w.countBeforeFiles(s, len(txns))]); err != nil {
+				return err
+			}
+			if err := w.markFiles(ctx, files); err != nil {
+				return err
+			}
+		}
+		return w.add(ctx, ref, s, txns) // it skips those that the data has by now
 	}); err != nil {
 		return err
 	}
-	return finish()
+	if w.awaitsFiles {
+		return errLogMissing(w.recipe.shard)
+	}
+	return w.finish(ctx, files)
 }
 
-// add appends the transactions of a segment that are to be applied.
-func (w *relayWriter) add(ctx context.Context, ref backup.SegmentRef, s *backupv1.Segment) error {
-	txns := s.GetTransactions()
-	if c := w.recipe.cut; c != nil && ref.Seq == c.GetEnd().GetSeq() {
-		txns = txns[:min(len(txns), int(c.GetEnd().GetIndex()))]
+// finish closes the open file, if there is one, and sends it.
+func (w *relayWriter) finish(ctx context.Context, files chan<- relayFile) error {
+	if w.file == nil {
+		return nil
 	}
+	f := relayFile{path: w.file.Name(), end: w.position, segments: w.segments}
+	err := errors.Join(w.out.Flush(), w.file.Close())
+	w.file = nil
+	if err != nil {
+		return err
+	}
+	return send(ctx, files, f)
+}
+
+func send(ctx context.Context, files chan<- relayFile, f relayFile) error {
+	select {
+	case files <- f:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// markFiles sends the marker for filesPosition if the transactions so far have just reached it.
+func (w *relayWriter) markFiles(ctx context.Context, files chan<- relayFile) error {
+	if !w.awaitsFiles || !backup.Covers(w.position, w.filesPosition) {
+		return nil
+	}
+	w.awaitsFiles = false
+	if err := w.finish(ctx, files); err != nil {
+		return err
+	}
+	return send(ctx, files, relayFile{})
+}
+
+// countBeforeFiles returns how many of a segment's transactions lead to filesPosition, but at most
+// limit.
+func (w *relayWriter) countBeforeFiles(s *backupv1.Segment, limit int) int {
+	return sort.Search(limit, func(n int) bool {
+		position, err := backup.PositionAt(s, n)
+		return err == nil && backup.Covers(position, w.filesPosition) // add reports the error
+	})
+}
+
+// add appends those of txns that the data lacks. txns is a prefix of the segment's transactions.
+func (w *relayWriter) add(
+	ctx context.Context, ref backup.SegmentRef, s *backupv1.Segment, txns []*backupv1.Transaction,
+) error {
 	from, err := backup.PositionAt(s, 0)
 	if err != nil {
 		return w.log.Damaged(ref, err)

@@ -255,6 +255,9 @@ func (s *scratchServer) unpack(ctx context.Context, r *recipe, report func(uint6
 		s.state = base.GetBinlogState()
 	} else {
 		err = pipe(ctx, download, func(from io.Reader) error { return untar(from, s.DataDir()) })
+		if err == nil {
+			err = s.setFilesAside()
+		}
 	}
 	if errors.Is(err, errUnsafe) {
 		return errcode.Wrap(errcode.BackupDamaged, err, dir)

@@ -1032,11 +1032,16 @@ type Base struct {
 	BinlogState *string `protobuf:"bytes,6,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
 	// Replay starts in segment first_seq. The backup contains nothing after end, and ready_at is the
 	// commit time at that point.
-	FirstSeq      *uint64                `protobuf:"varint,7,opt,name=first_seq,json=firstSeq" json:"first_seq,omitempty"`
-	End           *Location              `protobuf:"bytes,8,opt,name=end" json:"end,omitempty"`
-	ReadyAt       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=ready_at,json=readyAt" json:"ready_at,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FirstSeq *uint64                `protobuf:"varint,7,opt,name=first_seq,json=firstSeq" json:"first_seq,omitempty"`
+	End      *Location              `protobuf:"bytes,8,opt,name=end" json:"end,omitempty"`
+	ReadyAt  *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=ready_at,json=readyAt" json:"ready_at,omitempty"`
+	// files_position is present if stream also has the files of tables that MySQL's clone plugin does
+	// not copy. It is the GTID position at which they were copied.
+	FilesPosition *string `protobuf:"bytes,10,opt,name=files_position,json=filesPosition" json:"files_position,omitempty"`
+	// incomplete_tables names up to 100 tables whose rows the backup lacks, as DATABASE.TABLE.
+	IncompleteTables []string `protobuf:"bytes,11,rep,name=incomplete_tables,json=incompleteTables" json:"incomplete_tables,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Base) Reset() {
@@ -1128,6 +1133,20 @@ func (x *Base) GetEnd() *Location {
 func (x *Base) GetReadyAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ReadyAt
+	}
+	return nil
+}
+
+func (x *Base) GetFilesPosition() string {
+	if x != nil && x.FilesPosition != nil {
+		return *x.FilesPosition
+	}
+	return ""
+}
+
+func (x *Base) GetIncompleteTables() []string {
+	if x != nil {
+		return x.IncompleteTables
 	}
 	return nil
 }
@@ -2304,7 +2323,7 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\bLocation\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x10\n" +
-	"\x03run\x18\x03 \x01(\x03R\x03run\"\xe9\x02\n" +
+	"\x03run\x18\x03 \x01(\x03R\x03run\"\xbd\x03\n" +
 	"\x04Base\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12\x16\n" +
@@ -2314,7 +2333,10 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\fbinlog_state\x18\x06 \x01(\tR\vbinlogState\x12\x1b\n" +
 	"\tfirst_seq\x18\a \x01(\x04R\bfirstSeq\x12-\n" +
 	"\x03end\x18\b \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x125\n" +
-	"\bready_at\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\areadyAt\"\xdd\x01\n" +
+	"\bready_at\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\areadyAt\x12%\n" +
+	"\x0efiles_position\x18\n" +
+	" \x01(\tR\rfilesPosition\x12+\n" +
+	"\x11incomplete_tables\x18\v \x03(\tR\x10incompleteTables\"\xdd\x01\n" +
 	"\bManifest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x129\n" +

@@ -19,6 +19,7 @@ func lookupOption(modern string) (option, bool) {
 		{"replica_parallel_workers", "slave_parallel_workers", renamed, "slave_parallel_threads"},
 		{"replica_parallel_type", "slave_parallel_type", renamed, ""},
 		{"replica_preserve_commit_order", "slave_preserve_commit_order", renamed, ""},
+		{"replica_exec_mode", "slave_exec_mode", renamed, "slave_exec_mode"},
 		{"replica_net_timeout", "slave_net_timeout", renamed, "slave_net_timeout"},
 		{"replica_transaction_retries", "slave_transaction_retries", renamed, "slave_transaction_retries"},
 		{"replica_compressed_protocol", "slave_compressed_protocol", renamed, "slave_compressed_protocol"},

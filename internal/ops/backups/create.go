@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -206,8 +207,9 @@ func setBackupResult(w *run.Work, manifest *backupv1.Manifest) error {
 	if len(tablets) > shown {
 		tablets = []string{fmt.Sprintf("%d tablets", len(tablets))}
 	}
-	return w.Set(FactResult, workflow.Text(fmt.Sprintf("backup %s is complete: %s from %s, stored as %s",
-		manifest.GetId(), humanize.IBytes(bytes), strings.Join(tablets, ", "), humanize.IBytes(stored))))
+	state := cmp.Or(backup.DescribeIncomplete(manifest.GetBases()...), "is complete")
+	return w.Set(FactResult, workflow.Text(fmt.Sprintf("backup %s %s: %s from %s, stored as %s",
+		manifest.GetId(), state, humanize.IBytes(bytes), strings.Join(tablets, ", "), humanize.IBytes(stored))))
 }
 
 // sizes returns the size of a backup before and after compression.

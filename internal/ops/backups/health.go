@@ -148,6 +148,10 @@ func checkBackups(f Findings, rec *topov1.Keyspace, s *keyspaceState) {
 		f.Add(warning, "backup_stale", keyspace, why,
 			create+"; see \"pelorus backup schedule\" and, for failed backups, \"pelorus workflow list\"")
 	}
+	if lack := backup.DescribeIncomplete(s.newest().GetBases()...); lack != "" {
+		f.Add(warning, "backup_incomplete", keyspace, "the newest backup "+lack+", which could not be locked",
+			"convert these tables with ALTER TABLE ... ENGINE=InnoDB, or end the sessions that lock them; then "+create)
+	}
 	for i, b := range s.backups {
 		if err := b.Verification.GetError(); err != "" && (!b.Usable() || i == len(s.backups)-1) {
 			f.Add(warning, "backup_verification_failed", b.GetId(), err,
