@@ -58,7 +58,7 @@ func (r *Statement) Finisher(ctx context.Context, op *plan.Gather) (_ exec.Finis
 	// A session with connections does not wait for its turn, because running gathers may wait for
 	// it.
 	holdsConns := len(b.Tx.shardSessions) > 0 || r.view.holdsConns()
-	if f.quota, err = b.cfg.Gather.Admit(waitCtx, holdsConns); err != nil {
+	if f.quota, err = b.cfg.Gather.Admit(waitCtx, b.User, holdsConns); err != nil {
 		return nil, b.orInterrupted(err)
 	}
 	if err := f.connect(waitCtx, op); err != nil {

@@ -53,7 +53,7 @@ func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query
 
 func (f *serverSession) Finisher(ctx context.Context, _ *plan.Gather) (exec.Finisher, error) {
 	quota, err := gather.NewManager(gather.Limits{Rows: 1 << 20, Bytes: 1 << 30}, prometheus.NewRegistry()).Admit(ctx,
-		true)
+		"app", true)
 	return &finisher{f.scratch, gather.NewWorkspace(f.scratch, "SET NAMES utf8mb4", false), quota}, err
 }
 

@@ -23,10 +23,9 @@ type Limits struct {
 // Manager holds what all statements of a gateway share: the limits, the cached column types and
 // the metrics. It is safe for concurrent use.
 type Manager struct {
-	limits  Limits
-	slots   chan struct{}
-	waiting atomic.Int64
-	turn    atomic.Uint32
+	limits Limits
+	slots  slots
+	turn   atomic.Uint32
 
 	running              prometheus.Gauge
 	rows, bytes, refused prometheus.Counter
@@ -40,7 +39,8 @@ type Manager struct {
 // NewManager creates a Manager and registers its metrics.
 func NewManager(limits Limits, reg prometheus.Registerer) *Manager {
 	m := &Manager{
-		limits: limits, slots: make(chan struct{}, limits.Concurrency), types: map[[sha256.Size]byte][]Column{},
+		limits: limits, slots: slots{limit: limits.Concurrency, held: map[string]int{}},
+		types: map[[sha256.Size]byte][]Column{},
 		running: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "pelorus_gateway_gather_running", Help: "Statements that are gathering rows now.",
 		}),
@@ -66,47 +66,30 @@ func NewManager(limits Limits, reg prometheus.Registerer) *Manager {
 func (m *Manager) Pick(n int) int { return int(m.turn.Add(1) % uint32(n)) }
 
 // Waiting returns the number of statements that wait for their turn.
-func (m *Manager) Waiting() int { return int(m.waiting.Load()) }
+func (m *Manager) Waiting() int { return m.slots.waiting() }
 
 // Quota counts what one statement has gathered. It is safe for concurrent use.
 type Quota struct {
 	m           *Manager
 	began       time.Time
+	user        string
 	hasSlot     bool
 	rows, bytes atomic.Int64
 }
 
-// Admit waits for a statement's turn, or fails with errcode.GatherBusy. A statement whose session
-// holds connections does not wait, because running statements may need those connections or wait
-// for their locks. The pool size bounds the number of such sessions.
-func (m *Manager) Admit(ctx context.Context, holdsConns bool) (*Quota, error) {
-	if !holdsConns {
-		if err := m.acquire(ctx); err != nil {
-			return nil, err
+// Admit waits for the turn of a user's statement, or fails with errcode.GatherBusy. A statement
+// whose session holds connections does not wait, because running statements may need those
+// connections or wait for their locks. The user's share of the pools bounds such sessions.
+func (m *Manager) Admit(ctx context.Context, user string, holdsConns bool) (*Quota, error) {
+	if !holdsConns && !m.slots.acquire(ctx, user, m.limits.Wait) {
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
 		}
+		m.refused.Inc()
+		return nil, errcode.New(errcode.GatherBusy, m.limits.Concurrency)
 	}
 	m.running.Inc()
-	return &Quota{m: m, began: time.Now(), hasSlot: !holdsConns}, nil
-}
-
-func (m *Manager) acquire(ctx context.Context) error {
-	// A free slot needs no timer, and is taken even if the wait is zero.
-	select {
-	case m.slots <- struct{}{}:
-		return nil
-	default:
-	}
-	m.waiting.Add(1)
-	defer m.waiting.Add(-1)
-	select {
-	case m.slots <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(m.limits.Wait):
-		m.refused.Inc()
-		return errcode.New(errcode.GatherBusy, m.limits.Concurrency)
-	}
+	return &Quota{m: m, began: time.Now(), user: user, hasSlot: !holdsConns}, nil
 }
 
 // Add counts rows and their bytes. It fails with errcode.GatherLimit.
@@ -127,7 +110,7 @@ func (q *Quota) Add(rows, bytes int64) error {
 func (q *Quota) Release() {
 	m := q.m
 	if q.hasSlot {
-		<-m.slots
+		m.slots.release(q.user)
 	}
 	// The refusal is counted here and not in Add, which fails once for each source.
 	exceeded := q.Add(0, 0) != nil
