@@ -182,7 +182,9 @@ func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Pla
 
 // claimCoordinator returns an error if pl makes p unsafe for replay, and another shard is so.
 func (b *Backend) claimCoordinator(p *ShardSession, pl *plan.Plan) error {
-	if b.Tx.guarded || p.unsafeReason != "" {
+	// The savepoint of a guard cannot undo a write to a nontransactional table.
+	canUndo := b.Tx.guarded && pl.Nontransactional.Table == ""
+	if canUndo || p.unsafeReason != "" {
 		return nil
 	}
 	reason := b.unsafeReasonOf(p, pl)
@@ -213,8 +215,10 @@ func (b *Backend) unsafeReasonOf(p *ShardSession, pl *plan.Plan) string {
 	switch {
 	case callsWriter(pl):
 		return "a stored function that writes"
-	case !pl.Writes(), changesOnlyTemporary(pl):
+	case !pl.Writes(), changesOnlyTemporary(pl), pl.Nontransactional.Only:
 		return ""
+	case pl.Nontransactional.Table != "":
+		return nontransactionalReason(pl)
 	case pl.Class == plan.DDL && pl.Uses&props.UsesTempTable == 0: // it commits first
 		return ""
 	case pl.Class != plan.Write && !pl.RepeatableCall:
@@ -223,6 +227,10 @@ func (b *Backend) unsafeReasonOf(p *ShardSession, pl *plan.Plan) string {
 		return "temporary tables"
 	}
 	return pl.ReplayUnsafeReason
+}
+
+func nontransactionalReason(pl *plan.Plan) string {
+	return "the nontransactional table " + pl.Nontransactional.Table
 }
 
 // mayUseTemporary reports whether a replay of pl may need a table that ends with the connection.

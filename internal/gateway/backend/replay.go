@@ -89,6 +89,13 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if b.Tx.Mode != txn.Atomic {
 		return
 	}
+	// The server has stored and logged such a write when the statement ends, whatever becomes of
+	// the transaction. The shard remains a writer, and a writer's redo record needs a statement.
+	if w.Plan != nil && w.Plan.Nontransactional.Only && !w.Lookup {
+		p.appendRedo(redo.Statement{SQL: []byte("DO 0")})
+		b.limitRedoMemory(p)
+		return
+	}
 	// A replay repeats the generated ID and the time, and checks that it affects as many rows.
 	st := redo.Statement{
 		SQL: w.SQL, InsertID: b.generatedID(&w), UnixMicro: w.Began.UnixMicro(),
@@ -155,6 +162,8 @@ func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, generatedI
 		return w.Plan.Class.String() + " statement"
 	case p.mayUseTemporary(w.Plan):
 		return "temporary tables"
+	case w.Plan.Nontransactional.Table != "" && !w.Lookup:
+		return nontransactionalReason(w.Plan)
 	case !b.seesUncommitted(w.Plan):
 		return ""
 	case w.Plan.OrderDependentKeys && w.OK.InsertID != 0:

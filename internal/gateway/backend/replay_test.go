@@ -81,6 +81,21 @@ func TestDDLIsNotReplayed(t *testing.T) {
 	}
 }
 
+// A write to a nontransactional table survives the crash that causes a replay.
+func TestNontransactionalWriteIsNotReplayed(t *testing.T) {
+	sql := []byte("INSERT INTO m VALUES ('" + strings.Repeat("x", 1000) + "')")
+	for _, isOnly := range []bool{true, false} {
+		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic, Autocommit: true}}
+		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
+		properties := props.Properties{Nontransactional: props.Nontransactional{Table: "m", Only: isOnly}}
+		b.RecordWrite(p, WriteRecord{Plan: &plan.Plan{Class: plan.Write, Properties: properties}, SQL: sql})
+		isRecorded, isUnsafe := p.redo.Size() >= int64(len(sql)), p.unsafeReason != ""
+		if !p.wrote || isRecorded == isOnly || isUnsafe == isOnly {
+			t.Errorf("only such tables %t: writer %t, recorded %t, unsafe %t", isOnly, p.wrote, isRecorded, isUnsafe)
+		}
+	}
+}
+
 // A shard is a writer unless the response proves that the statement changed nothing.
 func TestUnchangedShardIsNoWriter(t *testing.T) {
 	const noMatch, oneMatch = "Rows matched: 0  Changed: 0  Warnings: 0", "Rows matched: 1  Changed: 0  Warnings: 0"

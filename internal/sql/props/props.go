@@ -50,6 +50,8 @@ type Properties struct {
 	// RepeatableCall is true for a CALL that has the same effects whenever it runs on the same rows
 	// at the same time, provided that it succeeds.
 	RepeatableCall bool
+	// Nontransactional describes the writes that no rollback undoes.
+	Nontransactional Nontransactional
 	// CallsWriter is true for a query that calls a stored function which may change rows.
 	CallsWriter bool
 	// Volatility describes the values that a write stores through triggers and column defaults.
@@ -142,6 +144,9 @@ func (e Env) Derive(s Statement) Properties {
 	}
 	p.CallsWriter = s.Class == Read && uses&CallsStored != 0 && e.callsWriter(s)
 	p.RepeatableCall = e.isRepeatableCall(s, effects)
+	if s.Class == Write || p.RepeatableCall {
+		p.Nontransactional = e.nontransactional(s, uses)
+	}
 	return p
 }
 
