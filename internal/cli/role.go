@@ -123,6 +123,7 @@ func (a *app) topoCommand() *cobra.Command {
 				"with an empty directory, join the running cluster in place of the member that had this address")
 			f.StringVar(&cfg.Prefix, "etcd-prefix", etcd.DefaultPrefix,
 				"key prefix within which agents and gateways may write")
+			f.Var(newSizeValue(&cfg.QuotaBytes), "quota", "size of etcd's database at which it refuses writes")
 			f.BoolVar(&cfg.RestrictGateways, "restrict-gateways", false,
 				"let only the control API change users, databases and vschemas; disables CREATE USER, GRANT, "+
 					"CREATE DATABASE and DDL that changes a vschema")

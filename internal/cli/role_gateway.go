@@ -48,6 +48,9 @@ func (a *app) gatewayCommand() *cobra.Command {
 			"maximum size of the row data that a cross-shard statement may copy into temporary tables")
 		f.IntVar(&cfg.GatherConcurrency, "gather-concurrency", cfg.GatherConcurrency,
 			"maximum number of statements outside transactions that use such temporary tables at once")
+		f.Var(newSizeValue(&cfg.TopologyShare), "topology-share",
+			"what one user's statements may write to etcd in ten minutes, and what the databases that a user "+
+				"without the global CREATE privilege has created may keep there")
 		f.Var(newSizeValue(&cfg.Memory), "memory",
 			"soft memory limit, of which large statements may use half (default: half of system memory)")
 		f.IntVar(&cfg.BufferStatements, "buffer-statements", cfg.BufferStatements,

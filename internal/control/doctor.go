@@ -81,6 +81,12 @@ func (s clusterService) RunDoctor(
 	if status.Topology == nil {
 		s.checkHosts(topoCtx, f)
 	}
+	if s.TopoSpace != nil {
+		// Another finding reports an etcd that does not answer.
+		if space, err := s.TopoSpace(topoCtx); err == nil {
+			f.CheckTopologySpace(space)
+		}
+	}
 	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
 	s.checkDatabases(ctx, f, status)

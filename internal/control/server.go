@@ -90,6 +90,8 @@ type Parts struct {
 	App credentials.Login
 	// Sealer opens the row values in errors and results for admins.
 	Sealer rowdata.Sealer
+	// TopoSpace is etcd.Store.Space. It may be nil.
+	TopoSpace func(context.Context) (topo.Space, error)
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder

@@ -58,6 +58,8 @@ type Definition struct {
 	// CreatedAt is stored in the record, and defaults to the present. A workflow sets it to
 	// recognize its own database after a crash.
 	CreatedAt *timestamppb.Timestamp
+	// ChargedTo is the field of that name in the record, or "".
+	ChargedTo string
 }
 
 // Result is the result of a change of a database.
@@ -167,6 +169,9 @@ func (c Client) register(ctx context.Context, r *request, home []byte, def Defin
 	rec := &topov1.Database{
 		Name: &r.name, Keyspace: &r.keyspace, Home: home, Sharding: &def.Sharding, State: creating.Enum(),
 		Operation: r.op, CreatedAt: def.CreatedAt,
+	}
+	if def.ChargedTo != "" {
+		rec.ChargedTo = &def.ChargedTo
 	}
 	return r.run(ctx, func(ctx context.Context) error {
 		_, err := c.Topo.CreateDatabase(ctx, rec, emptyVSchema(def.Sharding == topov1.Sharding_SHARDING_AUTO))

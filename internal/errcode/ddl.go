@@ -10,6 +10,7 @@ const (
 	DDLUnprovable     Code = 1858 // table, reason
 	TableChanging     Code = 1859 // table, workflow
 	DDLAbandoned      Code = 1860 // workflow, reason
+	TopoShareUsed     Code = 1861 // user, reason
 )
 
 func ddlErrors() []Info {
@@ -48,5 +49,12 @@ func ddlErrors() []Info {
 			Text: "workflow %s has changed nothing: %s", Args: []string{"workflow", "reason"},
 			Cause: "The statement was interrupted or canceled before any shard had run it.",
 			Hint:  "Repeat the statement."},
+		{Code: TopoShareUsed, Errno: errno.UserLimitReached, RPC: ResourceExhausted,
+			Text: "cannot run the statement, because user '%s' has used up its share of etcd: %s",
+			Args: []string{"user", "reason"},
+			Cause: "DDL is recorded in etcd, which all users share and failovers need. A gateway limits how much " +
+				"one user writes there, and how much the databases that one user has created keep there.",
+			Hint: "Repeat the statement later, or drop databases or sharded tables. An operator can raise " +
+				"--topology-share of the gateways."},
 	}
 }

@@ -20,9 +20,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 )
 
-// The rate of account statements and cross-gateway KILLs for all users who are not administrators.
-const topoRate, topoBurst = 10, 50
-
 // watchAccounts keeps the accounts up to date until ctx is done.
 func (g *gateway) watchAccounts(ctx context.Context) {
 	for view := range g.topo.WatchGlobal(ctx) {

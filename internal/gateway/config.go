@@ -48,6 +48,8 @@ type Config struct {
 	// GatherRows and GatherBytes limit what one statement may copy into temporary tables.
 	// GatherConcurrency limits the statements outside transactions that do so at once.
 	GatherRows, GatherBytes, GatherConcurrency int
+	// TopologyShare is each user's share of etcd in bytes; see package toposhare.
+	TopologyShare int
 	// Memory is the gateway's soft memory limit in bytes; 0 means half of the machine's memory. The
 	// large statements of all clients share a budget of half the limit. The garbage collector runs
 	// before the heap exceeds the full limit.
@@ -114,7 +116,7 @@ func DefaultConfig() Config {
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
-		GatherRows: 5_000_000, GatherBytes: 1 << 30, GatherConcurrency: 64,
+		GatherRows: 5_000_000, GatherBytes: 1 << 30, GatherConcurrency: 64, TopologyShare: 64 << 20,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
 		IdleTransactionTimeout: 5 * time.Minute, MaxDigests: 5000, SlowQueryTime: time.Second,
@@ -142,6 +144,7 @@ func (c *Config) Validate() error {
 		{"gather-rows", c.GatherRows, 1, 1 << 36},
 		{"gather-bytes", c.GatherBytes, 1 << 10, 1 << 44},
 		{"gather-concurrency", c.GatherConcurrency, 1, 10_000},
+		{"topology-share", c.TopologyShare, 16 << 10, 1 << 40},
 		{"buffer-statements", c.BufferStatements, 1, 100_000},
 		{"buffer-bytes", c.BufferBytes, 64 << 10, 1 << 40},
 		{"memory", c.memory(), max(minMemory, minMemoryPackets*c.MaxPacket), 1 << 50},

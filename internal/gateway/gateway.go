@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
@@ -49,6 +48,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
+	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -442,7 +442,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Clients: reg, Server: server,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,
-		Topo: g.topo, TopoRate: rate.NewLimiter(topoRate, topoBurst), Digests: g.digests, Rules: &g.rules,
+		Topo: g.topo, TopoShares: toposhare.NewLedger(g.cfg.TopologyShare), Digests: g.digests, Rules: &g.rules,
 		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,

@@ -68,7 +68,7 @@ func Unmarshal(value []byte, rec proto.Message) error {
 // that then still exceeds MaxRecordSize.
 func (t *Topo) Txn(ctx context.Context, cmps []Cmp, ops []Op) (int64, error) {
 	if !slices.ContainsFunc(ops, func(op Op) bool { return shouldCompress(op.Key, op.Value) }) {
-		return t.Store.Txn(ctx, cmps, ops)
+		return t.commit(ctx, cmps, ops)
 	}
 	ops = slices.Clone(ops)
 	for i, op := range ops {
@@ -85,5 +85,5 @@ func (t *Topo) Txn(ctx context.Context, cmps []Cmp, ops []Op) (int64, error) {
 		}
 		ops[i].Value = compressed
 	}
-	return t.Store.Txn(ctx, cmps, ops)
+	return t.commit(ctx, cmps, ops)
 }

@@ -85,6 +85,22 @@ groups:
         annotations:
           summary: The etcd member {{ $labels.instance }} has no leader.
           runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-outage.md
+      - alert: PelorusTopologyFull
+        expr: pelorus_topo_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The etcd member {{ $labels.instance }} has reached its quota, so failover is off.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-full.md
+      - alert: PelorusTopologyNearlyFull
+        expr: |
+          etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.8
+            and on (instance) pelorus_build_info{role="topo"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The etcd member {{ $labels.instance }} uses more than 80 % of its quota.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-full.md
       - alert: PelorusQueryErrors
         expr: |
           sum by (keyspace) (rate(pelorus_gateway_query_errors_total{cause="cluster"}[5m]))

@@ -1805,6 +1805,9 @@ type Database struct {
 	CharacterSet *string                `protobuf:"bytes,8,opt,name=character_set,json=characterSet" json:"character_set,omitempty"`
 	Collation    *string                `protobuf:"bytes,9,opt,name=collation" json:"collation,omitempty"`
 	CreatedAt    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	// charged_to is the SQL user whose share of etcd holds the database's records. It is absent if an
+	// administrator has created the database.
+	ChargedTo *string `protobuf:"bytes,11,opt,name=charged_to,json=chargedTo" json:"charged_to,omitempty"`
 	// extra_shards keep the database and its grants even if it does not belong there, while a
 	// workflow moves or spreads it.
 	ExtraShards []string `protobuf:"bytes,20,rep,name=extra_shards,json=extraShards" json:"extra_shards,omitempty"`
@@ -1914,6 +1917,13 @@ func (x *Database) GetCreatedAt() *timestamppb.Timestamp {
 		return x.CreatedAt
 	}
 	return nil
+}
+
+func (x *Database) GetChargedTo() string {
+	if x != nil && x.ChargedTo != nil {
+		return *x.ChargedTo
+	}
+	return ""
 }
 
 func (x *Database) GetExtraShards() []string {
@@ -3156,7 +3166,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"agent_host\x18\x02 \x01(\tR\tagentHost\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\tR\x05shard\"\xfa\x03\n" +
+	"\x05shard\x18\x02 \x01(\tR\x05shard\"\x99\x04\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x17\n" +
@@ -3169,7 +3179,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tcollation\x18\t \x01(\tR\tcollation\x129\n" +
 	"\n" +
 	"created_at\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12!\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x1d\n" +
+	"\n" +
+	"charged_to\x18\v \x01(\tR\tchargedTo\x12!\n" +
 	"\fextra_shards\x18\x14 \x03(\tR\vextraShards\x12@\n" +
 	"\toperation\x18\x15 \x01(\v2\".pelorus.topo.v1.DatabaseOperationR\toperation\x121\n" +
 	"\x04move\x18\x16 \x01(\v2\x1d.pelorus.topo.v1.DatabaseMoveR\x04move\"G\n" +

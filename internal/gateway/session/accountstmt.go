@@ -15,14 +15,15 @@ import (
 
 const topoTimeout = 15 * time.Second
 
-// withTopo runs f, which uses etcd. Users who lack the given privilege share a rate limit, so that
-// they cannot overload etcd.
+// withTopo runs f, which uses etcd. Each user who lacks the given privilege has a rate limit, so
+// that no such user can overload etcd.
 func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error) error {
 	ctx, cancel := s.shared.Topo.WithTimeout(s.back.WaitContext(), topoTimeout, 16)
 	defer cancel()
-	if limit := s.shared.TopoRate; !s.user.global.Has(exempt) && limit.Wait(ctx) != nil {
-		return errcode.New(errcode.UserLimit, s.user.login.User, "administrative statements per second",
-			int(limit.Limit()))
+	if !s.user.global.Has(exempt) {
+		if err := s.shared.TopoShares.AdmitRequest(ctx, s.user.login.User); err != nil {
+			return err
+		}
 	}
 	err := f(ctx)
 	// An error without a code comes from etcd, not from the statement.

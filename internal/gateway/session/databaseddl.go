@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -122,10 +123,10 @@ func (s *Session) databaseClient(x *parse.DDLStmt, name string) (databases.Clien
 		return databases.Client{}, errcode.New(errcode.DatabaseOnShard, x.Verb, name)
 	}
 	// A tenant with a grant on a pattern must not be able to overload etcd.
-	limit := s.shared.TopoRate
-	if !s.user.global.Has(grant.Named(x.Verb)) && limit.Wait(s.back.WaitContext()) != nil {
-		return databases.Client{}, errcode.New(errcode.UserLimit, s.user.login.User,
-			"administrative statements per second", int(limit.Limit()))
+	if !s.user.global.Has(grant.Named(x.Verb)) {
+		if err := s.shared.TopoShares.AdmitRequest(s.back.WaitContext(), s.user.login.User); err != nil {
+			return databases.Client{}, err
+		}
 	}
 	return databases.Client{
 		Topo: s.shared.Topo, Fence: s.requireVSchemas, IsUp: s.isShardUp,
@@ -179,6 +180,14 @@ func (s *Session) createDatabase(x *parse.DDLStmt, name string) (wire.OK, error)
 	client, err := s.databaseClient(x, name)
 	if err != nil {
 		return wire.OK{}, err
+	}
+	// A grant on a pattern allows any number of databases.
+	if !s.user.global.Has(grant.Named(x.Verb)) {
+		def.ChargedTo = s.user.login.User
+		bytes := storedBytes(s.shared.Targets.Current(), def.ChargedTo) + toposhare.DatabaseBytes
+		if err := s.shared.TopoShares.CheckStored(def.ChargedTo, bytes); err != nil {
+			return wire.OK{}, err
+		}
 	}
 	if err := s.addSessionCollation(&def); err != nil {
 		return wire.OK{}, err

@@ -76,7 +76,15 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	if err := s.checkNoTemporary(q, x); err != nil {
 		return nil, err
 	}
+	mayGrow := x.Verb != "DROP" && x.Verb != "TRUNCATE"
 	state := &s.stmt.journal
+	deposit := len(q.sql)
+	if state.hasRestarted {
+		deposit = 0
+	}
+	if err := s.admitDefinition(q.snap, s.databaseOfDDL(x, q.plan), deposit, mayGrow); err != nil {
+		return nil, err
+	}
 	st := &ddljournal.Statement{
 		SQL: q.sql, Tree: q.tree, Mode: s.back.Mode,
 		Database: cmp.Or(s.back.Route.Scope.Database, s.databaseOfDDL(x, q.plan)),

@@ -201,6 +201,9 @@ func (s *Session) alterVSchema(sql []byte) error {
 	if s.back.Route.Scope.Database == "" {
 		return s.fail(errcode.New(errcode.NoDatabase))
 	}
+	if err := s.admitDefinition(s.shared.Targets.Current(), s.back.Route.Scope.Database, len(sql), true); err != nil {
+		return s.fail(err)
+	}
 	// This precedes the change, so that its notification cannot be missed.
 	changed := s.shared.Targets.Changed()
 	err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Database, string(sql), s.storeVSchema)

@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/time/rate"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
@@ -40,6 +39,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/gateway/toposhare"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
@@ -80,8 +80,9 @@ type Shared struct {
 	Admin     Admin
 	Accounts  *logins.Directory
 	Audit     *audit.Log
-	Topo      *topo.Topo    // for account statements and requests to other gateways
-	TopoRate  *rate.Limiter // see withTopo
+	Topo      *topo.Topo // for account statements and requests to other gateways
+	// TopoShares limits each user's use of Topo.
+	TopoShares *toposhare.Ledger
 	// Sealer opens the row values in the errors of online schema changes.
 	Sealer  rowdata.Sealer
 	Digests *digests.Recorder
@@ -187,6 +188,8 @@ type user struct {
 	account  *users.Account  // immutable; see refreshAccount
 	global   grant.Privilege // the account's privileges on *.*
 	readOnly bool            // the account may not write
+	// payer has the user's name for other goroutines; see chargeWrites.
+	payer *atomic.Pointer[string]
 }
 
 // buffers is the memory that commands reuse, so that forwarding does not allocate.
@@ -238,10 +241,11 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	if err != nil {
 		host = "localhost" // a Unix socket has no host
 	}
+	ctx, payer := sh.chargeWrites(ctx)
 	s := &Session{
 		shared: sh, id: id, log: log, ctx: ctx,
 		conn: connection{socket: nc},
-		user: user{login: login, auth: auth, host: host},
+		user: user{login: login, auth: auth, host: host, payer: payer},
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
 	s.stmt.reset()
@@ -276,6 +280,7 @@ var errQuit = errors.New("client quit")
 // applyLogin initializes the session state after login or COM_CHANGE_USER.
 func (s *Session) applyLogin(login *wire.Login) error {
 	s.user.login = login
+	s.user.payer.Store(new(login.User))
 	s.back.User = login.User
 	s.resp.Caps = login.Caps
 	// Responses are forwarded unchanged, so a pooled connection must have negotiated the same

@@ -249,9 +249,10 @@ func TopoRules() Rules {
 	r.add("/etcdserverpb.", quiet(certs.Control, certs.Admin, certs.Tablet, certs.Gateway), `KV/Range KV/Txn Watch/Watch
 		Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseRevoke Lease/LeaseTimeToLive`)
 	r.add("/etcdserverpb.Cluster/", quiet(certs.Control, certs.Admin), "MemberList")
+	r.add("/etcdserverpb.Maintenance/", quiet(certs.Control, certs.Admin), "Status")
 	r.add("/etcdserverpb.Cluster/", allow(certs.Control, certs.Admin), "MemberAdd MemberPromote MemberRemove")
 	r.add("/etcdserverpb.", allow(certs.Admin), `KV/Put KV/DeleteRange KV/Compact Lease/LeaseLeases Cluster/MemberUpdate
-		Maintenance/Alarm Maintenance/Status Maintenance/Defragment Maintenance/Hash Maintenance/HashKV
+		Maintenance/Alarm Maintenance/Defragment Maintenance/Hash Maintenance/HashKV
 		Maintenance/Snapshot Maintenance/MoveLeader Maintenance/Downgrade`)
 	return r
 }

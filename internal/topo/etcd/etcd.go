@@ -259,6 +259,8 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	switch {
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
 		return 0, fmt.Errorf("etcd transaction: lease %w", topo.ErrNotFound)
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return 0, topo.ErrFull
 	case errors.Is(err, rpctypes.ErrDuplicateKey):
 		return 0, fmt.Errorf("etcd transaction changes a key twice: %w", topo.ErrInvalid)
 	case errors.Is(err, rpctypes.ErrKeyNotFound): // see nest
@@ -367,6 +369,9 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 	resp, err := withFailover(ctx, s, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.client.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
 	})
+	if errors.Is(err, rpctypes.ErrNoSpace) {
+		return 0, topo.ErrFull
+	}
 	if err != nil {
 		return 0, fmt.Errorf("etcd lease: %w", ctxError(ctx, err))
 	}

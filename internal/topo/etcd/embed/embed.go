@@ -29,9 +29,11 @@ const (
 	// readyTimeout limits startup. A single node elects itself within about a second and then
 	// replays its WAL.
 	readyTimeout = 60 * time.Second
-	// quotaBytes is the backend quota. 30,000 tablet records of 300 bytes need 9 MB, and the rest
-	// holds history until compaction.
-	quotaBytes = 2 << 30
+	// defaultQuotaBytes is the backend quota. 30,000 tablet records of 300 bytes need 9 MB, and the
+	// rest holds history until compaction.
+	defaultQuotaBytes = 2 << 30
+	// minQuotaBytes leaves room for a few records of the largest size.
+	minQuotaBytes = 16 << 20
 )
 
 // Config is the configuration of the topo role.
@@ -50,6 +52,8 @@ type Config struct {
 	// Join makes a member without data join a running cluster. It replaces the member that had its
 	// address. A member with a new address must have been added.
 	Join bool
+	// QuotaBytes limits the size of etcd's database. 0 selects the default.
+	QuotaBytes int64
 	// Prefix is the key prefix of the cluster. Agents and gateways can write nothing outside it.
 	Prefix string
 	// RestrictGateways keeps gateways from changing users and vschemas.
@@ -61,7 +65,10 @@ type Config struct {
 
 // DefaultConfig returns the configuration for a local cluster.
 func DefaultConfig() Config {
-	return Config{DataDir: "./pelorus-data/topo", Host: "127.0.0.1", ClientPort: 15379, PeerPort: 15380}
+	return Config{
+		DataDir: "./pelorus-data/topo", Host: "127.0.0.1", ClientPort: 15379, PeerPort: 15380,
+		QuotaBytes: defaultQuotaBytes,
+	}
 }
 
 // Validate returns an error if the configuration is invalid.
@@ -77,6 +84,10 @@ func (c Config) Validate() error {
 		if port < 1 || port > 65535 {
 			return fmt.Errorf("topo: %s port %d must be between 1 and 65535: %w", name, port, topo.ErrInvalid)
 		}
+	}
+	if c.QuotaBytes != 0 && c.QuotaBytes < minQuotaBytes {
+		return fmt.Errorf("topo: the quota is %d bytes, but must be at least %d: %w", c.QuotaBytes, minQuotaBytes,
+			topo.ErrInvalid)
 	}
 	if c.ClientPort == c.PeerPort {
 		return fmt.Errorf("topo: client and peer port are both %d: %w", c.PeerPort, topo.ErrInvalid)
@@ -145,8 +156,9 @@ func (c Config) etcd(log *slog.Logger) *embed.Config {
 	ec.AdvertisePeerUrls = []url.URL{c.url(c.addr(c.PeerPort))}
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(etcdstore.ZapLogger(log, slog.LevelWarn))
-	ec.QuotaBackendBytes = quotaBytes
+	ec.QuotaBackendBytes = cmp.Or(c.QuotaBytes, defaultQuotaBytes)
 	// An hour of history is enough for a watcher to reconnect. After a longer gap it relists.
+	// spaceKeeper compacts sooner if the history grows fast.
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = "periodic", "1h"
 	if len(c.Members) > 0 {
 		c.addMembers(ec)

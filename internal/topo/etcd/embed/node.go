@@ -134,7 +134,9 @@ func (n *Node) start(ctx context.Context, log *slog.Logger) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	n.serveClients(ln, log)
+	keeper := &spaceKeeper{server: n.etcd.Server, log: log}
+	n.clients = append(n.clients, n.run(keeper.run))
+	n.serveClients(ln, keeper, log)
 	return nil
 }
 
@@ -202,7 +204,7 @@ func (n *Node) servePeers() error {
 	return nil
 }
 
-func (n *Node) serveClients(ln net.Listener, log *slog.Logger) {
+func (n *Node) serveClients(ln net.Listener, keeper *spaceKeeper, log *slog.Logger) {
 	e := &enforcer{cfg: n.cfg, server: n.etcd.Server, audit: n.audit, holders: map[int64]certs.Identity{}}
 	calls := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "pelorus_topo_call_seconds",
@@ -218,6 +220,14 @@ func (n *Node) serveClients(ln net.Listener, log *slog.Logger) {
 	rpc := v3rpc.Server(n.etcd.Server, nil, measured, grpc.ChainStreamInterceptor(e.stream))
 	own := prometheus.NewRegistry()
 	own.MustRegister(calls, obs.BuildInfo("topo")) // etcd registers the Go and process metrics
+	own.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pelorus_topo_full", Help: "1 while etcd refuses writes because this member has reached its quota.",
+	}, func() float64 {
+		if keeper.isFull() {
+			return 1
+		}
+		return 0
+	}))
 	n.transport.Register(own)
 	mux := http.NewServeMux()
 	mux.Handle("/", rpc)

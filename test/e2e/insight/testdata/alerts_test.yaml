@@ -173,6 +173,44 @@ tests:
               runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-outage.md
   - interval: 1m
     input_series:
+      - series: 'pelorus_topo_full{instance="a"}'
+        values: 1x20
+      - series: 'pelorus_topo_full{instance="b"}'
+        values: 0x20
+    alert_rule_test:
+      - {eval_time: 0m, alertname: PelorusTopologyFull}
+      - eval_time: 20m
+        alertname: PelorusTopologyFull
+        exp_alerts:
+          - exp_labels: {severity: "critical", instance: "a"}
+            exp_annotations:
+              summary: The etcd member a has reached its quota, so failover is off.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-full.md
+  - interval: 1m
+    input_series:
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="a"}'
+        values: 90x20
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{instance="b"}'
+        values: 70x20
+      - series: 'etcd_server_quota_backend_bytes{instance="a"}'
+        values: 100x20
+      - series: 'etcd_server_quota_backend_bytes{instance="b"}'
+        values: 100x20
+      - series: 'pelorus_build_info{instance="a",role="topo"}'
+        values: 1x20
+      - series: 'pelorus_build_info{instance="b",role="topo"}'
+        values: 1x20
+    alert_rule_test:
+      - {eval_time: 0m, alertname: PelorusTopologyNearlyFull}
+      - eval_time: 20m
+        alertname: PelorusTopologyNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: "warning", instance: "a"}
+            exp_annotations:
+              summary: The etcd member a uses more than 80 % of its quota.
+              runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-full.md
+  - interval: 1m
+    input_series:
       - series: 'pelorus_gateway_query_errors_total{keyspace="k",cause="cluster"}'
         values: 0+5x20
       - series: 'pelorus_gateway_query_duration_seconds_count{keyspace="k"}'
