@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -19,10 +20,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 const (
@@ -213,19 +214,50 @@ func (a *Agent) reportAccounts(s *tabletv1.FullStatus) {
 	s.CredentialsFingerprint = cmp.Or(a.accounts.fingerprint.Load(), new(""))
 }
 
-// executor returns the account and the statement for an ExecuteSql request.
-func (a *Agent) executor(req *tabletv1.ExecuteSqlRequest) (*dba.DB, string) {
-	sql := []byte(req.GetSql())
-	if !req.GetAsOwner() {
-		return a.db, req.GetSql()
+// accountWait limits the wait for accountsLoop to create the account of a new user.
+const accountWait = 30 * time.Second
+
+// executor returns the account for an ExecuteSql request.
+func (a *Agent) executor(ctx context.Context, req *tabletv1.ExecuteSqlRequest) (*dba.DB, error) {
+	switch {
+	case req.Account != nil:
+		db := a.dbAs(a.creds.App.Derive(req.GetAccount(), req.GetAccountVersion()))
+		return db, awaitLogin(ctx, func() *dba.DB { return db })
+	case req.GetAsOwner():
+		return a.dbAs(a.creds.DBA.Derive(flavor.OwnerAccount, "")), nil
 	}
-	if rp, err := a.currentRepl(); err == nil {
-		mode := parse.Mode{MariaDB: rp.Flavor().IsMariaDB(), Version: rp.Flavor().Version().Number()}
-		if d, ok := privilege.FindDefiner(sql, mode); ok {
-			sql = d.Replace(sql, "CURRENT_USER")
+	return a.db, nil
+}
+
+// awaitLogin waits until the server accepts the password of a user's account, which shows that the
+// account has its grants. account returns nil while the user is unknown.
+func awaitLogin(ctx context.Context, account func() *dba.DB) error {
+	ctx, cancel := context.WithTimeout(ctx, accountWait)
+	defer cancel()
+	err := retry.Poll(ctx, accountsRetry, func() (bool, error) {
+		db := account()
+		if db == nil {
+			return false, nil
 		}
+		// Any other failure, such as a locked account, is left to the caller's statement.
+		err := db.Session(ctx, func(*dba.Conn) error { return nil })
+		return !errno.IsLoginDenied(err), nil
+	})
+	if err != nil {
+		return fmt.Errorf("wait for the server account of a user; see `pelorus doctor`: %w", err)
 	}
-	return a.dbAs(a.creds.DBA.Derive(flavor.OwnerAccount, "")), string(sql)
+	return nil
+}
+
+// awaitOwner waits until the server has the account of a database's owner. A server cannot create
+// a view on another one whose definer it lacks.
+func (a *Agent) awaitOwner(ctx context.Context, database string) error {
+	return awaitLogin(ctx, func() *dba.DB {
+		if login, ok := a.accounts.desired.Load().Login(a.creds.App, a.cfg.Keyspace, users.Owner(database)); ok {
+			return a.dbAs(login)
+		}
+		return nil
+	})
 }
 
 // dbAs logs in to another account. Use only dedicated sessions, because the pool is never closed.
@@ -235,7 +267,7 @@ func (a *Agent) dbAs(login credentials.Login) *dba.DB {
 	return dba.Open(cfg)
 }
 
-// ReassignDefiners gives the keyspace's owner the stored objects of foreign definers.
+// ReassignDefiners gives the stored objects of foreign definers to the owners of their databases.
 func (s *service) ReassignDefiners(
 	ctx context.Context, req *connect.Request[tabletv1.ReassignDefinersRequest],
 ) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
@@ -251,6 +283,10 @@ func (s *service) ReassignDefiners(
 	resp := &tabletv1.ReassignDefinersResponse{}
 	for _, o := range objects {
 		resp.Objects = append(resp.Objects, o.String())
+		isNewDatabase := !slices.Contains(resp.Databases, o.Database)
+		if isNewDatabase {
+			resp.Databases = append(resp.Databases, o.Database)
+		}
 		if req.Msg.GetDryRun() {
 			continue
 		}
@@ -258,7 +294,13 @@ func (s *service) ReassignDefiners(
 			return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
 				"definers can be reassigned only on a writable primary"))
 		}
-		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), o, a.log)
+		if isNewDatabase {
+			if err := a.awaitOwner(ctx, o.Database); err != nil {
+				return nil, executeError(err)
+			}
+		}
+		owner := users.OwnerDefiner(a.cfg.Keyspace, o.Database)
+		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), o, owner, a.log)
 		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return nil, executeError(err)
 		}

@@ -15,6 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // storedObjects returns the database with the given name on the server, or the first for "".
@@ -74,7 +76,31 @@ func (a *Agent) guardedRevision(
 func (s *service) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
 ) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	for _, r := range append([]*tabletv1.ApplyObjectsRequest{req.Msg}, req.Msg.GetOthers()...) {
+		if err := s.agent.awaitNamedOwner(ctx, r); err != nil {
+			return nil, executeError(err)
+		}
+	}
 	return s.agent.applyObjects(ctx, s.agent.storedObjects(""), req)
+}
+
+// awaitNamedOwner calls awaitOwner if a request gives an object to the owner of its database. The
+// workflow may have created that user a moment ago.
+func (a *Agent) awaitNamedOwner(ctx context.Context, req *tabletv1.ApplyObjectsRequest) error {
+	desired := a.accounts.desired.Load()
+	if desired == nil || len(req.GetCreate()) == 0 {
+		return nil
+	}
+	database := desired.DatabaseNamed(cmp.Or(req.GetDatabase(), a.database()))
+	owner := users.OwnerDefiner(a.cfg.Keyspace, database)
+	if !slices.ContainsFunc(req.GetCreate(), func(o *stored.Object) bool { return o.GetDefiner() == owner }) {
+		return nil
+	}
+	// An administrator may have dropped the owner, which must not hold up a reshard.
+	if _, _, err := a.topo.User(ctx, users.Owner(database).User); errors.Is(err, topo.ErrNotFound) {
+		return nil
+	}
+	return a.awaitOwner(ctx, database)
 }
 
 // applyObjects is ApplyObjects on the server of d.

@@ -631,7 +631,10 @@ func (a *Agent) execute(
 	ctx context.Context, req *tabletv1.ExecuteSqlRequest, lockWait time.Duration,
 ) (r *dba.Result, sent bool, err error) {
 	limit := cmp.Or(int(req.GetMaxRows()), defaultMaxRows)
-	account, sql := a.executor(req)
+	account, err := a.executor(ctx, req)
+	if err != nil {
+		return nil, false, err
+	}
 	err = account.Session(ctx, func(c *dba.Conn) (err error) {
 		var before []string
 		if db := req.GetDatabase(); db != "" {
@@ -650,7 +653,7 @@ func (a *Agent) execute(
 			return err
 		}
 		sent = true
-		r, err = c.Query(ctx, sql, min(limit, dba.MaxRows))
+		r, err = c.Query(ctx, req.GetSql(), min(limit, dba.MaxRows))
 		return err
 	})
 	return r, sent, err

@@ -37,32 +37,48 @@ func (a *app) hostCommand() *cobra.Command {
 
 func (a *app) hostToken() *cobra.Command {
 	var validity time.Duration
-	var roles []string
+	var revoke bool
+	req := &hostv1.CreateJoinTokenRequest{MaxHosts: new(uint32)}
 	cmd := &cobra.Command{
 		Use: "token", Short: "Print a command with which hosts can join", Args: noArgs,
-		Example: "  pelorus host token --roles gateway --valid-for 10m",
+		Example: "  pelorus host token --roles gateway --valid-for 10m\n  pelorus host token --revoke",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.printJoinCommand(cmd.Context(), validity, roles)
+			if !revoke {
+				req.ValidFor = durationpb.New(validity)
+				return a.printJoinCommand(cmd.Context(), req)
+			}
+			res, err := call(cmd.Context(), a, a.control().Hosts.RevokeJoinTokens, &hostv1.RevokeJoinTokensRequest{})
+			if err != nil {
+				return err
+			}
+			return a.printOutcome(res, "all join tokens are withdrawn")
 		},
 	}
 	a.jsonFlag(cmd)
-	cmd.Flags().DurationVar(&validity, "valid-for", defaultJoinValidity, "lifetime of the token, at most 24h")
-	cmd.Flags().StringSliceVar(&roles, "roles", hosts.Roles(), "roles, and so the secrets, that its hosts can get")
+	f := cmd.Flags()
+	f.DurationVar(&validity, "valid-for", defaultJoinValidity, "lifetime of the token, at most 24h")
+	f.StringSliceVar(&req.Roles, "roles", []string{string(certs.Tablet), string(certs.Gateway)},
+		"roles, and so the secrets, that its hosts can get; add control for a host of the control plane")
+	f.Uint32Var(req.MaxHosts, "max-hosts", 1, "number of hosts that can join with it")
+	f.StringSliceVar(&req.PublicNames, "public-names", nil,
+		"names that its hosts may have in their certificates, besides their own and the address that they join from")
+	f.BoolVar(&revoke, "revoke", false, "withdraw all join tokens instead")
 	return cmd
 }
 
-func (a *app) printJoinCommand(ctx context.Context, validity time.Duration, roles []string) error {
-	res, err := call(ctx, a, a.control().Hosts.CreateJoinToken,
-		&hostv1.CreateJoinTokenRequest{ValidFor: durationpb.New(validity), Roles: roles})
+func (a *app) printJoinCommand(ctx context.Context, req *hostv1.CreateJoinTokenRequest) error {
+	res, err := call(ctx, a, a.control().Hosts.CreateJoinToken, req)
 	if err != nil {
 		return err
 	}
 	flags := ""
-	if len(roles) < len(hosts.Roles()) {
-		flags = " --roles " + strings.Join(roles, ",")
+	if len(req.GetRoles()) < len(hosts.Roles()) {
+		flags = " --roles " + strings.Join(req.GetRoles(), ",")
 	}
-	fmt.Fprintf(a.Err, "Run this as root on each new host within %v, and keep it secret:\n", validity)
-	return a.printOutcome(res, "pelorus host join %s %s%s", res.GetControl(), res.GetToken(), flags)
+	fmt.Fprintf(a.Err, "Run this as root on at most %s within %v, and keep it secret:\n",
+		prose.Count(max(req.GetMaxHosts(), 1), "new host"), req.GetValidFor().AsDuration())
+	// Other users of a machine can read a command line, but not the input.
+	return a.printOutcome(res, "pelorus host join %s -%s <<EOF\n%s\nEOF", res.GetControl(), flags, res.GetToken())
 }
 
 // hostRow is a host in `pelorus host list`. What the host has not reported is absent.

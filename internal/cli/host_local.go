@@ -14,6 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -139,7 +140,11 @@ func (a *app) hostInit() *cobra.Command {
 			}
 			fmt.Fprintf(a.Err, "The cluster runs. No backup can be restored without this key, so keep a copy "+
 				"elsewhere:\n  %s\n", h.BackupKeyFile())
-			return a.printJoinCommand(ctx, defaultJoinValidity, hosts.Roles())
+			// This token is for the other two hosts of the control plane.
+			return a.printJoinCommand(ctx, &hostv1.CreateJoinTokenRequest{
+				ValidFor: durationpb.New(defaultJoinValidity), Roles: hosts.Roles(), MaxHosts: new(uint32(2)),
+				PublicNames: self.GetPublicNames(),
+			})
 		}),
 	}
 	offer.addFlags(cmd)
@@ -155,7 +160,7 @@ func (a *app) hostJoin() *cobra.Command {
 		Long: "Add this machine to a cluster, and start the service " + hostUnit + ".\n\n`pelorus host token` prints " +
 			"the arguments. Other users of the machine can see a command\nline; pass - as TOKEN to read it from " +
 			"standard input.",
-		Example: "  pelorus host join 10.0.0.1:15000 plrjoin_... --cell zone2",
+		Example: "  pelorus host join 10.0.0.1:15000 - --cell zone2 < token.txt",
 		RunE: onHost(func(ctx context.Context, h host.Host, args []string) error {
 			control, token := args[0], args[1]
 			if _, _, err := net.SplitHostPort(control); err != nil {

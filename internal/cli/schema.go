@@ -225,7 +225,7 @@ func (a *app) schemaApply() *cobra.Command {
 		"comma-separated shards to change (default: all except those that a reshard is replicating to)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
 	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
-		"give the keyspace's owner the views, routines, triggers and events of foreign or dropped definers")
+		"give the database's owner the views, routines, triggers and events of foreign or dropped definers")
 	return cmd
 }
 

@@ -71,7 +71,7 @@ type Conn struct {
 
 // Session is the part of a client's session that a control node must reproduce.
 type Session struct {
-	// User is nil for schema apply.
+	// User is nil for a statement of schema apply that involves no stored code.
 	User *ddlv1.User `json:"-"`
 	// Settings is a SET statement, or "".
 	Settings string

@@ -26,12 +26,10 @@ func forwardErrors() []Info {
 				"imported databases.",
 			Hint: "Connect to the source directly, or select a database that is not being imported."},
 		{Code: SourceNeedsAdmin, Errno: errno.PrivilegeNeeded, RPC: PermissionDenied,
-			Text: "access denied: %s needs ALL PRIVILEGES ON *.* while the source of import %s serves the database",
-			Args: []string{"statement", "workflow"},
-			Cause: "The statement would run with the privileges of the import's account, and the gateway cannot " +
-				"tell what it would use.",
-			Hint: "Run it as an administrator, or after traffic has been switched. Quote a column that is named " +
-				"like a statement."},
+			Text:  "access denied: %s needs ALL PRIVILEGES ON *.* while the source of import %s serves the database",
+			Args:  []string{"statement", "workflow"},
+			Cause: "The statement would create or run stored code with the privileges of the import's account.",
+			Hint:  "Run it after traffic has been switched, or on the source itself, or as an administrator."},
 		{Code: WritesBothSides, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text:  "a transaction cannot write both to the source of import %s and to shard %s",
 			Args:  []string{"workflow", "shard"},

@@ -66,8 +66,8 @@ func (p *insertPair) definers(t *testing.T) {
 	for _, database := range []string{"shop", "main"} {
 		create(root, database, "`app`@`localhost`", "app", 0)
 		create(root, database, "`"+account("app", "shop")+"`@`%`", "app", 0)
-		create(root, database, "`gone`@`localhost`", "root", 1)
-		create(root, database, "`pelorus_dba`@`%`", "root", 1)
+		create(root, database, "`gone`@`localhost`", "owner:"+database, 1)
+		create(root, database, "`pelorus_dba`@`%`", "owner:"+database, 1)
 		create(root, database, "`root`@`localhost`", "root", 0)
 		create(app, database, "`"+account("root", database)+"`@`%`", "app", 1)
 	}

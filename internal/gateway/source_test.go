@@ -314,7 +314,7 @@ func (b *importFixture) privileges(t *testing.T) {
 		SELECT v FROM pay => 1142
 		SELECT unity() => 1044
 		CALL sweep() => 1044
-		SELECT * FROM through => 1044
+		SELECT * FROM through => PLR2502
 		SHOW CREATE TABLE pay => 1142
 		DESCRIBE pay => 1142
 		ALTER TABLE note RENAME TO moved => 1142
@@ -339,9 +339,9 @@ func (b *importFixture) privileges(t *testing.T) {
 	expect(t, b.root, "SHOW TABLES FROM app LIKE 'pay'", "pay")
 	b.newUser(t, "caller", "SELECT, INSERT, EXECUTE ON app.*")
 	runOrRefuse(t, b.login(t, "caller", "app"), `SELECT unity()
-		SELECT * FROM through
+		SELECT * FROM through => PLR2502
 		SELECT * FROM outside => PLR2502
-		CALL sweep() => 1044
+		CALL sweep() => PLR2502
 		CALL run('DO 1') => PLR2502
 		CALL missing() => 1305`)
 
@@ -361,24 +361,49 @@ func (b *importFixture) privileges(t *testing.T) {
 // storedCode uses the objects of privileges.
 func (b *importFixture) storedCode(t *testing.T) {
 	b.newUser(t, "owner", "ALL ON app.*")
-	runOrRefuse(t, b.login(t, "owner", "app"), `CREATE DEFINER = owner VIEW notes AS SELECT n.v FROM note n
+	runOrRefuse(t, b.dial(t, "app"), `CREATE DEFINER = root VIEW notes AS SELECT n.v FROM note n
 		CREATE TRIGGER up BEFORE INSERT ON pay FOR EACH ROW SET NEW.v = NEW.v + 1
 		CREATE PROCEDURE fill() INSERT INTO pay VALUES (1)
-		CALL fill()
 		CREATE VIEW bad AS SELECT user FROM mysql.db => PLR2501
 		CREATE PROCEDURE bad() SELECT * FROM private . secret AS private => PLR2501
-		CREATE PROCEDURE bad() BEGIN PREPARE s FROM @q; EXECUTE s; END => PLR2502
-		CREATE PROCEDURE bad() CALL run('DO 1') => PLR2502
-		CREATE PROCEDURE bad() CREATE USER intruder => PLR2502
-		CREATE PROCEDURE bad() DROP DATABASE private => PLR2502
-		CREATE PROCEDURE bad() SET @@session.sql_log_bin = 0 => PLR2502
-		CREATE PROCEDURE bad() SET sql_log_bin = 0 => PLR2502
 		CREATE PROCEDURE bad() SET @'_pelorus_bypass' = 1 => PLR1407
-		ALTER PROCEDURE run SQL SECURITY DEFINER => PLR2502`)
+		CREATE DEFINER = owner VIEW bad AS SELECT 1 => 1227`)
+	owner := b.login(t, "owner", "app")
+	runOrRefuse(t, owner, `CALL fill()
+		SELECT * FROM notes
+		CREATE VIEW bad AS SELECT 1 => PLR2502
+		CREATE PROCEDURE bad() CALL fill() => PLR2502
+		CREATE PROCEDURE bad() SELECT * FROM private.secret => PLR2502
+		CREATE FUNCTION bad() RETURNS INT DETERMINISTIC RETURN 1 => PLR2502
+		CREATE TRIGGER bad BEFORE UPDATE ON pay FOR EACH ROW DO 1 => PLR2502
+		CREATE EVENT bad ON SCHEDULE EVERY 1 DAY DO DO 1 => PLR2502
+		ALTER VIEW notes AS SELECT 1 => PLR2502
+		ALTER PROCEDURE fill SQL SECURITY INVOKER => PLR2502
+		ALTER PROCEDURE run SQL SECURITY DEFINER => PLR2502
+		RENAME TABLE outside TO bad => PLR2502`)
 	expect(t, b.root, "SELECT v FROM app.pay", "2")
-	b.newUser(t, "author", "SELECT, CREATE VIEW, CREATE ROUTINE ON app.*")
-	runOrRefuse(t, b.login(t, "author", "app"), "CREATE PROCEDURE bad() DELETE FROM pay => 1044")
-	runOrRefuse(t, b.dial(t, "app"), "CREATE DEFINER = 'gone'@'elsewhere' VIEW dumped AS SELECT 1")
+
+	// The user's own account on the source changes objects, and no gateway has seen that yet.
+	const call = "SELECT unity()"
+	prepared, err := owner.Prepare(t.Context(), call)
+	if err != nil {
+		t.Fatal(err)
+	}
+	runOrRefuse(t, owner, call+"\nPREPARE s FROM '"+call+"'\nEXECUTE s")
+	runOrRefuse(t, b.root, `ALTER FUNCTION app.unity SQL SECURITY INVOKER
+		CREATE SQL SECURITY INVOKER VIEW app.fresh AS SELECT v FROM private.secret`)
+	runOrRefuse(t, owner, call+` => PLR2502
+		EXECUTE s => PLR2502
+		SET @a = UNITY() => PLR2502
+		DO app.unity() => PLR2502
+		UPDATE pay SET v = unity() => PLR2502
+		SHOW TABLES WHERE unity() => PLR2502
+		CREATE TABLE bad SELECT unity() => PLR2502
+		SELECT * FROM fresh => PLR`)
+	if _, err := prepared.Execute(t.Context()); !strings.Contains(fmt.Sprint(err), "PLR2502") {
+		t.Errorf("a statement that was prepared before the change: %v", err)
+	}
+	mustExec(t, b.root, "DROP VIEW app.fresh")
 }
 
 func (b *importFixture) killAndLoad(t *testing.T) {

@@ -37,11 +37,8 @@ func IsInternalAccount(name string) bool {
 }
 
 // PlainDefiner returns the account that replaces an internal one on a server outside the cluster.
-// user is the one to whom the account belongs, or zero. An object of a user must not get more
-// privileges there, so a dropped user does not become root.
-func PlainDefiner(account string, user grant.Name) grant.Name {
-	if !strings.HasPrefix(account, flavor.UserAccountPrefix) {
-		return grant.Name{User: "root", Host: "localhost"}
-	}
+// user is the one to whom the account belongs, or zero. An object must not get more privileges
+// there, so without a user it gets an account that does not exist.
+func PlainDefiner(user grant.Name) grant.Name {
 	return cmp.Or(user, grant.Name{User: "dropped_user", Host: "%"})
 }

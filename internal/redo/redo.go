@@ -27,6 +27,7 @@ import (
 	enchex "encoding/hex"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -97,6 +98,8 @@ type Record struct {
 	// coordinator is one of them. A reader of that keyspace's binlogs cannot see the decision, and
 	// needs the number to know when it has the whole transaction.
 	Branches int
+	// Account is the server account that has run the statements, or "" if it is not a user's.
+	Account string
 	// Key is the signing key (see the function Key). If it is nil, the record is unsigned.
 	Key []byte
 }
@@ -125,6 +128,9 @@ func InsertRecord(r *Record) []byte { return AppendRecord(nil, RecordValues(r)) 
 func RecordValues(r *Record) []byte {
 	packed := pack(r.Statements, r.Database)
 	settings := r.Settings
+	if r.Account != "" {
+		settings = cmp.Or(settings, noSettings) + accountBegin + r.Account + signEnd
+	}
 	if r.Branches > 1 {
 		settings = cmp.Or(settings, noSettings) + branchesBegin + strconv.Itoa(r.Branches) + signEnd
 	}
@@ -156,6 +162,20 @@ func Branches(settings string) int {
 	}
 	n, _ := strconv.Atoi(strings.TrimSuffix(settings[at+len(branchesBegin):], signEnd)) // 0 if it is no number
 	return max(n, 1)
+}
+
+// accountBegin starts the comment after the settings that has Record.Account.
+const accountBegin = " /* account "
+
+// accountPattern is anchored at the end of the settings, because they can have a client's strings.
+var accountPattern = regexp.MustCompile(regexp.QuoteMeta(accountBegin) + `(\w+) \*/(?: /\* \w+ \w+ \*/)*$`)
+
+// Account returns Record.Account from the settings column of a record.
+func Account(settings string) string {
+	if match := accountPattern.FindStringSubmatch(settings); match != nil {
+		return match[1]
+	}
+	return ""
 }
 
 // AppendRecord adds a record to a statement that saves records. An empty insert starts a new one.

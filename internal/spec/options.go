@@ -26,6 +26,11 @@ var reservedOptions = []struct{ names, value, reason string }{
 			"replica_skip_errors slave_skip_errors skip_log_bin disable_log_bin",
 		reason: "replicas would lack rows, which a failover would then lose",
 	},
+	{
+		names: "init_file init_replica init_slave plugin_dir plugin_load plugin_load_add early_plugin_load " +
+			"wsrep_provider wsrep_notify_cmd basedir chroot",
+		reason: "it would run other code with the server's privileges",
+	},
 	{names: "binlog_format", value: "row", reason: "reshards and restores read the rows in the binlog"},
 	{
 		names: "binlog_row_image binlog_row_metadata", value: "full",
@@ -44,8 +49,15 @@ func splitOption(line string) (name, value string) {
 	line, _, _ = strings.Cut(strings.ToLower(line), "#")
 	name, value, hasValue := strings.Cut(line, "=")
 	name = strings.TrimPrefix(strings.ReplaceAll(strings.TrimSpace(name), "-", "_"), "loose_")
-	value = strings.Trim(value, " \t'\"")
+	value = strings.TrimSpace(value)
+	for _, quote := range []string{"'", `"`} {
+		if len(value) > 1 && strings.HasPrefix(value, quote) && strings.HasSuffix(value, quote) {
+			value = value[1 : len(value)-1]
+			break
+		}
+	}
 	switch {
+	case name == "gtid_mode": // an enumeration, whose value 1 is OFF_PERMISSIVE
 	case !hasValue || value == "1" || value == "true":
 		value = "on"
 	case value == "0" || value == "false":
@@ -80,6 +92,9 @@ func (s *Spec) checkServerOptions() error {
 			case reserved.value != value:
 				return s.Errorf(path, "%s must be %s: %s", name, strings.ToUpper(reserved.value), reserved.reason)
 			}
+		}
+		if err := s.checkSpelling(path, name); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -20,20 +22,22 @@ import (
 // Object is a view, routine, trigger or event.
 type Object struct {
 	Kind, Name, Definer string
-	table               string // of a trigger
-	dbName              string
-	qualifier           string // "DATABASE." unless it is in the keyspace's first database
+	// Database is the name that clients use.
+	Database  string
+	table     string // of a trigger
+	dbName    string
+	qualifier string // "DATABASE." unless it is in the keyspace's first database
 }
 
 func (o Object) String() string { return o.Kind + " " + o.qualifier + o.Name + " (" + o.Definer + ")" }
 
-// ForeignDefiners lists the objects that run as an account other than their keyspace's owner or one
-// of its users. It omits the triggers that workflows create with the stream account. An empty
-// database stands for all of the keyspace's on the server.
+// ForeignDefiners lists the objects whose definer is not a user. It omits the triggers that
+// workflows create with the stream account. An empty database stands for all of the keyspace's on
+// the server.
 func ForeignDefiners(
 	ctx context.Context, db *dba.DB, d *Desired, keyspace, database, stream string,
 ) (out []Object, _ error) {
-	known := map[string]bool{flavor.OwnerAccount + "@%": true}
+	known := map[string]bool{}
 	for _, rec := range d.Users {
 		for _, user := range users.Accounts(rec) {
 			known[privilege.AccountName(user.Name, keyspace)+"@%"] = true
@@ -51,8 +55,9 @@ func ForeignDefiners(
 		maps.DeleteFunc(qualifiers, func(name, _ string) bool { return name != dbName })
 	}
 	for _, query := range []string{
+		// This includes SQL SECURITY INVOKER, which ALTER changes without changing the definer.
 		"ROUTINE_TYPE, ROUTINE_NAME, DEFINER, ROUTINE_SCHEMA, '' FROM information_schema.ROUTINES " +
-			"WHERE SECURITY_TYPE = 'DEFINER' AND ROUTINE_SCHEMA",
+			"WHERE ROUTINE_SCHEMA",
 		"'VIEW', TABLE_NAME, DEFINER, TABLE_SCHEMA, '' FROM information_schema.VIEWS " +
 			"WHERE SECURITY_TYPE = 'DEFINER' AND TABLE_SCHEMA",
 		"'EVENT', EVENT_NAME, DEFINER, EVENT_SCHEMA, '' FROM information_schema.EVENTS WHERE EVENT_SCHEMA",
@@ -63,8 +68,10 @@ func ForeignDefiners(
 		err := db.EachRow(ctx, "SELECT "+query+condition, func(f []string) {
 			qualifier, isManaged := qualifiers[f[3]]
 			if isManaged && !known[f[2]] {
-				out = append(out,
-					Object{Kind: f[0], Name: f[1], Definer: f[2], dbName: f[3], table: f[4], qualifier: qualifier})
+				out = append(out, Object{
+					Kind: f[0], Name: f[1], Definer: f[2], dbName: f[3], table: f[4], qualifier: qualifier,
+					Database: cmp.Or(strings.TrimSuffix(qualifier, "."), keyspace),
+				})
 			}
 		})
 		if err != nil {
@@ -77,11 +84,9 @@ func ForeignDefiners(
 // reassignTimeout bounds the replacement of one object, which a caller cannot cancel.
 const reassignTimeout = time.Minute
 
-const ownerSQL = "'" + flavor.OwnerAccount + "'@'%'"
-
-// Reassign makes the keyspace's owner the definer of an object, through the binlog. It logs a
-// definition before it drops the object, and restores the object if it cannot replace it.
-func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, o Object, log *slog.Logger) error {
+// Reassign gives an object another definer, which has the form USER@HOST, through the binlog. It
+// logs a definition before it drops the object, and restores the object if it cannot replace it.
+func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, o Object, definer string, log *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reassignTimeout)
 	defer cancel()
 	return db.Session(ctx, func(c *dba.Conn) error {
@@ -95,7 +100,11 @@ func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, o Object, log 
 			}
 		}
 		for _, name := range names {
-			if err := recreate(ctx, c, fl, o.Kind, name, name == o.Name, log); err != nil {
+			definerSQL := ""
+			if name == o.Name {
+				definerSQL = stored.DefinerSQL(definer)
+			}
+			if err := recreate(ctx, c, fl, o.Kind, name, definerSQL, log); err != nil {
 				return fmt.Errorf("reassign %s: %w", o, err)
 			}
 		}
@@ -120,9 +129,10 @@ func lockTriggers(ctx context.Context, c *dba.Conn, o Object) (names []string, _
 	return names, c.Exec(ctx, "LOCK TABLES "+value.Ident(o.table)+" WRITE")
 }
 
-// recreate replaces an object under the settings that it was created with.
+// recreate replaces an object under the settings that it was created with. It keeps its definer if
+// definerSQL is empty.
 func recreate(
-	ctx context.Context, c *dba.Conn, fl *flavor.Flavor, kind, name string, reassign bool, log *slog.Logger,
+	ctx context.Context, c *dba.Conn, fl *flavor.Flavor, kind, name, definerSQL string, log *slog.Logger,
 ) error {
 	object := kind + " " + value.Ident(name)
 	if err := c.Exec(ctx, "SET NAMES utf8mb4, sql_mode = '', character_set_results = binary"); err != nil {
@@ -138,7 +148,7 @@ func recreate(
 		value.String(row["character_set_client"]) + ", collation_connection = " +
 		value.String(row["collation_connection"])
 	if kind == "EVENT" { // ALTER EVENT needs a clause, and takes the character set from the session
-		r, err = c.Query(ctx, "SELECT CAST(CONVERT(CONCAT("+value.String("ALTER DEFINER = "+ownerSQL+" "+object)+
+		r, err = c.Query(ctx, "SELECT CAST(CONVERT(CONCAT("+value.String("ALTER DEFINER = "+definerSQL+" "+object)+
 			", ' ON COMPLETION ', ON_COMPLETION) USING "+value.String(row["character_set_client"])+") AS BINARY) FROM "+
 			"information_schema.EVENTS WHERE EVENT_SCHEMA = DATABASE() AND EVENT_NAME = "+value.String(name), 1)
 		if err != nil {
@@ -149,8 +159,8 @@ func recreate(
 	create := original
 	if d, ok := privilege.FindDefiner([]byte(original), parse.Mode{MariaDB: fl.IsMariaDB()}); !ok {
 		return errors.New("its definition has no DEFINER clause; recreate it with pelorus schema apply")
-	} else if reassign {
-		create = string(d.Replace([]byte(original), ownerSQL))
+	} else if definerSQL != "" {
+		create = string(d.Replace([]byte(original), definerSQL))
 	}
 	if kind == "VIEW" || fl.IsMariaDB() && kind != "TRIGGER" {
 		return c.Exec(ctx, settings, "CREATE OR REPLACE"+create[len("CREATE"):])

@@ -56,6 +56,21 @@ func (d *Desired) dbName(database string) string {
 	return d.Databases[database]
 }
 
+// DatabaseNamed returns the name that clients use for a database on the server, or "".
+func (d *Desired) DatabaseNamed(dbName string) string {
+	for _, other := range d.Others {
+		if other.DBName == dbName {
+			return other.Name
+		}
+	}
+	for keyspace, first := range d.Databases {
+		if first == dbName {
+			return keyspace
+		}
+	}
+	return ""
+}
+
 // account is the desired state of one account.
 type account struct {
 	flavor.Account
@@ -143,9 +158,11 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	recovery := newAccount(fl, c.DBA.Derive(flavor.RecoveryAccount, ""))
 	sequence := newAccount(fl, c.App.Derive(flavor.SequenceAccount, ""))
 	app.gateway, sequence.gateway = true, true
+	// These accounts cover all tenants. With EXECUTE, a tenant's routine with SQL SECURITY INVOKER
+	// would get their privileges.
 	for a, p := range map[*account]grant.Privilege{
-		owner:    grant.DatabaseLevel,
-		recovery: privilege.DML | grant.Execute | grant.CreateTemporaryTables,
+		owner:    grant.DatabaseLevel &^ grant.Execute,
+		recovery: privilege.DML | grant.CreateTemporaryTables,
 		sequence: privilege.DML, // it also writes the entries of global indexes
 	} {
 		a.in = everywhere(p)
@@ -184,7 +201,7 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *topov1.User) (list []*account) {
 	for _, user := range users.Accounts(rec) {
 		for keyspace, db := range d.Databases {
-			want := privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links)
+			want := d.accountOf(user, keyspace)
 			a := newAccount(fl, app.Derive(want.Name, want.Version()))
 			a.passwords, a.gateway = a.passwords[:1], true
 			for o, p := range want.Grants {
@@ -208,4 +225,22 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 		}
 	}
 	return list
+}
+
+// Login returns the login of a user's account, or false if the user is unknown. d may be nil.
+func (d *Desired) Login(app credentials.Login, keyspace string, name grant.Name) (credentials.Login, bool) {
+	if d == nil {
+		return credentials.Login{}, false
+	}
+	for _, user := range users.Accounts(d.Users[name.User]) {
+		if user.Name == name {
+			a := d.accountOf(user, keyspace)
+			return app.Derive(a.Name, a.Version()), true
+		}
+	}
+	return credentials.Login{}, false
+}
+
+func (d *Desired) accountOf(user users.Account, keyspace string) privilege.Account {
+	return privilege.ForUser(user.Name, user.Grants, user.GrantsID, keyspace, d.Links)
 }

@@ -120,15 +120,15 @@ func (s *Service) commitDecided(ctx context.Context, server *scratchServer) erro
 		return err
 	}
 	// Gateways have written the statements, so they must not run as root, who can write this host's
-	// files.
+	// files. Without EXECUTE, the account passes its privileges to no tenant's routine.
 	owner := server.root.Derive(flavor.OwnerAccount, "")
 	account := value.String(owner.User) + "@'localhost'"
 	if err := server.db.Exec(ctx, "DROP USER IF EXISTS "+account,
 		"CREATE USER "+account+" IDENTIFIED "+server.identifiedBy(owner.Secret()),
-		"GRANT "+dataPrivileges+" ON *.* TO "+account); err != nil {
+		"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE TEMPORARY TABLES ON *.* TO "+account); err != nil {
 		return err
 	}
-	if _, err := server.createDefiners(ctx); err != nil { // a trigger does not fire without its definer
+	if _, err := server.createDefiners(ctx, true); err != nil { // a trigger does not fire without its definer
 		return err
 	}
 	committed, err := txresolver.CommitInScratch(ctx, server.db, server.Socket(), server.root)

@@ -179,7 +179,7 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 		}
 		if st := s.flavor.ParseReplicaStatus(res.Map(0)); st.Applier != nil && *st.Applier == "No" {
 			// MariaDB cannot create a view on another view whose definer has no account.
-			mayContinue, err := s.createDefiners(ctx)
+			mayContinue, err := s.createDefiners(ctx, false)
 			if err != nil {
 				return err
 			}

@@ -102,7 +102,7 @@ type scratchServer struct {
 	root credentials.Login
 	// position is the data's GTID position. state is its MariaDB binlog state.
 	position, state string
-	// definers has the accounts that createDefiners has prepared.
+	// definers has the accounts to which createDefiners has given all databases.
 	definers map[string]bool
 }
 
@@ -210,18 +210,26 @@ func (s *scratchServer) identifiedBy(password string) string {
 // createDefiners gives each definer of a view or of stored code an account that cannot log in, and
 // reports whether it has found a new one. Agents create users' accounts and grants outside the
 // binlog, so the server lacks those that are newer than its backup. resetAccounts drops them.
-func (s *scratchServer) createDefiners(ctx context.Context) (found bool, _ error) {
+//
+// If runsCode is true, clients' statements will fire the code. An account then gets only the
+// databases in which it has objects, so that a trigger cannot copy another tenant's rows.
+func (s *scratchServer) createDefiners(ctx context.Context, runsCode bool) (found bool, _ error) {
 	var statements []string
-	err := s.db.EachRow(ctx, "SELECT DEFINER FROM information_schema.TRIGGERS UNION "+
-		"SELECT DEFINER FROM information_schema.ROUTINES UNION SELECT DEFINER FROM information_schema.VIEWS",
+	err := s.db.EachRow(ctx, "SELECT DEFINER, TRIGGER_SCHEMA FROM information_schema.TRIGGERS UNION "+
+		"SELECT DEFINER, ROUTINE_SCHEMA FROM information_schema.ROUTINES UNION "+
+		"SELECT DEFINER, TABLE_SCHEMA FROM information_schema.VIEWS",
 		func(row []string) {
 			if !strings.HasPrefix(row[0], flavor.AccountPrefix) || s.definers[row[0]] {
 				return
 			}
-			s.definers[row[0]] = true
+			object := "`" + flavor.GrantPattern(row[1]) + "`.*"
+			if !runsCode {
+				object = "*.*"
+				s.definers[row[0]] = true
+			}
 			account := stored.DefinerSQL(row[0])
-			statements = append(statements,
-				"CREATE USER IF NOT EXISTS "+account+" ACCOUNT LOCK", "GRANT "+dataPrivileges+" ON *.* TO "+account)
+			statements = append(statements, "CREATE USER IF NOT EXISTS "+account+" ACCOUNT LOCK",
+				"GRANT "+dataPrivileges+" ON "+object+" TO "+account)
 		})
 	if err == nil {
 		err = s.db.Exec(ctx, statements...)

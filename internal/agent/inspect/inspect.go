@@ -139,7 +139,8 @@ func (s sample) stamp(t blockers.Thread) uint64 {
 // because a connection of Pelorus can enter the hold step between any check and the KILL, and would
 // then lose the row locks of a prepared transaction.
 func (s *Service) protection(t blockers.Thread) string {
-	derived := strings.HasPrefix(t.User, flavor.AccountPrefix) || t.User == flavor.RecoveryAccount
+	derived := strings.HasPrefix(t.User, flavor.AccountPrefix) || t.User == flavor.RecoveryAccount ||
+		strings.HasPrefix(t.User, flavor.ProxyAccountPrefix)
 	switch {
 	case !t.Client:
 		return "it is a thread of replication or of the server itself"

@@ -199,7 +199,7 @@ func (w *writer) create(ctx context.Context, o *stored.Object) error {
 
 // asDefiner calls write with o, or with a copy that has the definer Database.OwnAccount.
 func (w *writer) asDefiner(o *stored.Object, write func(*stored.Object) error) error {
-	if w.OwnAccount == "" {
+	if w.OwnAccount == "" || !o.GetMayReplaceDefiner() {
 		return write(o)
 	}
 	if !strings.HasPrefix(o.GetDefiner(), flavor.AccountPrefix) {
@@ -280,6 +280,9 @@ func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 	if err := describe(ctx, w.conn, o); err != nil || o.Problem != nil { // a one-time event may be gone
 		return err
 	}
+	// The check of the source has required the privilege to name this definer, or the operator's
+	// consent to replace it.
+	o.MayReplaceDefiner = new(true)
 	return w.asDefiner(o, func(o *stored.Object) error {
 		sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
 			map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]

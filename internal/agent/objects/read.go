@@ -27,8 +27,9 @@ type Database struct {
 	// DB must be able to name any account as a definer, unless OwnAccount is set.
 	DB   *dba.DB
 	Name string
-	// OwnAccount is the USER@HOST of DB on an external server. It replaces the accounts of Pelorus,
-	// which that server lacks, and any definer that it may not name.
+	// OwnAccount is the USER@HOST of DB on an external server. For an object with
+	// may_replace_definer, it replaces an account of Pelorus, which that server lacks, and a
+	// definer that it may not name.
 	OwnAccount string
 	// IsHidden keeps the statements out of a merged binlog, because clients have the objects
 	// already.

@@ -46,7 +46,7 @@ func (s *Service) RestoreTables(
 		if err != nil || m.GetTable() != "" {
 			return err
 		}
-		warnings, err = c.restoreObjects(ctx, r, m.GetDbName())
+		warnings, err = c.restoreObjects(ctx, r, m.GetDbName(), m.GetDefiners())
 		resp.Warnings = append(resp.Warnings, warnings...)
 		return err
 	})
@@ -106,7 +106,7 @@ func (c server) planRestore(
 				err = c.checkDetachable(ctx, r, live, t.Destination.Dependents)
 			}
 		case m.GetInto() == "": // a copy gets none, since the original may still have their names
-			t.Destination.Dependents = ownDependents(r, t, live.database)
+			t.Destination.Dependents = ownDependents(r, t, live.database, m.GetDefiners())
 			err = c.checkNames(live, def, t.Destination.Dependents, taken)
 		}
 		if err != nil {
@@ -166,7 +166,9 @@ func shapeOf(def *ddl.Definition) string {
 
 // ownDependents returns the triggers and keys of a dropped table, for a database that may have
 // another name. Its children have kept their keys, or are restored with them.
-func ownDependents(r *tabletv1.TrashRecord, t *tabletv1.KeptTable, database string) *tabletv1.TableDependents {
+func ownDependents(
+	r *tabletv1.TrashRecord, t *tabletv1.KeptTable, database string, definers map[string]string,
+) *tabletv1.TableDependents {
 	d := new(tabletv1.TableDependents)
 	for _, key := range t.GetDependents().GetKeys() {
 		if childOf(key) == (table{r.GetDatabase().GetDbName(), t.GetName()}) {
@@ -177,7 +179,8 @@ func ownDependents(r *tabletv1.TrashRecord, t *tabletv1.KeptTable, database stri
 	}
 	for _, trigger := range t.GetDependents().GetTriggers() {
 		if trigger.Sql != nil { // otherwise attach reports it
-			trigger = destinationOf(r, database).Translate(trigger, trigger.GetDefiner())
+			definer := cmp.Or(definers[trigger.GetDefiner()], trigger.GetDefiner())
+			trigger = destinationOf(r, database).Translate(trigger, definer)
 		}
 		d.Triggers = append(d.Triggers, trigger)
 	}
@@ -307,7 +310,9 @@ func (c server) restoreTable(
 
 // restoreObjects creates those views, routines and events of a dropped database that database
 // lacks. It returns a warning for each that the server refuses.
-func (c server) restoreObjects(ctx context.Context, r *tabletv1.TrashRecord, database string) ([]string, error) {
+func (c server) restoreObjects(
+	ctx context.Context, r *tabletv1.TrashRecord, database string, definers map[string]string,
+) ([]string, error) {
 	if r.GetKind() != trash.DropDatabase || len(r.GetObjects()) == 0 {
 		return nil, nil
 	}
@@ -333,7 +338,7 @@ func (c server) restoreObjects(ctx context.Context, r *tabletv1.TrashRecord, dat
 		var refused []*stored.Object
 		var reasons []string
 		for _, o := range pending {
-			create := []*stored.Object{destination.Translate(o, o.GetDefiner())}
+			create := []*stored.Object{destination.Translate(o, cmp.Or(definers[o.GetDefiner()], o.GetDefiner()))}
 			err := target.Apply(ctx, &tabletv1.ApplyObjectsRequest{Create: create}, c.log)
 			// The events of a copy stay disabled, or they would do their work twice.
 			if err == nil && o.GetEnabled() && destination.From == database {

@@ -28,6 +28,10 @@ type job struct {
 	// login reads the record. The replay runs under a less privileged account; see dialReplay.
 	login  credentials.Login
 	cancel context.CancelFunc
+	// proxy replaces the usual account of the replay, unless it is nil; see withProxyIfNeeded.
+	proxy *credentials.Login
+	// inScratch is true for a job of CommitInScratch.
+	inScratch bool
 	// opening is true for a job started by BeforeOpen. It ignores read_only and takes the row
 	// locks before it queries the coordinator.
 	opening bool
@@ -153,7 +157,12 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	if j.header.abandonedInHold(j.r.cfg.Timings) {
 		return j.endHold(ctx)
 	}
-	return j.replayOrDrop(ctx)
+	var decision redo.Decision
+	err := j.withProxyIfNeeded(ctx, func() (err error) {
+		decision, err = j.replayOrDrop(ctx)
+		return err
+	})
+	return decision, err
 }
 
 // replayOrDrop is run for a transaction that no longer exists on the server.
@@ -185,6 +194,10 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		if j.changed, err = j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
 			// The server is still read-only for this account.
 			j.deferred = errno.Is(err, errno.OptionPrevents)
+			// The next attempt must find the record unlocked, however long the rollback takes.
+			if needsProxy(err) {
+				_, _ = c.Exec(ctx, "ROLLBACK") // closing the connection has the same effect, later
+			}
 			return v, err
 		}
 		j.markLostLocks(ctx, c)
@@ -256,8 +269,9 @@ func (j *job) lock(ctx context.Context) (*client.Conn, *record, error) {
 			err = errors.Join(err, j.killHolder(ctx))
 		}
 		_ = c.Close() // nothing was done on it
-		// Any other job is simply started again by a later poll.
-		mustWait := j.opening && errors.Is(err, errBusy)
+		// A replay with a proxy follows the job's own first attempt, which the server may still be
+		// rolling back. Any other job is simply started again by a later poll.
+		mustWait := (j.opening || j.proxy != nil) && errors.Is(err, errBusy)
 		if !mustWait || time.Now().After(limit) || retry.Sleep(ctx, busyRetryDelay) != nil {
 			return nil, nil, err
 		}
@@ -304,6 +318,9 @@ func (j *job) read(ctx context.Context) ([]string, error) {
 
 // dialReplay connects with an account that is limited to the keyspace.
 func (j *job) dialReplay(ctx context.Context) (*client.Conn, error) {
+	if j.proxy != nil {
+		return dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, *j.proxy, lockWaitSeconds*time.Second)
+	}
 	account := flavor.OwnerAccount
 	if j.opening {
 		account = flavor.RecoveryAccount

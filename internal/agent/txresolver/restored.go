@@ -34,7 +34,8 @@ func (r *Resolver) commitEach(ctx context.Context, db *dba.DB, commit func(*job)
 			if h.coordinator != h.participant {
 				return committed, fmt.Errorf("transaction %s was not left by a restore", h.txnID)
 			}
-			if err := commit(&job{r: r, header: h, login: r.cfg.Admin}); err != nil {
+			j := &job{r: r, header: h, login: r.cfg.Admin}
+			if err := j.withProxyIfNeeded(ctx, func() error { return commit(j) }); err != nil {
 				return committed, fmt.Errorf("commit the restored transaction %s: %w", h.txnID, err)
 			}
 			committed++
@@ -61,6 +62,7 @@ func (j *job) commitDecided(ctx context.Context) error {
 func CommitInScratch(ctx context.Context, db *dba.DB, socket string, admin credentials.Login) (committed int, _ error) {
 	r := &Resolver{cfg: Config{Network: "unix", Addr: socket, Admin: admin}, fullySaved: map[string]bool{}}
 	return r.commitEach(ctx, db, func(j *job) error {
+		j.inScratch = true
 		row, err := j.read(ctx)
 		if err != nil || row == nil {
 			return err

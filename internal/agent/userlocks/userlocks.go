@@ -125,7 +125,8 @@ func formatXID(row []string) (string, bool) {
 // hasDirectClients reports whether the server has an account that is neither Pelorus' nor built in.
 func (s *Sweeper) hasDirectClients(ctx context.Context) (bool, error) {
 	rows, err := s.query(ctx, "SELECT DISTINCT User FROM mysql.user WHERE NOT "+
-		flavor.HasPrefixSQL("User", flavor.AccountPrefix))
+		flavor.HasPrefixSQL("User", flavor.AccountPrefix)+" AND NOT "+
+		flavor.HasPrefixSQL("User", flavor.ProxyAccountPrefix))
 	if err != nil {
 		return false, fmt.Errorf("list accounts: %w", err)
 	}

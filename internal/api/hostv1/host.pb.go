@@ -346,10 +346,14 @@ func (x *Registry) GetRemovedKeys() []string {
 
 // JoinToken is the stored form of a token.
 type JoinToken struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sha256        []byte                 `protobuf:"bytes,1,opt,name=sha256" json:"sha256,omitempty"`
-	Expires       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expires" json:"expires,omitempty"`
-	Roles         []string               `protobuf:"bytes,3,rep,name=roles" json:"roles,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Sha256      []byte                 `protobuf:"bytes,1,opt,name=sha256" json:"sha256,omitempty"`
+	Expires     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expires" json:"expires,omitempty"`
+	Roles       []string               `protobuf:"bytes,3,rep,name=roles" json:"roles,omitempty"`
+	MaxHosts    *uint32                `protobuf:"varint,4,opt,name=max_hosts,json=maxHosts" json:"max_hosts,omitempty"`
+	PublicNames []string               `protobuf:"bytes,5,rep,name=public_names,json=publicNames" json:"public_names,omitempty"`
+	// used_by has the fingerprints of the hosts that have joined with the token.
+	UsedBy        []string `protobuf:"bytes,6,rep,name=used_by,json=usedBy" json:"used_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -401,6 +405,27 @@ func (x *JoinToken) GetExpires() *timestamppb.Timestamp {
 func (x *JoinToken) GetRoles() []string {
 	if x != nil {
 		return x.Roles
+	}
+	return nil
+}
+
+func (x *JoinToken) GetMaxHosts() uint32 {
+	if x != nil && x.MaxHosts != nil {
+		return *x.MaxHosts
+	}
+	return 0
+}
+
+func (x *JoinToken) GetPublicNames() []string {
+	if x != nil {
+		return x.PublicNames
+	}
+	return nil
+}
+
+func (x *JoinToken) GetUsedBy() []string {
+	if x != nil {
+		return x.UsedBy
 	}
 	return nil
 }
@@ -840,7 +865,12 @@ type CreateJoinTokenRequest struct {
 	// valid_for is at most 24 hours.
 	ValidFor *durationpb.Duration `protobuf:"bytes,1,opt,name=valid_for,json=validFor" json:"valid_for,omitempty"`
 	// roles are those that a host may offer.
-	Roles         []string `protobuf:"bytes,2,rep,name=roles" json:"roles,omitempty"`
+	Roles []string `protobuf:"bytes,2,rep,name=roles" json:"roles,omitempty"`
+	// max_hosts is the number of hosts that can join. It defaults to 1.
+	MaxHosts *uint32 `protobuf:"varint,3,opt,name=max_hosts,json=maxHosts" json:"max_hosts,omitempty"`
+	// public_names are the names and addresses that a host may have in its certificates, besides its
+	// name in the cluster and the address from which it joins.
+	PublicNames   []string `protobuf:"bytes,4,rep,name=public_names,json=publicNames" json:"public_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -885,6 +915,20 @@ func (x *CreateJoinTokenRequest) GetValidFor() *durationpb.Duration {
 func (x *CreateJoinTokenRequest) GetRoles() []string {
 	if x != nil {
 		return x.Roles
+	}
+	return nil
+}
+
+func (x *CreateJoinTokenRequest) GetMaxHosts() uint32 {
+	if x != nil && x.MaxHosts != nil {
+		return *x.MaxHosts
+	}
+	return 0
+}
+
+func (x *CreateJoinTokenRequest) GetPublicNames() []string {
+	if x != nil {
+		return x.PublicNames
 	}
 	return nil
 }
@@ -942,6 +986,78 @@ func (x *CreateJoinTokenResponse) GetControl() string {
 	return ""
 }
 
+type RevokeJoinTokensRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeJoinTokensRequest) Reset() {
+	*x = RevokeJoinTokensRequest{}
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeJoinTokensRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeJoinTokensRequest) ProtoMessage() {}
+
+func (x *RevokeJoinTokensRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeJoinTokensRequest.ProtoReflect.Descriptor instead.
+func (*RevokeJoinTokensRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{12}
+}
+
+type RevokeJoinTokensResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeJoinTokensResponse) Reset() {
+	*x = RevokeJoinTokensResponse{}
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeJoinTokensResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeJoinTokensResponse) ProtoMessage() {}
+
+func (x *RevokeJoinTokensResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeJoinTokensResponse.ProtoReflect.Descriptor instead.
+func (*RevokeJoinTokensResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{13}
+}
+
 type ListHostsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -950,7 +1066,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1078,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[12]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1091,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 type ListHostsResponse struct {
@@ -991,7 +1107,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1119,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[13]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1132,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListHostsResponse) GetHosts() []*Host {
@@ -1051,7 +1167,7 @@ type RemoveHostRequest struct {
 
 func (x *RemoveHostRequest) Reset() {
 	*x = RemoveHostRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1179,7 @@ func (x *RemoveHostRequest) String() string {
 func (*RemoveHostRequest) ProtoMessage() {}
 
 func (x *RemoveHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[14]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1192,7 @@ func (x *RemoveHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHostRequest.ProtoReflect.Descriptor instead.
 func (*RemoveHostRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveHostRequest) GetName() string {
@@ -1101,7 +1217,7 @@ type RemoveHostResponse struct {
 
 func (x *RemoveHostResponse) Reset() {
 	*x = RemoveHostResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1229,7 @@ func (x *RemoveHostResponse) String() string {
 func (*RemoveHostResponse) ProtoMessage() {}
 
 func (x *RemoveHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[15]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1242,7 @@ func (x *RemoveHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveHostResponse.ProtoReflect.Descriptor instead.
 func (*RemoveHostResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 type RotateSecretsRequest struct {
@@ -1143,7 +1259,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1271,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[16]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1284,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RotateSecretsRequest) GetPasswords() bool {
@@ -1207,7 +1323,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1219,7 +1335,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[17]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1232,7 +1348,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 type ReadAccessFileRequest struct {
@@ -1243,7 +1359,7 @@ type ReadAccessFileRequest struct {
 
 func (x *ReadAccessFileRequest) Reset() {
 	*x = ReadAccessFileRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1371,7 @@ func (x *ReadAccessFileRequest) String() string {
 func (*ReadAccessFileRequest) ProtoMessage() {}
 
 func (x *ReadAccessFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[18]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1384,7 @@ func (x *ReadAccessFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAccessFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadAccessFileRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 type ReadAccessFileResponse struct {
@@ -1280,7 +1396,7 @@ type ReadAccessFileResponse struct {
 
 func (x *ReadAccessFileResponse) Reset() {
 	*x = ReadAccessFileResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1408,7 @@ func (x *ReadAccessFileResponse) String() string {
 func (*ReadAccessFileResponse) ProtoMessage() {}
 
 func (x *ReadAccessFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[19]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1421,7 @@ func (x *ReadAccessFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadAccessFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadAccessFileResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReadAccessFileResponse) GetText() []byte {
@@ -1325,7 +1441,7 @@ type WriteAccessFileRequest struct {
 
 func (x *WriteAccessFileRequest) Reset() {
 	*x = WriteAccessFileRequest{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1453,7 @@ func (x *WriteAccessFileRequest) String() string {
 func (*WriteAccessFileRequest) ProtoMessage() {}
 
 func (x *WriteAccessFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[20]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1466,7 @@ func (x *WriteAccessFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAccessFileRequest.ProtoReflect.Descriptor instead.
 func (*WriteAccessFileRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *WriteAccessFileRequest) GetPrevious() []byte {
@@ -1377,7 +1493,7 @@ type WriteAccessFileResponse struct {
 
 func (x *WriteAccessFileResponse) Reset() {
 	*x = WriteAccessFileResponse{}
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1505,7 @@ func (x *WriteAccessFileResponse) String() string {
 func (*WriteAccessFileResponse) ProtoMessage() {}
 
 func (x *WriteAccessFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_host_v1_host_proto_msgTypes[21]
+	mi := &file_pelorus_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1518,7 @@ func (x *WriteAccessFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteAccessFileResponse.ProtoReflect.Descriptor instead.
 func (*WriteAccessFileResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WriteAccessFileResponse) GetBehind() []string {
@@ -1451,11 +1567,14 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\x0frotation_forced\x18\f \x01(\bR\x0erotationForced\x12\x1a\n" +
 	"\brotating\x18\r \x01(\bR\brotating\x12\x18\n" +
 	"\aevicted\x18\x0e \x03(\tR\aevicted\x12!\n" +
-	"\fremoved_keys\x18\x0f \x03(\tR\vremovedKeys\"o\n" +
+	"\fremoved_keys\x18\x0f \x03(\tR\vremovedKeys\"\xc8\x01\n" +
 	"\tJoinToken\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x124\n" +
 	"\aexpires\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\x14\n" +
-	"\x05roles\x18\x03 \x03(\tR\x05roles\"\x93\x04\n" +
+	"\x05roles\x18\x03 \x03(\tR\x05roles\x12\x1b\n" +
+	"\tmax_hosts\x18\x04 \x01(\rR\bmaxHosts\x12!\n" +
+	"\fpublic_names\x18\x05 \x03(\tR\vpublicNames\x12\x17\n" +
+	"\aused_by\x18\x06 \x03(\tR\x06usedBy\"\x93\x04\n" +
 	"\x06Config\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -1498,13 +1617,17 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"C\n" +
 	"\x10SyncHostResponse\x12/\n" +
-	"\x06config\x18\x01 \x01(\v2\x17.pelorus.host.v1.ConfigR\x06config\"f\n" +
+	"\x06config\x18\x01 \x01(\v2\x17.pelorus.host.v1.ConfigR\x06config\"\xa6\x01\n" +
 	"\x16CreateJoinTokenRequest\x126\n" +
 	"\tvalid_for\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\x12\x14\n" +
-	"\x05roles\x18\x02 \x03(\tR\x05roles\"I\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x1b\n" +
+	"\tmax_hosts\x18\x03 \x01(\rR\bmaxHosts\x12!\n" +
+	"\fpublic_names\x18\x04 \x03(\tR\vpublicNames\"I\n" +
 	"\x17CreateJoinTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x18\n" +
-	"\acontrol\x18\x02 \x01(\tR\acontrol\"\x12\n" +
+	"\acontrol\x18\x02 \x01(\tR\acontrol\"\x19\n" +
+	"\x17RevokeJoinTokensRequest\"\x1a\n" +
+	"\x18RevokeJoinTokensResponse\"\x12\n" +
 	"\x10ListHostsRequest\"t\n" +
 	"\x11ListHostsResponse\x12+\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x15.pelorus.host.v1.HostR\x05hosts\x12\x16\n" +
@@ -1533,12 +1656,13 @@ const file_pelorus_host_v1_host_proto_rawDesc = "" +
 	"\fSEAT_CONTROL\x10\x01\x12\x10\n" +
 	"\fSEAT_LEARNER\x10\x02\x12\x0e\n" +
 	"\n" +
-	"SEAT_VOTER\x10\x032\xba\x06\n" +
+	"SEAT_VOTER\x10\x032\xa3\a\n" +
 	"\vHostService\x12O\n" +
 	"\bGetTrust\x12 .pelorus.host.v1.GetTrustRequest\x1a!.pelorus.host.v1.GetTrustResponse\x12O\n" +
 	"\bJoinHost\x12 .pelorus.host.v1.JoinHostRequest\x1a!.pelorus.host.v1.JoinHostResponse\x12O\n" +
 	"\bSyncHost\x12 .pelorus.host.v1.SyncHostRequest\x1a!.pelorus.host.v1.SyncHostResponse\x12d\n" +
-	"\x0fCreateJoinToken\x12'.pelorus.host.v1.CreateJoinTokenRequest\x1a(.pelorus.host.v1.CreateJoinTokenResponse\x12R\n" +
+	"\x0fCreateJoinToken\x12'.pelorus.host.v1.CreateJoinTokenRequest\x1a(.pelorus.host.v1.CreateJoinTokenResponse\x12g\n" +
+	"\x10RevokeJoinTokens\x12(.pelorus.host.v1.RevokeJoinTokensRequest\x1a).pelorus.host.v1.RevokeJoinTokensResponse\x12R\n" +
 	"\tListHosts\x12!.pelorus.host.v1.ListHostsRequest\x1a\".pelorus.host.v1.ListHostsResponse\x12U\n" +
 	"\n" +
 	"RemoveHost\x12\".pelorus.host.v1.RemoveHostRequest\x1a#.pelorus.host.v1.RemoveHostResponse\x12^\n" +
@@ -1559,73 +1683,77 @@ func file_pelorus_host_v1_host_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_host_v1_host_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_pelorus_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_pelorus_host_v1_host_proto_goTypes = []any{
-	(Seat)(0),                       // 0: pelorus.host.v1.Seat
-	(*Host)(nil),                    // 1: pelorus.host.v1.Host
-	(*Registry)(nil),                // 2: pelorus.host.v1.Registry
-	(*JoinToken)(nil),               // 3: pelorus.host.v1.JoinToken
-	(*Config)(nil),                  // 4: pelorus.host.v1.Config
-	(*GetTrustRequest)(nil),         // 5: pelorus.host.v1.GetTrustRequest
-	(*GetTrustResponse)(nil),        // 6: pelorus.host.v1.GetTrustResponse
-	(*JoinHostRequest)(nil),         // 7: pelorus.host.v1.JoinHostRequest
-	(*JoinHostResponse)(nil),        // 8: pelorus.host.v1.JoinHostResponse
-	(*SyncHostRequest)(nil),         // 9: pelorus.host.v1.SyncHostRequest
-	(*SyncHostResponse)(nil),        // 10: pelorus.host.v1.SyncHostResponse
-	(*CreateJoinTokenRequest)(nil),  // 11: pelorus.host.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil), // 12: pelorus.host.v1.CreateJoinTokenResponse
-	(*ListHostsRequest)(nil),        // 13: pelorus.host.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 14: pelorus.host.v1.ListHostsResponse
-	(*RemoveHostRequest)(nil),       // 15: pelorus.host.v1.RemoveHostRequest
-	(*RemoveHostResponse)(nil),      // 16: pelorus.host.v1.RemoveHostResponse
-	(*RotateSecretsRequest)(nil),    // 17: pelorus.host.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),   // 18: pelorus.host.v1.RotateSecretsResponse
-	(*ReadAccessFileRequest)(nil),   // 19: pelorus.host.v1.ReadAccessFileRequest
-	(*ReadAccessFileResponse)(nil),  // 20: pelorus.host.v1.ReadAccessFileResponse
-	(*WriteAccessFileRequest)(nil),  // 21: pelorus.host.v1.WriteAccessFileRequest
-	(*WriteAccessFileResponse)(nil), // 22: pelorus.host.v1.WriteAccessFileResponse
-	nil,                             // 23: pelorus.host.v1.Host.KeysEntry
-	nil,                             // 24: pelorus.host.v1.Config.CertificatesEntry
-	nil,                             // 25: pelorus.host.v1.SyncHostRequest.CertificatesEntry
-	(*durationpb.Duration)(nil),     // 26: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 27: google.protobuf.Timestamp
+	(Seat)(0),                        // 0: pelorus.host.v1.Seat
+	(*Host)(nil),                     // 1: pelorus.host.v1.Host
+	(*Registry)(nil),                 // 2: pelorus.host.v1.Registry
+	(*JoinToken)(nil),                // 3: pelorus.host.v1.JoinToken
+	(*Config)(nil),                   // 4: pelorus.host.v1.Config
+	(*GetTrustRequest)(nil),          // 5: pelorus.host.v1.GetTrustRequest
+	(*GetTrustResponse)(nil),         // 6: pelorus.host.v1.GetTrustResponse
+	(*JoinHostRequest)(nil),          // 7: pelorus.host.v1.JoinHostRequest
+	(*JoinHostResponse)(nil),         // 8: pelorus.host.v1.JoinHostResponse
+	(*SyncHostRequest)(nil),          // 9: pelorus.host.v1.SyncHostRequest
+	(*SyncHostResponse)(nil),         // 10: pelorus.host.v1.SyncHostResponse
+	(*CreateJoinTokenRequest)(nil),   // 11: pelorus.host.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),  // 12: pelorus.host.v1.CreateJoinTokenResponse
+	(*RevokeJoinTokensRequest)(nil),  // 13: pelorus.host.v1.RevokeJoinTokensRequest
+	(*RevokeJoinTokensResponse)(nil), // 14: pelorus.host.v1.RevokeJoinTokensResponse
+	(*ListHostsRequest)(nil),         // 15: pelorus.host.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),        // 16: pelorus.host.v1.ListHostsResponse
+	(*RemoveHostRequest)(nil),        // 17: pelorus.host.v1.RemoveHostRequest
+	(*RemoveHostResponse)(nil),       // 18: pelorus.host.v1.RemoveHostResponse
+	(*RotateSecretsRequest)(nil),     // 19: pelorus.host.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),    // 20: pelorus.host.v1.RotateSecretsResponse
+	(*ReadAccessFileRequest)(nil),    // 21: pelorus.host.v1.ReadAccessFileRequest
+	(*ReadAccessFileResponse)(nil),   // 22: pelorus.host.v1.ReadAccessFileResponse
+	(*WriteAccessFileRequest)(nil),   // 23: pelorus.host.v1.WriteAccessFileRequest
+	(*WriteAccessFileResponse)(nil),  // 24: pelorus.host.v1.WriteAccessFileResponse
+	nil,                              // 25: pelorus.host.v1.Host.KeysEntry
+	nil,                              // 26: pelorus.host.v1.Config.CertificatesEntry
+	nil,                              // 27: pelorus.host.v1.SyncHostRequest.CertificatesEntry
+	(*durationpb.Duration)(nil),      // 28: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),    // 29: google.protobuf.Timestamp
 }
 var file_pelorus_host_v1_host_proto_depIdxs = []int32{
-	23, // 0: pelorus.host.v1.Host.keys:type_name -> pelorus.host.v1.Host.KeysEntry
+	25, // 0: pelorus.host.v1.Host.keys:type_name -> pelorus.host.v1.Host.KeysEntry
 	0,  // 1: pelorus.host.v1.Host.seat:type_name -> pelorus.host.v1.Seat
 	1,  // 2: pelorus.host.v1.Registry.hosts:type_name -> pelorus.host.v1.Host
 	3,  // 3: pelorus.host.v1.Registry.join_tokens:type_name -> pelorus.host.v1.JoinToken
-	26, // 4: pelorus.host.v1.Registry.certificate_validity:type_name -> google.protobuf.Duration
-	27, // 5: pelorus.host.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
+	28, // 4: pelorus.host.v1.Registry.certificate_validity:type_name -> google.protobuf.Duration
+	29, // 5: pelorus.host.v1.JoinToken.expires:type_name -> google.protobuf.Timestamp
 	1,  // 6: pelorus.host.v1.Config.host:type_name -> pelorus.host.v1.Host
-	24, // 7: pelorus.host.v1.Config.certificates:type_name -> pelorus.host.v1.Config.CertificatesEntry
+	26, // 7: pelorus.host.v1.Config.certificates:type_name -> pelorus.host.v1.Config.CertificatesEntry
 	1,  // 8: pelorus.host.v1.JoinHostRequest.host:type_name -> pelorus.host.v1.Host
 	4,  // 9: pelorus.host.v1.JoinHostResponse.config:type_name -> pelorus.host.v1.Config
-	25, // 10: pelorus.host.v1.SyncHostRequest.certificates:type_name -> pelorus.host.v1.SyncHostRequest.CertificatesEntry
+	27, // 10: pelorus.host.v1.SyncHostRequest.certificates:type_name -> pelorus.host.v1.SyncHostRequest.CertificatesEntry
 	4,  // 11: pelorus.host.v1.SyncHostResponse.config:type_name -> pelorus.host.v1.Config
-	26, // 12: pelorus.host.v1.CreateJoinTokenRequest.valid_for:type_name -> google.protobuf.Duration
+	28, // 12: pelorus.host.v1.CreateJoinTokenRequest.valid_for:type_name -> google.protobuf.Duration
 	1,  // 13: pelorus.host.v1.ListHostsResponse.hosts:type_name -> pelorus.host.v1.Host
-	26, // 14: pelorus.host.v1.RotateSecretsRequest.certificate_validity:type_name -> google.protobuf.Duration
+	28, // 14: pelorus.host.v1.RotateSecretsRequest.certificate_validity:type_name -> google.protobuf.Duration
 	5,  // 15: pelorus.host.v1.HostService.GetTrust:input_type -> pelorus.host.v1.GetTrustRequest
 	7,  // 16: pelorus.host.v1.HostService.JoinHost:input_type -> pelorus.host.v1.JoinHostRequest
 	9,  // 17: pelorus.host.v1.HostService.SyncHost:input_type -> pelorus.host.v1.SyncHostRequest
 	11, // 18: pelorus.host.v1.HostService.CreateJoinToken:input_type -> pelorus.host.v1.CreateJoinTokenRequest
-	13, // 19: pelorus.host.v1.HostService.ListHosts:input_type -> pelorus.host.v1.ListHostsRequest
-	15, // 20: pelorus.host.v1.HostService.RemoveHost:input_type -> pelorus.host.v1.RemoveHostRequest
-	17, // 21: pelorus.host.v1.HostService.RotateSecrets:input_type -> pelorus.host.v1.RotateSecretsRequest
-	19, // 22: pelorus.host.v1.HostService.ReadAccessFile:input_type -> pelorus.host.v1.ReadAccessFileRequest
-	21, // 23: pelorus.host.v1.HostService.WriteAccessFile:input_type -> pelorus.host.v1.WriteAccessFileRequest
-	6,  // 24: pelorus.host.v1.HostService.GetTrust:output_type -> pelorus.host.v1.GetTrustResponse
-	8,  // 25: pelorus.host.v1.HostService.JoinHost:output_type -> pelorus.host.v1.JoinHostResponse
-	10, // 26: pelorus.host.v1.HostService.SyncHost:output_type -> pelorus.host.v1.SyncHostResponse
-	12, // 27: pelorus.host.v1.HostService.CreateJoinToken:output_type -> pelorus.host.v1.CreateJoinTokenResponse
-	14, // 28: pelorus.host.v1.HostService.ListHosts:output_type -> pelorus.host.v1.ListHostsResponse
-	16, // 29: pelorus.host.v1.HostService.RemoveHost:output_type -> pelorus.host.v1.RemoveHostResponse
-	18, // 30: pelorus.host.v1.HostService.RotateSecrets:output_type -> pelorus.host.v1.RotateSecretsResponse
-	20, // 31: pelorus.host.v1.HostService.ReadAccessFile:output_type -> pelorus.host.v1.ReadAccessFileResponse
-	22, // 32: pelorus.host.v1.HostService.WriteAccessFile:output_type -> pelorus.host.v1.WriteAccessFileResponse
-	24, // [24:33] is the sub-list for method output_type
-	15, // [15:24] is the sub-list for method input_type
+	13, // 19: pelorus.host.v1.HostService.RevokeJoinTokens:input_type -> pelorus.host.v1.RevokeJoinTokensRequest
+	15, // 20: pelorus.host.v1.HostService.ListHosts:input_type -> pelorus.host.v1.ListHostsRequest
+	17, // 21: pelorus.host.v1.HostService.RemoveHost:input_type -> pelorus.host.v1.RemoveHostRequest
+	19, // 22: pelorus.host.v1.HostService.RotateSecrets:input_type -> pelorus.host.v1.RotateSecretsRequest
+	21, // 23: pelorus.host.v1.HostService.ReadAccessFile:input_type -> pelorus.host.v1.ReadAccessFileRequest
+	23, // 24: pelorus.host.v1.HostService.WriteAccessFile:input_type -> pelorus.host.v1.WriteAccessFileRequest
+	6,  // 25: pelorus.host.v1.HostService.GetTrust:output_type -> pelorus.host.v1.GetTrustResponse
+	8,  // 26: pelorus.host.v1.HostService.JoinHost:output_type -> pelorus.host.v1.JoinHostResponse
+	10, // 27: pelorus.host.v1.HostService.SyncHost:output_type -> pelorus.host.v1.SyncHostResponse
+	12, // 28: pelorus.host.v1.HostService.CreateJoinToken:output_type -> pelorus.host.v1.CreateJoinTokenResponse
+	14, // 29: pelorus.host.v1.HostService.RevokeJoinTokens:output_type -> pelorus.host.v1.RevokeJoinTokensResponse
+	16, // 30: pelorus.host.v1.HostService.ListHosts:output_type -> pelorus.host.v1.ListHostsResponse
+	18, // 31: pelorus.host.v1.HostService.RemoveHost:output_type -> pelorus.host.v1.RemoveHostResponse
+	20, // 32: pelorus.host.v1.HostService.RotateSecrets:output_type -> pelorus.host.v1.RotateSecretsResponse
+	22, // 33: pelorus.host.v1.HostService.ReadAccessFile:output_type -> pelorus.host.v1.ReadAccessFileResponse
+	24, // 34: pelorus.host.v1.HostService.WriteAccessFile:output_type -> pelorus.host.v1.WriteAccessFileResponse
+	25, // [25:35] is the sub-list for method output_type
+	15, // [15:25] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
 	15, // [15:15] is the sub-list for extension extendee
 	0,  // [0:15] is the sub-list for field type_name
@@ -1642,7 +1770,7 @@ func file_pelorus_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_host_v1_host_proto_rawDesc), len(file_pelorus_host_v1_host_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -45,9 +45,12 @@ type StoredObject struct {
 	TimeZone            *string `protobuf:"bytes,11,opt,name=time_zone,json=timeZone" json:"time_zone,omitempty"`
 	// enabled is true for an event that runs. It is absent while a new primary has yet to restore the
 	// event's status.
-	Enabled       *bool `protobuf:"varint,12,opt,name=enabled" json:"enabled,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Enabled *bool `protobuf:"varint,12,opt,name=enabled" json:"enabled,omitempty"`
+	// may_replace_definer lets the account of an import become the definer on its source, if the
+	// account may not name another.
+	MayReplaceDefiner *bool `protobuf:"varint,20,opt,name=may_replace_definer,json=mayReplaceDefiner" json:"may_replace_definer,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *StoredObject) Reset() {
@@ -160,6 +163,13 @@ func (x *StoredObject) GetTimeZone() string {
 func (x *StoredObject) GetEnabled() bool {
 	if x != nil && x.Enabled != nil {
 		return *x.Enabled
+	}
+	return false
+}
+
+func (x *StoredObject) GetMayReplaceDefiner() bool {
+	if x != nil && x.MayReplaceDefiner != nil {
+		return *x.MayReplaceDefiner
 	}
 	return false
 }
@@ -468,7 +478,7 @@ var File_pelorus_tablet_v1_objects_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\n" +
-	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xf8\x02\n" +
+	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xa8\x03\n" +
 	"\fStoredObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -482,7 +492,8 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\x12database_collation\x18\n" +
 	" \x01(\tR\x11databaseCollation\x12\x1b\n" +
 	"\ttime_zone\x18\v \x01(\tR\btimeZone\x12\x18\n" +
-	"\aenabled\x18\f \x01(\bR\aenabled\"0\n" +
+	"\aenabled\x18\f \x01(\bR\aenabled\x12.\n" +
+	"\x13may_replace_definer\x18\x14 \x01(\bR\x11mayReplaceDefiner\"0\n" +
 	"\x12ReadObjectsRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"\xb5\x01\n" +
 	"\x13ReadObjectsResponse\x129\n" +

@@ -4742,7 +4742,9 @@ func (x *ReassignDefinersRequest) GetDatabase() string {
 type ReassignDefinersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// objects holds entries such as "VIEW prices (pelorus_dba@%)".
-	Objects       []string `protobuf:"bytes,1,rep,name=objects" json:"objects,omitempty"`
+	Objects []string `protobuf:"bytes,1,rep,name=objects" json:"objects,omitempty"`
+	// databases names those that have the objects. Their owners must exist, except in a dry run.
+	Databases     []string `protobuf:"bytes,2,rep,name=databases" json:"databases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4784,6 +4786,13 @@ func (x *ReassignDefinersResponse) GetObjects() []string {
 	return nil
 }
 
+func (x *ReassignDefinersResponse) GetDatabases() []string {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
+}
+
 type ExecuteSqlRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Sql      *string                `protobuf:"bytes,1,opt,name=sql" json:"sql,omitempty"`
@@ -4791,10 +4800,12 @@ type ExecuteSqlRequest struct {
 	// no_binlog keeps the statement out of the binary log.
 	NoBinlog *bool   `protobuf:"varint,3,opt,name=no_binlog,json=noBinlog" json:"no_binlog,omitempty"`
 	MaxRows  *uint32 `protobuf:"varint,4,opt,name=max_rows,json=maxRows" json:"max_rows,omitempty"`
-	// as_owner runs the statement with privileges on the keyspace only, if every tablet of the shard
-	// has the owner's account.
-	AsOwner              *bool `protobuf:"varint,60,opt,name=as_owner,json=asOwner" json:"as_owner,omitempty"`
-	SkipForeignKeyChecks *bool `protobuf:"varint,70,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
+	// as_owner runs the statement with privileges on the keyspace's tables only. It can call no routine.
+	AsOwner *bool `protobuf:"varint,60,opt,name=as_owner,json=asOwner" json:"as_owner,omitempty"`
+	// account and account_version select the server account of a user instead; see privilege.Account.
+	Account              *string `protobuf:"bytes,61,opt,name=account" json:"account,omitempty"`
+	AccountVersion       *string `protobuf:"bytes,62,opt,name=account_version,json=accountVersion" json:"account_version,omitempty"`
+	SkipForeignKeyChecks *bool   `protobuf:"varint,70,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -4862,6 +4873,20 @@ func (x *ExecuteSqlRequest) GetAsOwner() bool {
 		return *x.AsOwner
 	}
 	return false
+}
+
+func (x *ExecuteSqlRequest) GetAccount() string {
+	if x != nil && x.Account != nil {
+		return *x.Account
+	}
+	return ""
+}
+
+func (x *ExecuteSqlRequest) GetAccountVersion() string {
+	if x != nil && x.AccountVersion != nil {
+		return *x.AccountVersion
+	}
+	return ""
 }
 
 func (x *ExecuteSqlRequest) GetSkipForeignKeyChecks() bool {
@@ -6737,15 +6762,18 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"N\n" +
 	"\x17ReassignDefinersRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x1a\n" +
-	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"4\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"R\n" +
 	"\x18ReassignDefinersResponse\x12\x18\n" +
-	"\aobjects\x18\x01 \x03(\tR\aobjects\"\xcb\x01\n" +
+	"\aobjects\x18\x01 \x03(\tR\aobjects\x12\x1c\n" +
+	"\tdatabases\x18\x02 \x03(\tR\tdatabases\"\x8e\x02\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x1b\n" +
 	"\tno_binlog\x18\x03 \x01(\bR\bnoBinlog\x12\x19\n" +
 	"\bmax_rows\x18\x04 \x01(\rR\amaxRows\x12\x19\n" +
-	"\bas_owner\x18< \x01(\bR\aasOwner\x125\n" +
+	"\bas_owner\x18< \x01(\bR\aasOwner\x12\x18\n" +
+	"\aaccount\x18= \x01(\tR\aaccount\x12'\n" +
+	"\x0faccount_version\x18> \x01(\tR\x0eaccountVersion\x125\n" +
 	"\x17skip_foreign_key_checks\x18F \x01(\bR\x14skipForeignKeyChecks\"\xd5\x01\n" +
 	"\x12ExecuteSqlResponse\x123\n" +
 	"\acolumns\x18\x01 \x03(\v2\x19.pelorus.tablet.v1.ColumnR\acolumns\x12*\n" +

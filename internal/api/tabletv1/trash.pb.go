@@ -783,9 +783,11 @@ type RestoreTablesRequest struct {
 	// db_name is the database on the server that gets the tables.
 	DbName *string `protobuf:"bytes,3,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
 	// table selects one table, and into renames it.
-	Table         *string `protobuf:"bytes,4,opt,name=table" json:"table,omitempty"`
-	Into          *string `protobuf:"bytes,5,opt,name=into" json:"into,omitempty"`
-	DryRun        *bool   `protobuf:"varint,6,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	Table  *string `protobuf:"bytes,4,opt,name=table" json:"table,omitempty"`
+	Into   *string `protobuf:"bytes,5,opt,name=into" json:"into,omitempty"`
+	DryRun *bool   `protobuf:"varint,6,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// definers maps the definers to replace to their replacements, as USER@HOST.
+	Definers      map[string]string `protobuf:"bytes,20,rep,name=definers" json:"definers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -860,6 +862,13 @@ func (x *RestoreTablesRequest) GetDryRun() bool {
 		return *x.DryRun
 	}
 	return false
+}
+
+func (x *RestoreTablesRequest) GetDefiners() map[string]string {
+	if x != nil {
+		return x.Definers
+	}
+	return nil
 }
 
 type RestoreTablesResponse struct {
@@ -1075,14 +1084,18 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\x10ReadTrashRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"M\n" +
 	"\x11ReadTrashResponse\x128\n" +
-	"\arecords\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TrashRecordR\arecords\"\x9e\x01\n" +
+	"\arecords\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TrashRecordR\arecords\"\xae\x02\n" +
 	"\x14RestoreTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x17\n" +
 	"\adb_name\x18\x03 \x01(\tR\x06dbName\x12\x14\n" +
 	"\x05table\x18\x04 \x01(\tR\x05table\x12\x12\n" +
 	"\x04into\x18\x05 \x01(\tR\x04into\x12\x17\n" +
-	"\adry_run\x18\x06 \x01(\bR\x06dryRun\"O\n" +
+	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12Q\n" +
+	"\bdefiners\x18\x14 \x03(\v25.pelorus.tablet.v1.RestoreTablesRequest.DefinersEntryR\bdefiners\x1a;\n" +
+	"\rDefinersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
 	"\x15RestoreTablesResponse\x12\x1a\n" +
 	"\bexisting\x18\x01 \x03(\tR\bexisting\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"f\n" +
@@ -1111,7 +1124,7 @@ func file_pelorus_tablet_v1_trash_proto_rawDescGZIP() []byte {
 	return file_pelorus_tablet_v1_trash_proto_rawDescData
 }
 
-var file_pelorus_tablet_v1_trash_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_pelorus_tablet_v1_trash_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_pelorus_tablet_v1_trash_proto_goTypes = []any{
 	(*TrashRecord)(nil),           // 0: pelorus.tablet.v1.TrashRecord
 	(*KeptTable)(nil),             // 1: pelorus.tablet.v1.KeptTable
@@ -1128,38 +1141,40 @@ var file_pelorus_tablet_v1_trash_proto_goTypes = []any{
 	(*RestoreTablesResponse)(nil), // 12: pelorus.tablet.v1.RestoreTablesResponse
 	(*DiscardTrashRequest)(nil),   // 13: pelorus.tablet.v1.DiscardTrashRequest
 	(*DiscardTrashResponse)(nil),  // 14: pelorus.tablet.v1.DiscardTrashResponse
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*topov1.Database)(nil),       // 16: pelorus.topo.v1.Database
-	(*StoredObject)(nil),          // 17: pelorus.tablet.v1.StoredObject
+	nil,                           // 15: pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(*topov1.Database)(nil),       // 17: pelorus.topo.v1.Database
+	(*StoredObject)(nil),          // 18: pelorus.tablet.v1.StoredObject
 }
 var file_pelorus_tablet_v1_trash_proto_depIdxs = []int32{
-	15, // 0: pelorus.tablet.v1.TrashRecord.time:type_name -> google.protobuf.Timestamp
-	15, // 1: pelorus.tablet.v1.TrashRecord.expires:type_name -> google.protobuf.Timestamp
-	16, // 2: pelorus.tablet.v1.TrashRecord.database:type_name -> pelorus.topo.v1.Database
+	16, // 0: pelorus.tablet.v1.TrashRecord.time:type_name -> google.protobuf.Timestamp
+	16, // 1: pelorus.tablet.v1.TrashRecord.expires:type_name -> google.protobuf.Timestamp
+	17, // 2: pelorus.tablet.v1.TrashRecord.database:type_name -> pelorus.topo.v1.Database
 	1,  // 3: pelorus.tablet.v1.TrashRecord.tables:type_name -> pelorus.tablet.v1.KeptTable
-	17, // 4: pelorus.tablet.v1.TrashRecord.objects:type_name -> pelorus.tablet.v1.StoredObject
+	18, // 4: pelorus.tablet.v1.TrashRecord.objects:type_name -> pelorus.tablet.v1.StoredObject
 	2,  // 5: pelorus.tablet.v1.KeptTable.dependents:type_name -> pelorus.tablet.v1.TableDependents
 	4,  // 6: pelorus.tablet.v1.KeptTable.destination:type_name -> pelorus.tablet.v1.RestoreDestination
-	17, // 7: pelorus.tablet.v1.TableDependents.triggers:type_name -> pelorus.tablet.v1.StoredObject
+	18, // 7: pelorus.tablet.v1.TableDependents.triggers:type_name -> pelorus.tablet.v1.StoredObject
 	3,  // 8: pelorus.tablet.v1.TableDependents.keys:type_name -> pelorus.tablet.v1.KeptForeignKey
 	2,  // 9: pelorus.tablet.v1.RestoreDestination.dependents:type_name -> pelorus.tablet.v1.TableDependents
 	0,  // 10: pelorus.tablet.v1.KeepTablesRequest.record:type_name -> pelorus.tablet.v1.TrashRecord
 	0,  // 11: pelorus.tablet.v1.ReadTrashResponse.records:type_name -> pelorus.tablet.v1.TrashRecord
-	5,  // 12: pelorus.tablet.v1.AgentTrashService.KeepTables:input_type -> pelorus.tablet.v1.KeepTablesRequest
-	7,  // 13: pelorus.tablet.v1.AgentTrashService.ReturnTables:input_type -> pelorus.tablet.v1.ReturnTablesRequest
-	9,  // 14: pelorus.tablet.v1.AgentTrashService.ReadTrash:input_type -> pelorus.tablet.v1.ReadTrashRequest
-	11, // 15: pelorus.tablet.v1.AgentTrashService.RestoreTables:input_type -> pelorus.tablet.v1.RestoreTablesRequest
-	13, // 16: pelorus.tablet.v1.AgentTrashService.DiscardTrash:input_type -> pelorus.tablet.v1.DiscardTrashRequest
-	6,  // 17: pelorus.tablet.v1.AgentTrashService.KeepTables:output_type -> pelorus.tablet.v1.KeepTablesResponse
-	8,  // 18: pelorus.tablet.v1.AgentTrashService.ReturnTables:output_type -> pelorus.tablet.v1.ReturnTablesResponse
-	10, // 19: pelorus.tablet.v1.AgentTrashService.ReadTrash:output_type -> pelorus.tablet.v1.ReadTrashResponse
-	12, // 20: pelorus.tablet.v1.AgentTrashService.RestoreTables:output_type -> pelorus.tablet.v1.RestoreTablesResponse
-	14, // 21: pelorus.tablet.v1.AgentTrashService.DiscardTrash:output_type -> pelorus.tablet.v1.DiscardTrashResponse
-	17, // [17:22] is the sub-list for method output_type
-	12, // [12:17] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	15, // 12: pelorus.tablet.v1.RestoreTablesRequest.definers:type_name -> pelorus.tablet.v1.RestoreTablesRequest.DefinersEntry
+	5,  // 13: pelorus.tablet.v1.AgentTrashService.KeepTables:input_type -> pelorus.tablet.v1.KeepTablesRequest
+	7,  // 14: pelorus.tablet.v1.AgentTrashService.ReturnTables:input_type -> pelorus.tablet.v1.ReturnTablesRequest
+	9,  // 15: pelorus.tablet.v1.AgentTrashService.ReadTrash:input_type -> pelorus.tablet.v1.ReadTrashRequest
+	11, // 16: pelorus.tablet.v1.AgentTrashService.RestoreTables:input_type -> pelorus.tablet.v1.RestoreTablesRequest
+	13, // 17: pelorus.tablet.v1.AgentTrashService.DiscardTrash:input_type -> pelorus.tablet.v1.DiscardTrashRequest
+	6,  // 18: pelorus.tablet.v1.AgentTrashService.KeepTables:output_type -> pelorus.tablet.v1.KeepTablesResponse
+	8,  // 19: pelorus.tablet.v1.AgentTrashService.ReturnTables:output_type -> pelorus.tablet.v1.ReturnTablesResponse
+	10, // 20: pelorus.tablet.v1.AgentTrashService.ReadTrash:output_type -> pelorus.tablet.v1.ReadTrashResponse
+	12, // 21: pelorus.tablet.v1.AgentTrashService.RestoreTables:output_type -> pelorus.tablet.v1.RestoreTablesResponse
+	14, // 22: pelorus.tablet.v1.AgentTrashService.DiscardTrash:output_type -> pelorus.tablet.v1.DiscardTrashResponse
+	18, // [18:23] is the sub-list for method output_type
+	13, // [13:18] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_trash_proto_init() }
@@ -1174,7 +1189,7 @@ func file_pelorus_tablet_v1_trash_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_trash_proto_rawDesc), len(file_pelorus_tablet_v1_trash_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -51,19 +51,30 @@ func sourceLoginError(ep *discovery.Endpoint, err error) error {
 // SourceDatabases returns the names of all databases that the account of an import sees on its
 // source, which serves db.
 func (b *Backend) SourceDatabases(db *discovery.Database) (names []string, _ error) {
+	// The LIMIT overrides the server's sql_select_limit.
+	const query = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT 18446744073709551615"
+	err := b.querySource(db, query, func(row []string) { names = append(names, row[0]) })
+	return names, err
+}
+
+// SourceHasRow reports whether a query returns a row on the source that serves db.
+func (b *Backend) SourceHasRow(db *discovery.Database, query string) (hasRow bool, _ error) {
+	err := b.querySource(db, query, func([]string) { hasRow = true })
+	return hasRow, err
+}
+
+func (b *Backend) querySource(db *discovery.Database, query string, each func(row []string)) error {
 	sh := db.Shards[0]
 	ctx := b.WaitContext()
 	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, gatewayIdentity, nil, false)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer c.Release()
 	ctx, cancel := context.WithTimeout(ctx, b.cfg.WaitPrimary+b.cfg.AccountWait)
 	defer cancel()
-	// The LIMIT overrides the server's sql_select_limit.
-	const query = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT 18446744073709551615"
-	if err := c.EachRow(ctx, query, func(row []string) { names = append(names, row[0]) }); err != nil {
-		return nil, b.ConnectError(sh.Primary, err)
+	if err := c.EachRow(ctx, query, each); err != nil {
+		return b.ConnectError(sh.Primary, err)
 	}
-	return names, nil
+	return nil
 }

@@ -23,7 +23,7 @@ func (s *Session) sees(database string) bool {
 }
 
 // authorize is the authorize stage. It checks a plan, which may come from another user's session,
-// against the grants. It does not allocate unless it fails.
+// against the grants. It does not allocate unless it fails, or the plan has dynamic SQL.
 func (s *Session) authorize(p *plan.Plan) error {
 	if s.user.global.Has(grant.GlobalLevel) {
 		return nil
@@ -36,6 +36,11 @@ func (s *Session) authorize(p *plan.Plan) error {
 	}
 	if err := s.checkNeeds(p.Needs); err != nil {
 		return err
+	}
+	if p.Effects != nil && p.Effects.Dynamic && p.Fast != nil {
+		if err := s.checkDynamicSQL(p.Fast.Database); err != nil {
+			return err
+		}
 	}
 	// A statement can write without naming a table, as CALL does.
 	if s.user.readOnly && p.Writes() {

@@ -26,6 +26,9 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	if ddl.Of(q.tree) != nil && props.UsesXA(q.sql, s.back.Mode) {
 		return nil, backend.RefuseXA()
 	}
+	if err := s.checkNewCode(q); err != nil {
+		return nil, err
+	}
 	if s.back.Mode.MariaDB {
 		if err := ddl.CheckReplicable(q.tree); err != nil {
 			return nil, err

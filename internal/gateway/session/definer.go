@@ -2,15 +2,19 @@ package session
 
 import (
 	"cmp"
+	"context"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -42,10 +46,32 @@ func (s *Session) resolveDefiner(st *statement) ([]byte, error) {
 	definer := findDefiner(candidates, named, st.snap)
 	// A dump that was taken through a gateway names server accounts, and any user may load one.
 	isServerAccount := privilege.IsInternalAccount(d.User)
+	isSender := d.User == own.Name.User
+	if definer != nil {
+		isSender = definer.Name == own.Name
+	}
+
+	// The source of an import has its own accounts, and decides whether the clause may name one.
+	if !isSender && s.changedOnSource(&st.query) != nil {
+		return nil, nil
+	}
+	// As the administrator's, the object would open all databases to a user who can replace a
+	// routine that it calls. With the owner that a dump names, a copy would open the original.
+	belongsToNoUser := definer == nil || users.IsOwner(definer.Name)
+	if !isSender && belongsToNoUser && isAdministrator {
+		owner, err := s.ownerFor(st)
+		if err != nil {
+			return nil, err
+		}
+		if definer == nil || definer.Name != owner.Name {
+			s.addConditions("Warning", errcode.New(errcode.DefinerReplaced, named.SQL(), owner.Name.SQL()))
+		}
+		definer = owner
+	}
 
 	switch {
-	case definer == nil && d.User == own.Name.User, definer != nil && definer.Name == own.Name:
-	case definer == nil && (isAdministrator || isServerAccount):
+	case isSender:
+	case definer == nil && isServerAccount:
 		s.addConditions("Warning", errcode.New(errcode.DefinerReplaced, named.SQL(), own.Name.SQL()))
 	case definer == nil:
 		return nil, errcode.New(errcode.DefinerRefused, named.SQL(), "that needs the CREATE USER privilege")
@@ -57,33 +83,46 @@ func (s *Session) resolveDefiner(st *statement) ([]byte, error) {
 	return d.Replace(st.sql, "CURRENT_USER"), nil
 }
 
+// ownerFor returns the owner of the database in which st creates its object.
+func (s *Session) ownerFor(st *statement) (*users.Account, error) {
+	changed := databases.ChangedBy(ddl.Of(st.tree), s.back.Route.Scope.Database)
+	if len(changed) == 0 || changed[0] == "" {
+		return nil, errcode.New(errcode.NoDatabase)
+	}
+	database := changed[0]
+	name := users.Owner(database)
+	// The sender must not create an owner that it may not name.
+	if !s.user.account.Grants.On(database, "").Has(grant.DatabaseLevel) {
+		return nil, errcode.New(errcode.DefinerRefused, name.SQL(), "it has privileges that you lack")
+	}
+	if st.snap.Databases[database] == nil {
+		return nil, errcode.New(errcode.NoSuchDatabase, database)
+	}
+	find := func() *users.Account { return users.FindDefiner(s.shared.Accounts.All(), name, nil) }
+	if owner := find(); owner != nil {
+		return owner, nil
+	}
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), ownerTimeout)
+	defer cancel()
+	if _, err := users.EnsureOwner(ctx, s.shared.Topo, database); err != nil {
+		return nil, err
+	}
+	if err := s.shared.Accounts.Await(ctx, s.shared.Topo, name.User); err != nil {
+		return nil, err
+	}
+	if owner := find(); owner != nil {
+		return owner, nil
+	}
+	return nil, errcode.New(errcode.DefinerRefused, name.SQL(), "it has just been dropped")
+}
+
+// ownerTimeout limits the creation of a database's owner in the topology.
+const ownerTimeout = 10 * time.Second
+
 // findDefiner returns the one of the accounts that a DEFINER clause means, or nil.
 func findDefiner(accounts []*users.Account, named grant.Name, snap *discovery.Snapshot) *users.Account {
-	var namesakes []*users.Account
-	for _, account := range accounts {
-		if account.Name.User == named.User {
-			namesakes = append(namesakes, account)
-		}
-		if !strings.HasPrefix(named.User, flavor.UserAccountPrefix) {
-			continue
-		}
-		// The dump can be of a database in another keyspace.
-		for keyspace := range snap.Keyspaces {
-			if privilege.AccountName(account.Name, keyspace) == named.User {
-				return account
-			}
-		}
-	}
-	for _, account := range namesakes {
-		if strings.EqualFold(account.Name.Host, named.Host) {
-			return account
-		}
-	}
-	// Hosts change in a migration: app@localhost of a single server typically becomes app@'%'.
-	if len(namesakes) == 1 {
-		return namesakes[0]
-	}
-	return nil
+	// A dump can be of a database in another keyspace.
+	return users.FindDefiner(accounts, named, slices.Collect(maps.Keys(snap.Keyspaces)))
 }
 
 // withPlainDefiner extends the edit of a SHOW statement, which may be nil. A dump at a position of
@@ -106,7 +145,7 @@ func (s *Session) withPlainDefiner(st *statement, edit definitionEdit) definitio
 		if account := findDefiner(s.shared.Accounts.All(), grant.Name{User: d.User}, st.snap); account != nil {
 			user = account.Name
 		}
-		plain := privilege.PlainDefiner(d.User, user)
+		plain := privilege.PlainDefiner(user)
 		return string(d.Replace([]byte(definition), value.Ident(plain.User)+"@"+value.Ident(plain.Host)))
 	}
 }

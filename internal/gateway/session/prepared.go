@@ -86,6 +86,7 @@ func (s *Session) prepareOnce(t *text) error {
 	// A plan for a temporary table would outlive it, and miss the table that it has hidden.
 	needsTree := p.Class == plan.DDL || s.temporary.mayHide(snap)
 	needsSession := uses.SQL != nil || needsPinnedConn(uses, p) || needsTree
+	needsSession = needsSession || mustPlanAgain(snap, p)
 	if goesUnchanged(p) && !needsSession {
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
@@ -257,7 +258,8 @@ func (s *Session) preparedPlan(st *statement) *plan.Plan {
 	if !isCurrent || ps.Conversion != s.vars.Conversion() {
 		// The tree is not kept between commands, because it is many times the size of the text.
 		p, err := s.authorizedPlan(st.text, s.env(st.snap))
-		if err != nil || !goesUnchanged(p) { // running it as text reports the error
+		// Running it as text reports the error.
+		if err != nil || !goesUnchanged(p) || mustPlanAgain(st.snap, p) {
 			return nil
 		}
 		ps.Plan, ps.Version, ps.Conversion = p, st.snap.Version, s.vars.Conversion()

@@ -84,19 +84,38 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 	env := s.guardEnv(snap, db)
 	env.Whole = p.Fast != nil
 	verdict, err := sourceguard.Check(t.sql, t.tree, needs, env)
-	if err != nil {
+	// This refusal comes first, because err can show which other databases the source has.
+	if err := cmp.Or(s.unlessAdministrator(verdict.AdminOnly), err); err != nil {
 		return nil, err
 	}
 	// Only needs are checked again when another user finds the plan.
-	p.NoCache = p.NoCache || verdict.AdminOnly != nil
+	p.NoCache = p.NoCache || verdict.AdminOnly != nil || len(verdict.Unverified) > 0
 	// A change of these catalogs must discard the plan.
 	for _, name := range verdict.Catalogs {
 		if !slices.Contains(p.Databases, name) {
 			p.Databases = append(p.Databases, strings.Clone(name))
 		}
 	}
-	return verdict.Needs, s.unlessAdministrator(verdict.AdminOnly)
+	if len(verdict.Unverified) == 0 || s.user.global.Has(grant.GlobalLevel) {
+		return verdict.Needs, nil
+	}
+	if err := s.checkNeeds(verdict.Needs); err != nil {
+		return nil, err
+	}
+	for _, o := range verdict.Unverified {
+		runsAsCaller, err := s.back.SourceHasRow(db, o.InvokerQuery())
+		if err != nil {
+			return nil, err
+		}
+		if runsAsCaller {
+			return nil, o.Refusal(env.Workflow)
+		}
+	}
+	return verdict.Needs, nil
 }
+
+// mustPlanAgain reports whether p may have checks of guardSource that hold for only one execution.
+func mustPlanAgain(snap *discovery.Snapshot, p *plan.Plan) bool { return snap.HasSource && p.NoCache }
 
 // checkSparesCopies refuses a statement for shards that names a database which a source serves.
 // The shards would use the copy that the import is filling.
@@ -111,7 +130,8 @@ func (s *Session) checkSparesCopies(t *text, needs []plan.Need, snap *discovery.
 		names = append(names, sourceguard.Qualifiers(parse.Lexemes(t.sql, s.back.Mode))...)
 	}
 	for _, name := range names {
-		if db := snap.SourceDatabase(name); db != nil {
+		// A database that the user cannot see is like a missing one. The server denies its use.
+		if db := snap.SourceDatabase(name); db != nil && s.sees(name) {
 			what := "this use of " + name + " from another database"
 			return errcode.New(errcode.NotOnSource, what, db.Import.GetWorkflow())
 		}
@@ -136,6 +156,7 @@ func (s *Session) guardEnv(snap *discovery.Snapshot, db *discovery.Database) sou
 	return sourceguard.Env{
 		Workflow: db.Import.GetWorkflow(), Imported: db.Import.GetDatabases().GetList(),
 		Database: s.back.Route.Scope.Database, RunsIn: db.Name, Mode: s.back.Mode, SourceMode: sourceMode,
+		IsUTF8:       s.back.Settings == nil || !s.back.Settings.NonUTF8Client,
 		IsKnown:      func(name string) bool { return snap.Databases[name] != nil },
 		AllDatabases: func() ([]string, error) { return s.back.SourceDatabases(db) },
 		Catalog: func(name string) (*catalog.Database, error) {

@@ -2,12 +2,14 @@
 //
 // A shard checks each statement against the user's own server account, so planner.NeedsOf covers
 // only what the gateway does by itself. On a source, all users share the import's account. This
-// package makes the checks that are then missing, and refuses what it does not know. See
-// docs/design/import.md.
+// package makes the checks that are then missing, and refuses what it does not know. It never tries
+// to tell what stored code would do with that account. Only an administrator may create such code,
+// or use code that runs with the privileges of its caller. See docs/design/import.md.
 package sourceguard
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -36,6 +38,8 @@ type Env struct {
 	IsKnown func(database string) bool
 	// SourceMode is Mode with the source's flavor and version.
 	Mode, SourceMode parse.Mode
+	// IsUTF8 is true if that is the client's character set.
+	IsUTF8 bool
 
 	// AllDatabases lists the source's databases. Catalog returns an imported one, or nil. They are
 	// called only if needed.
@@ -51,12 +55,46 @@ type Verdict struct {
 	AdminOnly error
 	// Catalogs names the databases on whose catalogs the verdict depends.
 	Catalogs []string
+	// Unverified lists the routines that the statement calls, and the names in it that are or may
+	// be views. Unless the user is an administrator, the caller must ask the source before each
+	// execution whether one has SQL SECURITY INVOKER. A catalog would be too old for that, because
+	// the source's own accounts can change it.
+	Unverified []Object
+}
+
+// Object is a view or routine on the source.
+type Object struct {
+	// Kind is View, catalog.Function or catalog.Procedure.
+	Kind, Database, Name string
+}
+
+// View is the Object.Kind of a view.
+const View = "VIEW"
+
+// InvokerQuery returns a query that has a row if o exists and has SQL SECURITY INVOKER. The query
+// means the same in every sql_mode and character set.
+func (o Object) InvokerQuery() string {
+	text := func(s string) string { return fmt.Sprintf("_utf8mb4 x'%x'", s) }
+	// The LIMIT overrides the server's sql_select_limit.
+	const isInvoker = " AND SECURITY_TYPE <> 'DEFINER' LIMIT 1"
+	if o.Kind == View {
+		return "SELECT 1 FROM information_schema.VIEWS WHERE TABLE_SCHEMA = " + text(o.Database) +
+			" AND TABLE_NAME = " + text(o.Name) + isInvoker
+	}
+	return "SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = " + text(o.Database) +
+		" AND ROUTINE_TYPE = '" + o.Kind + "' AND ROUTINE_NAME = " + text(o.Name) + isInvoker
+}
+
+// Refusal returns the error for a user of o, if it has SQL SECURITY INVOKER.
+func (o Object) Refusal(workflow string) error {
+	return errcode.New(errcode.SourceNeedsAdmin,
+		strings.ToLower(o.Kind)+" "+o.Database+"."+o.Name+", which has SQL SECURITY INVOKER,", workflow)
 }
 
 // Check returns an error if no user may send a statement to the source. tree is nil if the parser
 // does not support it. named is the result of planner.NeedsOf.
 func Check(sql []byte, tree parse.Statement, named []plan.Need, env Env) (Verdict, error) {
-	c := &checker{Env: env, sql: sql, visited: map[grant.Object]bool{}}
+	c := &checker{Env: env, sql: sql}
 	c.verdict.AdminOnly = CheckComments(sql, env)
 	if tree == nil {
 		c.needAdministrator("a statement that the gateway cannot parse")
@@ -85,8 +123,7 @@ type checker struct {
 	// isQualified is true if it qualifies the names that depend on the session's database.
 	isQuery, isQualified bool
 
-	visited      map[grant.Object]bool // see useInvoker
-	allDatabases []string              // nil until needed
+	allDatabases []string // nil until needed
 	verdict      Verdict
 	err          error
 }
@@ -216,8 +253,30 @@ func (c *checker) write(t parse.TableName) {
 
 // useTable checks a name that may be that of a view.
 func (c *checker) useTable(database, name string) {
-	c.useInvoker(database, c.catalog(database), name)
+	db := c.catalog(database)
+	if db == nil {
+		return
+	}
+	if t := db.Table(name); t == nil || t.View != nil {
+		c.verify(Object{View, database, name})
+	}
 }
+
+// verify adds an object to Verdict.Unverified.
+func (c *checker) verify(o Object) {
+	switch {
+	// The name is in the client's character set, so the source may read it as another.
+	case !isASCII(o.Name) && !c.IsUTF8:
+		c.needAdministrator("a view or routine whose name is not in UTF-8")
+	case len(c.verdict.Unverified) == maxUnverified:
+		c.needAdministrator("a statement with this many views and routines")
+	case !slices.Contains(c.verdict.Unverified, o):
+		c.verdict.Unverified = append(c.verdict.Unverified, o)
+	}
+}
+
+// maxUnverified limits the queries that precede one statement.
+const maxUnverified = 64
 
 // catalog returns the definitions of an imported database, or nil.
 func (c *checker) catalog(database string) *catalog.Database {
@@ -236,15 +295,19 @@ func (c *checker) catalog(database string) *catalog.Database {
 }
 
 func (c *checker) function(f *parse.FuncCall) {
+	database := f.Schema.Name
+	if database == "" && c.Whole {
+		database = c.RunsIn
+	}
+	database = cmp.Or(database, c.Database, c.RunsIn)
 	switch {
 	case props.Call(f).Is(props.ServerFile):
 		c.deny("statements that use files")
 	case props.IsStored(f, c.Mode):
-		database := f.Schema.Name
-		if database == "" && c.Whole {
-			database = c.RunsIn
-		}
-		c.call(catalog.Function, cmp.Or(database, c.Database, c.RunsIn), f.Name)
+		c.call(catalog.Function, database, f.Name)
+	// A function that is built in for the gateway can be a stored one on an older source.
+	case c.catalog(database).Function(f.Name) != nil:
+		c.verify(Object{catalog.Function, database, f.Name})
 	}
 }
 
@@ -264,7 +327,7 @@ func (c *checker) call(kind, database, name string) {
 		missing := wire.Errorf(errno.NoSuchRoutine, "%s %s.%s does not exist", kind, database, name)
 		c.verdict.AdminOnly = cmp.Or(c.verdict.AdminOnly, error(missing))
 	}
-	c.useInvoker(database, db, name)
+	c.verify(Object{kind, database, name})
 }
 
 // show allows the statements that describe the imported databases or the server's capabilities.
@@ -344,10 +407,11 @@ func (c *checker) other(x *parse.OtherStmt) {
 	tokens := c.tokens().Within(x.Range())
 	switch {
 	case props.IsCompound(x):
-		c.newCode(c.RunsIn, tokens)
-	case tokens.Is("HANDLER"):
+		c.needAdministrator("a compound statement")
 		c.checkQualifiers(tokens)
-		c.runCode(c.RunsIn, tokens)
+	case tokens.Is("HANDLER"): // its table may be a view, and its condition has no tree
+		c.needAdministrator("HANDLER")
+		c.checkQualifiers(tokens)
 	case tokens.Is("HELP"), tokens.Empty(): // the latter is only a comment
 	case tokens.Is("SIGNAL"):
 		c.checkQualifiers(tokens)
@@ -374,7 +438,7 @@ func (c *checker) ddl(x *parse.DDLStmt) {
 	case "TABLE", "INDEX", "SEQUENCE":
 		c.tableDDL(x, database, tokens)
 	case "VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "PACKAGE BODY":
-		c.storedDDL(x, database, tokens)
+		c.storedDDL(x, database)
 	default:
 		c.deny(x.Verb + " " + x.Object)
 	}
@@ -389,6 +453,10 @@ func (c *checker) tableDDL(x *parse.DDLStmt, database string, tokens parse.Curso
 	renames := len(x.Tables) > 1 && (x.Verb == "RENAME" || x.Verb == "ALTER")
 	for i, t := range x.Tables {
 		isOldName := renames && i%2 == 0
+		// Under the name of a table, a view would escape the check until the catalogs are current.
+		if isOldName {
+			c.useTable(c.databaseOf(t), t.Name.Name)
+		}
 		switch {
 		case x.Temporary:
 		// A session needs no grants for a name that its temporary table has. These statements would
@@ -415,7 +483,7 @@ func (c *checker) tableDDL(x *parse.DDLStmt, database string, tokens parse.Curso
 	}
 }
 
-func (c *checker) storedDDL(x *parse.DDLStmt, database string, tokens parse.Cursor) {
+func (c *checker) storedDDL(x *parse.DDLStmt, database string) {
 	switch {
 	case x.Verb == "DROP" && x.Object == "TRIGGER":
 		c.need(grant.Trigger, database, "")
@@ -426,11 +494,9 @@ func (c *checker) storedDDL(x *parse.DDLStmt, database string, tokens parse.Curs
 	case x.Verb == "DROP" && x.Object != "EVENT":
 		c.need(grant.AlterRoutine, database, "")
 	case x.Verb == "DROP", x.Verb == "CHECK", x.Verb == "REPAIR":
-	case x.Stored == nil || tokens.Has("SONAME"):
-		c.needAdministrator(x.Verb + " " + x.Object)
+	// The import's account becomes the definer, and a user who may replace a routine that the
+	// object calls then has that account's privileges.
 	default:
-		// ALTER can turn an object with the rights of its invoker into one with its definer's.
-		c.useInvoker(database, c.catalog(database), x.Name.Name.Name)
-		c.newCode(database, tokens.Within(x.Stored.Body))
+		c.needAdministrator(x.Verb + " " + x.Object)
 	}
 }

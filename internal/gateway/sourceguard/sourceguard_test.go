@@ -68,8 +68,13 @@ const cases = `SELECT other.id FROM t AS other =>
 	ALTER TABLE t RENAME TO u => 'app'.'t'
 	ALTER TABLE t ADD c INT DEFAULT NEXTVAL(OTHER.s) => denied
 	CREATE OR REPLACE TABLE t (a INT) => 'app'.'t'
-	CREATE VIEW v AS SELECT * FROM logs.t => 'logs'.* 'app'.*
-	CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW SET NEW.password = NEW.server_id => 'app'.*
+	CREATE VIEW v AS SELECT * FROM logs.t => admin
+	CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW SET NEW.password = NEW.server_id => admin
+	CREATE PROCEDURE p() CALL q() => admin
+	ALTER PROCEDURE p SQL SECURITY INVOKER => admin
+	ALTER EVENT e ENABLE => admin
+	SET STATEMENT max_statement_time = 1 FOR CREATE VIEW v AS SELECT 1 => admin
+	HANDLER t OPEN => admin
 	CREATE PROCEDURE p() SELECT * FROM other.1t => denied
 	CREATE PROCEDURE p() SET @a = 1, PASSWORD = '' => admin
 	CREATE PROCEDURE p() SET @@local.'sql_log_bin' = 0 => admin
@@ -77,7 +82,7 @@ const cases = `SELECT other.id FROM t AS other =>
 	CREATE EVENT e ON SCHEDULE AT NOW() DO GRANT ALL ON *.* TO u => admin
 	CREATE FUNCTION f RETURNS INT SONAME 'f.so' => admin
 	BEGIN NOT ATOMIC EXECUTE IMMEDIATE @q; END => admin
-	BEGIN NOT ATOMIC DELETE FROM t; END => 'app'.*
+	BEGIN NOT ATOMIC DELETE FROM t; END => admin
 	STOP SLAVE => denied`
 
 func TestCheck(t *testing.T) {

@@ -255,6 +255,9 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Manifest: p.manifest,
 			Key: p.Conn.Pool().RecordKey(),
 		}
+		if id := p.Conn.Identity(); id != nil {
+			r.Account = id.Account
+		}
 		if p.Keyspace != parts[0].Keyspace {
 			for i := range parts {
 				if parts[i].Keyspace == p.Keyspace {

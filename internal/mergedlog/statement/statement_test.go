@@ -310,7 +310,7 @@ var texts = [][2]string{
 	{"CREATE TABLE `t` (`id` int) START TRANSACTION", "CREATE TABLE `t` (`id` int)"},
 	{"CREATE DEFINER=`plr_u_ann_x`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`ann`@`10.%` VIEW v AS SELECT 1"},
 	{"CREATE DEFINER=`plr_u_bob_x`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`dropped_user`@`%` VIEW v AS SELECT 1"},
-	{"CREATE DEFINER=`plr_owner`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`root`@`localhost` VIEW v AS SELECT 1"},
+	{"CREATE DEFINER=`plr_owner`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`dropped_user`@`%` VIEW v AS SELECT 1"},
 	{"ALTER TABLE t COMMENT '\n/* _pelorus:note e30 */'", "ALTER TABLE t COMMENT '\n/* _pelorus:note e30 */'"},
 	{"ALTER TABLE t AUTO_INCREMENT = 5" + ddlnote.Note{Scope: ddlnote.Hidden}.Comment(), ""},
 	{"/* pelorus:change keys */ ALTER TABLE t DROP FOREIGN KEY k", ""},

@@ -143,5 +143,5 @@ func (l logged) definerFor(account string) (_ grant.Name, err error) {
 	if strings.HasPrefix(account, flavor.UserAccountPrefix) {
 		user, err = l.User(account)
 	}
-	return privilege.PlainDefiner(account, user), err
+	return privilege.PlainDefiner(user), err
 }

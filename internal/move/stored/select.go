@@ -169,8 +169,7 @@ func (s *Selection) check(n *node, source *tabletv1.ReadObjectsResponse, scope S
 	case foreign >= 0:
 		s.refuse(n, "it uses database "+n.qualifiers[foreign]+", which the target servers do not have",
 			"move what it uses into database "+scope.From+", or drop it")
-	case system >= 0 && !strings.HasPrefix(n.GetDefiner(), flavor.UserAccountPrefix) &&
-		!strings.HasPrefix(n.GetDefiner(), flavor.OwnerAccount+"@"):
+	case system >= 0 && !strings.HasPrefix(n.GetDefiner(), flavor.UserAccountPrefix):
 		s.refuse(n, "it uses database "+n.qualifiers[system]+", on which its new definer has no privileges",
 			"remove that part, or drop it")
 	case scope.From != scope.To && slices.ContainsFunc(n.dynamic, func(text string) bool {

@@ -21,6 +21,9 @@ const (
 	LookupAccount     = AccountPrefix + "lookup"
 	// RecoveryAccount lacks the prefix, because its sessions must survive a fence.
 	RecoveryAccount = "pelorus_recovery"
+	// ProxyAccountPrefix starts the names of the accounts for replays that call routines. It lacks
+	// AccountPrefix for the same reason.
+	ProxyAccountPrefix = "pelorus_r_"
 )
 
 // KillProcedure lets the application account kill a session of any user. Its arguments are the

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -283,10 +284,14 @@ func (r *partRestore) advanceOwnSequences(
 }
 
 // createObjects creates the views and stored code, with the name of the copy in place of the
-// original's. They keep their definers: as the keyspace's owner, a user's routine could reach every
-// live database.
+// original's. Those of the original's owner pass to the copy's owner, and all others keep their
+// definers.
 func (r *partRestore) createObjects(ctx context.Context, o *original, contents *tabletv1.ExtractContents) error {
 	d, primaries, err := r.target(ctx)
+	if err != nil {
+		return err
+	}
+	definers, err := users.OwnerOfCopy(ctx, r.Topo, o.Keyspace, o.Name, d)
 	if err != nil {
 		return err
 	}
@@ -298,7 +303,8 @@ func (r *partRestore) createObjects(ctx context.Context, o *original, contents *
 			r.work.Note(stored.Describe(object), "left out: "+cmp.Or(object.GetProblem(), "packages are not supported"))
 			continue
 		}
-		translated := to.Translate(object, object.GetDefiner()) // which also disables an event
+		definer := cmp.Or(definers[object.GetDefiner()], object.GetDefiner())
+		translated := to.Translate(object, definer) // which also disables an event
 		switch object.GetKind() {
 		case stored.Sequence: // see createSequences
 		case stored.View:

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -116,12 +117,12 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 		}
 		// Users have other accounts in a renamed keyspace, and the transactions may fire triggers.
 		if r.keyspaces()[keyspace] != keyspace {
-			res, err := r.Agents.Agent(t).ReassignDefiners(ctx, connect.NewRequest(&tabletv1.ReassignDefinersRequest{}))
+			objects, err := schema.Client{Topo: r.Topo, Agents: r.Agents}.ReassignOn(ctx, t, nil, false)
 			if err != nil {
 				return err
 			}
-			if n := len(res.Msg.GetObjects()); n > 0 {
-				r.work.Note(keyspace+"/"+shard, fmt.Sprintf("%s now %s as the keyspace's owner",
+			if n := len(objects); n > 0 {
+				r.work.Note(keyspace+"/"+shard, fmt.Sprintf("%s now %s as the owner of each database",
 					prose.Count(n, "stored object"), prose.Pick(n, "runs", "run")))
 			}
 		}

@@ -15,6 +15,7 @@ import (
 
 	"filippo.io/age"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
 	"github.com/pelorusdb/pelorus/internal/api/specv1"
@@ -65,20 +66,40 @@ func join(t testing.TB, r *hostv1.Registry, n int, roles ...string) (*hostv1.Hos
 func TestJoinToken(t *testing.T) {
 	r, _ := newRegistry(t)
 	other, _ := newRegistry(t)
-	now, gateway := time.Now(), []string{"gateway"}
-	token, err := addToken(r, gateway, time.Hour, now)
+	now := time.Now()
+	token, err := addToken(r, &hostv1.CreateJoinTokenRequest{
+		ValidFor: durationpb.New(time.Hour), Roles: []string{"gateway"}, PublicNames: []string{"sql.example.com"},
+	}, now)
 	must(t, err)
 	must(t, CheckPin(token, r.GetTrustedCas()))
-	must(t, checkToken(r, token, gateway, now))
-	refusals := map[string]error{
-		"an added CA":      CheckPin(token, slices.Concat(r.GetTrustedCas(), other.GetTrustedCas())),
-		"another token":    checkToken(r, token+"x", gateway, now),
-		"more roles":       checkToken(r, token, Roles(), now),
-		"an expired token": checkToken(r, token, gateway, now.Add(61*time.Minute)),
+	const from = "10.0.0.2:4711"
+	check := func(token string, h *hostv1.Host, from string, now time.Time) error {
+		_, err := checkToken(r, token, h, from, now)
+		return err
 	}
-	h, _ := join(t, r, 2, "gateway")
-	remove(r, h)
-	refusals["a token from before a removal"] = checkToken(r, token, gateway, now)
+	h, _ := newHost(t, 2, "gateway")
+	h.PublicNames = []string{"sql.example.com"}
+	second, _ := newHost(t, 2, "gateway")
+	greedy, _ := newHost(t, 2, Roles()...)
+	impostor, _ := newHost(t, 2, "gateway")
+	impostor.PublicNames = []string{"api.example.com"}
+	must(t, check(token, second, from, now))
+	refusals := map[string]error{
+		"an added CA":         CheckPin(token, slices.Concat(r.GetTrustedCas(), other.GetTrustedCas())),
+		"another token":       check(token+"x", h, from, now),
+		"more roles":          check(token, greedy, from, now),
+		"an expired token":    check(token, h, from, now.Add(61*time.Minute)),
+		"another public name": check(token, impostor, from, now),
+		"another address":     check(token, h, "10.0.0.9:4711", now),
+	}
+	stored, err := checkToken(r, token, h, from, now)
+	must(t, err)
+	must(t, add(r, h))
+	useToken(stored, h)
+	must(t, check(token, h, from, now))
+	refusals["a second host"] = check(token, second, from, now)
+	remove(r, Find(r, h.GetName()))
+	refusals["a token from before a removal"] = check(token, h, from, now)
 	refusals["the keys of a removed host"] = add(r, h)
 	for name, err := range refusals {
 		if err == nil {
@@ -96,6 +117,8 @@ func TestHostCannotClaimAnothersIdentity(t *testing.T) {
 		"spelling":    func(h *hostv1.Host) { h.Address = new("::ffff:10.0.0.1") },
 		"key":         func(h *hostv1.Host) { h.Keys["gateway"] = first.Keys["control"] },
 		"role":        func(h *hostv1.Host) { h.Roles = []string{"admin"} },
+		"public name": func(h *hostv1.Host) { h.PublicNames = []string{"DB1"} },
+		"public IP":   func(h *hostv1.Host) { h.PublicNames = []string{"::ffff:10.0.0.1"} },
 		"member name": func(h *hostv1.Host) { h.PublicNames = []string{certs.PeerName} },
 	} {
 		h, _ := newHost(t, 2, Roles()...)

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"filippo.io/age"
@@ -142,15 +143,30 @@ func Validate(h *hostv1.Host) error {
 		return invalid("host name %.64q must have 1 to 48 lowercase letters, digits and hyphens", h.GetName())
 	case !isCanonical || address.IsUnspecified():
 		return invalid("address %.64q must be an IP address of the host, in its shortest form", h.GetAddress())
-	case len(h.GetPublicNames()) > maxPublicNames:
-		return invalid("a host can have at most %d public names", maxPublicNames)
 	}
-	for _, name := range h.GetPublicNames() {
+	return errors.Join(checkPublicNames(h.GetPublicNames()), checkRoles(h.GetRoles()))
+}
+
+func checkPublicNames(names []string) error {
+	if len(names) > maxPublicNames {
+		return invalid("there can be at most %d public names", maxPublicNames)
+	}
+	for _, name := range names {
 		if !publicNamePattern.MatchString(name) {
 			return invalid("public name %.64q is not a DNS name or IP address", name)
 		}
 	}
-	return checkRoles(h.GetRoles())
+	return nil
+}
+
+// isKnownAs reports whether one of the names is the name or the address of a host.
+func isKnownAs(h *hostv1.Host, names []string) bool {
+	return slices.ContainsFunc(names, func(name string) bool {
+		if address, err := netip.ParseAddr(name); err == nil {
+			name = address.Unmap().String()
+		}
+		return name == h.GetAddress() || strings.EqualFold(strings.TrimSuffix(name, "."), h.GetName())
+	})
 }
 
 // add registers a host, unless it already is registered.
@@ -197,6 +213,10 @@ func add(r *hostv1.Registry, claimed *hostv1.Host) error {
 		case other.GetName() == h.GetName(), other.GetAddress() == h.GetAddress(), sharesKey:
 			return refused("host %s at %s has the same name, address or key; to replace it, first run "+
 				"`pelorus host remove %[1]s`", other.GetName(), other.GetAddress())
+		// Hosts can share a public name, but a host's own name and address identify it.
+		case isKnownAs(other, h.GetPublicNames()), isKnownAs(h, other.GetPublicNames()):
+			return refused("host %s has the name or address of this host as a public name, or the reverse; "+
+				"choose other names", other.GetName())
 		}
 	}
 	switch {

@@ -80,21 +80,23 @@ func (m *Manager) JoinHost(
 		return nil, denied(errors.New("joining requires TLS"))
 	}
 	claimed := req.Msg.GetHost()
-	authorize := func(r *hostv1.Registry) error {
-		return checkToken(r, req.Msg.GetToken(), claimed.GetRoles(), time.Now())
+	authorize := func(r *hostv1.Registry) (*hostv1.JoinToken, error) {
+		return checkToken(r, req.Msg.GetToken(), claimed, req.Peer().Addr, time.Now())
 	}
 	m.joinsOnce.Do(func() { m.joins = rate.NewLimiter(unknownTokensPerSecond, unknownTokenBurst) })
-	if err := authorize(m.Store.cached().registry); err != nil && !m.joins.Allow() {
+	if _, err := authorize(m.Store.cached().registry); err != nil && !m.joins.Allow() {
 		return nil, err
 	}
 	r, err := m.Store.update(ctx, func(r *hostv1.Registry) error {
-		if err := authorize(r); err != nil {
+		token, err := authorize(r)
+		if err != nil {
 			return err
 		}
 		isRepeated := Find(r, claimed.GetName()) != nil
 		if err := add(r, claimed); err != nil || isRepeated {
 			return err
 		}
+		useToken(token, claimed)
 		return m.Cluster.AdmitProvider(ctx, claimed.GetName())
 	})
 	entry := audit.Entry{
@@ -164,7 +166,7 @@ func (m *Manager) CreateJoinToken(
 ) (*connect.Response[hostv1.CreateJoinTokenResponse], error) {
 	var token string
 	r, err := m.Store.update(ctx, func(r *hostv1.Registry) (err error) {
-		token, err = addToken(r, req.Msg.GetRoles(), req.Msg.GetValidFor().AsDuration(), time.Now())
+		token, err = addToken(r, req.Msg, time.Now())
 		return err
 	})
 	if err != nil {
@@ -172,6 +174,17 @@ func (m *Manager) CreateJoinToken(
 	}
 	control := Addr(m.own(r), ControlPort)
 	return connect.NewResponse(&hostv1.CreateJoinTokenResponse{Token: &token, Control: &control}), nil
+}
+
+// RevokeJoinTokens implements the API.
+func (m *Manager) RevokeJoinTokens(
+	ctx context.Context, _ *connect.Request[hostv1.RevokeJoinTokensRequest],
+) (*connect.Response[hostv1.RevokeJoinTokensResponse], error) {
+	_, err := m.Store.update(ctx, func(r *hostv1.Registry) error {
+		r.JoinTokens = nil
+		return nil
+	})
+	return connect.NewResponse(&hostv1.RevokeJoinTokensResponse{}), err
 }
 
 // ListHosts implements the API.

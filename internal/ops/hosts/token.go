@@ -7,11 +7,11 @@ import (
 	"encoding/base32"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/hostv1"
@@ -44,11 +44,12 @@ func CheckPin(token string, trustedCAs []byte) error {
 	return nil
 }
 
-func addToken(r *hostv1.Registry, roles []string, validity time.Duration, now time.Time) (string, error) {
+func addToken(r *hostv1.Registry, req *hostv1.CreateJoinTokenRequest, now time.Time) (string, error) {
+	validity := req.GetValidFor().AsDuration()
 	if validity <= 0 || validity > maxTokenValidity {
 		return "", invalid("the lifetime of a join token must be positive and at most %v", maxTokenValidity)
 	}
-	if err := checkRoles(roles); err != nil {
+	if err := errors.Join(checkRoles(req.GetRoles()), checkPublicNames(req.GetPublicNames())); err != nil {
 		return "", err
 	}
 	r.JoinTokens = slices.DeleteFunc(r.JoinTokens, func(t *hostv1.JoinToken) bool {
@@ -59,24 +60,51 @@ func addToken(r *hostv1.Registry, roles []string, validity time.Duration, now ti
 	}
 	token := tokenPrefix + rand.Text() + "." + pin(r.GetTrustedCas())
 	sum := sha256.Sum256([]byte(token))
-	r.JoinTokens = append(r.JoinTokens,
-		&hostv1.JoinToken{Sha256: sum[:], Expires: timestamppb.New(now.Add(validity)), Roles: roles})
+	r.JoinTokens = append(r.JoinTokens, &hostv1.JoinToken{
+		Sha256: sum[:], Expires: timestamppb.New(now.Add(validity)), Roles: req.GetRoles(),
+		MaxHosts: new(max(req.GetMaxHosts(), 1)), PublicNames: req.GetPublicNames(),
+	})
 	return token, nil
 }
 
-// checkToken fails unless a token admits a host with the given roles.
-func checkToken(r *hostv1.Registry, token string, roles []string, now time.Time) error {
+// checkToken returns the stored form of a token, if it admits a host that has called from the
+// HOST:PORT from.
+func checkToken(
+	r *hostv1.Registry, token string, h *hostv1.Host, from string, now time.Time,
+) (*hostv1.JoinToken, error) {
 	sum := sha256.Sum256([]byte(token))
-	for _, t := range r.GetJoinTokens() {
-		if subtle.ConstantTimeCompare(sum[:], t.GetSha256()) != 1 || now.After(t.GetExpires().AsTime()) {
-			continue
-		}
-		if slices.ContainsFunc(roles, func(role string) bool { return !slices.Contains(t.GetRoles(), role) }) {
-			return connect.NewError(connect.CodePermissionDenied,
-				fmt.Errorf("the join token allows only --roles %s", strings.Join(t.GetRoles(), ",")))
-		}
-		return nil
+	at := slices.IndexFunc(r.GetJoinTokens(), func(t *hostv1.JoinToken) bool {
+		return subtle.ConstantTimeCompare(sum[:], t.GetSha256()) == 1 && !now.After(t.GetExpires().AsTime())
+	})
+	if at < 0 {
+		return nil, denied(
+			errors.New("the join token is unknown, withdrawn or expired; create one with `pelorus host token`"))
 	}
-	return connect.NewError(connect.CodePermissionDenied,
-		errors.New("the join token is unknown, withdrawn or expired; create one with `pelorus host token`"))
+	t := r.GetJoinTokens()[at]
+	// A host may repeat its call.
+	if len(t.GetUsedBy()) >= int(t.GetMaxHosts()) && !slices.Contains(t.GetUsedBy(), Fingerprint(h)) {
+		return nil, denied(errors.New("the join token is used up; create another with `pelorus host token`"))
+	}
+	if slices.ContainsFunc(h.GetRoles(), func(role string) bool { return !slices.Contains(t.GetRoles(), role) }) {
+		return nil, denied(fmt.Errorf("the join token allows only --roles %s", strings.Join(t.GetRoles(), ",")))
+	}
+	// Clients trust the CA for these names, so a host could pose as another one or a load balancer.
+	certified := h.GetPublicNames()
+	if caller, err := netip.ParseAddrPort(from); err != nil || caller.Addr().Unmap().String() != h.GetAddress() {
+		certified = append([]string{h.GetAddress()}, certified...)
+	}
+	for _, name := range certified {
+		if !slices.Contains(t.GetPublicNames(), name) {
+			return nil, denied(fmt.Errorf("the join token does not allow a certificate for %.64q; create one with "+
+				"`pelorus host token --public-names`", name))
+		}
+	}
+	return t, nil
+}
+
+// useToken counts a host that has joined with a token.
+func useToken(t *hostv1.JoinToken, h *hostv1.Host) {
+	if !slices.Contains(t.GetUsedBy(), Fingerprint(h)) {
+		t.UsedBy = append(t.UsedBy, Fingerprint(h))
+	}
 }

@@ -22,11 +22,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
-	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -324,41 +322,6 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 	}
 }
 
-// definerMap returns a function that gives an object's definer on the targets. An object of a
-// gateway user stays with that user. The targets lack other accounts, so the keyspace's owner takes
-// those objects, and the original source gets its own definers back.
-func (j *Job) definerMap(ctx context.Context, m *reshardv1.Movement) (func(*stored.Object) string, error) {
-	const owner = flavor.OwnerAccount + "@%"
-	accounts := map[string]string{}
-	known := stored.Index(m.GetObjects())
-	isImport := IsExternal(m.GetSources()[0]) || IsExternal(m.GetTargets()[0])
-	if move.AcrossKeyspaces(m) && !isImport { // a user has one account per keyspace
-		list, err := j.Topo.Users(ctx)
-		if err != nil {
-			return nil, err
-		}
-		for _, rec := range list {
-			for _, user := range users.Accounts(rec) {
-				in := func(e *reshardv1.MovementEnd) string {
-					return privilege.AccountName(user.Name, e.GetKeyspace()) + "@%"
-				}
-				accounts[in(m.GetSources()[0])] = in(m.GetTargets()[0])
-			}
-		}
-	}
-	return func(o *stored.Object) string {
-		switch definer, original := o.GetDefiner(), known[stored.IDOf(o)].GetOriginalDefiner(); {
-		case accounts[definer] != "":
-			return accounts[definer]
-		case strings.HasPrefix(definer, flavor.UserAccountPrefix) && !isImport:
-			return definer
-		case move.IsReverse(m) && original != "":
-			return original
-		}
-		return owner
-	}, nil
-}
-
 // objectWriter returns an Action that gives a target the planned objects for which want is true. m
 // must be the movement at the given revision. If want accepts triggers, the streams must be
 // stopped.
@@ -366,6 +329,10 @@ func (j *Job) objectWriter(
 	ctx context.Context, m *reshardv1.Movement, revision int64, plans objectPlans,
 	want func(part *reshardv1.Movement, kind string) bool,
 ) (Action, error) {
+	definers, err := j.readDefiners(ctx, m)
+	if err != nil {
+		return nil, err
+	}
 	var writers []*partWriter
 	for _, part := range move.Parts(m) {
 		plan := plans[move.SourceDatabase(part)]
@@ -373,8 +340,8 @@ func (j *Job) objectWriter(
 			continue
 		}
 		writer := &partWriter{part: part, plan: plan, want: func(kind string) bool { return want(part, kind) }}
-		var err error
-		if writer.definer, err = j.definerMap(ctx, part); err != nil {
+		writer.definer = definers.of(part)
+		if err := j.createOwner(ctx, definers, part, plan); err != nil {
 			return nil, err
 		}
 		if slices.ContainsFunc(part.GetObjects(), (*reshardv1.MovedObject).GetHomeOnly) {
@@ -412,7 +379,7 @@ type partWriter struct {
 	part    *reshardv1.Movement
 	plan    *objectPlan
 	want    func(kind string) bool
-	definer func(*stored.Object) string
+	definer func(*stored.Object) newDefiner
 	// home is the index of the target that gets the objects with MovedObject.home_only.
 	home int
 }
@@ -441,7 +408,10 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 		own := !move.Reshards(m) && r.GetShared() && hadItBefore
 		belongsHere := isHome || !r.GetHomeOnly()
 		if pw.want(o.GetKind()) && belongsHere && !own {
-			req.Create = append(req.Create, to.Translate(o, pw.definer(o)))
+			definer := pw.definer(o)
+			translated := to.Translate(o, definer.account)
+			translated.MayReplaceDefiner = &definer.mayBeReplaced
+			req.Create = append(req.Create, translated)
 		}
 	}
 	req.Drop = recorded(m, func(r *reshardv1.MovedObject) bool {
@@ -549,7 +519,8 @@ func (j *Job) copyObjects(
 			errs[i] = nil
 		}
 	}
-	if err := preflight.Report(append(errs, checkTriggerCount(m))...); err != nil || w.Dry() {
+	errs = append(errs, checkTriggerCount(m), j.checkOwners(ctx, m, plans))
+	if err := preflight.Report(errs...); err != nil || w.Dry() {
 		return err
 	}
 	// The names are recorded before the objects are created, so that a cancel can find them.

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -98,6 +99,9 @@ func (c Client) Apply(
 	// after the caller has left.
 	call.ID = cmp.Or(call.ID, request.NewID())
 	b := &batch{Client: c, call: call, database: d.DBName, statements: slices.Clone(statements)}
+	if b.authors, err = c.findAuthors(ctx, d, b.statements); err != nil {
+		return nil, err
+	}
 	b.setPrimaries(primaries)
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: new(false)}
 	if usesJournal {
@@ -187,6 +191,8 @@ type batch struct {
 	results    []*controlv1.ShardSchemaResult // in the order of primaries
 	// onlyOn has the shard of each statement that the other shards skip, by the statement's index.
 	onlyOn map[int]string
+	// authors says which statements run as a user.
+	authors authors
 }
 
 // setPrimaries starts new results.
@@ -202,18 +208,29 @@ func (b *batch) setPrimaries(primaries []Primary) {
 
 // runUntil has each primary go on until it has run the first end statements, or one has failed.
 func (b *batch) runUntil(ctx context.Context, end int) {
+	start := end
+	for _, r := range b.results {
+		start = min(start, int(r.GetStatementsDone()))
+	}
+	accounts, err := b.accountsOf(ctx, b.authors, start, end)
+	if err != nil {
+		b.stop(err)
+		return
+	}
 	var group errgroup.Group
 	group.SetLimit(MaxParallelShards)
 	for i, p := range b.primaries {
 		group.Go(func() error {
-			b.runOn(ctx, p, b.results[i], end)
+			b.runOn(ctx, p, b.results[i], end, accounts)
 			return nil
 		})
 	}
 	_ = group.Wait() // each result carries its own error
 }
 
-func (b *batch) runOn(ctx context.Context, p Primary, out *controlv1.ShardSchemaResult, end int) {
+func (b *batch) runOn(
+	ctx context.Context, p Primary, out *controlv1.ShardSchemaResult, end int, accounts map[int]privilege.Account,
+) {
 	began := time.Now()
 	agent := b.Agents.Agent(p.Tablet)
 	for i := int(out.GetStatementsDone()); i < end && out.Error == nil; i++ {
@@ -224,6 +241,10 @@ func (b *batch) runOn(ctx context.Context, p Primary, out *controlv1.ShardSchema
 		req := connect.NewRequest(&tabletv1.ExecuteSqlRequest{
 			Sql: &b.statements[i], Database: &b.database, AsOwner: new(true),
 		})
+		if account, ok := accounts[i]; ok {
+			req.Msg.Account = &account.Name
+			req.Msg.AccountVersion = new(account.Version())
+		}
 		b.call.Part(i).SetHeaders(req.Header())
 		if _, err := agent.ExecuteSql(ctx, req); err != nil {
 			setError(out, err)
@@ -299,15 +320,14 @@ func (c Client) ReassignDefiners(
 	for _, p := range primaries {
 		began := time.Now()
 		result := &controlv1.ShardSchemaResult{Shard: &p.Shard, Tablet: p.Tablet.Alias}
-		r, err := c.Agents.Agent(p.Tablet).ReassignDefiners(ctx,
-			connect.NewRequest(&tabletv1.ReassignDefinersRequest{DryRun: m.DryRun, Database: m.Keyspace}))
+		objects, err := c.ReassignOn(ctx, p.Tablet, m.Keyspace, m.GetDryRun())
 		if err != nil {
 			result.Error = new(err.Error())
 			resp.Complete = new(false)
 		} else {
-			resp.Statements = append(resp.Statements, r.Msg.GetObjects()...)
+			resp.Statements = append(resp.Statements, objects...)
 			if !m.GetDryRun() {
-				result.StatementsDone = new(uint32(len(r.Msg.GetObjects())))
+				result.StatementsDone = new(uint32(len(objects)))
 			}
 		}
 		result.Duration = durationpb.New(time.Since(began))

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/ddlv1"
 	"github.com/pelorusdb/pelorus/internal/ddljournal"
@@ -18,9 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
@@ -34,6 +37,10 @@ import (
 // These are the server IDs with which binlogs are searched. They are above those of row streams and
 // of the archiver.
 const firstSearchID, searchIDCount = 4_291_000_000, 1_000_000
+
+// accountWait limits the wait for the server account of a user, which is tried every
+// accountPollInterval.
+const accountWait, accountPollInterval = 30 * time.Second, 50 * time.Millisecond
 
 // DDLKind returns the kind of workflow with which a control node finishes DDL statements.
 func (c Client) DDLKind(log *slog.Logger) run.Kind { return ddljournal.Kind(c.Topo, cluster{c}, log) }
@@ -81,6 +88,13 @@ func (k cluster) Connect(
 	}
 	cfg := client.Config{Addr: addr, User: login.User, Password: login.Secret(), Database: d.DBName}
 	conn, err := client.Dial(ctx, cfg)
+	// The agent may not have created the account of a new user yet.
+	for deadline := time.Now().Add(accountWait); session.User != nil && errno.IsLoginDenied(err); {
+		if time.Now().After(deadline) || retry.Sleep(ctx, accountPollInterval) != nil {
+			break
+		}
+		conn, err = client.Dial(ctx, cfg)
+	}
 	if err != nil {
 		// The cause is kept as text, because a server's error is not a response to the statement.
 		return nil, errcode.Wrap(errcode.ServerUnreachable, errors.New(err.Error()), addr)
@@ -105,27 +119,33 @@ func (k cluster) loginOf(ctx context.Context, user *ddlv1.User, keyspace string)
 	if user == nil {
 		return k.c.DBA.Derive(flavor.OwnerAccount, ""), nil
 	}
-	record, _, err := k.c.Topo.User(ctx, user.GetName())
+	account, err := k.c.accountOf(ctx, user, keyspace)
+	return k.c.App.Derive(account.Name, account.Version()), err
+}
+
+// accountOf returns a user's account on the servers of a keyspace.
+func (c Client) accountOf(ctx context.Context, user *ddlv1.User, keyspace string) (privilege.Account, error) {
+	record, _, err := c.Topo.User(ctx, user.GetName())
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
-		return credentials.Login{}, err
+		return privilege.Account{}, err
 	}
 	accounts := users.Accounts(record)
 	i := slices.IndexFunc(accounts, func(a users.Account) bool {
 		return a.Name.Host == user.GetHost() && a.ID == user.GetId()
 	})
 	if i < 0 {
-		return credentials.Login{}, run.Permanent(errcode.Refused("user %s, who sent the statement, no longer exists; "+
+		return privilege.Account{}, run.Permanent(errcode.Refused("user %s, who sent the statement, no longer exists; "+
 			`run it on the shards that lack it with "pelorus schema apply --shards", and resume the workflow`,
 			user.GetName()))
 	}
-	inputs, err := k.c.Topo.VSchemaInputs(ctx)
-	rules, _, rulesErr := k.c.Topo.RoutingRules(ctx)
+	inputs, err := c.Topo.VSchemaInputs(ctx)
+	rules, _, rulesErr := c.Topo.RoutingRules(ctx)
 	if err := cmp.Or(err, rulesErr); err != nil {
-		return credentials.Login{}, err
+		return privilege.Account{}, err
 	}
 	a := accounts[i]
-	account := privilege.ForUser(a.Name, a.Grants, a.GrantsID, keyspace, privilege.NewLinks(inputs, rules.GetJson()))
-	return k.c.App.Derive(account.Name, account.Version()), nil
+	links := privilege.NewLinks(inputs, rules.GetJson())
+	return privilege.ForUser(a.Name, a.Grants, a.GrantsID, keyspace, links), nil
 }
 
 func (k cluster) HasLogged(ctx context.Context, database, shard, after string, sql []byte) (found bool, _ error) {

@@ -25,7 +25,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -142,10 +141,6 @@ func (s *script) finish(ctx context.Context) {
 // parse returns a statement as the servers get it, and its tree or nil.
 func (s *script) parse(text string) ([]byte, parse.Statement) {
 	sql := []byte(text)
-	// The account of schema apply can name no other definer.
-	if d, ok := privilege.FindDefiner(sql, s.mode); ok {
-		sql = d.Replace(sql, "CURRENT_USER")
-	}
 	tree, err := parse.Parse(sql, s.mode)
 	if err != nil { // the servers report it
 		return sql, nil
@@ -300,6 +295,9 @@ func (s *script) runStatement(ctx context.Context) error {
 		Direct: s.isDirect || fillsEachShard || b.onlyOn[s.next] != "",
 		Name:   s.namePrefix() + strconv.Itoa(s.next), RequestDigest: b.call.Digest,
 		Interrupt: ctx, Progress: new(ddljournal.Progress),
+	}
+	if statement.Session.User, err = s.c.authorOf(ctx, b.authors, s.next); err != nil {
+		return err
 	}
 	// The journal would run these two kinds differently.
 	if !fillsEachShard && b.onlyOn[s.next] == "" {

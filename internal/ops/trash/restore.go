@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
@@ -351,11 +352,18 @@ func planVSchema(
 func (s Service) callAgents(
 	ctx context.Context, r restore, d *topo.Database, dryRun bool,
 ) (*tabletv1.RestoreTablesResponse, error) {
+	var definers map[string]string
+	if !dryRun {
+		var err error
+		if definers, err = users.OwnerOfCopy(ctx, s.Topo, d.Keyspace, r.database(), d); err != nil {
+			return nil, err
+		}
+	}
 	responses := make([]*tabletv1.RestoreTablesResponse, len(r.shards))
 	err := each(r.shards, func(i int, sh *shard) error {
 		resp, err := s.Trash(sh.primary).RestoreTables(ctx, connect.NewRequest(&tabletv1.RestoreTablesRequest{
 			Id: r.first().Id, Database: new(r.database()), DbName: &d.DBName, Table: &r.table, Into: &r.newName,
-			DryRun: &dryRun,
+			DryRun: &dryRun, Definers: definers,
 		}))
 		if err == nil {
 			responses[i] = resp.Msg

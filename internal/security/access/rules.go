@@ -164,7 +164,8 @@ func ControlRules() Rules {
 	r.add(hosts, Rule{Public: true}, "GetTrust JoinHost") // JoinHost checks and audits its own token
 	r.add(hosts, quiet(certs.Host), "SyncHost")
 	r.add(hosts, quiet(certs.UserRoles()...), "ListHosts")
-	r.add(hosts, allow(certs.Admin), "CreateJoinToken RemoveHost RotateSecrets ReadAccessFile WriteAccessFile")
+	r.add(hosts, allow(certs.Admin), `CreateJoinToken RevokeJoinTokens RemoveHost RotateSecrets
+		ReadAccessFile WriteAccessFile`)
 	const activity = "/pelorus.activity.v1.ActivityService/"
 	r.add(activity, quiet(certs.UserRoles()...), "GetActivity") // its handler shows literals only to admins
 	r.add(activity, allow(certs.Operator, certs.Admin), "EndSession")

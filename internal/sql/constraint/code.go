@@ -363,7 +363,37 @@ func (x *code) elsewhere(what string) *Fault {
 	return f
 }
 
+// checkForeignTables records a fault if code of a spread database names a table of another
+// database. The fault is the same whether or not that table exists, because the author of the code
+// may have no right to know.
+func (x *code) checkForeignTables(stmt parse.Statement) {
+	check := func(name parse.TableName) {
+		if x.isOwnDatabase(name.Schema.Name) || semantics.IsSystemSchema(name.Schema.Name) {
+			return
+		}
+		// A routing rule may lead back to this database.
+		t, err := x.VSchema.FindTable(x.database.Name, name.Schema.Name, name.Name.Name)
+		if err != nil || t.Database != x.database {
+			x.fail(t, x.elsewhere("its use of table "+name.Name.Name))
+		}
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch n := n.(type) {
+		case *parse.TableRef:
+			check(n.Table)
+		case *parse.TableStmt:
+			check(n.Table)
+		case *parse.InsertStmt:
+			check(n.Table)
+		}
+		return true
+	})
+}
+
 func (x *code) statement(text string, stmt parse.Statement) {
+	if x.database.Sharded {
+		x.checkForeignTables(stmt)
+	}
 	bound, err := semantics.Bind([]byte(text), stmt, semantics.Env{
 		VSchema: x.VSchema, Catalog: x.Catalog, Database: x.database.Name, Mode: x.mode,
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -198,6 +199,10 @@ func (b *builder) checkCodeBeside(x *parse.DDLStmt, database *vschema.Database) 
 			continue
 		}
 		name := semantics.DeclaredName(b.env.Catalog, other, tokens[i+2].Name)
+		// A refusal would show that the table exists, and where. The server denies its use anyway.
+		if b.env.Privileges != nil && b.env.Privileges(other.Name, name)&grant.DatabaseLevel == 0 {
+			continue
+		}
 		t := cmp.Or(other.Resolve(name), &vschema.Table{Database: other, Name: name})
 		if err := checkBeside(strings.ToLower(x.Object)+" "+x.Name.Name.Name, database, t); err != nil {
 			return err

@@ -5,7 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -47,7 +49,8 @@ func testDumpWithDefiners(t *testing.T, c *cluster.Cluster) {
 		addr, from = c.Gateway, to
 
 		again := run(t, c, nil, dump, append(append(clientArgs(addr), options...), from)...)
-		if strings.Count(again, "DEFINER=`plr_u_author_") != 4 || strings.Count(again, "DEFINER=`plr_u_root_") != 1 {
+		owner := "DEFINER=`" + privilege.AccountName(users.Owner(to), "app")
+		if strings.Count(again, "DEFINER=`plr_u_author_") != 4 || strings.Count(again, owner) != 1 {
 			t.Errorf("the definers in %s are wrong:\n%s", to, again)
 		}
 	}

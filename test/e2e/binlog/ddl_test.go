@@ -144,8 +144,19 @@ func (l ddlLog) storedCode() {
 	l.shows("CREATE TRIGGER count_task BEFORE INSERT ON task FOR EACH ROW SET NEW.n = NEW.id + 1",
 		byRoot+"TRIGGER count_task ...")
 	l.fill("task", 8, "#, 0")
+	// The journal of the replica must not show these statements.
+	unlogged, err := l.replica.DB.Conn(l.t.Context())
+	l.must(err)
+	defer unlogged.Close()
+	for _, statement := range []string{
+		"SET sql_log_bin = 0", "CREATE USER 'owner:shop' ACCOUNT LOCK", "GRANT ALL ON shop.* TO 'owner:shop'",
+		"SET sql_log_bin = 1",
+	} {
+		_, err := unlogged.ExecContext(l.t.Context(), statement)
+		l.must(err)
+	}
 	l.Pelorus("schema", "apply", keyspace, "--sql", "CREATE VIEW numbers AS SELECT n FROM task")
-	l.expect("CREATE ...DEFINER=`root`@`localhost` ...VIEW `numbers` AS ...")
+	l.expect("CREATE ...DEFINER=`owner:shop`@`%` ...VIEW `numbers` AS ...")
 	l.check(keyspace)
 	l.must(l.replica.CompareQuery(l.t.Context(), l.db, "SELECT * FROM shop.numbers"))
 

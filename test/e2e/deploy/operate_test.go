@@ -181,7 +181,7 @@ func (j *joined) replaceFirstHost() {
 	j.run(j.db2, "pelorus host remove db1")
 	j.wantFailure(j.db4, "pelorus host join 10.0.0.2 "+j.firstToken, "withdrawn")
 	j.wantFailure(j.db4, "sleep 1; "+j.run(j.db2, "pelorus host token --valid-for 1s 2>/dev/null"), "expired")
-	j.join(j.db4, "")
+	j.join(j.db4, "--roles control,tablet,gateway")
 	j.awaitMembers("db2", "db3", "db4")
 	j.awaitHealthy()
 	j.run(j.db2, `pelorus spec show --wait
@@ -232,7 +232,7 @@ func (j *joined) removeRunningHost() {
 
 func (j *joined) rejoin() {
 	j.run(j.db3, "pelorus host reset --delete-data")
-	j.join(j.db3, "")
+	j.join(j.db3, "--roles control,tablet,gateway")
 	j.awaitMembers("db2", "db3", "db4")
 	j.awaitHealthy()
 }

@@ -44,6 +44,9 @@ const (
 	// HostServiceCreateJoinTokenProcedure is the fully-qualified name of the HostService's
 	// CreateJoinToken RPC.
 	HostServiceCreateJoinTokenProcedure = "/pelorus.host.v1.HostService/CreateJoinToken"
+	// HostServiceRevokeJoinTokensProcedure is the fully-qualified name of the HostService's
+	// RevokeJoinTokens RPC.
+	HostServiceRevokeJoinTokensProcedure = "/pelorus.host.v1.HostService/RevokeJoinTokens"
 	// HostServiceListHostsProcedure is the fully-qualified name of the HostService's ListHosts RPC.
 	HostServiceListHostsProcedure = "/pelorus.host.v1.HostService/ListHosts"
 	// HostServiceRemoveHostProcedure is the fully-qualified name of the HostService's RemoveHost RPC.
@@ -67,8 +70,10 @@ type HostServiceClient interface {
 	JoinHost(context.Context, *connect.Request[hostv1.JoinHostRequest]) (*connect.Response[hostv1.JoinHostResponse], error)
 	// SyncHost returns the configuration of the calling host. If that has nothing new, it waits up to 10 s.
 	SyncHost(context.Context, *connect.Request[hostv1.SyncHostRequest]) (*connect.Response[hostv1.SyncHostResponse], error)
-	// CreateJoinToken returns a token with which any number of hosts can join until it expires.
+	// CreateJoinToken returns a token with which a number of hosts can join until it expires.
 	CreateJoinToken(context.Context, *connect.Request[hostv1.CreateJoinTokenRequest]) (*connect.Response[hostv1.CreateJoinTokenResponse], error)
+	// RevokeJoinTokens withdraws all join tokens. Hosts that have joined stay.
+	RevokeJoinTokens(context.Context, *connect.Request[hostv1.RevokeJoinTokensRequest]) (*connect.Response[hostv1.RevokeJoinTokensResponse], error)
 	// ListHosts returns the hosts and the unfinished work on them.
 	ListHosts(context.Context, *connect.Request[hostv1.ListHostsRequest]) (*connect.Response[hostv1.ListHostsResponse], error)
 	// RemoveHost withdraws a host's keys and all join tokens, and starts a rotation of the passwords.
@@ -116,6 +121,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("CreateJoinToken")),
 			connect.WithClientOptions(opts...),
 		),
+		revokeJoinTokens: connect.NewClient[hostv1.RevokeJoinTokensRequest, hostv1.RevokeJoinTokensResponse](
+			httpClient,
+			baseURL+HostServiceRevokeJoinTokensProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("RevokeJoinTokens")),
+			connect.WithClientOptions(opts...),
+		),
 		listHosts: connect.NewClient[hostv1.ListHostsRequest, hostv1.ListHostsResponse](
 			httpClient,
 			baseURL+HostServiceListHostsProcedure,
@@ -151,15 +162,16 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 
 // hostServiceClient implements HostServiceClient.
 type hostServiceClient struct {
-	getTrust        *connect.Client[hostv1.GetTrustRequest, hostv1.GetTrustResponse]
-	joinHost        *connect.Client[hostv1.JoinHostRequest, hostv1.JoinHostResponse]
-	syncHost        *connect.Client[hostv1.SyncHostRequest, hostv1.SyncHostResponse]
-	createJoinToken *connect.Client[hostv1.CreateJoinTokenRequest, hostv1.CreateJoinTokenResponse]
-	listHosts       *connect.Client[hostv1.ListHostsRequest, hostv1.ListHostsResponse]
-	removeHost      *connect.Client[hostv1.RemoveHostRequest, hostv1.RemoveHostResponse]
-	rotateSecrets   *connect.Client[hostv1.RotateSecretsRequest, hostv1.RotateSecretsResponse]
-	readAccessFile  *connect.Client[hostv1.ReadAccessFileRequest, hostv1.ReadAccessFileResponse]
-	writeAccessFile *connect.Client[hostv1.WriteAccessFileRequest, hostv1.WriteAccessFileResponse]
+	getTrust         *connect.Client[hostv1.GetTrustRequest, hostv1.GetTrustResponse]
+	joinHost         *connect.Client[hostv1.JoinHostRequest, hostv1.JoinHostResponse]
+	syncHost         *connect.Client[hostv1.SyncHostRequest, hostv1.SyncHostResponse]
+	createJoinToken  *connect.Client[hostv1.CreateJoinTokenRequest, hostv1.CreateJoinTokenResponse]
+	revokeJoinTokens *connect.Client[hostv1.RevokeJoinTokensRequest, hostv1.RevokeJoinTokensResponse]
+	listHosts        *connect.Client[hostv1.ListHostsRequest, hostv1.ListHostsResponse]
+	removeHost       *connect.Client[hostv1.RemoveHostRequest, hostv1.RemoveHostResponse]
+	rotateSecrets    *connect.Client[hostv1.RotateSecretsRequest, hostv1.RotateSecretsResponse]
+	readAccessFile   *connect.Client[hostv1.ReadAccessFileRequest, hostv1.ReadAccessFileResponse]
+	writeAccessFile  *connect.Client[hostv1.WriteAccessFileRequest, hostv1.WriteAccessFileResponse]
 }
 
 // GetTrust calls pelorus.host.v1.HostService.GetTrust.
@@ -180,6 +192,11 @@ func (c *hostServiceClient) SyncHost(ctx context.Context, req *connect.Request[h
 // CreateJoinToken calls pelorus.host.v1.HostService.CreateJoinToken.
 func (c *hostServiceClient) CreateJoinToken(ctx context.Context, req *connect.Request[hostv1.CreateJoinTokenRequest]) (*connect.Response[hostv1.CreateJoinTokenResponse], error) {
 	return c.createJoinToken.CallUnary(ctx, req)
+}
+
+// RevokeJoinTokens calls pelorus.host.v1.HostService.RevokeJoinTokens.
+func (c *hostServiceClient) RevokeJoinTokens(ctx context.Context, req *connect.Request[hostv1.RevokeJoinTokensRequest]) (*connect.Response[hostv1.RevokeJoinTokensResponse], error) {
+	return c.revokeJoinTokens.CallUnary(ctx, req)
 }
 
 // ListHosts calls pelorus.host.v1.HostService.ListHosts.
@@ -215,8 +232,10 @@ type HostServiceHandler interface {
 	JoinHost(context.Context, *connect.Request[hostv1.JoinHostRequest]) (*connect.Response[hostv1.JoinHostResponse], error)
 	// SyncHost returns the configuration of the calling host. If that has nothing new, it waits up to 10 s.
 	SyncHost(context.Context, *connect.Request[hostv1.SyncHostRequest]) (*connect.Response[hostv1.SyncHostResponse], error)
-	// CreateJoinToken returns a token with which any number of hosts can join until it expires.
+	// CreateJoinToken returns a token with which a number of hosts can join until it expires.
 	CreateJoinToken(context.Context, *connect.Request[hostv1.CreateJoinTokenRequest]) (*connect.Response[hostv1.CreateJoinTokenResponse], error)
+	// RevokeJoinTokens withdraws all join tokens. Hosts that have joined stay.
+	RevokeJoinTokens(context.Context, *connect.Request[hostv1.RevokeJoinTokensRequest]) (*connect.Response[hostv1.RevokeJoinTokensResponse], error)
 	// ListHosts returns the hosts and the unfinished work on them.
 	ListHosts(context.Context, *connect.Request[hostv1.ListHostsRequest]) (*connect.Response[hostv1.ListHostsResponse], error)
 	// RemoveHost withdraws a host's keys and all join tokens, and starts a rotation of the passwords.
@@ -260,6 +279,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("CreateJoinToken")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceRevokeJoinTokensHandler := connect.NewUnaryHandler(
+		HostServiceRevokeJoinTokensProcedure,
+		svc.RevokeJoinTokens,
+		connect.WithSchema(hostServiceMethods.ByName("RevokeJoinTokens")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceListHostsHandler := connect.NewUnaryHandler(
 		HostServiceListHostsProcedure,
 		svc.ListHosts,
@@ -300,6 +325,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceSyncHostHandler.ServeHTTP(w, r)
 		case HostServiceCreateJoinTokenProcedure:
 			hostServiceCreateJoinTokenHandler.ServeHTTP(w, r)
+		case HostServiceRevokeJoinTokensProcedure:
+			hostServiceRevokeJoinTokensHandler.ServeHTTP(w, r)
 		case HostServiceListHostsProcedure:
 			hostServiceListHostsHandler.ServeHTTP(w, r)
 		case HostServiceRemoveHostProcedure:
@@ -333,6 +360,10 @@ func (UnimplementedHostServiceHandler) SyncHost(context.Context, *connect.Reques
 
 func (UnimplementedHostServiceHandler) CreateJoinToken(context.Context, *connect.Request[hostv1.CreateJoinTokenRequest]) (*connect.Response[hostv1.CreateJoinTokenResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.host.v1.HostService.CreateJoinToken is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) RevokeJoinTokens(context.Context, *connect.Request[hostv1.RevokeJoinTokensRequest]) (*connect.Response[hostv1.RevokeJoinTokensResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.host.v1.HostService.RevokeJoinTokens is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) ListHosts(context.Context, *connect.Request[hostv1.ListHostsRequest]) (*connect.Response[hostv1.ListHostsResponse], error) {

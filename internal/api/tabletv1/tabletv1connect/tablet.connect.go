@@ -161,8 +161,8 @@ type TabletServiceClient interface {
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
-	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
-	// the keyspace or no longer exists.
+	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
+	// database.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
 	// keyspace's database for a workflow.
@@ -620,8 +620,8 @@ type TabletServiceHandler interface {
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
-	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
-	// the keyspace or no longer exists.
+	// ReassignDefiners gives each stored object whose definer is not a user to the owner of its
+	// database.
 	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// ReadObjects and ApplyObjects read and write the views, routines, triggers and events of the
 	// keyspace's database for a workflow.

@@ -219,12 +219,12 @@ func (j *job) extendCreate(steps []run.Step) []run.Step {
 		},
 		Do: j.createDatabases, Undo: j.dropDatabases,
 	}}
-	steps = slices.Insert(steps, 1, added...)
 	if j.spec.GetSkipUsers() {
-		return steps
+		return slices.Insert(steps, 1, added...)
 	}
-	// This comes last, so that a refused import leaves no user behind.
-	return append(steps, run.Step{
+	// This follows the checks, so that a refused import leaves no user behind. It precedes the copy
+	// of views and stored code, which keep these users as their definers.
+	added = append(added, run.Step{
 		Step: workflow.Step{
 			Name: "copy users", Changes: "creates the source's users with their grants on the databases",
 			Tries: maxStepAttempts,
@@ -232,4 +232,5 @@ func (j *job) extendCreate(steps []run.Step) []run.Step {
 		// Applications may already depend on a user, and it opens nothing but these databases.
 		Do: j.copyUsers, Undo: func(context.Context, *run.Work) error { return nil },
 	})
+	return slices.Insert(steps, 1, added...)
 }

@@ -229,7 +229,7 @@ func (g *grantee) grantsOn(databases []string) (grants grant.Set, lost []string)
 // isServiceAccount reports whether a user belongs to the server, to a hosting service or to
 // Pelorus.
 func isServiceAccount(user string) bool {
-	for _, prefix := range []string{"mysql.", "mariadb.", "cloudsql", "pelorus_"} {
+	for _, prefix := range []string{"mysql.", "mariadb.", "cloudsql", "pelorus_", users.OwnerPrefix} {
 		if strings.HasPrefix(user, prefix) {
 			return true
 		}
