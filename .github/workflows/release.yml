@@ -1,4 +1,4 @@
-# Publishes the archives and packages of a tag such as v0.3.0. See "Releasing" in CONTRIBUTING.md.
+# Publishes the archives and packages of a tag such as v1.2.0. See "Releasing" in CONTRIBUTING.md.
 name: release
 
 on:

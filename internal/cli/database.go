@@ -28,10 +28,9 @@ func (a *app) databaseCommand() *cobra.Command {
 	return cmd
 }
 
-// databaseFlag adds --database. Release 0.3 called it --keyspace, which still works.
+// databaseFlag adds --database.
 func databaseFlag(cmd *cobra.Command, name *string, help string) {
 	cmd.Flags().StringVar(name, "database", "", help)
-	cmd.Flags().StringVar(name, "keyspace", "", "the same as --database")
 }
 
 // databaseOrders returns the values by which `database list` can sort, highest first.

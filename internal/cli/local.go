@@ -313,7 +313,7 @@ func (a *app) printCluster(c *devcluster.Cluster) {
 		prose.Count(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
-		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
+		{"", fmt.Sprintf("%s sql --gateway %s --database %s", a.Name, c.Gateway, keyspace)},
 		{"status", a.Name + control + " status"},
 		{"console", c.Console},
 		{"processes", a.Name + " local ps" + dir},

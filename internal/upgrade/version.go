@@ -47,7 +47,7 @@ func Parse(text string) fact.Fact[Version] {
 	return fact.Known(Version{uint16(major), uint16(minor)}, time.Time{}, "")
 }
 
-// OfRelease returns the version of a release such as 0.3.1.
+// OfRelease returns the version of a release such as 1.2.1.
 func OfRelease(release string) fact.Fact[Version] {
 	patch := strings.LastIndexByte(release, '.')
 	return Parse(release[:max(patch, 0)])

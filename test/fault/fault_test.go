@@ -113,7 +113,7 @@ func newFixture(t *testing.T, o cluster.Options) *fixture {
 	for _, ddl := range tables {
 		c.Pelorus("schema", "apply", keyspace, "--sql", ddl)
 	}
-	c.Pelorus("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX hash USING hash; "+
+	c.Pelorus("sql", "--database", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX hash USING hash; "+
 		"ALTER VSCHEMA ON entry ADD VINDEX hash(id); ALTER VSCHEMA ON account ADD VINDEX hash(id)")
 	db := c.DB(keyspace)
 	c.WaitFor("the vschema at the gateway", func() error {

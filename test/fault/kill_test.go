@@ -174,7 +174,7 @@ func killEtcd(w *fixture) {
 	// The topology must work again for both roles: a record written through the gateway is visible
 	// to control.
 	w.WaitFor("control to write", func() error {
-		_, err := w.Try("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX after_outage USING xxhash")
+		_, err := w.Try("sql", "--database", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX after_outage USING xxhash")
 		if err != nil && strings.Contains(err.Error(), "exists") {
 			return nil
 		}
@@ -287,7 +287,7 @@ func (w *fixture) startSysbench() *bench {
 		"--report-interval=0",
 		fmt.Sprintf("--time=%d", int(outageDuration().Seconds())),
 	}
-	if _, err := w.Try("sql", "--keyspace", keyspace, "-e",
+	if _, err := w.Try("sql", "--database", keyspace, "-e",
 		"ALTER VSCHEMA ON sbtest1 ADD VINDEX hash(id)"); err == nil {
 		if out, err := exec.Command(path, append(args, "prepare")...).CombinedOutput(); err != nil {
 			w.t.Fatalf("sysbench prepare: %v\n%s", err, out)

@@ -80,8 +80,8 @@ func describe(f *Flavor) string {
 			fmt.Fprintf(&b, "  %s\n", s)
 		}
 	}
-	section("name", f.String(), "announce "+f.AdvertisedVersion("0.3.0", true),
-		"version() "+f.AdvertisedVersion("0.3.0", false), "auth "+f.AuthPlugin())
+	section("name", f.String(), "announce "+f.AdvertisedVersion("1.2.0", true),
+		"version() "+f.AdvertisedVersion("1.2.0", false), "auth "+f.AuthPlugin())
 	caps := ""
 	for _, c := range f.Capabilities() {
 		caps += " " + c.String()

@@ -227,7 +227,7 @@ func importLegacy(t *testing.T, c *cluster.Cluster) {
 	var predicted controlv1.SuggestVSchemaResponse
 	var measured controlv1.ListDigestsResponse
 	ask(t, c, &predicted, "vschema", "suggest", "shop", "--source", "gateways")
-	ask(t, c, &measured, "queries", "top", "--keyspace", "shop")
+	ask(t, c, &measured, "queries", "top", "--database", "shop")
 	compared := 0
 	for _, q := range predicted.GetQueries() {
 		for _, d := range measured.GetDigests() {

@@ -80,7 +80,7 @@ func TestDamage(t *testing.T) {
 		newer := s.backUp("shop").GetManifest().GetId()
 		s.insert(4, "'last'")
 
-		s.fails("sql --keyspace shop -e ALTER/**/TABLE/**/item/**/ADD/**/u/**/CHAR(36)/**/DEFAULT(UUID())",
+		s.fails("sql --database shop -e ALTER/**/TABLE/**/item/**/ADD/**/u/**/CHAR(36)/**/DEFAULT(UUID())",
 			map[string]string{servers.MariaDB: "PLR1022", servers.MySQL: "unsafe"}[flavor])
 		s.sub("corrupt backup", func(s shop) {
 			chunk := files(s.t, s.store, newer+"/")[0]
@@ -99,7 +99,7 @@ func TestDamage(t *testing.T) {
 			s.exec(s.DB("copy"), "UPDATE item SET note = 'changed' WHERE id = 5")
 			s.expect("copy", "SELECT note FROM notes WHERE note LIKE 'changed'", "CHANGED")
 			s.expect("shop", "SELECT next_id FROM item_seq", "1")
-			s.awaitOutput("sql --keyspace copy -e SHOW/**/EVENTS", "DISABLED")
+			s.awaitOutput("sql --database copy -e SHOW/**/EVENTS", "DISABLED")
 			if out := s.run("backup verify --wait " + older); !strings.Contains(out, "2 tables with 5 rows") {
 				s.t.Errorf("verify: %s", out)
 			}

@@ -71,7 +71,7 @@ func TestDocuments(t *testing.T) {
 		port := func() int { return servers.FreePort(t) }
 		cmd := exec.CommandContext(t.Context(), "bash", "-c", prelude+strings.Join(guide, "")+`
 pelorus keyspace delete commerce_old --recursive --force
-pelorus sql --keyspace commerce -e "CREATE TABLE survivor (id INT PRIMARY KEY)"
+pelorus sql --database commerce -e "CREATE TABLE survivor (id INT PRIMARY KEY)"
 pelorus backup find commerce survivor # waits for the archive
 pelorus down --purge
 URL=file://$PWD/backups KEY=$PWD/backup.key

@@ -116,7 +116,7 @@ func TestS3(t *testing.T) {
 func awaitMergedBinlog(t *testing.T, c *cluster.Cluster, url, key string) int {
 	c.Pelorus("local", "restart", "--dir", c.Dir, "control-1")
 	c.WaitFor("a commit in the merged binlog", func() error {
-		out, err := c.Try("sql", "--keyspace", bank.Keyspace, "-e", "SHOW BINLOG EVENTS LIMIT 30")
+		out, err := c.Try("sql", "--database", bank.Keyspace, "-e", "SHOW BINLOG EVENTS LIMIT 30")
 		if err == nil && !strings.Contains(out, "Xid") {
 			return fmt.Errorf("it starts with\n%s", out)
 		}

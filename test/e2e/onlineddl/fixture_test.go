@@ -107,7 +107,7 @@ func (f *fixture) as(user, password string) *sql.DB {
 
 func (f *fixture) text(query string) string {
 	f.t.Helper()
-	return f.Pelorus("sql", "--keyspace=shop", "-e", query)
+	return f.Pelorus("sql", "--database=shop", "-e", query)
 }
 
 // onShard runs a query for one value on a shard.

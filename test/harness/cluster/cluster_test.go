@@ -35,7 +35,7 @@ func testLifecycle(t *testing.T, flavor string) {
 		t.Errorf("%d processes run, want 15: %v", n, c.Running())
 	}
 	c.Pelorus("schema", "apply", "commerce", "--sql", "CREATE TABLE t (id BIGINT NOT NULL PRIMARY KEY, v VARCHAR(20))")
-	c.Pelorus("sql", "--keyspace", "commerce", "-e",
+	c.Pelorus("sql", "--database", "commerce", "-e",
 		"ALTER VSCHEMA CREATE VINDEX hash USING hash; ALTER VSCHEMA ON t ADD VINDEX hash(id)")
 	db := c.DB("commerce")
 	for id := range 20 {
@@ -55,7 +55,7 @@ func testLifecycle(t *testing.T, flavor string) {
 		t.Errorf("%d rows, want 20", n)
 	}
 	for _, shard := range []string{"-80", "80-"} {
-		out := c.Pelorus("sql", "--keyspace", "commerce:"+shard, "-e", "SELECT COUNT(*) AS n FROM t", "--json")
+		out := c.Pelorus("sql", "--database", "commerce:"+shard, "-e", "SELECT COUNT(*) AS n FROM t", "--json")
 		if strings.Contains(out, `"20"`) || strings.Contains(out, `"0"`) {
 			t.Errorf("shard %s holds all rows or none: %s", shard, out)
 		}

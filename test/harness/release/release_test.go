@@ -13,15 +13,15 @@ import (
 func TestParse(t *testing.T) {
 	const commit = "0123456789012345678901234567890123456789"
 	for _, bad := range []string{
-		"0.3 " + commit + " 2026-01-02\n", "0.3.0 " + commit[1:] + " 2026-01-02\n", "0.3.0 " + commit + "\n",
-		"0.3.0 " + commit + " 2026-01-02\n\n",
+		"1.3 " + commit + " 2026-01-02\n", "1.3.0 " + commit[1:] + " 2026-01-02\n", "1.3.0 " + commit + "\n",
+		"1.3.0 " + commit + " 2026-01-02\n\n",
 	} {
 		if got, err := parse(bad); err == nil {
 			t.Errorf("%q is read as %v", bad, got)
 		}
 	}
-	got, err := parse("0.3.0 " + commit + " 2026-01-02\n0.4.0 " + commit + " 2026-02-03\n")
-	want := []Release{{"0.3.0", commit, "2026-01-02"}, {"0.4.0", commit, "2026-02-03"}}
+	got, err := parse("1.3.0 " + commit + " 2026-01-02\n0.4.0 " + commit + " 2026-02-03\n")
+	want := []Release{{"1.3.0", commit, "2026-01-02"}, {"1.4.0", commit, "2026-02-03"}}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%v, %v, want %v", got, err, want)
 	}

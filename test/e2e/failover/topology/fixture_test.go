@@ -205,7 +205,7 @@ func (fx *fixture) waitHealthy() {
 // sql runs a statement on a new gateway connection, which must log in first.
 func (fx *fixture) sql(keyspace, statement string) string {
 	fx.t.Helper()
-	return fx.Pelorus("sql", "--keyspace", keyspace, "-e", statement)
+	return fx.Pelorus("sql", "--database", keyspace, "-e", statement)
 }
 
 // onServer returns the first value of a query on a tablet's server.
