@@ -61,6 +61,8 @@ func (a *app) undoCommand() *cobra.Command {
 		"for a row that has changed since: fail, skip, or overwrite, which loses that change")
 	req.WithoutCascades = cmd.Flags().Bool("without-cascades", false,
 		"proceed although rows that a foreign key changed were not recorded; they stay lost")
+	cmd.Flags().StringSliceVar(&req.KeepTriggerChanges, "keep-trigger-changes", nil,
+		"tables in which triggers may leave changes, such as the rows of an audit table")
 	req.ShownRows = cmd.Flags().Uint32("show", 10, "number of rows to show for each table")
 	cmd.Flags().StringVar(&into, "into", "", "for a DROP or a TRUNCATE: restore under this other name")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask on a terminal")

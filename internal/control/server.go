@@ -199,7 +199,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewQueryServiceHandler(queryService{s, gateways}, opts...))
 	mount(activityv1connect.NewActivityServiceHandler(newActivityService(s, gateways), opts...))
 	mount(undov1connect.NewUndoServiceHandler(undo.NewService(undo.Deps{
-		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways,
+		Movement: s.movementDeps(), Agent: s.Agents.Undo, Gateways: gateways, Schemas: s.schemas(),
 	}), opts...))
 	mount(rehearsalv1connect.NewRehearsalServiceHandler(s.rehearsals(gateways), opts...))
 	mount(controlv1connect.NewDatabaseServiceHandler(databaseService{s, gateways}, opts...))

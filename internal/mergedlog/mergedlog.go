@@ -23,7 +23,8 @@ func IsUserDatabase(name string) bool {
 // IsUserTable reports whether the log has the rows of a table on a server.
 func IsUserTable(database, table string) bool {
 	// These become tables of the application, and a replica has no other source for their rows.
-	isHelper := move.IsHelperTable(table) && !strings.HasPrefix(table, move.RestoreTablePrefix)
+	isStaging := strings.HasPrefix(table, move.RestoreTablePrefix) || strings.HasPrefix(table, move.RevertTablePrefix)
+	isHelper := move.IsHelperTable(table) && !isStaging
 	return IsUserDatabase(database) && !isHelper && !catalog.IsIndexTable(table)
 }
 

@@ -15,6 +15,10 @@ const HelperTablePrefix = "_plr_"
 // RestoreTablePrefix starts the names of the helper tables that a restore fills and then renames.
 const RestoreTablePrefix = HelperTablePrefix + "restore_"
 
+// RevertTablePrefix starts the names of the helper tables through which the consumers of a merged
+// binlog get the rows of a reverted table.
+const RevertTablePrefix = HelperTablePrefix + "revert_"
+
 // IsHelperTable reports whether a table belongs to a workflow and not to the application. Such a
 // table is never moved.
 func IsHelperTable(name string) bool {

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -25,19 +24,10 @@ type outsideReplica struct {
 	openJournal func() *follower.Journal
 
 	// mu is held while replication is checked or restarted.
-	mu            sync.Mutex
-	expectedStops int
-}
-
-// revertMessage is the error with which the log stops replicas when a dropped column comes back.
-const revertMessage = "a revert has brought back values"
-
-// allowRevert lets the replica pass one such stop. The column has had only its default, so the rows
-// must still be equal afterward.
-func (r *outsideReplica) allowRevert() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.expectedStops++
+	mu sync.Mutex
+	// dumping is held during the dump, and during a revert. A dump lacks the revert's staging
+	// table, so a replica that starts from it could not apply the table's rows.
+	dumping sync.Mutex
 }
 
 // Binlog has a plain server follow the keyspace. It must apply every transaction with all keys
@@ -51,7 +41,7 @@ func (clients) Binlog(s *soak) client {
 	return client{check: func(s *soak) {
 		watch.check(s)
 		databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)
-		// The watcher is paused now, and the last revert may not have reached the replica yet.
+		// The watcher is paused now.
 		s.WaitFor("the outside replica to catch up", func() error {
 			if err := r.watch(s.ctx, nil, 0, 0); errors.Is(err, errWrong) {
 				s.t.Fatal(err)
@@ -80,10 +70,6 @@ func (r *outsideReplica) watch(ctx context.Context, _ *rand.Rand, _, _ int) erro
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	err := r.Check(ctx)
-	if r.expectedStops > 0 && errors.Is(err, follower.ErrStopped) && strings.Contains(err.Error(), revertMessage) {
-		r.expectedStops--
-		return r.SkipTransaction(ctx)
-	}
 	if errors.Is(err, follower.ErrStopped) {
 		return fmt.Errorf("%w: %w", errWrong, err)
 	}
@@ -98,6 +84,10 @@ func (r *outsideReplica) start(s *soak) {
 	databases := append(slices.Sorted(maps.Keys(furtherTables())), bank.Keyspace)
 	// As on one server, DDL can make a dump fail. So can the faults of the other lanes.
 	s.WaitFor("a dump for the outside replica", func() error {
+		if !r.dumping.TryLock() {
+			return errors.New("a migration is being reverted")
+		}
+		defer r.dumping.Unlock()
 		err := f.LoadDump(s.ctx, source, databases...)
 		if err != nil {
 			s.logf("will repeat: %v", err)

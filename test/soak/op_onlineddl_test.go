@@ -17,11 +17,9 @@ func (operations) OnlineChange() operation {
 		id, table, comment := s.prepareMigration()
 		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
 		s.wantComment(table, comment, true)
-		if s.rng.IntN(2) == 0 {
+		if s.rng.IntN(2) == 0 && s.outside.dumping.TryLock() {
+			defer s.outside.dumping.Unlock()
 			s.sleep(between(s.rng, 0, 5*time.Second))
-			if !s.hasExtraColumn(table) {
-				s.outside.allowRevert()
-			}
 			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
 			s.wantComment(table, comment, false)
 		}

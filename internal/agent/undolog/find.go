@@ -32,6 +32,8 @@ type note struct {
 	peers    []string
 	// isStream is true for the progress of a workflow that copies rows.
 	isStream bool
+	// checksKeys is true if count has rows that were written with foreign_key_checks on.
+	checksKeys bool
 }
 
 // FindParts implements the API.
@@ -100,7 +102,7 @@ type finder struct {
 	// These describe the transaction that is being read.
 	part     *undov1.Part
 	commitID string
-	isStream bool
+	origin   origin
 	// statement is the last one, until it has changed a user's table.
 	statement *note
 }
@@ -152,7 +154,7 @@ func (f *finder) decode(notes []note, rows *event.Rows) ([]note, int, error) {
 	case event.Delete:
 		count.Deleted = &n
 	}
-	return append(notes, note{count: count}), noteBytes, rows.Err()
+	return append(notes, note{count: count, checksKeys: !rows.NoForeignKeyChecks}), noteBytes, rows.Err()
 }
 
 // commitStep recognizes the rows that tie the parts of an atomic commit together. The coordinator
@@ -187,7 +189,7 @@ func (f *finder) visit(txn *tailer.Txn[[]note]) error {
 	if f.part == nil {
 		f.part = new(undov1.Part)
 		f.commitID = ""
-		f.isStream = false
+		f.origin = origin{}
 		f.statement = nil
 	}
 	for i := range txn.Rows {
@@ -198,7 +200,7 @@ func (f *finder) visit(txn *tailer.Txn[[]note]) error {
 	}
 	part := f.part
 	f.part = nil
-	if f.isStream {
+	if !f.origin.isClient() {
 		return nil
 	}
 	identity := f.commitID
@@ -219,12 +221,15 @@ func (f *finder) add(n *note) {
 	switch {
 	case n.statement != nil:
 		f.statement = n
+		f.origin.isLabeled = f.origin.isLabeled || n.statement.GetLabeled()
 	case n.isStream:
-		f.isStream = true
+		f.origin.isStream = true
 	case n.count == nil:
 		f.commitID = n.commitID
 		f.part.Peers = n.peers
+		f.origin.isBranch = true
 	default:
+		f.origin.checksKeys = f.origin.checksKeys || n.checksKeys
 		f.part.Tables = undo.AddCount(f.part.Tables, n.count)
 		if f.statement == nil {
 			return

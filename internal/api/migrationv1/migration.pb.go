@@ -321,7 +321,10 @@ type SchemaChange struct {
 	// workflow then fills the shadow tables. generation stays 0, and decided stays true.
 	Move *Move `protobuf:"bytes,28,opt,name=move" json:"move,omitempty"`
 	// submitted_sql is present if sql lacks some of the submitted clauses, and a merged binlog needs them.
-	SubmittedSql  *string `protobuf:"bytes,29,opt,name=submitted_sql,json=submittedSql" json:"submitted_sql,omitempty"`
+	SubmittedSql *string `protobuf:"bytes,29,opt,name=submitted_sql,json=submittedSql" json:"submitted_sql,omitempty"`
+	// staging is present if the keyspace's merged binlog needs the rows of the table that does not
+	// serve. It applies only to the generation that it names.
+	Staging       *Staging `protobuf:"bytes,30,opt,name=staging" json:"staging,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -552,6 +555,77 @@ func (x *SchemaChange) GetSubmittedSql() string {
 	return ""
 }
 
+func (x *SchemaChange) GetStaging() *Staging {
+	if x != nil {
+		return x.Staging
+	}
+	return nil
+}
+
+// Staging asks the streams to copy the table that does not serve into a staging table, which the
+// consumers of the merged binlog put in place of the table at the next swap.
+type Staging struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Generation *uint32                `protobuf:"varint,1,opt,name=generation" json:"generation,omitempty"`
+	// shards lists those that copy their rows. The others have further copies of a reference table.
+	Shards []string `protobuf:"bytes,2,rep,name=shards" json:"shards,omitempty"`
+	// remote_foreign_keys holds the CONSTRAINT clauses of the table's keys that only gateways enforce.
+	RemoteForeignKeys []string `protobuf:"bytes,3,rep,name=remote_foreign_keys,json=remoteForeignKeys" json:"remote_foreign_keys,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Staging) Reset() {
+	*x = Staging{}
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Staging) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Staging) ProtoMessage() {}
+
+func (x *Staging) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Staging.ProtoReflect.Descriptor instead.
+func (*Staging) Descriptor() ([]byte, []int) {
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Staging) GetGeneration() uint32 {
+	if x != nil && x.Generation != nil {
+		return *x.Generation
+	}
+	return 0
+}
+
+func (x *Staging) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Staging) GetRemoteForeignKeys() []string {
+	if x != nil {
+		return x.RemoteForeignKeys
+	}
+	return nil
+}
+
 // Move is the part of a SchemaChange that only a change of placement has.
 type Move struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -565,7 +639,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +651,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[3]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +664,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Move) GetDigest() string {
@@ -618,7 +692,7 @@ type ColumnPair struct {
 
 func (x *ColumnPair) Reset() {
 	*x = ColumnPair{}
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +704,7 @@ func (x *ColumnPair) String() string {
 func (*ColumnPair) ProtoMessage() {}
 
 func (x *ColumnPair) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[4]
+	mi := &file_pelorus_migration_v1_migration_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +717,7 @@ func (x *ColumnPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnPair.ProtoReflect.Descriptor instead.
 func (*ColumnPair) Descriptor() ([]byte, []int) {
-	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_migration_v1_migration_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ColumnPair) GetOldName() string {
@@ -683,7 +757,7 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x01 \x01(\bR\n" +
 	"unverified\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\xc1\a\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\xfa\a\n" +
 	"\fSchemaChange\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
@@ -716,7 +790,14 @@ const file_pelorus_migration_v1_migration_proto_rawDesc = "" +
 	"\tnumbering\x18\x1a \x01(\x0e2\x1f.pelorus.migration.v1.NumberingR\tnumbering\x12#\n" +
 	"\rdatabase_name\x18\x1b \x01(\tR\fdatabaseName\x12.\n" +
 	"\x04move\x18\x1c \x01(\v2\x1a.pelorus.migration.v1.MoveR\x04move\x12#\n" +
-	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSqlJ\x04\b\x16\x10\x17\"<\n" +
+	"\rsubmitted_sql\x18\x1d \x01(\tR\fsubmittedSql\x127\n" +
+	"\astaging\x18\x1e \x01(\v2\x1d.pelorus.migration.v1.StagingR\astagingJ\x04\b\x16\x10\x17\"q\n" +
+	"\aStaging\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\rR\n" +
+	"generation\x12\x16\n" +
+	"\x06shards\x18\x02 \x03(\tR\x06shards\x12.\n" +
+	"\x13remote_foreign_keys\x18\x03 \x03(\tR\x11remoteForeignKeys\"<\n" +
 	"\x04Move\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1c\n" +
 	"\tstreaming\x18\x02 \x01(\bR\tstreaming\"B\n" +
@@ -742,26 +823,28 @@ func file_pelorus_migration_v1_migration_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_migration_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_pelorus_migration_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_pelorus_migration_v1_migration_proto_goTypes = []any{
 	(Numbering)(0),              // 0: pelorus.migration.v1.Numbering
 	(*Spec)(nil),                // 1: pelorus.migration.v1.Spec
 	(*CutoverArgs)(nil),         // 2: pelorus.migration.v1.CutoverArgs
 	(*SchemaChange)(nil),        // 3: pelorus.migration.v1.SchemaChange
-	(*Move)(nil),                // 4: pelorus.migration.v1.Move
-	(*ColumnPair)(nil),          // 5: pelorus.migration.v1.ColumnPair
-	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
+	(*Staging)(nil),             // 4: pelorus.migration.v1.Staging
+	(*Move)(nil),                // 5: pelorus.migration.v1.Move
+	(*ColumnPair)(nil),          // 6: pelorus.migration.v1.ColumnPair
+	(*durationpb.Duration)(nil), // 7: google.protobuf.Duration
 }
 var file_pelorus_migration_v1_migration_proto_depIdxs = []int32{
-	6, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
-	5, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
+	7, // 0: pelorus.migration.v1.Spec.revert_window:type_name -> google.protobuf.Duration
+	6, // 1: pelorus.migration.v1.SchemaChange.columns:type_name -> pelorus.migration.v1.ColumnPair
 	0, // 2: pelorus.migration.v1.SchemaChange.numbering:type_name -> pelorus.migration.v1.Numbering
-	4, // 3: pelorus.migration.v1.SchemaChange.move:type_name -> pelorus.migration.v1.Move
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 3: pelorus.migration.v1.SchemaChange.move:type_name -> pelorus.migration.v1.Move
+	4, // 4: pelorus.migration.v1.SchemaChange.staging:type_name -> pelorus.migration.v1.Staging
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_migration_v1_migration_proto_init() }
@@ -775,7 +858,7 @@ func file_pelorus_migration_v1_migration_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_migration_v1_migration_proto_rawDesc), len(file_pelorus_migration_v1_migration_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   5,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -422,9 +422,12 @@ type UndoRequest struct {
 	// without_cascades proceeds although the rows that a foreign key changed were not recorded.
 	WithoutCascades *bool `protobuf:"varint,4,opt,name=without_cascades,json=withoutCascades" json:"without_cascades,omitempty"`
 	// shown_rows limits the examples of each table. It is 10 by default, and at most 10,000.
-	ShownRows     *uint32 `protobuf:"varint,5,opt,name=shown_rows,json=shownRows" json:"shown_rows,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ShownRows *uint32 `protobuf:"varint,5,opt,name=shown_rows,json=shownRows" json:"shown_rows,omitempty"`
+	// keep_trigger_changes lists the tables, as TABLE or DATABASE.TABLE, in which the changes that
+	// triggers make during the undo may stay. In any other table, such a change causes a refusal.
+	KeepTriggerChanges []string `protobuf:"bytes,6,rep,name=keep_trigger_changes,json=keepTriggerChanges" json:"keep_trigger_changes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *UndoRequest) Reset() {
@@ -490,6 +493,13 @@ func (x *UndoRequest) GetShownRows() uint32 {
 		return *x.ShownRows
 	}
 	return 0
+}
+
+func (x *UndoRequest) GetKeepTriggerChanges() []string {
+	if x != nil {
+		return x.KeepTriggerChanges
+	}
+	return nil
 }
 
 type UndoResponse struct {
@@ -1595,7 +1605,7 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1a\n" +
 	"\binserted\x18\x03 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x04 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\xbe\x01\n" +
+	"\adeleted\x18\x05 \x01(\x04R\adeleted\"\xf0\x01\n" +
 	"\vUndoRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12<\n" +
@@ -1603,7 +1613,8 @@ const file_pelorus_undo_v1_undo_proto_rawDesc = "" +
 	"onConflict\x12)\n" +
 	"\x10without_cascades\x18\x04 \x01(\bR\x0fwithoutCascades\x12\x1d\n" +
 	"\n" +
-	"shown_rows\x18\x05 \x01(\rR\tshownRows\"\xb2\x01\n" +
+	"shown_rows\x18\x05 \x01(\rR\tshownRows\x120\n" +
+	"\x14keep_trigger_changes\x18\x06 \x03(\tR\x12keepTriggerChanges\"\xb2\x01\n" +
 	"\fUndoResponse\x12>\n" +
 	"\vtransaction\x18\x01 \x01(\v2\x1c.pelorus.undo.v1.TransactionR\vtransaction\x122\n" +
 	"\x06tables\x18\x02 \x03(\v2\x1a.pelorus.undo.v1.TableUndoR\x06tables\x12\x14\n" +

@@ -46,7 +46,8 @@ var ErrNoStream = fmt.Errorf("%w: its row in %s is missing", ErrSuperseded, move
 // that the source accepted, in any order.
 //
 // Foreign key checks are off, so cascaded changes must come from the binlog or from
-// copier.Cascades.
+// copier.Cascades. "pelorus undo" also tells the rows of such a session from a client's by that, so
+// whatever else writes rows for a workflow must have the checks off too.
 func SessionSQL() []string {
 	return append(move.SessionSQL(),
 		"SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",

@@ -198,6 +198,12 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	case x.Verb == "TRUNCATE":
 		return s.restart(ctx)
 	case rotates(x) && s.keepsPartitions():
+		// The staging table has no partitions, so it loses their rows only in another pass.
+		s.progress.Staged = false
+		if s.progress.Phase == Stage {
+			s.progress.enter(Stage)
+		}
+		s.stageIfNeeded()
 		// A run that crashed may have done this already.
 		_, err := s.conn.Exec(ctx, s.tag()+"ALTER TABLE "+s.qualified(s.Target())+" "+q.Text[x.Tables[0].End:])
 		if errno.Is(err, errno.DropMissingPartition, errno.DuplicatePartition, errno.RangeNotIncreasing,

@@ -267,6 +267,14 @@ func checkNumbering(ctx context.Context, conn *client.Conn, c Change, p *plan) e
 // checkRevert returns errcode.NotOnline unless a stream can keep the source of a plan current after
 // the swap. reverse is the change at that time.
 func checkRevert(reverse Change, forward *plan, all []catalog.Reference) error {
+	// A server computes the column in one definition and ignores what the other has stored, so one
+	// of the swaps would lose values.
+	for _, x := range forward.mapped {
+		if (x.from.Generated == "") != (x.to.Generated == "") {
+			return ddl.Refuse("the change could not be reverted, because column " + x.from.Name +
+				" is generated in only one of the definitions; set the revert window to 0")
+		}
+	}
 	// The self-references in the record name the table, which then has the other definition.
 	source := &table{forward.target.WithName("", reverse.GetTable())}
 	p, err := newPlan(reverse, source, forward.source)

@@ -72,6 +72,10 @@ type Cutover struct {
 	// renames is true once Prepare has succeeded. revert is then set, for a revert.
 	renames bool
 	revert  reversal
+	// replacement has the result of describeReplacement if the change has a staging table.
+	// lacksStaging is true if it has none, although a merged binlog would need one.
+	replacement  []string
+	lacksStaging bool
 	// reported, if set, replaces the submitted statement for change feeds.
 	reported string
 }
@@ -177,6 +181,14 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 		}
 		c.reported = cmp.Or(strings.Join(c.revert.statements, "; "), "ALTER TABLE "+value.Ident(c.GetTable())) +
 			" /* reverts " + c.GetWorkflow() + " */"
+	}
+	if c.Stages() {
+		c.replacement, err = c.describeReplacement(ctx)
+	} else {
+		c.lacksStaging, err = NeedsStaging(ctx, c.Conn, c.Change)
+	}
+	if err != nil {
+		return err
 	}
 	if _, _, err := c.Conn.QueryAll(ctx, "ANALYZE TABLE "+c.qualified(c.Target())); err != nil {
 		return err
@@ -357,8 +369,8 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 	serving, _ := c.sides()
 	rename := c.tag() + "RENAME TABLE " + c.qualified(c.GetTable()) + " TO " + c.qualified(c.helper(serving)) + ", " +
 		c.qualified(c.Target()) + " TO " + c.qualified(c.GetTable()) + c.swapNote()
-	if c.reported != "" {
-		return c.execLocking(ctx, feedComment(c.reported)+rename, true, tables...)
+	if c.reported != "" || c.Stages() {
+		return c.execLocking(ctx, feedComment(cmp.Or(c.reported, c.GetSql()))+rename, true, tables...)
 	}
 	// A replica of the merged binlog runs the submitted statement under the sql_mode of this one.
 	if err := c.Conn.ExecAll(ctx, "SET sql_mode = "+value.String(c.GetSqlMode())); err != nil {
@@ -476,6 +488,10 @@ func (c *Cutover) Remove(ctx context.Context) error {
 		return err
 	}
 	if err := c.Unblock(ctx); err != nil {
+		return err
+	}
+	// Traces finds a change only by the other helper tables, so those go last.
+	if err := c.dropStagingTables(ctx, c.Conn, ""); err != nil {
 		return err
 	}
 	tables := []string{c.helper(oldSide), c.helper(newSide)}

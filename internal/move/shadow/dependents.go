@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -31,6 +32,9 @@ type dependents struct {
 	Filled bool `json:"filled,omitempty"`
 	// Moves is Change.Moves.
 	Moves bool `json:"moves,omitempty"`
+	// SwapNote is set if the consumers of a merged binlog replace the table, and so lose its
+	// triggers. It has no statements.
+	SwapNote *ddlnote.Note `json:"swap_note,omitempty"`
 }
 
 // dependentsID returns the ID of the row in move.StreamTable that holds the dependents.
@@ -72,6 +76,9 @@ func (c *Cutover) pinChildren(ctx context.Context) error {
 func (c *Cutover) findDependents(ctx context.Context) (_ *dependents, err error) {
 	serving, _ := c.sides()
 	d := &dependents{Table: c.GetTable(), Previous: c.helper(serving), Next: c.Target(), Moves: c.Moves()}
+	if c.Stages() {
+		d.SwapNote = new(c.blankSwapNote())
+	}
 	if _, d.Keys, err = c.foreignKeys(); err != nil {
 		return nil, err
 	}
@@ -126,6 +133,9 @@ func (c *Cutover) restoreDependents(ctx context.Context) error {
 		}
 		if err := c.moveTriggers(ctx, d); err != nil {
 			return fmt.Errorf("move the triggers of table %s: %w", d.Table, err)
+		}
+		if err := c.logTriggers(ctx, d); err != nil {
+			return fmt.Errorf("write the triggers of table %s into the merged binlog: %w", d.Table, err)
 		}
 		if err := c.moveOwnKeys(ctx, d); err != nil {
 			return fmt.Errorf("move the foreign keys of table %s: %w", d.Table, err)

@@ -21,30 +21,38 @@ func (c Change) GeneratesValues(s *ddl.Alter) bool {
 	return numbers || ddl.FindImpure(ddl.FillExprs(s.Stmt), ddl.VariesBetweenServers|props.Clock) != nil
 }
 
-// swapNote returns the comment that tells a merged binlog what the swap amounts to.
-func (c *Cutover) swapNote() string {
-	note := ddlnote.Note{
+// blankSwapNote returns the note of the swap without its statements.
+func (c Change) blankSwapNote() ddlnote.Note {
+	return ddlnote.Note{
 		Scope:    ddlnote.ScopeOf(len(c.GetShards())),
 		ID:       fmt.Sprintf("%s %d %.4x", c.GetId(), c.GetGeneration(), sha256.Sum256([]byte(c.GetSql()))),
 		Subject:  &ddlnote.Subject{Database: c.GetDatabase(), Table: c.GetTable()},
 		Database: c.ClientDatabase(), TimeZone: c.GetTimeZone(),
 	}
+}
+
+// swapNote returns the comment that tells a merged binlog what the swap amounts to.
+func (c *Cutover) swapNote() string {
+	note := c.blankSwapNote()
 	s, err := c.statement(c.Conn)
+	// The log was enabled after the control node had last looked for one.
+	if c.lacksStaging {
+		note.Stop = "a migration has brought back values or constraints of " + c.GetTable()
+	}
 	switch {
 	case c.Moves():
+	case c.Stages():
+		note.TimeZone = "+00:00"
+		for _, sql := range c.replacement {
+			note.SQL = append(note.SQL, []byte(sql))
+		}
 	case err != nil:
 		note.Stop = "the change of " + c.GetTable() + " cannot be parsed"
 	case !c.Forward():
-		changesConstraints := s.ChangesForeignKeys || len(s.Constraints) > 0 ||
-			len(parse.ElementsOf[*parse.CheckDef](s.Stmt.Elements())) > 0
-		if len(s.Dropped) > 0 || changesConstraints || !c.revert.isComplete {
-			note.Stop = "a revert has brought back values or constraints of " + c.GetTable()
-		}
 		for _, sql := range c.revert.statements {
 			note.SQL = append(note.SQL, []byte(sql))
 		}
-	// After a revert, the other table still has the values of the new columns.
-	case c.GeneratesValues(s), c.GetGeneration() > 1 && len(s.Stmt.AddedColumns()) > 0:
+	case c.GeneratesValues(s):
 		note.Stop = "a migration has filled a column of " + c.GetTable()
 	default:
 		note.SQL = [][]byte{[]byte(c.replicaSQL())}

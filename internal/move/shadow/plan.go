@@ -33,7 +33,10 @@ type plan struct {
 	// unmapped lists the other stored columns of the target. If keep is true, they hold values from
 	// the time when the target served, which a new copy of the row must preserve.
 	unmapped []*column
-	keep     bool
+	// lossy holds the copied pairs for which the target may have a value of its own that no
+	// conversion gives back. It is empty unless keep is true. See originals.go.
+	lossy []pair
+	keep  bool
 	// enforced holds the foreign keys of the source. gained holds those of the target's definition
 	// against which the rows must be checked.
 	enforced, gained []foreignKey
@@ -43,6 +46,9 @@ type plan struct {
 	keepsZero  bool
 	// blocking is true if the source does not change during the copy.
 	blocking bool
+	// plain is true if no stream will run in the other direction.
+	plain   bool
+	mariaDB bool
 }
 
 // mapColumns pairs the columns of the two definitions of a table.
@@ -73,13 +79,18 @@ func loadPlan(ctx context.Context, conn *client.Conn, c Change) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newPlan(c, source, target)
+	p, err := newPlan(c, source, target)
+	if err != nil {
+		return nil, err
+	}
+	p.mariaDB = conn.IsMariaDB()
+	return p, nil
 }
 
 // newPlan plans the copy into the definition that does not serve. A stream must also call follow.
 func newPlan(c Change, source, target *table) (*plan, error) {
 	p := &plan{
-		source: source, target: target, blocking: c.GetBlocking(),
+		source: source, target: target, blocking: c.GetBlocking(), plain: c.GetPlain(),
 		keepsZero: strings.Contains(c.GetSqlMode(), "NO_AUTO_VALUE_ON_ZERO"),
 	}
 	for _, n := range c.GetColumns() {
@@ -110,7 +121,10 @@ func newPlan(c Change, source, target *table) (*plan, error) {
 		}
 	}
 	// In the first generation the target has never served, so it has no values of its own.
-	p.keep = c.GetGeneration() > 1 && len(p.unmapped) > 0
+	if c.GetGeneration() > 1 {
+		p.lossy = slices.DeleteFunc(slices.Clone(p.copied), pair.isLossless)
+		p.keep = len(p.unmapped) > 0 || len(p.lossy) > 0
+	}
 	serving, receiving, err := c.foreignKeys()
 	p.enforced = serving
 	if !c.GetSkipForeignKeyChecks() {
@@ -330,7 +344,11 @@ func (p *plan) findSource() string {
 
 func sourceRef(_ int, k pair) string { return k.from.in("s") }
 
+// guards returns the conditions for the source rows that the copy must reject.
 func (p *plan) guards() (out []guard) {
+	if !p.plain {
+		out = p.keyGuards()
+	}
 	for _, x := range p.copied {
 		guards := x.guards("s")
 		if x == p.renumbered {
@@ -348,16 +366,29 @@ func (p *plan) guards() (out []guard) {
 	return out
 }
 
+// failIfAny returns a continuation of a WHERE clause that is true for a row for which no guard
+// holds, and raises errno.ValueOutOfRange for any other.
+func failIfAny(guards []guard) string {
+	if len(guards) == 0 {
+		return ""
+	}
+	// Adding 1 to the largest integer is an error.
+	return " AND ~0 + ((" + join(guards, " OR ", func(_ int, g guard) string { return g.condition }) + ") IS TRUE) > 0"
+}
+
 // insertSQL returns the statement that copies the source rows that satisfy a condition. It fails
-// with errno.ValueOutOfRange if a guard holds. If stashed is true, unmapped columns come from the
-// stash.
+// with errno.ValueOutOfRange if a guard holds. If stashed is true, the values of stashedColumns
+// come from the stash, and the statements of convertChangedSQL must have run.
 func (p *plan) insertSQL(condition string, stashed bool) string {
 	var names, values []string
 	for _, x := range p.copied {
 		names = append(names, value.Ident(x.to.Name))
-		if x == p.renumbered {
+		switch {
+		case stashed && slices.Contains(p.lossy, x):
+			values = append(values, x.to.in("z"))
+		case x == p.renumbered:
 			values = append(values, p.keptNumber())
-		} else {
+		default:
 			values = append(values, x.value("s"))
 		}
 	}
@@ -378,22 +409,32 @@ func (p *plan) insertSQL(condition string, stashed bool) string {
 		names = append(names, value.Ident(c.Name))
 	}
 	from := p.fromSource()
-	if stashed {
-		from += " STRAIGHT_JOIN " + p.temporary(stashTable) + " z ON " +
-			join(p.key, " AND ", func(i int, k pair) string { return "z." + keyAlias(i) + " = " + k.from.in("s") })
+	guards := p.guards()
+	if stashed && len(p.lossy) > 0 {
+		from = " FROM " + p.temporary(snapshotTable) + " s"
+		// A value that the target keeps need not be convertible. The others have been checked.
+		guards = slices.DeleteFunc(guards, func(g guard) bool { return slices.Contains(p.lossy, g.pair) })
 	}
-	if guards := p.guards(); len(guards) > 0 { // adding 1 to the largest integer is an error
-		condition += " AND ~0 + ((" + join(guards, " OR ", func(_ int, g guard) string { return g.condition }) +
-			") IS TRUE) > 0"
+	if stashed {
+		from += " STRAIGHT_JOIN " + p.joinTemporary(stashTable, "z")
 	}
 	return "INSERT INTO " + p.target.String() + " (" + strings.Join(names, ", ") + ") SELECT " +
-		strings.Join(values, ", ") + from + " WHERE " + condition
+		strings.Join(values, ", ") + from + " WHERE " + condition + failIfAny(guards)
 }
 
-// Temporary tables. Both have the source's key and some of the target's columns. stashTable keeps
-// the values of unmapped columns while a row is replaced. convertedTable receives the values that
-// verification cannot compare with their originals.
-const stashTable, convertedTable = "_plr_stash", "_plr_converted"
+// The temporary tables of a session. All but snapshotTable have the source's key as their first
+// columns.
+const (
+	// stashTable keeps the target's values of stashedColumns while a row is replaced.
+	stashTable = "_plr_stash"
+	// convertedTable receives the source's values that verification must convert to compare them.
+	convertedTable = "_plr_converted"
+	// atSwapTable receives the target's values of plan.lossy in the source's types. The source had
+	// those values at the swap, or when the row was last copied.
+	atSwapTable = "_plr_at_swap"
+	// snapshotTable holds the source rows that are being copied again.
+	snapshotTable = "_plr_snapshot"
+)
 
 func (p *plan) temporary(name string) string {
 	return value.Ident(p.target.Database) + "." + value.Ident(name)
@@ -405,13 +446,20 @@ func (p *plan) keyAliases() string {
 	return join(p.key, ", ", func(i int, _ pair) string { return keyAlias(i) })
 }
 
+// joinTemporary returns a temporary table with an alias, and the ON clause that finds the source's
+// row in it.
+func (p *plan) joinTemporary(name, alias string) string {
+	return p.temporary(name) + " " + alias + " ON " +
+		join(p.key, " AND ", func(i int, k pair) string { return alias + "." + keyAlias(i) + " = " + k.from.in("s") })
+}
+
 // createTemporarySQL returns the statement that creates a temporary table. The columns keep their
-// types and defaults.
-func (p *plan) createTemporarySQL(name string, columns []*column) string {
+// types and defaults. side is "s" if they are the source's, and "t" if they are the target's.
+func (p *plan) createTemporarySQL(name, side string, columns []*column) string {
 	return "CREATE TEMPORARY TABLE " + p.temporary(name) + " (PRIMARY KEY (" + p.keyAliases() +
 		")) ENGINE = InnoDB SELECT " +
 		join(p.key, ", ", func(i int, k pair) string { return k.from.in("s") + " AS " + keyAlias(i) }) + ", " +
-		join(columns, ", ", func(_ int, c *column) string { return c.in("t") }) + " FROM " + p.source.String() +
+		join(columns, ", ", func(_ int, c *column) string { return c.in(side) }) + " FROM " + p.source.String() +
 		" s, " + p.target.String() + " t LIMIT 0"
 }
 
@@ -425,17 +473,8 @@ func (p *plan) fillTemporary(verb, name string, columns []*column) string {
 
 // removeSQL returns the statements that delete rows from the target. They first stash the values to
 // keep, or defaults for rows that the target lacks.
-func (p *plan) removeSQL(keys []move.Key) (out []string) {
-	if p.keep {
-		out = []string{
-			p.fillTemporary("INSERT IGNORE", stashTable, p.unmapped) +
-				join(p.unmapped, ", ", func(_ int, c *column) string { return c.in("t") }) + p.fromSource() +
-				" STRAIGHT_JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef) + " WHERE " + p.inSource(keys),
-			"INSERT IGNORE INTO " + p.temporary(stashTable) + " (" + p.keyAliases() + ") VALUES " +
-				join(keys, ", ", func(_ int, k move.Key) string { return "(" + k.String() + ")" }),
-		}
-	}
-	return append(out, "DELETE FROM "+p.target.String()+" WHERE "+p.inTarget(p.target.String(), keys))
+func (p *plan) removeSQL(keys []move.Key) []string {
+	return append(p.stashSQL(keys), "DELETE FROM "+p.target.String()+" WHERE "+p.inTarget(p.target.String(), keys))
 }
 
 // findConflictSQL returns the statements that find a target row with which a source row conflicts.

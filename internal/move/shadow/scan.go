@@ -40,9 +40,10 @@ type chunkJob struct {
 	err  error
 }
 
-// forChunks calls fn concurrently for the next chunks of a table, one for each session.
+// forChunks calls fn concurrently for the next chunks of a table, one for each of conns.
 func (s *stream) forChunks(
-	ctx context.Context, t *move.Table, fn func(ctx context.Context, conn *client.Conn, ch *chunkJob) error,
+	ctx context.Context, conns []*client.Conn, t *move.Table,
+	fn func(ctx context.Context, conn *client.Conn, ch *chunkJob) error,
 ) (jobs []*chunkJob, err error) {
 	if s.progress.LastKey == nil || s.sizer == nil {
 		s.sizer = newSizer(t)
@@ -51,7 +52,7 @@ func (s *stream) forChunks(
 	scan := chunk.NewScan(t, s.progress.lastKey(), s.sizer)
 	g, ctx := errgroup.WithContext(ctx)
 	start := time.Now()
-	for _, conn := range s.conns {
+	for _, conn := range conns {
 		if scan.Done() {
 			break
 		}
@@ -89,7 +90,7 @@ func (s *stream) copied() string {
 // since resolving a conflict can remove their rows.
 func (s *stream) copyChunks(ctx context.Context) error {
 	scan := s.plan.scan
-	chunks, err := s.forChunks(ctx, scan, func(ctx context.Context, conn *client.Conn, ch *chunkJob) error {
+	chunks, err := s.forChunks(ctx, s.conns, scan, func(ctx context.Context, conn *client.Conn, ch *chunkJob) error {
 		ch.err = s.transact(ctx, conn, func() error {
 			inChunk := scan.RangeCondition("s", ch.Range)
 			ok, err := conn.Exec(ctx, s.plan.insertSQL(inChunk, false))
@@ -125,10 +126,16 @@ func (s *stream) copyChunks(ctx context.Context) error {
 	return nil
 }
 
+// comparesDirectly reports whether verification can compare a source value with its copy as they
+// are.
+func (p pair) comparesDirectly() bool {
+	return p.keepsValues() && !(p.from.isText() && p.mayMergeCharacters())
+}
+
 // converted returns the pairs whose values verification must convert before it can compare them.
 func (p *plan) converted() (pairs []pair, columns []*column) {
 	for _, x := range p.copied {
-		if !x.keepsValues() {
+		if !x.comparesDirectly() {
 			pairs, columns = append(pairs, x), append(columns, x.to)
 		}
 	}
@@ -136,7 +143,7 @@ func (p *plan) converted() (pairs []pair, columns []*column) {
 }
 
 // differing returns the keys of the selected source rows that the target lacks or has with other
-// values.
+// values. A value that the target has kept from the time when it served does not differ.
 func (s *stream) differing(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
 	p := s.plan
 	from := p.fromSource() + " LEFT JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef)
@@ -148,14 +155,23 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 				" WHERE "+condition); err != nil {
 			return nil, err
 		}
-		from += " LEFT JOIN " + p.temporary(convertedTable) + " z ON " +
-			join(p.key, " AND ", func(i int, k pair) string { return "z." + keyAlias(i) + " = " + k.from.in("s") })
+		from += " LEFT JOIN " + p.joinTemporary(convertedTable, "z")
+	}
+	if len(p.lossy) > 0 {
+		if err := conn.ExecAll(ctx, "DELETE FROM "+p.temporary(atSwapTable), p.fillAtSwapSQL(condition)); err != nil {
+			return nil, err
+		}
+		from += " LEFT JOIN " + p.joinTemporary(atSwapTable, "b")
 	}
 	equal := join(p.copied, " AND ", func(_ int, x pair) string {
-		if x.keepsValues() {
-			return x.from.equal(x.from.in("s"), x.to.in("t"))
+		isCopy := x.to.equal(x.to.in("t"), x.to.in("z"))
+		if x.comparesDirectly() {
+			isCopy = x.from.equal(x.from.in("s"), x.to.in("t"))
 		}
-		return x.to.equal(x.to.in("t"), x.to.in("z"))
+		if slices.Contains(p.lossy, x) {
+			return "(" + isCopy + " OR " + x.isUnchanged("t") + ")"
+		}
+		return isCopy
 	})
 	return s.queryKeys(ctx, conn, "SELECT "+p.sourceKey()+from+" WHERE "+condition+" AND NOT ("+equal+")")
 }
@@ -179,8 +195,8 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 		t, alias, find, next = s.plan.scanTarget, "t", s.extra, Ready
 		inKeys = func(keys []move.Key) string { return s.plan.inTarget("t", keys) }
 	}
-	chunks, err := s.forChunks(ctx, t, func(ctx context.Context, conn *client.Conn, ch *chunkJob) (err error) {
-		ch.keys, err = find(ctx, conn, t.RangeCondition(alias, ch.Range))
+	chunks, err := s.forChunks(ctx, s.conns, t, func(ctx context.Context, c *client.Conn, ch *chunkJob) (err error) {
+		ch.keys, err = find(ctx, c, t.RangeCondition(alias, ch.Range))
 		return err
 	})
 	if err != nil {

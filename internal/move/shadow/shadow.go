@@ -39,6 +39,9 @@ type Change struct{ *migrationv1.SchemaChange }
 // The two definitions of a table. A helper table is named after the definition that it has.
 const oldSide, newSide = "old", "new"
 
+// droppedSide names a staging table just before it is dropped.
+const droppedSide = "dropped"
+
 // helperName matches the name of a helper table and captures the ID of its change.
 var helperName = regexp.MustCompile(`^` + infoschema.ShadowTablePrefix + `([0-9a-f]{8})_(?:old|new)$`)
 
@@ -116,7 +119,9 @@ const (
 	// Verify looks for missing and different rows, and VerifyExtra for rows that the source lacks.
 	Verify      Phase = "verify"
 	VerifyExtra Phase = "verify_extra"
-	Ready       Phase = "ready"
+	// Stage copies the target into the staging table, for a merged binlog. Most swaps need none.
+	Stage Phase = "stage"
+	Ready Phase = "ready"
 )
 
 // Progress is the state of a stream. It is stored as JSON in move.StreamTable.
@@ -128,6 +133,9 @@ type Progress struct {
 	Rows uint64 `json:"rows,omitempty"`
 	// Request is the latest SchemaChange.request that the stream has acted on.
 	Request uint32 `json:"request,omitempty"`
+	// Staged is true once the phase Stage has ended. The stream then keeps the staging table
+	// current.
+	Staged bool `json:"staged,omitempty"`
 	// Digest identifies the table's definition before the first cutover.
 	Digest string `json:"digest,omitempty"`
 	// PendingXA is passed to tailer.Config.

@@ -92,6 +92,8 @@ type stream struct {
 	tailer  *tailer.Tailer[[]entry]
 	tracker *tailer.Tracker
 	sizer   *chunk.Sizer
+	// hasStagingTable is true once the generation's staging table exists.
+	hasStagingTable bool
 	// suspects holds differing rows by key. A change to a row removes it.
 	suspects map[string]move.Key
 	// unsaved is true if the position has passed transactions of other sessions since savedAt.
@@ -168,6 +170,9 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	if s.progress.Phase == Standby {
 		return nil
 	}
+	if err := s.prepareStaging(ctx); err != nil {
+		return err
+	}
 	if s.plan, err = loadPlan(ctx, s.conn, s.Change); err != nil {
 		return err
 	}
@@ -177,12 +182,9 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 	if s.parents, err = loadParents(ctx, s.conn, s.plan); err != nil {
 		return err
 	}
-	var statements []string
-	if s.plan.keep {
-		statements = append(statements, s.plan.createTemporarySQL(stashTable, s.plan.unmapped))
-	}
+	statements := s.plan.createKeptSQL()
 	if _, columns := s.plan.converted(); len(columns) > 0 {
-		statements = append(statements, s.plan.createTemporarySQL(convertedTable, columns))
+		statements = append(statements, s.plan.createTemporarySQL(convertedTable, "t", columns))
 	}
 	// The shards generate values at the same time, so each takes every nth one.
 	if s.GetNumbering() == migrationv1.Numbering_NUMBERING_DISTINCT && s.Forward() {
@@ -235,12 +237,16 @@ func (s *stream) step(ctx context.Context) error {
 		}
 	}
 	work := s.verifyChunks
-	if s.progress.Phase == Copy {
+	switch s.progress.Phase {
+	case Copy:
 		work = s.copyChunks
+	case Stage:
+		work = s.stageChunk
 	}
 	if err := work(ctx); err != nil {
 		return err
 	}
+	s.stageIfNeeded()
 	return s.save(ctx)
 }
 
@@ -356,6 +362,7 @@ func (s *stream) save(ctx context.Context) error {
 // target never counts as ready.
 func (s *stream) restart(ctx context.Context) error {
 	s.progress.enter(Copy)
+	s.progress.Staged = false
 	clear(s.suspects)
 	if err := s.save(ctx); err != nil {
 		return err

@@ -69,14 +69,24 @@ func (t trigger) mode() parse.Mode {
 	return parse.Mode{Version: parse.AnyVersion}.WithSQLMode(t.SQLMode)
 }
 
-// createSQL returns the statements that create the trigger with its settings. The session then has
-// those settings.
-func (t trigger) createSQL() []string {
-	return []string{
-		"SET sql_mode = " + value.String(t.SQLMode) + ", collation_connection = " + value.String(t.Collation) +
-			", character_set_client = " + value.String(t.Charset),
-		string(t.SQL),
+// settingsSQL returns the statement that gives a session the settings under which t.SQL must run.
+func (t trigger) settingsSQL() string {
+	return "SET sql_mode = " + value.String(t.SQLMode) + ", collation_connection = " + value.String(t.Collation) +
+		", character_set_client = " + value.String(t.Charset)
+}
+
+// withDatabaseRenamed returns t.SQL with another name wherever it qualifies an object by a
+// database.
+func (t trigger) withDatabaseRenamed(from, to string) []byte {
+	var edits parse.Edits
+	tokens := parse.Lexemes(t.SQL, t.mode())
+	for i, token := range tokens {
+		isQualifier := tokens.At(i+1).Word == "." && tokens.At(i-1).Word != "."
+		if isQualifier && token.Name == from && from != to {
+			edits.Replace(token.Span, value.Ident(to))
+		}
 	}
+	return edits.Apply(nil, t.SQL)
 }
 
 // usesDatabaseCollation reports whether the trigger may declare a string variable without a
@@ -171,7 +181,7 @@ func (c *Cutover) moveTriggers(ctx context.Context, d *dependents) error {
 	}
 	// A new trigger runs after the existing ones, so an attempt that continues keeps the order.
 	for _, t := range d.Triggers {
-		creates = append(creates, t.createSQL()...)
+		creates = append(creates, t.settingsSQL(), string(t.SQL))
 	}
 	if err := admin.whileWritable(ctx, d.Previous, drops); err != nil {
 		return err

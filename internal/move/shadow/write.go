@@ -79,6 +79,9 @@ func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) er
 	if s.plan.keep {
 		statements = append(statements, "DELETE FROM "+s.plan.temporary(stashTable))
 	}
+	if len(s.plan.lossy) > 0 {
+		statements = append(statements, "DELETE FROM "+s.plan.temporary(atSwapTable))
+	}
 	for batch := range slices.Chunk(keys, maxKeys) {
 		statements = append(statements, s.plan.removeSQL(batch)...)
 	}
@@ -92,13 +95,16 @@ func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) er
 		if err := s.checkParents(ctx, s.conn, s.plan.inSource(batch)); err != nil {
 			return err
 		}
+		if err := s.stageKeys(ctx, batch); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
 // insert copies rows that were removed from the target. It finds a rejected row by bisection.
 func (s *stream) insert(ctx context.Context, keys []move.Key, copied string) error {
-	_, err := s.conn.Exec(ctx, s.plan.insertSQL(s.plan.inSource(keys)+" AND "+copied, s.plan.keep))
+	err := s.insertAgain(ctx, keys, copied)
 	switch {
 	case !isDataError(err):
 		return err
@@ -120,12 +126,14 @@ func (s *stream) insert(ctx context.Context, keys []move.Key, copied string) err
 func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied string) error {
 	keys := []move.Key{key}
 	for range maxKeys {
-		condition := s.plan.inSource(keys) + " AND " + copied
-		_, err := s.conn.Exec(ctx, s.plan.insertSQL(condition, s.plan.keep))
+		err := s.insertAgain(ctx, keys, copied)
+		if err == nil {
+			return s.stageKeys(ctx, keys)
+		}
 		if !errno.Is(err, errno.DuplicateEntry) {
 			return s.findMisfit(ctx, keys, copied, err)
 		}
-		other, findErr := s.findConflict(ctx, condition)
+		other, findErr := s.findConflict(ctx, s.plan.inSource(keys)+" AND "+copied)
 		switch {
 		case findErr != nil:
 			return s.findMisfit(ctx, keys, copied, findErr)
@@ -151,7 +159,7 @@ func (s *stream) resolveDuplicate(ctx context.Context, key move.Key, copied stri
 // are.
 func (s *stream) findMisfit(ctx context.Context, keys []move.Key, copied string, cause error) error {
 	for i := 0; isDataError(cause) && i < len(keys); i++ {
-		_, err := s.conn.Exec(ctx, s.plan.insertSQL(s.plan.inSource(keys[i:i+1])+" AND "+copied, s.plan.keep))
+		err := s.insertAgain(ctx, keys[i:i+1], copied)
 		if isDataError(err) && !errno.Is(err, errno.DuplicateEntry) {
 			return s.misfit(ctx, keys[i], err)
 		}

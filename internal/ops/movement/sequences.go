@@ -145,7 +145,8 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 			}
 			// An insert replaces the only row and discards the cache. Unlike SETVAL, it also
 			// accepts the position of a sequence that has run out.
-			inserts = append(inserts,
+			// Without the checks, "pelorus undo" does not take the insert for a client's.
+			inserts = append(inserts, "SET STATEMENT foreign_key_checks = 0 FOR "+
 				"INSERT INTO "+value.Ident(target.GetDatabase())+"."+value.Ident(name)+" VALUES ("+row+")")
 			reportProgress(ctx)
 		}

@@ -493,6 +493,9 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 		return err
 	}
 	if err := w.Act(ctx, j.ID, "stop the streams", func(ctx context.Context) error {
+		if err := j.rememberStaging(ctx, w); err != nil {
+			return err
+		}
 		return j.Topo.DeleteSchemaChange(ctx, j.ID, w.Fence()...)
 	}); err != nil || dropped {
 		return err
@@ -507,6 +510,9 @@ func (j *job) removeWith(ctx context.Context, w *run.Work, first func(context.Co
 		}
 		if err == nil {
 			err = server.Remove(ctx)
+		}
+		if err == nil {
+			err = abandonStaging(ctx, w, server, d)
 		}
 		if err != nil && w.Attempt() >= cleanupAttempts && ctx.Err() == nil {
 			w.Note(shard, "its agent will drop the helper tables: "+prose.OneLine(err.Error()))

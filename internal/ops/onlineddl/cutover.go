@@ -72,9 +72,17 @@ func (j *job) request(ctx context.Context, w *run.Work, forward bool) error {
 	if err := checkRequest(c, j.spec, forward); err != nil {
 		return err
 	}
+	staging, err := j.planStaging(ctx, c)
+	if err != nil {
+		return err
+	}
+	if staging != nil {
+		w.Note(j.ID, "the consumers of the merged binlog get all rows of table "+c.GetTable()+" again")
+	}
 	return w.Act(ctx, j.ID, "restart the streams", func(ctx context.Context) error {
 		return j.update(ctx, w, func(c *migrationv1.SchemaChange) error {
 			c.Request = new(c.GetRequest() + 1)
+			c.Staging = staging
 			if !j.args.GetUnverified() {
 				c.VerifyRequest = c.Request
 			}
@@ -177,6 +185,9 @@ func (j *job) cutOver(ctx context.Context, w *run.Work, forward bool) error {
 	// Each attempt does this, because a control node builds the indexes again between attempts.
 	// After the decision, the swap must not depend on anything else.
 	if !c.GetDecided() {
+		if err := j.updateStaging(ctx, w, c); err != nil {
+			return err
+		}
 		swapped, err := j.deps.DropIndexes(ctx, c.ClientDatabase(), c.GetSql(), c.GetSqlMode(), !forward)
 		if err != nil {
 			return err

@@ -54,8 +54,24 @@ type keyCheck struct {
 	rows [][]rowimage.Value
 }
 
-// keyChecks returns the checks that t's writes will need. Call it before those.
-func (t *table) keyChecks() (checks []keyCheck) {
+// checkWithoutValues returns a refusal if the pending writes may violate a key for which the undo
+// lacks values. names are the key's columns in t.
+func (c keyCheck) checkWithoutValues(names []string) error {
+	insertions, _, deletions := c.table.pendingWrites()
+	getsNull := slices.ContainsFunc(c.table.newColumns, func(column presentColumn) bool {
+		return column.defaultsToNull && slices.Contains(names, column.name)
+	})
+	mayRemoveParents := c.isParent && len(deletions) > 0
+	mayAddOrphans := !c.isParent && len(insertions) > 0 && !getsNull
+	if mayRemoveParents || mayAddOrphans {
+		return refusef("foreign key %s of %s cannot be checked, because it uses a column of %s that is generated "+
+			"or newer than the transaction; drop the key until the undo has ended", c.name, c.child, c.table)
+	}
+	return nil
+}
+
+// keyChecks returns the checks that t's writes will need, or a refusal. Call it before those.
+func (t *table) keyChecks() (checks []keyCheck, _ error) {
 	for n, key := range slices.Concat(t.parents, t.children) {
 		check := keyCheck{foreignKey: key, table: t, isParent: n >= len(t.parents)}
 		names := key.childColumns
@@ -65,8 +81,13 @@ func (t *table) keyChecks() (checks []keyCheck) {
 		for _, name := range names {
 			check.columns = append(check.columns, t.indexOf(name))
 		}
-		// The images lack a newer column. An inserted row gets its default, which is usually NULL.
-		if slices.Contains(check.columns, -1) {
+		// The images lack a newer column. The current rows, from which parents are removed, are
+		// also read without their generated columns.
+		isUnknown := func(i int) bool { return i < 0 || check.isParent && !slices.Contains(t.compared, i) }
+		if slices.ContainsFunc(check.columns, isUnknown) {
+			if err := check.checkWithoutValues(names); err != nil {
+				return nil, err
+			}
 			continue
 		}
 		seen := map[string]bool{}
@@ -90,7 +111,7 @@ func (t *table) keyChecks() (checks []keyCheck) {
 		}
 		checks = append(checks, check)
 	}
-	return checks
+	return checks, nil
 }
 
 // checkAdoption returns a refusal if a restored child would belong to a stranger: a row that has

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"strings"
 
@@ -33,6 +34,17 @@ type row struct {
 	current []byte
 	// skipped is true for a conflict that stays. pending is true while the row must be written.
 	skipped, pending bool
+	// stays is true if the row exists both before and after the undo.
+	stays bool
+}
+
+// keysOf returns the values of anyImage for each row.
+func keysOf(rows []*row) [][]rowimage.Value {
+	keys := make([][]rowimage.Value, len(rows))
+	for n, one := range rows {
+		keys[n] = decode(one.anyImage())
+	}
+	return keys
 }
 
 // anyImage returns an image that has the row's key.
@@ -50,17 +62,19 @@ type reversal struct {
 	onConflict undov1.OnConflict
 	dryRun     bool
 	shown      int
+	// keptChanges is UndoRequest.keep_trigger_changes.
+	keptChanges []string
+	catalogs    *catalogs
 
 	reports []*undov1.TableUndo
 	notes   []string
-	// firedTriggers and warned are true once a write may have stored something else than it said.
-	firedTriggers, warned bool
+	watches []*watch
+	// warned is true once a server has reported that a write has altered a value.
+	warned bool
 }
 
 func (r *reversal) run(ctx context.Context) error {
-	// READ COMMITTED locks no gaps, so clients can insert beside the missing rows meanwhile.
-	err := r.session.execAll(ctx, rowimage.SessionSQL, "SET foreign_key_checks = 0, transaction_mode = 'atomic'",
-		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	err := r.session.execAll(ctx, rowimage.SessionSQL, "SET foreign_key_checks = 0, transaction_mode = 'atomic'")
 	if err != nil {
 		return err
 	}
@@ -72,13 +86,19 @@ func (r *reversal) run(ctx context.Context) error {
 		if note != "" {
 			r.notes = append(r.notes, note)
 		}
-		if t.hasTriggers {
-			r.notes = append(r.notes, fmt.Sprintf("the triggers of %s fire for the restored rows", t))
-		}
+	}
+	if err := r.loadTriggers(ctx); err != nil {
+		return err
 	}
 
+	// READ COMMITTED locks no gaps, so clients can insert beside the missing rows meanwhile. But
+	// they must not insert into a table whose checksum shows what a trigger has written.
+	isolation := "READ COMMITTED"
+	if writers := r.triggers(func(x *trigger) bool { return len(x.targets) > 0 }); len(writers) > 0 {
+		isolation = "REPEATABLE READ"
+	}
 	// A transaction also keeps a dry run on the primaries.
-	if err := r.session.execAll(ctx, "BEGIN"); err != nil {
+	if err := r.session.execAll(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL "+isolation, "BEGIN"); err != nil {
 		return err
 	}
 	var conflicts uint64
@@ -91,6 +111,9 @@ func (r *reversal) run(ctx context.Context) error {
 		if err := r.read(ctx, t); err != nil {
 			return fmt.Errorf("read table %s: %w", t, err)
 		}
+		if err := t.checkSameTriggers(ctx, r.session); err != nil {
+			return err
+		}
 		report := r.classify(t)
 		r.reports = append(r.reports, report)
 		conflicts += report.GetConflicts()
@@ -98,7 +121,11 @@ func (r *reversal) run(ctx context.Context) error {
 			r.notes = append(r.notes, fmt.Sprintf("%s has no key, so its conflicts may be rows that an earlier "+
 				"undo has restored; each run with --on-conflict overwrite adds them again", t))
 		}
-		checks = append(checks, t.keyChecks()...)
+		needed, err := t.keyChecks()
+		if err != nil {
+			return err
+		}
+		checks = append(checks, needed...)
 	}
 	if conflicts > 0 && r.onConflict == undov1.OnConflict_ON_CONFLICT_UNSPECIFIED {
 		return refusef("%s changed again since; choose --on-conflict skip to keep such rows, or overwrite",
@@ -110,7 +137,7 @@ func (r *reversal) run(ctx context.Context) error {
 		}
 	}
 	if r.dryRun {
-		return nil
+		return r.predictTriggers()
 	}
 	if err := r.restore(ctx); err != nil {
 		return err
@@ -120,6 +147,7 @@ func (r *reversal) run(ctx context.Context) error {
 			return fmt.Errorf("check foreign key %s of %s: %w", check.name, check.child, err)
 		}
 	}
+	r.noteFiredTriggers()
 	return r.session.execAll(ctx, "COMMIT")
 }
 
@@ -145,20 +173,19 @@ func (t *table) batches(rows []*row) iter.Seq[[]*row] {
 	}
 }
 
-// read sets the current image of each row, and unless this is a dry run, locks it.
+// read sets the current image of each row, and unless this is a dry run, locks it. For a table
+// without a key, it also sets t.copies.
 func (r *reversal) read(ctx context.Context, t *table) error {
 	selected := make([]string, len(t.compared))
 	for n, i := range t.compared {
-		selected[n] = rowimage.Selected(t.Columns[i])
+		selected[n] = t.selected(i)
 	}
 	// claimed counts the identical rows of a keyless table that earlier changes have matched.
 	claimed := map[string]int{}
+	t.copies = map[string]int{}
 	values := make([]rowimage.Value, len(t.Columns))
 	for batch := range t.batches(t.rows) {
-		keys := make([][]rowimage.Value, len(batch))
-		for n, one := range batch {
-			keys[n] = decode(one.anyImage())
-		}
+		keys := keysOf(batch)
 		sql := t.appendWhere([]byte("SELECT "+strings.Join(selected, ",")+" FROM "+t.sqlName()), keys)
 		if !r.dryRun {
 			sql = append(sql, " FOR UPDATE"...)
@@ -187,6 +214,7 @@ func (r *reversal) read(ctx context.Context, t *table) error {
 			if !t.isKeyless() {
 				continue
 			}
+			t.copies[key] = copies[key]
 			claimed[key]++
 			if claimed[key] > copies[key] {
 				one.current = nil
@@ -202,6 +230,7 @@ func (r *reversal) classify(t *table) *undov1.TableUndo {
 	var changed, conflicting []*undov1.Example
 	for _, one := range t.rows {
 		before, current := decode(one.Before), decode(one.current)
+		one.stays = !t.isKeyless() && before != nil && current != nil
 		// Without a key, no row can be recognized as the restored one.
 		if !t.isKeyless() && t.equal(current, before) {
 			restored++
@@ -244,18 +273,25 @@ func (r *reversal) classify(t *table) *undov1.TableUndo {
 	}
 }
 
-// restore writes the rows. No session can turn triggers off, and the images already include what
-// they did the first time. So tables with triggers go first, and each later step starts from the
-// rows as the triggers have left them.
+// restore writes the rows, and returns a refusal unless the result is the earlier state. The images
+// already include what triggers did the first time. So tables with triggers go first, and each
+// later step starts from the rows as the triggers have left them.
 func (r *reversal) restore(ctx context.Context) error {
 	ordered := slices.Concat(
-		slices.DeleteFunc(slices.Clone(r.tables), func(t *table) bool { return !t.hasTriggers }),
-		slices.DeleteFunc(slices.Clone(r.tables), func(t *table) bool { return t.hasTriggers }))
+		slices.DeleteFunc(slices.Clone(r.tables), func(t *table) bool { return len(t.triggers) == 0 }),
+		slices.DeleteFunc(slices.Clone(r.tables), func(t *table) bool { return len(t.triggers) > 0 }))
+	wantedCopies := map[*table]map[string]int{}
+	for _, t := range ordered {
+		wantedCopies[t] = t.copiesAfterWrite()
+	}
 	// The second pass puts back what triggers have changed in the rows of the first.
 	for range 2 {
 		for _, t := range ordered {
-			if err := r.refresh(ctx, t); err != nil {
-				return err
+			// Without a key, nothing tells which row a trigger has changed.
+			if !t.isKeyless() && len(r.firedOn(t)) > 0 {
+				if err := r.refresh(ctx, t); err != nil {
+					return err
+				}
 			}
 			if err := r.write(ctx, t); err != nil {
 				return explainWriteError(t, err)
@@ -263,28 +299,20 @@ func (r *reversal) restore(ctx context.Context) error {
 		}
 	}
 	for _, t := range ordered {
-		if err := r.refresh(ctx, t); err != nil {
+		if err := r.checkRestored(ctx, t, wantedCopies[t]); err != nil {
 			return err
 		}
-		differing := t.pendingRows(func(*row) bool { return true })
-		switch {
-		case len(differing) == 0:
-		case r.warned:
-			return refusef("the present definition of %s cannot hold the earlier values of %s", t,
-				prose.Count(len(differing), "row"))
-		default:
-			r.notes = append(r.notes,
-				fmt.Sprintf("triggers have left other values in %s of %s", prose.Count(len(differing), "row"), t))
-		}
 	}
-	return nil
+	return r.checkWatches(ctx)
 }
 
-// refresh reads the rows again if a write may have had other effects than it said.
+// firedOn returns the triggers that have fired and may have changed the transaction's rows of t.
+func (r *reversal) firedOn(t *table) []*trigger {
+	return r.triggers(func(x *trigger) bool { return x.fired && x.mayChangeRowsOf(t) })
+}
+
+// refresh reads the rows of a table with a key again, and makes those pending that need a write.
 func (r *reversal) refresh(ctx context.Context, t *table) error {
-	if t.isKeyless() || !r.firedTriggers && !r.warned {
-		return nil
-	}
 	if err := r.read(ctx, t); err != nil {
 		return fmt.Errorf("read table %s: %w", t, err)
 	}
@@ -294,13 +322,73 @@ func (r *reversal) refresh(ctx context.Context, t *table) error {
 	return nil
 }
 
-func (t *table) pendingRows(selects func(*row) bool) (rows []*row) {
+// copiesAfterWrite returns what t.copies must be once the pending rows are written.
+func (t *table) copiesAfterWrite() map[string]int {
+	if !t.isKeyless() {
+		return nil
+	}
+	copies := maps.Clone(t.copies)
+	insertions, _, deletions := t.pendingWrites()
+	for _, values := range keysOf(insertions) {
+		copies[undo.KeyOf(values, t.identity())]++
+	}
+	for _, values := range keysOf(deletions) {
+		copies[undo.KeyOf(values, t.identity())]--
+	}
+	return copies
+}
+
+// checkRestored reads the rows of t once more, and returns a refusal if any differs from its
+// earlier image. The absence of warnings proves nothing: a server silently rounds a time, or stores
+// the string '00742' as the number 742.
+func (r *reversal) checkRestored(ctx context.Context, t *table, wantedCopies map[string]int) error {
+	if err := r.refresh(ctx, t); err != nil {
+		return err
+	}
+	var differing []*row
 	for _, one := range t.rows {
-		if one.pending && selects(one) {
-			rows = append(rows, one)
+		if t.isKeyless() {
+			key := undo.KeyOf(decode(one.anyImage()), t.identity())
+			one.pending = t.copies[key] != wantedCopies[key]
+		}
+		if one.pending {
+			differing = append(differing, one)
 		}
 	}
-	return rows
+	if len(differing) == 0 {
+		return nil
+	}
+	rows := prose.Count(len(differing), "row")
+	example := t.describeDifference(differing[0])
+	triggers := r.firedOn(t)
+	isKept := r.keepsChangesIn(t.database, t.name)
+	switch {
+	case len(triggers) == 0, isKept && r.warned:
+		return refusef("the present definition of %s cannot hold the earlier values of %s (%s)", t, rows, example)
+	case !isKept:
+		return refuseChange(triggers, fmt.Sprintf("%s of %s that the undo restores (%s)", rows, t, example), t.String())
+	}
+	r.notes = append(r.notes, fmt.Sprintf("triggers have left other values in %s of %s", rows, t))
+	return nil
+}
+
+// describeDifference says how a row that has just been read differs from its earlier image.
+func (t *table) describeDifference(one *row) string {
+	before, current := decode(one.Before), decode(one.current)
+	name := "row " + prose.Clip(strings.Join(t.display(decode(one.anyImage()), t.identity()), ", "), 200)
+	switch {
+	case before == nil:
+		return name + " would stay"
+	case current == nil:
+		return name + " would be missing"
+	}
+	for _, i := range t.compared {
+		if c := t.Columns[i]; !sameValue(c, before[i], current[i]) {
+			return fmt.Sprintf("in %s, column %s would be %s instead of %s", name, c.GetName(),
+				rowimage.Display(c, current[i]), rowimage.Display(c, before[i]))
+		}
+	}
+	return name + " would have another number of copies"
 }
 
 // explainWriteError turns the errors that the rows themselves cause into refusals.
@@ -309,24 +397,65 @@ func explainWriteError(t *table, err error) error {
 	if fromServer && errno.Is(err, errno.DuplicateEntry) {
 		return refusef("another row of %s has taken a unique value (%s); change that row first", t, my.Message)
 	}
+	fired := slices.DeleteFunc(slices.Clone(t.triggers), func(x *trigger) bool { return !x.fired })
+	mayPassLater := errno.IsTransient(err) || errno.Is(err, errno.Deadlock)
+	if fromServer && len(fired) > 0 && !mayPassLater {
+		return refusef("a write to %s, which fires %s, has failed: %s", t, listTriggers(fired), my.Message)
+	}
 	return fmt.Errorf("write table %s: %w", t, err)
+}
+
+// mayReplace reports whether deleting a row and inserting it again may stand for an update. It
+// would fire the wrong triggers, and reset newer columns.
+func (t *table) mayReplace() bool {
+	return !t.hasTrigger(onInsert) && !t.hasTrigger(onDelete) && len(t.newColumns) == 0
+}
+
+// prefersReplace reports whether n rows are replaced without trying to update them. Replacing takes
+// two statements for a thousand rows, and fires no trigger on UPDATE.
+func (t *table) prefersReplace(n int) bool {
+	return t.mayReplace() && (n > maxSingleUpdates || t.hasTrigger(onUpdate))
+}
+
+// pendingWrites divides the pending rows by what they need.
+func (t *table) pendingWrites() (insertions, updates, deletions []*row) {
+	for _, one := range t.rows {
+		switch {
+		case !one.pending:
+		case one.Before == nil:
+			deletions = append(deletions, one)
+		case one.current == nil:
+			insertions = append(insertions, one)
+		default:
+			updates = append(updates, one)
+		}
+	}
+	return insertions, updates, deletions
+}
+
+// firstWrites reports whether the pending rows make write fire the triggers of an event.
+func (t *table) firstWrites(event string) bool {
+	insertions, updates, deletions := t.pendingWrites()
+	switch event {
+	case onInsert:
+		return len(insertions) > 0
+	case onDelete:
+		return len(deletions) > 0
+	}
+	return len(updates) > 0 && !t.prefersReplace(len(updates))
 }
 
 // write writes the pending rows. Deletions go first, because they free unique values.
 func (r *reversal) write(ctx context.Context, t *table) error {
-	deletions := t.pendingRows(func(one *row) bool { return one.Before == nil })
-	insertions := t.pendingRows(func(one *row) bool { return one.current == nil })
-	updates := t.pendingRows(func(one *row) bool { return one.Before != nil && one.current != nil })
+	insertions, updates, deletions := t.pendingWrites()
 	if err := r.delete(ctx, t, deletions); err != nil {
 		return err
 	}
-	// Replacing rows takes two statements for a thousand, and lets rows exchange unique values. But
-	// it would fire the wrong triggers, and reset newer columns.
-	mayReplace := !t.hasTriggers && !t.hasNewColumns
-	if !mayReplace || len(updates) <= maxSingleUpdates {
+	if !t.prefersReplace(len(updates)) {
 		var err error
 		updates, err = r.update(ctx, t, updates)
-		if isDuplicate := errno.Is(err, errno.DuplicateEntry); err != nil && !(isDuplicate && mayReplace) {
+		// Replacing also lets rows exchange unique values.
+		if isDuplicate := errno.Is(err, errno.DuplicateEntry); err != nil && !(isDuplicate && t.mayReplace()) {
 			return err
 		}
 	}
@@ -341,7 +470,7 @@ func (r *reversal) write(ctx context.Context, t *table) error {
 			}
 			sql = t.appendTuple(sql, decode(one.Before), t.stored)
 		}
-		if err := r.exec(ctx, t, sql); err != nil {
+		if err := r.exec(ctx, t, onInsert, sql); err != nil {
 			return err
 		}
 	}
@@ -351,13 +480,13 @@ func (r *reversal) write(ctx context.Context, t *table) error {
 	return nil
 }
 
-func (r *reversal) exec(ctx context.Context, t *table, sql []byte) error {
-	warned, err := r.session.write(ctx, sql)
-	if warned && t.isKeyless() { // its rows cannot be compared afterward
-		return refusef("the present definition of %s may not hold the earlier values", t)
+// exec runs a write to t, which fires the triggers of an event.
+func (r *reversal) exec(ctx context.Context, t *table, event string, sql []byte) error {
+	if err := r.beforeWrite(ctx, t, event); err != nil {
+		return err
 	}
+	warned, err := r.session.write(ctx, sql)
 	r.warned = r.warned || warned
-	r.firedTriggers = r.firedTriggers || t.hasTriggers
 	return err
 }
 
@@ -374,7 +503,7 @@ func (r *reversal) delete(ctx context.Context, t *table, rows []*row) error {
 			keys[n] = decode(one.current)
 		}
 		sql := t.appendWhere([]byte("DELETE FROM "+t.sqlName()), keys)
-		if err := r.exec(ctx, t, append(sql, suffix...)); err != nil {
+		if err := r.exec(ctx, t, onDelete, append(sql, suffix...)); err != nil {
 			return err
 		}
 	}
@@ -399,7 +528,14 @@ func (r *reversal) update(ctx context.Context, t *table, rows []*row) (blocked [
 					separator = ", "
 				}
 			}
-			err := r.exec(ctx, t, t.appendWhere(sql, [][]rowimage.Value{current}))
+			// Only an assignment keeps ON UPDATE CURRENT_TIMESTAMP from changing a newer column.
+			for _, c := range t.newColumns {
+				if c.isAutomatic {
+					sql = append(sql, separator+value.Ident(c.name)+" = "+value.Ident(c.name)...)
+					separator = ", "
+				}
+			}
+			err := r.exec(ctx, t, onUpdate, t.appendWhere(sql, [][]rowimage.Value{current}))
 			if errno.Is(err, errno.DuplicateEntry) {
 				duplicate = err
 				blocked = append(blocked, one)

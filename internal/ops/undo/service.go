@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -42,6 +43,7 @@ type Deps struct {
 	Movement movement.Deps
 	Agent    func(*topov1.Tablet) undov1connect.AgentUndoServiceClient
 	Gateways *insight.Cluster
+	Schemas  schema.Client
 }
 
 // Service implements UndoService.
@@ -112,7 +114,8 @@ func (s *Service) reverse(
 	for attempt := 1; ; attempt++ {
 		r := &reversal{
 			tables: tables, onConflict: req.GetOnConflict(), dryRun: req.GetDryRun() || incomplete != nil,
-			shown: min(cmp.Or(int(req.GetShownRows()), defaultShown), maxShownRows),
+			shown:       min(cmp.Or(int(req.GetShownRows()), defaultShown), maxShownRows),
+			keptChanges: req.GetKeepTriggerChanges(), catalogs: c.newCatalogs(),
 		}
 		if r.session, err = openSession(ctx, s.Gateways, req.GetId()); err != nil {
 			return err

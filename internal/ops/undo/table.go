@@ -22,10 +22,17 @@ type table struct {
 	// These have indexes of Columns. compared lacks dropped columns and most generated ones, and
 	// stored all generated ones. automatic has those that a server sets in each UPDATE.
 	compared, stored, automatic []int
-	hasNewColumns, hasTriggers  bool
-	parents, children           []foreignKey
+	// newColumns has the stored columns that the images lack.
+	newColumns []presentColumn
+	// present has the present definition of each compared column, by its index in Columns.
+	present           map[int]presentColumn
+	triggerNames      []string
+	triggers          []*trigger
+	parents, children []foreignKey
 
 	rows []*row
+	// copies counts the identical rows of a table without a key, by undo.KeyOf of their identity.
+	copies map[string]int
 }
 
 func (t *table) String() string { return t.database + "." + t.name }
@@ -68,28 +75,30 @@ func (t *table) define(ctx context.Context, s *session) (note string, _ error) {
 		return "", refusef("table %s is not an InnoDB table, so it cannot be changed atomically", t)
 	}
 
-	columns, err := s.queryText(ctx, "SELECT COLUMN_NAME, GENERATION_EXPRESSION <> '', EXTRA LIKE '%on update%' "+
-		"FROM information_schema.COLUMNS WHERE "+isThis+" ORDER BY ORDINAL_POSITION")
+	columns, err := readColumns(ctx, s, isThis)
 	if err != nil {
 		return "", err
 	}
 	t.compared, t.stored, t.automatic = nil, nil, nil
+	t.newColumns = nil
+	t.present = map[int]presentColumn{}
 	var added, dropped []string
 	exists := map[int]bool{}
 	for _, column := range columns {
-		i := t.indexOf(column[0])
-		isGenerated := column[1] == "1"
+		i := t.indexOf(column.name)
 		exists[i] = true
+		t.present[i] = column
 		switch {
-		case isGenerated && slices.Contains(t.KeyColumns, i):
+		case column.isGenerated && slices.Contains(t.KeyColumns, i):
 			t.compared = append(t.compared, i)
-		case isGenerated:
+		case column.isGenerated:
 		case i < 0:
-			added = append(added, column[0])
+			added = append(added, column.name)
+			t.newColumns = append(t.newColumns, column)
 		default:
 			t.compared = append(t.compared, i)
 			t.stored = append(t.stored, i)
-			if column[2] == "1" {
+			if column.isAutomatic {
 				t.automatic = append(t.automatic, i)
 			}
 		}
@@ -101,7 +110,6 @@ func (t *table) define(ctx context.Context, s *session) (note string, _ error) {
 			lostKey = lostKey || slices.Contains(t.KeyColumns, i)
 		}
 	}
-	t.hasNewColumns = len(added) > 0
 	// A renamed column would silently get its default.
 	mayBeRenamed := len(added) > 0 && len(dropped) > 0
 	switch {
@@ -113,17 +121,41 @@ func (t *table) define(ctx context.Context, s *session) (note string, _ error) {
 		note = fmt.Sprintf("the dropped column %s of %s is ignored", prose.List(dropped, 5), t)
 	}
 
-	triggers, err := s.queryText(ctx, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE "+
-		is("EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE"))
-	if err != nil {
+	if err := t.checkKeyTypes(); err != nil {
 		return "", err
 	}
-	t.hasTriggers = len(triggers) > 0
+	if t.triggerNames, err = t.readTriggerNames(ctx, s); err != nil {
+		return "", err
+	}
 	if t.parents, err = readForeignKeys(ctx, s, isThis+" AND REFERENCED_TABLE_NAME IS NOT NULL"); err != nil {
 		return "", err
 	}
 	t.children, err = readForeignKeys(ctx, s, is("REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME"))
 	return note, err
+}
+
+// readTriggerNames returns the sorted names of the table's triggers.
+func (t *table) readTriggerNames(ctx context.Context, s *session) (names []string, _ error) {
+	if err := s.execAll(ctx, "USE "+value.Ident(t.database)); err != nil {
+		return nil, err
+	}
+	rows, err := s.queryText(ctx, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = "+
+		value.String(t.database)+" AND EVENT_OBJECT_TABLE = "+value.String(t.name))
+	for _, row := range rows {
+		names = append(names, row[0])
+	}
+	slices.Sort(names)
+	return names, err
+}
+
+// checkSameTriggers returns a refusal if a trigger was created or dropped after define. Call it
+// once the transaction has read the table, whose metadata lock keeps further DDL out.
+func (t *table) checkSameTriggers(ctx context.Context, s *session) error {
+	names, err := t.readTriggerNames(ctx, s)
+	if err == nil && !slices.Equal(names, t.triggerNames) {
+		return refusef("the triggers of %s have just changed; repeat the command", t)
+	}
+	return err
 }
 
 // decode returns the values of an image that undo.Table has accepted, or nil for an absent row.
@@ -137,7 +169,7 @@ func (t *table) equal(a, b []rowimage.Value) bool {
 	if a == nil || b == nil {
 		return a == nil && b == nil
 	}
-	return !slices.ContainsFunc(t.compared, func(i int) bool { return !a[i].Equal(b[i]) })
+	return !slices.ContainsFunc(t.compared, func(i int) bool { return !sameValue(t.Columns[i], a[i], b[i]) })
 }
 
 // appendTuple appends some values of a row as a list in parentheses.
