@@ -265,7 +265,7 @@ func definitionOf(t ddlgen.Table, a answer) []string {
 		return []string{a.outcome()}
 	}
 	text := ownClauses.ReplaceAllString(string(a.values[0][1]), "")
-	// In a view, a server omits the name of the session's database, and a gateway that of the view's.
+	// In a view, a server omits the session's database, and a gateway omits the view's own.
 	if strings.HasPrefix(text, "CREATE ALGORITHM") {
 		text = strings.ReplaceAll(text, "`"+t.Database+"`.", "")
 	}

@@ -353,8 +353,8 @@ func (fx fixture) disableLog() {
 	awaitNoObjects()
 }
 
-// TestLargeTransaction has a replica apply two cross-shard transactions, of which the second is four
-// times as large. The processes in between must not need memory in proportion.
+// TestLargeTransaction has a replica apply two cross-shard transactions, of which the second is
+// four times as large. The processes in between must not need memory in proportion.
 func TestLargeTransaction(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const fewRows, manyRows = 100, 400 // an update logs each row of 1 MiB twice

@@ -1,5 +1,5 @@
 // Package ddlgen generates scripts that change schemas and session state: DDL, temporary tables,
-// variables, transactions, table locks and several databases, with enough writes to fill the tables.
+// variables, transactions, table locks and several databases, with writes that fill the tables.
 //
 // Package gen knows its schema, because it never changes. Here most statements can fail, so the
 // generator is told which tables exist before each statement. It takes all names from a few small
@@ -71,7 +71,8 @@ type Generator struct {
 func New(random *rand.Rand, mariaDB bool) *Generator {
 	g := &Generator{random: random, mariaDB: mariaDB, state: State{Database: script.Sharded}}
 	for _, t := range []Table{{script.Sharded, "t1"}, {script.Sharded, "t2"}, {Side, "t1"}} {
-		g.planned = append(g.planned, "CREATE TABLE "+t.String()+" (id INT PRIMARY KEY, k INT, s VARCHAR(9))"+g.placement(t),
+		g.planned = append(g.planned,
+			"CREATE TABLE "+t.String()+" (id INT PRIMARY KEY, k INT, s VARCHAR(9))"+g.placement(t),
 			"INSERT INTO "+t.String()+" VALUES (1, 4, 'one'), (2, 1, '02'), (4, 0, '4'), (6, 300, NULL)")
 	}
 	return g
@@ -246,7 +247,8 @@ func (g *Generator) execute() string {
 	t := g.existing()
 	if g.chance(50) {
 		return g.sequence("SET @n = "+g.pick("0", "1", "2", "-1"),
-			"PREPARE p FROM 'DELETE FROM "+g.name(t)+" ORDER BY id LIMIT ?'", "EXECUTE p USING @n", "DEALLOCATE PREPARE p")
+			"PREPARE p FROM 'DELETE FROM "+g.name(t)+" ORDER BY id LIMIT ?'",
+			"EXECUTE p USING @n", "DEALLOCATE PREPARE p")
 	}
 	// A statement in between can change the table or the default database.
 	return g.sequence("PREPARE q FROM 'UPDATE "+g.name(t)+" SET "+g.column(t)+" = ? WHERE id = "+g.key()+"'",

@@ -86,7 +86,8 @@ func (g *Generator) alterTable() string { return g.alter(g.existing()) }
 func (g *Generator) alter(t Table) string {
 	column, added := g.column(t), g.pick("k", "s", "c1", "c1", "c2", "c2")
 	if g.chance(10) {
-		return fmt.Sprintf("CREATE %sINDEX %s ON %s (%s)", g.maybe(50, "UNIQUE "), g.pick("i1", "uk"), g.name(t), column)
+		return fmt.Sprintf("CREATE %sINDEX %s ON %s (%s)",
+			g.maybe(50, "UNIQUE "), g.pick("i1", "uk"), g.name(t), column)
 	}
 	clause := func() string {
 		return g.pick(
