@@ -427,12 +427,20 @@ func (j *job) exec(ctx context.Context, t *target) error {
 	if err == nil {
 		t.progress = done
 		t.ok = ok
-		t.readWarnings(ctx)
+		if ok.Warnings > 0 {
+			t.warnings = append(t.warnings, t.conditions(ctx)...)
+		}
 		return nil
 	}
 	if !isAnswer(err) {
 		t.disconnect(false)
 		return err
+	}
+	// On MariaDB, only a warning says why a foreign key is "incorrectly formed".
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+		for _, w := range t.conditions(ctx) {
+			server.Conditions = append(server.Conditions, wire.Condition(w))
+		}
 	}
 	// MariaDB's DROP TABLE and CREATE OR REPLACE can fail after they have dropped a table.
 	if readErr := j.withSystem(ctx, t.Database, t.shard, func(c *Conn) error {
@@ -449,16 +457,15 @@ func (j *job) exec(ctx context.Context, t *target) error {
 	return err
 }
 
-// readWarnings ignores an error, which costs the client only the text of its warnings.
-func (t *target) readWarnings(ctx context.Context) {
-	if t.ok.Warnings == 0 {
-		return
-	}
+// conditions returns those of the last statement. It ignores an error, which costs the client only
+// the text of its warnings.
+func (t *target) conditions(ctx context.Context) (list []Warning) {
 	_, rows, _ := t.conn.QueryAll(ctx, "SHOW WARNINGS")
 	for _, row := range rows {
 		code, _ := strconv.ParseUint(row[1].String(), 10, 16)
-		t.warnings = append(t.warnings, Warning{Level: row[0].String(), Code: uint16(code), Text: row[2].String()})
+		list = append(list, Warning{Level: row[0].String(), Code: uint16(code), Text: row[2].String()})
 	}
+	return list
 }
 
 func eachTarget(targets []*target, fn func(*target) error) error {

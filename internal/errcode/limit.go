@@ -15,6 +15,8 @@ const (
 	GatherBusy       Code = 1521 // limit
 	GatherValue      Code = 1522
 	RowsKeepChanging Code = 1529 // attempts
+	PlanningLimit    Code = 1530 // limit, unit
+	PlanningBusy     Code = 1531 // user, duration
 )
 
 func limitErrors() []Info {
@@ -73,5 +75,15 @@ func limitErrors() []Info {
 			Cause: "The statement reads a shard several times, in a READ COMMITTED transaction that has written " +
 				"or locked rows there. Only the statement has failed.",
 			Hint: "Retry, run the statement before the transaction's writes, or use REPEATABLE READ."},
+		{Code: PlanningLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
+			Text: "planning the statement needs more than %d %s", Args: []string{"limit", "unit"},
+			Cause: "With its stars, views and WITH queries expanded, the statement is too large or too complex " +
+				"for the gateway to plan. It has had no effect.",
+			Hint: "Split the statement, or store the result of a repeated view or WITH query in a table."},
+		{Code: PlanningBusy, Errno: errno.OutOfResources, RPC: ResourceExhausted, Retry: true,
+			Text: "user %s is still planning another complex statement after %v", Args: []string{"user", "duration"},
+			Cause: "A gateway plans one unusually complex statement of each user at a time, so that one user " +
+				"cannot take all its memory and processors.",
+			Hint: "Retry, send fewer such statements at once, or simplify them."},
 	}
 }

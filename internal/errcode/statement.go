@@ -19,6 +19,7 @@ const (
 	AccountManaged     Code = 1020 // statement
 	PartialDDL         Code = 1021 // shards, failed shards, next step
 	UnsafeDefault      Code = 1022
+	DuplicateColumn    Code = 1023 // column, table
 )
 
 func statementErrors() []Info {
@@ -99,5 +100,9 @@ func statementErrors() []Info {
 			Cause: "ALTER TABLE is logged as a statement. With a default such as UUID(), replicas and restores " +
 				"would compute other values for the existing rows.",
 			Hint: "Add the column without a default, set the default, and fill the existing rows with UPDATE."},
+		{Code: DuplicateColumn, Errno: errno.DuplicateColumn, RPC: InvalidArgument,
+			Text: "duplicate column name '%s' in %s", Args: []string{"column", "table"},
+			Cause: "A derived table or a WITH query has two columns with the same name.",
+			Hint:  "Give one of the columns an alias, or list the columns instead of using a star."},
 	}
 }

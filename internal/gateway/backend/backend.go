@@ -553,6 +553,23 @@ type Warning = dml.Warning
 // MaxWarnings is the number of warnings kept per statement, like max_error_count.
 const MaxWarnings = 1024
 
+// AddConditions reads all conditions of the statement that has just failed on c, and stores them in
+// the server's error. Only this connection has them, and the client's SHOW WARNINGS may get
+// another.
+func (b *Backend) AddConditions(c *pool.Conn, err error) {
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	if !fromServer || my.Conditions != nil {
+		return
+	}
+	// A server in trouble must not delay the error, or the release of the locks.
+	if isTransient(err) || b.Interrupted() != nil {
+		return
+	}
+	for _, w := range b.Warnings(c, nil) {
+		my.Conditions = append(my.Conditions, wire.Condition{Level: w.Level, Code: w.Code, Text: w.Text})
+	}
+}
+
 // Warnings appends the warnings of the last statement on c, up to a total of MaxWarnings.
 func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 	rows, err := c.Query(b.ctx, "SHOW WARNINGS")

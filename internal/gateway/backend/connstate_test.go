@@ -210,6 +210,9 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 		if !c.wantRollback {
 			want = want[:1]
 		}
+		if c.errno == 1146 { // the other errors are transient
+			want = slices.Insert(want, 1, "SHOW WARNINGS")
+		}
 		if !slices.Equal(f.received, want) {
 			t.Errorf("%+v: servers received %q, want %q", c, f.received, want)
 		}

@@ -173,6 +173,7 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 // finishQuery collects the warnings and connection state of a query that ended with err.
 func (r *Statement) finishQuery(c *pool.Conn, ok wire.OK, err error) {
 	// The warnings come first, because the other queries clear them.
+	r.b.AddConditions(c, err)
 	if err == nil && ok.Warnings > 0 {
 		r.b.txMu.Lock()
 		r.Warnings = r.b.Warnings(c, r.Warnings)

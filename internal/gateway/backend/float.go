@@ -52,6 +52,9 @@ func (r *Statement) receive(
 		rows, err = p.Rows()
 	}
 	if err != nil {
+		if !q.Internal {
+			r.b.AddConditions(c, err)
+		}
 		// The query has no rows whose end would do this, and it may have assigned variables before
 		// it failed.
 		r.b.PullAfter(c, r.plan, err)

@@ -13,6 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -287,12 +289,22 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 		if !p.reserved() {
 			b.Drop(p)
 		}
+		// The server has answered, and would give the same answer again.
+		if _, answered := errors.AsType[*wire.MySQLError](reason); answered && !isTransient(reason) {
+			return reason
+		}
 		// A stalled server has already been waited for.
 		if waited < timeout && b.Route.Healthy(p.shard) {
 			again = &attemptError{fmt.Errorf("%s: %v", p.name(), reason)}
 		}
 	}
 	return again
+}
+
+// isTransient reports whether a server's error is due to its state, and not to the statement.
+func isTransient(err error) bool {
+	isContended := errno.Is(err, errno.Interrupted, errno.LockWaitTimeout, errno.Deadlock)
+	return isContended || isConnBroken(err) || isServerFailure(err)
 }
 
 func (a *snapshotAttempt) shardsOf(keyspaces []string) (shards []*discovery.Shard) {

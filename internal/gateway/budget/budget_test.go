@@ -1,6 +1,7 @@
 package budget
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -148,4 +149,26 @@ func TestZeroAccount(t *testing.T) {
 	}
 	a.Release(1)
 	a.Close()
+}
+
+func TestTurnsAreByUser(t *testing.T) {
+	var turns Turns
+	endFirst, err := turns.Take(t.Context(), "ann")
+	if err != nil {
+		t.Fatal(err)
+	}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := turns.Take(canceled, "ann"); err == nil {
+		t.Error("a second session of the user got a turn")
+	}
+	endOther, err := turns.Take(t.Context(), "bob")
+	if err != nil {
+		t.Fatal(err)
+	}
+	endOther()
+	endFirst()
+	if len(turns.byUser) != 0 {
+		t.Errorf("%d users are left", len(turns.byUser))
+	}
 }

@@ -522,33 +522,15 @@ func (a *action) update(ctx context.Context, row *storedRow, where []byte) (chan
 		return change, err
 	}
 	if change.after.shard != row.shard {
-		a.noteMove(change)
+		a.cascadeMoves++
+		// The statement may have selected the row under its old key, and have yet to delete it.
+		a.logMove(change.before, change.after.shard)
 	}
 	a.indexes = a.env.GlobalIndexes(a.table)
 	if err := a.claimChanged(ctx, a.env.GlobalKeys(a.table), changes); err != nil {
 		return change, err
 	}
 	return change, a.checkNewParents(ctx, a.otherKeys(), changes)
-}
-
-// movedRow identifies a row on the shard from which a cascade has moved it.
-type movedRow struct {
-	table *vschema.Table
-	key   rowDigest
-}
-
-// noteMove records that a cascade has moved a row to another shard.
-func (t *storedTable) noteMove(change rowChange) {
-	t.cascadeMoves++
-	// The statement may have selected the row on its old shard, and have yet to delete it.
-	if !slices.ContainsFunc(t.targets, func(target *plan.ModifyTarget) bool { return target.Table == t.table }) {
-		return
-	}
-	if t.movedRows == nil {
-		t.movedRows = map[movedRow]exec.ShardRef{}
-	}
-	key := digest(change.before.shard, pick(change.before.values, t.rowKey))
-	t.movedRows[movedRow{t.table, key}] = change.after.shard
 }
 
 // asParentError returns the error that a server reports for the statement's own table if a child

@@ -108,10 +108,9 @@ type run struct {
 
 	// waitsForParents is true if an earlier attempt has given way to the lock of a parent.
 	waitsForParents bool
-	// cascadeMoves counts the rows that cascades have moved to another shard. movedRows has the new
-	// shards of those that belong to a target.
+	// cascadeMoves counts the rows that cascades have moved to another shard.
 	cascadeMoves int
-	movedRows    map[movedRow]exec.ShardRef
+	moves        moveLog
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {
@@ -188,7 +187,12 @@ func (r *run) attempt(ctx context.Context, f func() error) error {
 	if err != nil {
 		return err
 	}
-	return exit(f())
+	earlierMoves := len(r.moves.order)
+	err = exit(f())
+	if err != nil {
+		r.moves.truncate(earlierMoves)
+	}
+	return err
 }
 
 // errUndo makes attempt roll back a statement that ran only to see whether it fails.

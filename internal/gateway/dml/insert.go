@@ -188,6 +188,18 @@ func (ins *inserter) writeValues(ctx context.Context, values [][]plan.InsertValu
 	if certain && !ins.op.Staged {
 		return ins.write(ctx, rows)
 	}
+	// Staging evaluates all rows before any is written, but a row must see what the triggers of the
+	// earlier rows have assigned.
+	if ins.op.ReadsTriggerVariable && len(values) > 1 {
+		return ins.executor.Atomic(ctx, true, func() error {
+			for row := range slices.Chunk(values, 1) {
+				if err := ins.writeValues(ctx, row); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
 	// A key such as 1 + 1 or 'too long' has no shard until a server has evaluated and converted it.
 	return ins.executor.Atomic(ctx, true, func() error {
 		staged, err := ins.stageValues(ctx, rows)

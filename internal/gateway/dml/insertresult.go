@@ -107,6 +107,9 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	for _, part := range parts {
 		if server, ok := errors.AsType[*wire.MySQLError](part.err); ok {
 			server.Message, _ = renumber(server.Message, part.rows)
+			for i, c := range server.Conditions {
+				server.Conditions[i].Text, _ = renumber(c.Text, part.rows)
+			}
 			// MariaDB's IGNORE skips a row that violates CHECK, unless it is the statement's only
 			// row. Here it was alone only because the others went elsewhere.
 			leftAlone := len(part.rows) == 1 && !ins.singleRow

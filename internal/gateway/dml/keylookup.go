@@ -132,6 +132,11 @@ func (l *keyLookup) condition(rows []*storedRow, identical bool) (sql []byte, er
 			// The value is in the encoding of its own column. Both sides of a key have the same
 			// collation, and types that differ at most in their length.
 			column := catalog.Column{Name: l.columns[i], Type: l.from.def.Columns[at].Type}
+			// Whether the comparison sees padding, and how much, depends on the searched column.
+			if searched := l.def.Column(column.Name); searched != nil && column.Kind == value.KindString {
+				column.Base = searched.Base
+				column.Length = searched.Length
+			}
 			sql, err = appendEquals(append(sql, separator...), &column, row.values[at], identical)
 			if err != nil {
 				return nil, err

@@ -112,7 +112,7 @@ func (k *keySearch) condition(rows []storedRow) (sql []byte, err error) {
 			if i > 0 {
 				sql = append(sql, ',')
 			}
-			sql, err = exact.AppendLiteral(sql, row.values[at], &column.Type)
+			sql, err = exact.AppendMembers(sql, row.values[at], &column.Type)
 			if err != nil {
 				return nil, err
 			}
@@ -160,7 +160,7 @@ func (k *keySearch) appendEquality(dst []byte, part catalog.IndexPart, row store
 		case invalid:
 			return appendEquals(dst, column, v, false)
 		case part.Prefix == 0:
-			return exact.AppendLiteral(append(dst, name+" = "...), v, &column.Type)
+			return appendComparison(dst, name, v, &column.Type)
 		}
 	}
 	v, err := k.partValue(part, row)
@@ -169,6 +169,11 @@ func (k *keySearch) appendEquality(dst []byte, part catalog.IndexPart, row store
 	}
 	if part.Column == "" {
 		return fmt.Appendf(dst, "(%s) = %s", part.Expression, v), nil
+	}
+	// The index pads the prefix of a CHAR column, so trailing spaces never make a difference.
+	if typ := &k.def.Column(part.Column).Type; exact.ComparesPadding(typ) {
+		return fmt.Appendf(dst, "RTRIM(LEFT(%[1]s, %[3]d)) = RTRIM(%[2]s) AND "+
+			"%[1]s LIKE CONCAT(REPLACE(RTRIM(%[2]s), '|', '_'), '%%') ESCAPE '|'", name, v, part.Prefix), nil
 	}
 	// The first comparison decides. The others let the server use the index: a value with this
 	// prefix either equals it or starts with it. The pattern may match more, so it needs no escapes

@@ -171,6 +171,10 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		m.session.Note(errno.ViewWithoutKey, "View being updated does not have complete key of underlying table in it")
 	}
 
+	if err := m.describeReturned(ctx); err != nil {
+		return err
+	}
+
 	if m.overflow.rows > 0 {
 		return m.writeOverflow(ctx)
 	}
@@ -184,7 +188,12 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		writers = append(writers, w)
 	}
 	slices.SortStableFunc(writers, func(a, b *rowWriter) int { return cmp.Compare(a.turn(), b.turn()) })
-	for _, w := range writers {
+	for i, w := range writers {
+		// A trigger or a generated column can change a key that the statement does not assign.
+		hasOtherAlias := slices.ContainsFunc(writers[:i], func(earlier *rowWriter) bool { return earlier.def == w.def })
+		isChild := len(w.def.ForeignKeys) > 0 || len(m.env.ForeignKeys(w.table)) > 0
+		mayFollowCascade := i > 0 && isChild
+		w.mayBeRekeyed = !m.op.Delete && (hasOtherAlias || mayFollowCascade)
 		if err := w.writeAll(ctx); err != nil {
 			return err
 		}
@@ -212,18 +221,41 @@ func (m *modification) validate(ctx context.Context, sql []byte) error {
 		return nil
 	}
 	err := m.session.Validate(ctx, m.home, sql)
-	// Derived tables stand in for the tables of other databases. They lack the collations, indexes
-	// and functions of the originals, so errors about those say nothing about the statement.
+	// The client prepared nothing, so it must not fail at max_prepared_stmt_count.
+	if m.causedByStandIn(err) || errno.Is(err, errno.TooManyStatements) {
+		return nil
+	}
+	return err
+}
+
+// causedByStandIn reports whether err may be due to the derived tables that stand in for the tables
+// of other databases. They lack the collations, indexes and functions of the originals, so errors
+// about those say nothing about the statement.
+func (m *modification) causedByStandIn(err error) bool {
 	collation := errno.Is(err, errno.CollationMismatch, errno.MixOfTwoCollations, errno.MixOfThreeCollations,
 		errno.MixOfCollations)
 	index := errno.Is(err, errno.NoFulltextIndex, errno.FulltextUnsupported)
 	function := errno.Is(err, errno.NoSuchRoutine) && !m.op.Simple
-	causedByStandIn := collation || index || function
-	// The client prepared nothing, so it must not fail at max_prepared_stmt_count.
-	if causedByStandIn || errno.Is(err, errno.TooManyStatements) {
+	return collation || index || function
+}
+
+// describeReturned asks a server for the columns of RETURNING, if the writes by key contain
+// selected values. Each of their results would have the types of its own literals, such as NULL or
+// CHAR(2).
+func (m *modification) describeReturned(ctx context.Context) error {
+	if m.op.Describe == nil {
 		return nil
 	}
-	return err
+	sql := m.op.Describe.Append(nil, m.input.Src, m.input.Slots)
+	result, err := m.session.Query(ctx, m.home, exec.Query{SQL: sql, Lock: true, Internal: true})
+	if m.causedByStandIn(err) { // addResult then combines the types of the results
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	m.returned.cols = slices.Clone(result.Columns())
+	return exec.CloseWithError(result, nil)
 }
 
 // explainInvalid returns the error for a statement that the planner finds invalid, although a
@@ -315,6 +347,12 @@ func (m *modification) failIf(ctx context.Context, condition string, failure err
 func (m *modification) addResult(result exec.Rows) error {
 	if m.returned.cols == nil && len(result.Columns()) > 0 {
 		m.returned.cols = slices.Clone(result.Columns())
+	}
+	// The binary protocol sends no value for a column whose type is that of the literal NULL.
+	for i, c := range result.Columns() {
+		if i < len(m.returned.cols) && m.returned.cols[i].Type == wire.TypeNull {
+			m.returned.cols[i] = c
+		}
 	}
 	for result.Next() {
 		m.memory.Rows-- // the row was counted when it was selected

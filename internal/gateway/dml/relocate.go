@@ -36,6 +36,10 @@ func (t *storedTable) relocate(ctx context.Context, row *storedRow, keyspaceID [
 	if err := t.reinsert(ctx, row, to); err != nil {
 		return err
 	}
+	// A single target changes each of its rows once, and can have more than fit in memory.
+	if len(t.targets) > 1 {
+		t.logMove(&onOldShard, to)
+	}
 	// ON UPDATE CASCADE has given the children the new key, but has left them on the old shard.
 	return t.forEachChildTable(ctx, &onOldShard, func(childTable *storedTable, children []*storedRow) error {
 		for _, child := range children {

@@ -35,6 +35,8 @@ type rowWriter struct {
 	batches []*keyBatch
 	// located has the shard of each selected row, if the table's primary vindex is a lookup.
 	located []exec.ShardRef
+	// mayBeRekeyed is true if the write of an earlier target can change the keys of the rows.
+	mayBeRekeyed bool
 }
 
 // tableCopy is a reference table on one shard.
@@ -234,26 +236,38 @@ func (w *rowWriter) writeAll(ctx context.Context) error {
 		if err := w.session.Interrupted(); err != nil {
 			return err
 		}
-		// A DELETE can meet a conflict elsewhere only through a foreign key.
-		mayConflict := !w.modify.op.Delete || len(w.target.KeyWork.Children) > 0
-		var err error
-		switch {
-		case !w.target.Tracked:
-			err = w.send(ctx, batch)
-		case w.modify.op.Ignore && mayConflict:
-			err = w.trackOrSkip(ctx, batch)
-		default:
-			err = w.track(ctx, batch)
-		}
-		if err != nil {
-			return err
+		for _, part := range w.onCurrentShards(batch) {
+			if err := w.write(ctx, part); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
+// write changes the rows of one batch.
+func (w *rowWriter) write(ctx context.Context, batch *keyBatch) error {
+	if w.mayBeRekeyed {
+		if err := w.checkPresent(ctx, batch); err != nil {
+			return err
+		}
+	}
+	// A DELETE can meet a conflict elsewhere only through a foreign key.
+	mayConflict := !w.modify.op.Delete || len(w.target.KeyWork.Children) > 0
+	switch {
+	case !w.target.Tracked:
+		return w.send(ctx, batch)
+	case w.modify.op.Ignore && mayConflict:
+		return w.trackOrSkip(ctx, batch)
+	}
+	return w.track(ctx, batch)
+}
+
 // describeReturning gets the columns of RETURNING, which the client needs even if no row matches.
 func (w *rowWriter) describeReturning(ctx context.Context) error {
+	if w.modify.returned.cols != nil { // see modification.describeReturned
+		return nil
+	}
 	// There is no row to supply the values that the query computes.
 	nulls := slices.Repeat([]string{"NULL"}, len(w.target.Values))
 	items := w.target.Returning.Fill(nil, plan.Bindings{Src: w.input.Src, Slots: w.input.Slots, Tables: nulls})
@@ -294,7 +308,7 @@ func (w *rowWriter) trackOrSkip(ctx context.Context, batch *keyBatch) error {
 
 // track changes a batch, and then updates what depends on its rows' old and new values.
 func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
-	oldRows, err := w.lockSelected(ctx, batch)
+	oldRows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
 	if err != nil {
 		return err
 	}
@@ -342,24 +356,6 @@ func (w *rowWriter) track(ctx context.Context, batch *keyBatch) error {
 		return err
 	}
 	return w.checkNewParents(ctx, w.target.KeyWork.Parents, changes)
-}
-
-// lockSelected locks and returns the rows of a batch. It updates the batch's shard if the cascade
-// of an earlier row has moved its only row.
-func (w *rowWriter) lockSelected(ctx context.Context, batch *keyBatch) ([]*storedRow, error) {
-	for {
-		rows, err := w.lockBatch(ctx, batch, w.rowKey, batch.limit())
-		if err != nil || len(rows) > 0 {
-			return rows, err
-		}
-		selected := movedRow{w.table, digest(batch.shard, batch.keys[0])}
-		shard, moved := w.movedRows[selected]
-		if !moved {
-			return nil, nil
-		}
-		delete(w.movedRows, selected)
-		batch.shard = shard
-	}
 }
 
 // sendMovable is send for rows that may move. If the old shard lacks a row's new parent, it repeats
@@ -517,7 +513,7 @@ func (w *rowWriter) clauses(batch *keyBatch) (sql []byte, err error) {
 	for _, at := range w.target.Assigned {
 		name := w.quotedColumn(at)
 		sql = fmt.Appendf(sql, ", %s = IF((%s := %s) <=> NULL, %[1]s, %[1]s)",
-			name, keyVariable(at), exact.Select(name, &w.def.Columns[at].Type))
+			name, keyVariable(at), exact.SelectStored(name, &w.def.Columns[at].Type))
 	}
 	where, err := w.match(w.rowKey, batch.keys...)
 	if err != nil {

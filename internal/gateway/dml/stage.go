@@ -392,7 +392,7 @@ func (s *staging) readPage(ctx context.Context, limit int) (page []*insertRow, m
 	// decode expects all columns, the vindex inputs, the sources, and then the test for ambiguity.
 	var items []string
 	for at := range ins.def.Columns {
-		items = append(items, exact.Select(ins.quotedColumn(at), &ins.def.Columns[at].Type))
+		items = append(items, exact.SelectStored(ins.quotedColumn(at), &ins.def.Columns[at].Type))
 	}
 	for _, at := range ins.op.Needed {
 		items = append(items, plan.VindexItem(ins.quotedColumn(at), &ins.def.Columns[at].Type))

@@ -203,7 +203,7 @@ func (t *storedTable) lockRowsBy(
 			inputColumns = append(inputColumns, at)
 		}
 		if !t.keysOnly || inForeignKey || slices.Contains(t.rowKey, at) {
-			items[at] = exact.Select(t.quotedColumn(at), &columns[at].Type)
+			items[at] = exact.SelectStored(t.quotedColumn(at), &columns[at].Type)
 		}
 	}
 	// Vindex columns are read twice. A vindex needs text in UTF-8, not in its stored form.
@@ -339,7 +339,7 @@ func inList(c *catalog.Column, values [][]byte) (sql []byte, err error) {
 // collation treats as equal.
 func appendEquals(dst []byte, c *catalog.Column, v []byte, identical bool) ([]byte, error) {
 	name := value.Ident(c.Name)
-	encoded := exact.Select(name, &c.Type)
+	encoded := exact.SelectStored(name, &c.Type)
 	opaque := c.Kind == value.KindJSON || c.Kind == value.KindGeometry || c.Kind == value.KindVector
 	switch {
 	case v == nil:
@@ -366,7 +366,16 @@ func appendEquals(dst []byte, c *catalog.Column, v []byte, identical bool) ([]by
 		// The literal is a DOUBLE or a number, so the column is converted in the same way.
 		name = encoded
 	}
-	return exact.AppendLiteral(append(dst, name+" = "...), v, &c.Type)
+	return appendComparison(dst, name, v, &c.Type)
+}
+
+// appendComparison appends the condition that a column of type t equals the literal of v.
+func appendComparison(dst []byte, column string, v []byte, t *catalog.Type) ([]byte, error) {
+	if !exact.ComparesPadding(t) {
+		return exact.AppendLiteral(append(dst, column+" = "...), v, t)
+	}
+	dst, err := exact.AppendMembers(append(dst, column+" IN ("...), v, t)
+	return append(dst, ')'), err
 }
 
 // computeKeyspaceID maps the stored values of a functional vindex's columns.

@@ -170,7 +170,7 @@ func (ins *inserter) trialSQL(columns []string, row *insertRow, read []int, tria
 	const term = " + COALESCE(LENGTH(%s := %s), 0)"
 	sql = fmt.Appendf(sql, term, trialVariable, trial)
 	for _, at := range read {
-		encoded := exact.Select("VALUES("+ins.quotedColumn(at)+")", &ins.def.Columns[at].Type)
+		encoded := exact.SelectStored("VALUES("+ins.quotedColumn(at)+")", &ins.def.Columns[at].Type)
 		sql = fmt.Appendf(sql, term, newValueVariable(at), encoded)
 	}
 	return append(sql, ')')

@@ -5,7 +5,6 @@ package plancache
 
 import (
 	"hash/maphash"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -74,7 +73,10 @@ func IsCurrent(p *plan.Plan, version uint64, database string, snap *discovery.Sn
 
 const (
 	cacheShards   = 16
-	cachePerShard = 2048 // 16 x 2,048 plans of about 2 KB: 64 MB at the very most
+	cachePerShard = 2048 // 16 x 2,048 plans of about 2 KB, apart from their SQL
+	// textPerShard limits the plan.Plan.TextBytes of a partition. A plan with more than an eighth
+	// of that is not cached, because it would replace too many others.
+	textPerShard = 8 << 20
 )
 
 // Cache holds plans by fingerprint. An entry is invalidated when the topology or the catalog
@@ -89,6 +91,20 @@ type cacheShard struct {
 	mu      sync.RWMutex
 	version uint64 // the newest of an entry
 	m       map[Key]*Entry
+	text    int // the sum of Entry.textBytes
+}
+
+func (e *Entry) textBytes() int {
+	if e == nil || e.Plan == nil {
+		return 0
+	}
+	return e.Plan.TextBytes
+}
+
+// remove deletes the entry for k, if there is one.
+func (sh *cacheShard) remove(k Key) {
+	sh.text -= sh.m[k].textBytes()
+	delete(sh.m, k)
 }
 
 // New creates an empty cache.
@@ -117,6 +133,9 @@ func (c *Cache) Get(k Key, snap *discovery.Snapshot) *Entry {
 // Put stores an entry that was made with snap. An entry for an older snapshot than the last one is
 // ignored. One for a newer snapshot first removes from its partition what cannot be valid any more.
 func (c *Cache) Put(k Key, snap *discovery.Snapshot, e *Entry) {
+	if e.textBytes() > textPerShard/8 {
+		return
+	}
 	e.version = snap.Version
 	e.mayOutlive = e.Plan != nil && MayOutlive(e.Plan)
 	sh := c.partition(k)
@@ -130,17 +149,23 @@ func (c *Cache) Put(k Key, snap *discovery.Snapshot, e *Entry) {
 	}
 	if sh.version != snap.Version {
 		sh.version = snap.Version
-		maps.DeleteFunc(sh.m, func(_ Key, old *Entry) bool { return !old.mayOutlive || !snap.KeepsShared(old.version) })
+		for key, old := range sh.m {
+			if !old.mayOutlive || !snap.KeepsShared(old.version) {
+				sh.remove(key)
+			}
+		}
 	}
-	if len(sh.m) >= cachePerShard {
+	sh.remove(k)
+	if len(sh.m) >= cachePerShard || sh.text+e.textBytes() > textPerShard {
 		for old := range sh.m { // map iteration order gives random eviction
-			delete(sh.m, old)
-			if len(sh.m) < cachePerShard*7/8 {
+			sh.remove(old)
+			if len(sh.m) < cachePerShard*7/8 && sh.text <= textPerShard*7/8 {
 				break
 			}
 		}
 	}
 	sh.m[k] = e
+	sh.text += e.textBytes()
 }
 
 // Len returns the number of cached plans.

@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 func key(lo uint64, sc *route.Scope) Key { return Key{Fingerprint: parse.Digest{Lo: lo}, Scope: sc} }
@@ -57,5 +58,20 @@ func TestSizeLimit(t *testing.T) {
 	}
 	if n := c.Len(); n > cachePerShard || n < cachePerShard/2 {
 		t.Errorf("%d entries, want at most %d", n, cachePerShard)
+	}
+}
+
+func TestTextIsBounded(t *testing.T) {
+	c, sc := New(), &route.Scope{}
+	const size = textPerShard / 10
+	for i := range uint64(100) { // all in one partition
+		c.Put(key(i*cacheShards, sc), at(1), &Entry{Plan: &plan.Plan{TextBytes: size}})
+	}
+	if n := c.Len(); n == 0 || n*size > textPerShard {
+		t.Errorf("the cache has %d plans of %d bytes", n, size)
+	}
+	c.Put(key(1, sc), at(1), &Entry{Plan: &plan.Plan{TextBytes: textPerShard}})
+	if c.Get(key(1, sc), at(1)) != nil {
+		t.Error("a plan that fills a partition was cached")
 	}
 }

@@ -1,7 +1,6 @@
 package prepared
 
 import (
-	"bytes"
 	"fmt"
 	"strings"
 
@@ -209,29 +208,21 @@ func CheckNotNested(stmt parse.Statement) error {
 }
 
 // Bind replaces the placeholders with constants, as EXECUTE ... USING does. using contains the
-// expressions from which the literals came.
-func (st Named) Bind(mode parse.Mode, using []parse.Expr, literals [][]byte) ([]byte, error) {
+// expressions from which the values came.
+func (st Named) Bind(mode parse.Mode, using []parse.Expr, values []param.Value) ([]byte, error) {
 	if err := checkSameMeaning([]byte(st.SQL), st.mode, mode); err != nil {
 		return nil, err
 	}
 	if st.isCall { // a variable may be an OUT parameter, so it must stay a variable
 		for i, e := range using {
 			if v, ok := e.(*parse.Variable); ok && !v.System {
-				literals[i] = []byte("@" + value.Ident(v.Name))
+				values[i] = param.FromSQL("@"+value.Ident(v.Name), mode)
 			}
 		}
 	}
 	slots, ok := parse.Slots([]byte(st.SQL), mode)
 	if !ok {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
-	}
-	values := make([]param.Value, len(literals))
-	for i, literal := range literals {
-		var content []byte
-		if bytes.HasPrefix(literal, []byte("'")) {
-			content = []byte(rewrite.Unquote(string(literal), mode))
-		}
-		values[i] = param.FromSQL(string(literal), content)
 	}
 	return st.Contexts.inline([]byte(st.SQL), slots, values, param.Session{Mode: mode, InSQL: true})
 }

@@ -1,7 +1,6 @@
 package prepared
 
 import (
-	"bytes"
 	"encoding/binary"
 	"strings"
 	"testing"
@@ -10,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/param"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -131,7 +131,11 @@ func TestBind(t *testing.T) {
 			t.Fatal(err)
 		}
 		named := NewNamed(tree, []byte(c.text), nil, parse.Mode{})
-		got, err := named.Bind(parse.Mode{}, nil, bytes.Fields([]byte(c.values)))
+		var values []param.Value
+		for _, literal := range strings.Fields(c.values) {
+			values = append(values, param.FromSQL(literal, parse.Mode{}))
+		}
+		got, err := named.Bind(parse.Mode{}, nil, values)
 		if err != nil {
 			wantCode(t, c.text, err, errcode.BadParameterCount)
 			got = []byte("error")

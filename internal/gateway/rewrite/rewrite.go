@@ -46,7 +46,17 @@ type Values struct {
 	KeepVars bool
 	// KeyVarsOnly replaces only the user variables that are compared with a column for equality.
 	KeyVarsOnly bool
-	Completion  string // completion_type
+	// Assigned lists the user variables that stored code assigns during the statement.
+	Assigned []string
+	// OwnCollation returns the collation of a user variable that differs from a literal's, or "".
+	// It may be nil.
+	OwnCollation func(name string) string
+	// HasCollation, if it is not nil, leaves such a variable in the text unless it is only stored,
+	// or is compared with a column for which HasCollation is true. A literal takes the column's
+	// collation.
+	HasCollation func(column, collation string) bool
+
+	Completion string // completion_type
 	// LockHolders maps server connection IDs to client IDs. It may be nil.
 	LockHolders func() map[uint32]uint32
 	// SystemTable returns the rows of a table that the gateway provides, or nil. It may be nil.
@@ -60,9 +70,12 @@ type Values struct {
 
 // Result describes a rewritten statement and its use of session state.
 type Result struct {
-	SQL          []byte // the changed text; nil when nothing was changed
-	ReplacedVars bool   // user variables were replaced by their values
-	Locks        Locks
+	SQL []byte // the changed text; nil when nothing was changed
+	// Replaced has the lower-case names of the user variables that were replaced by their values.
+	Replaced map[string]bool
+	// LosesCollation is true if one of those has an OwnCollation, which may affect the statement.
+	LosesCollation bool
+	Locks          Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
 	// Err says why a value of Values.Binlog is missing. The statement must not run then.
@@ -109,8 +122,9 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 // change.
 func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode parse.Mode, v *Values) *Result {
 	w := &rewriter{
-		v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}, keys: map[parse.Node]bool{},
-		operands: map[parse.Node]bool{}, sql: sql, mode: mode,
+		v: v, out: &Result{Replaced: map[string]bool{}}, mariaDB: mode.MariaDB, assigned: map[string]bool{},
+		plain: map[parse.Node]bool{}, keys: map[parse.Node]string{},
+		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
 	var edits parse.Edits
@@ -163,11 +177,17 @@ func bareColumns(items []parse.SelectItem) (spans []parse.Span) {
 	return spans
 }
 
-// keepNames adds an alias to each item that contains a changed span.
+// keepNames adds an alias to each item that contains a changed span. It sorts changed.
 func keepNames(edits *parse.Edits, sql []byte, items []parse.SelectItem, changed []parse.Span, mode parse.Mode) {
+	// A statement can have very many of both, so each item searches only the spans that start in
+	// it.
+	startsAt := func(s parse.Span, offset int) int { return cmp.Compare(s.Start, offset) }
+	slices.SortFunc(changed, func(a, b parse.Span) int { return startsAt(a, b.Start) })
 	for _, it := range items {
-		inside := func(s parse.Span) bool { return it.Start <= s.Start && s.End <= it.End }
-		if !it.Star && it.End == it.Expr.Range().End && slices.ContainsFunc(changed, inside) {
+		from, _ := slices.BinarySearchFunc(changed, it.Start, startsAt)
+		to, _ := slices.BinarySearchFunc(changed, it.End+1, startsAt)
+		inside := func(s parse.Span) bool { return s.End <= it.End }
+		if !it.Star && it.End == it.Expr.Range().End && slices.ContainsFunc(changed[from:to], inside) {
 			edits.Insert(it.End, " AS "+value.Ident(parse.ColumnName(sql, it, mode)))
 		}
 	}
@@ -195,23 +215,26 @@ type rewriter struct {
 	sql          []byte
 	mode         parse.Mode
 	mariaDB      bool
-	assigned     []string // lower-case names of user variables that the statement assigns
+	assigned     map[string]bool // lower-case names of user variables that the statement assigns
 	setsInsertID bool
 	// listsTables is true if the statement may read one of tableListings.
 	listsTables bool
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.
-	plain map[parse.Node]bool
-	keys  map[parse.Node]bool // the variables that are compared with a column
+	plain  map[parse.Node]bool
+	stored map[parse.Node]bool   // those of them that are assigned to a column
+	keys   map[parse.Node]string // the variables that are compared with a column, and its name
 	// operands contains the variables that are operands of arithmetic.
 	operands map[parse.Node]bool
+	// repeatedBytes is the size of the values that have replaced a variable for a second time.
+	repeatedBytes int
 }
 
 func (w *rewriter) markKeys(column parse.Expr, values ...parse.Expr) {
-	_, ok := column.(*parse.ColumnRef)
+	ref, ok := column.(*parse.ColumnRef)
 	for _, e := range values {
 		if _, variable := e.(*parse.Variable); ok && variable {
-			w.keys[e] = true
+			w.keys[e] = ref.Name.Name
 		}
 	}
 }
@@ -234,6 +257,15 @@ func (w *rewriter) markPlain(list ...parse.Expr) {
 			w.markPlain(x.Expr)
 		case *parse.FuncCall, *parse.Variable:
 			w.plain[e] = true
+		}
+	}
+}
+
+func (w *rewriter) markStored(list ...parse.Expr) {
+	w.markPlain(list...)
+	for _, e := range list {
+		if _, ok := e.(*parse.Variable); ok {
+			w.stored[e] = true
 		}
 	}
 }
@@ -264,14 +296,14 @@ func (w *rewriter) collect(n parse.Node) bool {
 		w.listsTables = w.listsTables || w.isTableListing(x.Table)
 	case *parse.InsertStmt:
 		for _, row := range x.Rows {
-			w.markPlain(row.Values...)
+			w.markStored(row.Values...)
 		}
 		for _, a := range x.Set {
-			w.markPlain(a.Value)
+			w.markStored(a.Value)
 		}
 	case *parse.UpdateStmt:
 		for _, a := range x.Set {
-			w.markPlain(a.Value)
+			w.markStored(a.Value)
 		}
 	case *parse.InExpr:
 		w.markPlain(x.List...)
@@ -283,11 +315,11 @@ func (w *rewriter) collect(n parse.Node) bool {
 			w.markKeys(x.Right, x.Left)
 		}
 		switch x.Op {
-		case "+", "-", "*", "DIV", "MOD":
+		case "+", "-", "*", "/", "DIV", "MOD":
 			w.markOperands(x.Left, x.Right)
 		}
 		if v, ok := x.Left.(*parse.Variable); ok && x.Op == ":=" && !v.System {
-			w.assigned = append(w.assigned, strings.ToLower(v.Name))
+			w.assigned[strings.ToLower(v.Name)] = true
 		}
 	case *parse.SelectStmt:
 		for _, o := range x.Options {
@@ -297,7 +329,7 @@ func (w *rewriter) collect(n parse.Node) bool {
 		w.markPlain(x.Args...)
 		for _, a := range x.Args { // a variable argument may be an OUT parameter
 			if v, ok := a.(*parse.Variable); ok && !v.System {
-				w.assigned = append(w.assigned, strings.ToLower(v.Name))
+				w.assigned[strings.ToLower(v.Name)] = true
 			}
 		}
 	case *parse.FuncCall:
@@ -385,13 +417,32 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 
 func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 	name := strings.ToLower(x.Name)
-	wanted := !w.v.KeepVars && (!w.v.KeyVarsOnly || w.keys[x])
+	column, isKey := w.keys[x]
+	wanted := !w.v.KeepVars && (!w.v.KeyVarsOnly || isKey)
 	// A variable that the statement assigns has no single value.
-	if !wanted || slices.Contains(w.assigned, name) {
+	if !wanted || w.assigned[name] || slices.Contains(w.v.Assigned, name) {
 		return "", false
 	}
-	w.out.ReplacedVars = true
+	if w.v.OwnCollation != nil && !w.stored[x] {
+		collation := w.v.OwnCollation(name)
+		switch {
+		case collation == "":
+		case w.v.HasCollation == nil:
+			w.out.LosesCollation = true
+		case !isKey || !w.v.HasCollation(column, collation):
+			return "", false
+		}
+	}
 	literal, ok := w.v.UserVars[name]
+	// A short statement can name a large variable thousands of times. The server needs one copy.
+	if w.out.Replaced[name] {
+		const maxRepeatedBytes = 1 << 20
+		w.repeatedBytes += len(literal)
+		if w.repeatedBytes > maxRepeatedBytes {
+			return "", false
+		}
+	}
+	w.out.Replaced[name] = true
 	if !ok {
 		return "NULL", true
 	}

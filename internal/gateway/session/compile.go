@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -139,7 +140,7 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	env := s.env(q.snap)
 	env.Replayable = q.replayable
 	q.plan, err = s.buildPlan(q.text, env)
-	if err != nil || !q.uses.ReplacedVars {
+	if err != nil || len(q.uses.Replaced) == 0 {
 		return err
 	}
 
@@ -154,12 +155,22 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	routedByValue := needsAllValues || p.Fast == nil || p.Fast.Kind == plan.ByValue
 	// A stored function may assign a variable before the statement reads it.
 	valuesMayChange := p.Effects.Changes() && p.Uses&props.CallsStored != 0
+	// So may a trigger, which runs after each row.
+	isReplaced := func(name string) bool { return q.uses.Replaced[name] }
+	triggerAssigns := p.Effects != nil && slices.ContainsFunc(p.Effects.Assigned, isReplaced)
+	if triggerAssigns {
+		q.values.Assigned = p.Effects.Assigned
+	}
+	losesCollation := q.uses.LosesCollation && !needsAllValues
+	if losesCollation {
+		q.values.HasCollation = hasCollation(s.withLoadedCatalog(q.snap).Catalog, p.Tables)
+	}
 	switch {
 	case !routedByValue, valuesMayChange:
 		q.values.KeepVars = true
 	case p.Class == plan.Read && !needsAllValues:
 		q.values.KeyVarsOnly = true
-	default:
+	case !triggerAssigns && !losesCollation:
 		return nil
 	}
 
@@ -171,7 +182,23 @@ func (s *Session) planWithVariables(q *query) (err error) {
 		return err
 	}
 	q.plan, err = s.buildPlan(q.text, env)
+	// Another session's variable may have the column's collation, and allow a better plan.
+	if err == nil && losesCollation {
+		q.plan.NoCache = true
+	}
 	return err
+}
+
+// hasCollation returns rewrite.Values.HasCollation for a statement with the given plan.Plan.Tables.
+// The function is true unless a text column of that name in one of them has another collation.
+func hasCollation(c *catalog.Catalog, tables []string) func(column, collation string) bool {
+	return func(column, collation string) bool {
+		return !slices.ContainsFunc(tables, func(name string) bool {
+			database, table, _ := strings.Cut(name, ".")
+			def := c.Table(database, table).Column(column)
+			return def != nil && def.Collation != "" && def.Collation != collation
+		})
+	}
 }
 
 // buildPlan plans a parsed statement, and records in the plan which privileges it needs. The caller
@@ -258,6 +285,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		SelectLimit: s.vars.SelectLimit(),
 		Visible:     s.visibleIn(snap),
 		Privileges:  s.privilegesOn,
+		Account:     &s.planning,
 	}
 }
 

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,6 +27,31 @@ type diagnostics struct {
 // setWarnings replaces the warnings, reusing their memory.
 func (d *diagnostics) setWarnings(list ...backend.Warning) {
 	d.warnings = append(d.warnings[:0], list...)
+}
+
+// setFailure records the error that the client has received. conditions is the list of the server
+// that raised it, which includes the error itself, or nil.
+func (d *diagnostics) setFailure(my *wire.MySQLError, conditions []wire.Condition, hidesRows bool) {
+	failure := backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}
+	d.setWarnings()
+	for _, c := range conditions {
+		text := withoutCheckMark(c.Code, c.Text)
+		d.warnings = append(d.warnings, backend.Warning{Level: c.Level, Code: c.Code, Text: text})
+	}
+	if hidesRows {
+		hideRowValues(d.warnings)
+	}
+	// The error that ended the statement is the last condition with its number. The client's
+	// version replaces it, because the gateway may have edited the message, and the list lacks the
+	// SQLSTATE.
+	for i, w := range slices.Backward(d.warnings) {
+		if w.Code == failure.Code {
+			d.warnings[i] = failure
+			return
+		}
+	}
+	// The gateway has reported an error of its own instead.
+	d.setWarnings(failure)
 }
 
 // setResultSet records a statement that has returned n rows.

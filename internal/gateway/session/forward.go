@@ -539,10 +539,7 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 	s.recordCounts()
 	if s.buf.scan.IsErr {
 		s.last.rowCount = -1
-		// Only a stored program is worth a round trip for the conditions that preceded its error.
-		if p := s.stmt.plan; p != nil && p.Class == plan.Other && p.Effects != nil {
-			s.recordConditions(c)
-		}
+		s.recordConditions(c)
 		return
 	}
 	if s.buf.scan.Warnings > 0 { // first, because any other query would clear them
@@ -553,16 +550,12 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 	}
 }
 
-// recordConditions adds the conditions that a stored program raised besides the recorded error.
+// recordConditions adds the conditions that the statement raised besides the recorded error.
 func (s *Session) recordConditions(c *pool.Conn) {
-	failure, all := s.last.warnings[0], s.back.Warnings(c, nil)
-	for i, w := range slices.Backward(all) {
-		// The error that ended the program is the last condition with its number.
-		if w.Code == failure.Code {
-			all[i], s.last.warnings = failure, all // SHOW WARNINGS lacks the SQLSTATE
-			return
-		}
-	}
+	failure := s.last.warnings[0]
+	my := &wire.MySQLError{Errno: failure.Code, State: failure.State, Message: failure.Text}
+	s.back.AddConditions(c, my)
+	s.last.setFailure(my, my.Conditions, false)
 }
 
 // isGeneratedID reports whether the server generated the insert ID in its OK packet. The packet

@@ -11,7 +11,7 @@ import (
 
 const (
 	// largeText is the size from which a statement reserves memory for parsing and for its copies.
-	// A shorter statement needs about 20 MiB at worst, and only one per CPU is parsed at a time.
+	// What planning needs beyond an amount in proportion to the text is left to planningAccount.
 	largeText = 256 << 10
 	// textCopies is the number of copies of a statement's SQL that the executor creates: one for
 	// the per-shard statements and one for the transaction's redo log.

@@ -92,6 +92,7 @@ func (s *Session) noteError(number uint16, err error) {
 // end records a statement. err is the result of its handler.
 func (s *Session) end(st *statement, err error) {
 	st.ticket.Release()
+	s.planning.release()
 	if !s.back.Tx.OnServers() {
 		s.cutovers.EndTxn()
 	}

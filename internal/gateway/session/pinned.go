@@ -29,7 +29,7 @@ func (s *Session) Values() *rewrite.Values {
 		WriteTimeout: s.resp.Conn.WriteTimeout(),
 		MaxPacket:    s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 		DDLStrategy: s.vars.DDLStrategy().String(), HasIndexTables: s.shared.mayHaveIndexTables,
-		TypedVars: s.vars.Typed(), Binlog: s.binlogValues(),
+		TypedVars: s.vars.Typed(), OwnCollation: s.vars.OwnCollation, Binlog: s.binlogValues(),
 	}
 	for _, w := range s.last.warnings {
 		if w.Level == "Error" {
@@ -150,7 +150,10 @@ func (s *Session) queryPinned(
 	}
 	// This comes last because it clears the warnings. A failed statement can have changed state
 	// too.
-	defer func() { s.back.PullAfter(c, p, err) }()
+	defer func() {
+		s.back.AddConditions(c, err)
+		s.back.PullAfter(c, p, err)
+	}()
 	rows, err := c.QueryBytes(ctx, sql)
 	if err != nil {
 		return ok, err

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/param"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -425,13 +426,9 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 		return s.fail(err)
 	}
 	s.counts.execute++
-	values := make([][]byte, len(execute.Using))
-	for i, e := range execute.Using {
-		literal, err := s.vars.Parameter(snap, e, sql)
-		if err != nil {
-			return s.fail(err)
-		}
-		values[i] = []byte(literal)
+	values, err := s.valuesOf(snap, execute.Using, sql)
+	if err != nil {
+		return s.fail(err)
 	}
 	// It runs in the database in which it was prepared. If that is the current one, a prepared USE
 	// stays in effect.
@@ -453,6 +450,29 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, execute *parse.ExecuteStm
 	st.nested = true
 	st.digest.Shape = nil // digests and rules apply to the prepared statement
 	return s.runAttempts(st)
+}
+
+// valuesOf evaluates the expressions of EXECUTE ... USING.
+func (s *Session) valuesOf(snap *discovery.Snapshot, using []parse.Expr, sql []byte) ([]param.Value, error) {
+	values := make([]param.Value, len(using))
+	total := 0
+	for i, e := range using {
+		var err error
+		if values[i], err = s.vars.Parameter(snap, e, sql); err != nil {
+			return nil, err
+		}
+		// A short statement can name a large variable thousands of times.
+		total += values[i].Size()
+		if total > s.shared.Limits.MaxPacket {
+			return nil, errcode.New(errcode.StatementLimit, "bytes of parameters", s.shared.Limits.MaxPacket)
+		}
+		if total >= largeText {
+			if err := s.back.TryReserveMemory(textCopies * values[i].Size()); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return values, nil
 }
 
 // executedStatement returns the statement that an EXECUTE names or contains.

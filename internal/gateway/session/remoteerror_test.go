@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/apierr"
@@ -26,7 +27,8 @@ func TestRemoteError(t *testing.T) {
 	} {
 		sent := fmt.Errorf("migration shop.m: %w", tt.cause)
 		got := toMySQLError(remoteError(apierr.FromProto(apierr.ToProto(sent))))
-		if want := (wire.MySQLError{Errno: tt.number, State: tt.state, Message: sent.Error()}); *got != want {
+		want := wire.MySQLError{Errno: tt.number, State: tt.state, Message: sent.Error()}
+		if !reflect.DeepEqual(*got, want) {
 			t.Errorf("%s: got %v, want %v", tt.name, got, &want)
 		}
 	}

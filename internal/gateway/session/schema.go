@@ -36,10 +36,10 @@ const (
 // in use, and has the servers checked for schema changes if the statement does not fit the catalog.
 func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*plan.Plan, error) {
 	if s.shared.Schemas == nil {
-		return planner.Build(t.sql, t.slots, t.tree, env)
+		return s.planOnce(t, env)
 	}
 	for attempt, checked := 1, false; ; attempt++ {
-		p, err := planner.Build(t.sql, t.slots, t.tree, env)
+		p, err := s.planOnce(t, env)
 		var d dependencies
 		if err != nil {
 			d = dependenciesOfFailure(err, needs, env)
@@ -69,6 +69,13 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 		}
 		env.Catalog = current
 	}
+}
+
+// planOnce runs the planner, and settles the session's account for that.
+func (s *Session) planOnce(t *text, env plan.Env) (*plan.Plan, error) {
+	p, err := planner.Build(t.sql, t.slots, t.tree, env)
+	s.planning.finish(t.sql, p)
+	return p, err
 }
 
 // sameSchemas reports whether two catalogs agree in some databases. Others are being loaded all the

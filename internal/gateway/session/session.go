@@ -28,6 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/binlogdump"
+	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -114,6 +115,8 @@ type Shared struct {
 	// LingerUntil is the time, in Unix nanoseconds, until which draining sessions run statements.
 	LingerUntil atomic.Int64
 
+	planningTurns budget.Turns // see planningAccount
+
 	parses atomic.Uint64 // calls of the parser, which tests count
 }
 
@@ -163,8 +166,9 @@ type Session struct {
 	// registration is the client's COM_REGISTER_SLAVE, or nil.
 	registration *binlogdump.Registration
 
-	stmt statement
-	buf  buffers
+	stmt     statement
+	planning planningAccount
+	buf      buffers
 }
 
 // connection is the state of the client's connection.
@@ -249,6 +253,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
 	s.stmt.reset()
+	s.planning.s = s
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.client = sh.Clients.Add(id, s)
 	s.prepared = prepared.NewSet(sh.Prepared, &s.back.Memory)
@@ -333,6 +338,7 @@ func (s *Session) reset() {
 
 func (s *Session) close() {
 	s.stmt.ticket.Release() // after a panic
+	s.planning.release()
 	s.user.auth.Close()
 	s.releaseReadLock()
 	s.back.Close()
@@ -422,6 +428,7 @@ func (s *Session) loop() error {
 			err = s.vars.Settle()
 		}
 		s.finishAudit(err)
+		s.planning.release()
 		s.client.End()
 		s.back.EndCommand()
 		s.releaseBuffers(len(payload))
@@ -605,7 +612,11 @@ func (s *Session) sendErr(err error) error {
 	}
 	// A deadlock error tells the client that its transaction was rolled back.
 	s.back.RollbackIfVictim(my)
-	s.last.setWarnings(backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State})
+	var conditions []wire.Condition
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+		conditions = server.Conditions
+	}
+	s.last.setFailure(my, conditions, s.stmt.hidesRows)
 	s.last.rowCount = -1
 	s.shared.Errors.Inc()
 	s.noteError(my.Errno, err)

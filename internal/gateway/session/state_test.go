@@ -286,7 +286,7 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 		case sql == load:
 			return &scriptedResponse{file: true, ok: wire.OK{Affected: 1}}
 		case strings.HasPrefix(sql, "SELECT LAST_INSERT_ID(), @`v`"): // the variable is read back
-			return &scriptedResponse{row: []byte("\x010\x011\x011\x06binary\x06binary")}
+			return &scriptedResponse{row: []byte("\x010\x011\x011\x06binary\x06binary\x010")}
 		case strings.Contains(sql, "(1)") && strings.HasPrefix(sql, "SELECT"):
 			return &scriptedResponse{row: []byte("\x011")}
 		}

@@ -358,7 +358,7 @@ func (s *Session) reusePlan(st *statement) bool {
 			return true
 		}
 		// Some plans depend on the value of a literal, which the fingerprint omits.
-		if e.Plan.MatchesGuards(st.sql, st.slots) {
+		if e.Plan.MatchesGuards(st.sql, st.slots) && !amplifies(e.Plan, st.sql) {
 			p = e.Plan
 		}
 	}

@@ -1,8 +1,8 @@
 package variables
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -12,8 +12,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/param"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
@@ -36,8 +38,12 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 	_, word := e.(*parse.ColumnRef)
 	special := func(r rune) bool { return r == '"' || r > '~' }
 	text, ok := ConstantText(e, sql)
+	// A variable does not keep the type of DATE'2024-01-31', and has the collation that an
+	// introducer implies with another precedence than a literal.
+	lit, _ := e.(*parse.Literal)
+	changesType := lit != nil && (lit.Kind == parse.LitTemporal || lit.Introducer != "")
 	isLiteral := ok && !word && text != ""
-	if isLiteral && !strings.ContainsFunc(text, special) {
+	if isLiteral && !changesType && !strings.ContainsFunc(text, special) {
 		return userValue{literal: text}, nil
 	}
 	q := "SELECT " + string(e.Range().Text(sql))
@@ -58,7 +64,27 @@ func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error
 		_, err := v.Evaluate(snap, e, sql)
 		return err
 	}
-	return v.session.Read(snap, []byte(q), &singleValueSink{})
+	err := v.session.Read(snap, []byte(q), &singleValueSink{})
+	// MariaDB's DO only lists an error that occurs while it evaluates an expression. The gateway's
+	// own errors, and those that end a transaction, must still reach the client.
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	_, fromGateway := errcode.Of(err)
+	mustReport := !fromServer || fromGateway || errno.Is(err, errno.Deadlock, errno.Interrupted)
+	if mustReport || !v.cfg.MariaDB {
+		return err
+	}
+	if _, invalid := v.describe(snap, e, sql); invalid != nil { // as for an unknown column
+		return err
+	}
+	v.session.AddWarnings([]backend.Warning{{Level: "Error", Code: my.Errno, Text: my.Message, State: my.State}})
+	return nil
+}
+
+// describe returns the type of an expression without evaluating it.
+func (v *Variables) describe(snap *discovery.Snapshot, e parse.Expr, sql []byte) (wire.Column, error) {
+	var sink singleValueSink
+	err := v.session.Read(snap, []byte("SELECT "+string(e.Range().Text(sql))+" LIMIT 0"), &sink)
+	return sink.col, err
 }
 
 // Evaluate evaluates an expression on a server, with the session's variables substituted, and
@@ -193,17 +219,39 @@ func (o *singleValueSink) RawRow(row []byte) error {
 	return o.Row(values)
 }
 
-// Parameter returns the literal for one value of EXECUTE ... USING.
-func (v *Variables) Parameter(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
+// Parameter returns one value of EXECUTE ... USING.
+func (v *Variables) Parameter(snap *discovery.Snapshot, e parse.Expr, sql []byte) (param.Value, error) {
 	if x, ok := e.(*parse.Variable); ok && !x.System {
-		return rewrite.VariableValue(cmp.Or(v.user[strings.ToLower(x.Name)], "NULL")), nil
+		return v.parameterOf(v.load(x.Name)), nil
 	}
 	if !v.cfg.MariaDB {
-		return "", errcode.New(errcode.SyntaxError, "EXECUTE ... USING takes only user variables")
+		return param.Value{}, errcode.New(errcode.SyntaxError, "EXECUTE ... USING takes only user variables")
 	}
-	if _, ok := e.(*parse.Default); ok {
-		return "DEFAULT", nil
+	if keyword, ok := param.FromKeyword(e, sql); ok {
+		return keyword, nil
+	}
+	// The value passes through a user variable, which turns a date or time into a string.
+	var column wire.Column
+	if !isPlainLiteral(e) {
+		var err error
+		if column, err = v.describe(snap, e, sql); err != nil {
+			return param.Value{}, err
+		}
 	}
 	value, err := v.userValue(snap, e, sql)
-	return value.literal, err
+	if err != nil {
+		return param.Value{}, err
+	}
+	return v.parameterOf(value).WithType(column.Type, column.Unsigned()), nil
+}
+
+// isPlainLiteral reports whether e is a literal that a user variable keeps as it is.
+func isPlainLiteral(e parse.Expr) bool {
+	lit, ok := e.(*parse.Literal)
+	return ok && lit.Kind != parse.LitTemporal
+}
+
+// parameterOf converts the value of a user variable to a parameter.
+func (v *Variables) parameterOf(value userValue) param.Value {
+	return param.FromSQL(rewrite.VariableValue(value.literal), v.back.Mode).WithType(value.protocolType, value.unsigned)
 }

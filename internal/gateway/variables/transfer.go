@@ -52,11 +52,11 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 		slices.Sort(names)
 		names = slices.Compact(names)
 	}
-	const width = 4 // columns per variable
+	const width = 5 // columns per variable
 	items := []string{"LAST_INSERT_ID()"}
 	for _, name := range names {
 		items = append(items, fmt.Sprintf("%s, CAST(%[1]s AS BINARY), CAST(CHARSET(%[1]s) AS BINARY), "+
-			"CAST(COLLATION(%[1]s) AS BINARY)", "@"+value.Ident(name)))
+			"CAST(COLLATION(%[1]s) AS BINARY), COLLATION(%[1]s) = @@collation_connection", "@"+value.Ident(name)))
 	}
 	cols, rows, err := backend.QueryAll(ctx, c, "SELECT "+strings.Join(items, ", ")+" LIMIT 1", 1)
 	if err != nil || len(rows) != 1 || len(cols) != 1+width*len(names) {
@@ -79,7 +79,8 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 	return nil
 }
 
-// decodeUser converts a variable's text, bytes, character set and collation.
+// decodeUser converts a variable's text, bytes, character set and collation, and whether that is
+// the connection's.
 func decodeUser(col wire.Column, fields [][]byte) userValue {
 	value := userValue{literal: rewrite.Literal(col, fields[0])}
 	switch col.Type {
@@ -100,12 +101,18 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 	default:
 		if fields[0] != nil {
 			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
+			// The digit may have been converted to a wide character_set_results.
+			if !bytes.ContainsRune(fields[4], '1') {
+				value.collation = string(fields[3])
+			}
 		}
 		// Text in the current character set would change its meaning after SET NAMES.
 		if string(fields[2]) != "binary" && (!utf8.Valid(fields[0]) || !bytes.Equal(fields[0], fields[1])) {
 			value.literal = fmt.Sprintf("_%s x'%x'", fields[2], fields[1])
 		}
 	}
+	value.protocolType = col.Type
+	value.unsigned = col.Unsigned()
 	return value
 }
 

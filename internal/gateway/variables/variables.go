@@ -7,6 +7,7 @@
 package variables
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -56,6 +57,7 @@ type Variables struct {
 	conversion conversion
 	user       map[string]string // lower-case name to SQL literal
 	typed      map[string]string // see userValue
+	types      map[string]userType
 	result     userValue         // of resultVariable
 	completion string            // completion_type; "" is the default
 	strategy   ddl.Strategy      // ddl_strategy
@@ -83,6 +85,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 		v.bytes.Remove(len(name) + len(literal) + len(v.typed[name]))
 	}
 	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
+	v.types = nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
 	v.session.SetWriteTimeout(v.cfg.WriteTimeout)
 	v.system, v.strategy = SystemVars{}, ddl.Strategy{}
@@ -162,6 +165,32 @@ func (v *Variables) SetUser(name, literal string) error {
 type userValue struct {
 	literal string // a plain literal, by which the planner can route
 	typed   string // an expression with the exact type and collation; "" if literal has them
+	userType
+}
+
+// userType is what a server has reported about the type of a user variable. It is zero for a value
+// that no server has evaluated.
+type userType struct {
+	protocolType byte
+	unsigned     bool
+	// collation is that of a string, unless a literal would have the same when it was assigned.
+	collation string
+}
+
+// load returns the value of a user variable, which is NULL if it has never been assigned.
+func (v *Variables) load(name string) userValue {
+	name = strings.ToLower(name)
+	return userValue{literal: cmp.Or(v.user[name], "NULL"), typed: v.typed[name], userType: v.types[name]}
+}
+
+// OwnCollation returns the collation of a user variable if it is a string that does not have the
+// connection's, and otherwise "".
+func (v *Variables) OwnCollation(name string) string {
+	value := v.load(name)
+	if rewrite.VariableValue(value.literal) != value.literal { // as after SET @v = x'41'
+		return "binary"
+	}
+	return value.collation
 }
 
 func (v *Variables) store(name string, value userValue) error {
@@ -171,6 +200,7 @@ func (v *Variables) store(name string, value userValue) error {
 	}
 	if v.user == nil {
 		v.user, v.typed = map[string]string{}, map[string]string{}
+		v.types = map[string]userType{}
 	}
 	old, ok := v.user[name]
 	if !ok && len(v.user) >= v.cfg.MaxUser {
@@ -183,5 +213,6 @@ func (v *Variables) store(name string, value userValue) error {
 		v.bytes.Remove(len(name) + len(old) + len(v.typed[name]))
 	}
 	v.user[name], v.typed[name] = value.literal, value.typed
+	v.types[name] = value.userType
 	return nil
 }

@@ -88,7 +88,8 @@ func TestGoldenResponses(t *testing.T) {
 	}
 	p := unhex(t, "ff 1504 23 3238303030"+hex.EncodeToString([]byte("Access denied")))
 	e, err := ParseErr(p)
-	if err != nil || *e != (MySQLError{1045, "28000", "Access denied"}) || !bytes.Equal(AppendErr(nil, e), p) {
+	denied := &MySQLError{Errno: 1045, State: "28000", Message: "Access denied"}
+	if err != nil || !reflect.DeepEqual(e, denied) || !bytes.Equal(AppendErr(nil, e), p) {
 		t.Errorf("error %+v, %v", e, err)
 	}
 	if e, err := ParseErr(unhex(t, "ff 1004 546f6f206d616e79")); err != nil || e.State != "" ||
@@ -314,7 +315,8 @@ func TestGreetingRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	if _, err := ParseGreeting(AppendErr(nil, &MySQLError{1040, "08004", "Too many connections"})); err == nil ||
+	refusal := &MySQLError{Errno: 1040, State: "08004", Message: "Too many connections"}
+	if _, err := ParseGreeting(AppendErr(nil, refusal)); err == nil ||
 		!strings.Contains(err.Error(), "1040") {
 		t.Errorf("a refusal: %v", err)
 	}
@@ -372,7 +374,7 @@ func TestScrambles(t *testing.T) {
 func FuzzPackets(f *testing.F) {
 	f.Add(AppendOK(nil, OK{Affected: 1, Info: "x", State: []byte("\x01\x02\x01d")}, ClientSessionTrack, false), true,
 		true)
-	f.Add(AppendErr(nil, &MySQLError{1, "HY000", "m"}), false, false)
+	f.Add(AppendErr(nil, &MySQLError{Errno: 1, State: "HY000", Message: "m"}), false, false)
 	f.Add(AppendColumn(nil, &Column{Name: "c", Extended: "\x01\x04json"}, MariaDBExtendedMetadata), true, true)
 	f.Add(AppendGreeting(nil, &Greeting{
 		Version: "v", Nonce: newNonce(20), Caps: ClientProtocol41 | ClientSecureConnection | ClientPluginAuth,

@@ -46,6 +46,16 @@ type MySQLError struct {
 	Errno   uint16
 	State   string // SQLSTATE, 5 characters; empty if the peer sent none
 	Message string
+	// Conditions is not part of the packet. A caller that has run SHOW WARNINGS after the error can
+	// store the result here.
+	Conditions []Condition
+}
+
+// Condition is a row of SHOW WARNINGS.
+type Condition struct {
+	Level string
+	Code  uint16
+	Text  string
 }
 
 // Errorf returns an error as a server would send it, with the SQLSTATE that belongs to number.

@@ -63,7 +63,7 @@ func (a *responseBuilder) end(o OK) {
 }
 
 func (a *responseBuilder) fail() {
-	a.packet(AppendErr(nil, &MySQLError{1317, "70100", "Query execution was interrupted"}))
+	a.packet(AppendErr(nil, &MySQLError{Errno: 1317, State: "70100", Message: "Query execution was interrupted"}))
 	a.want.IsErr, a.want.Errno = true, 1317
 	copy(a.want.State[:], "70100")
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -52,6 +53,7 @@ type code struct {
 	object   string
 	database *vschema.Database
 	mode     parse.Mode
+	meter    *effort.Meter // see useMeter
 
 	params     []catalog.Param
 	table      *vschema.Table // of a trigger
@@ -180,6 +182,7 @@ func (x *code) analyze(body, sqlMode string) {
 
 // analyzeBody is analyze after x.mode has been set.
 func (x *code) analyzeBody(body string) {
+	x.useMeter(body)
 	db := x.Catalog.Database(x.database.Name)
 	x.program = parseProgram(body, x.mode)
 	x.result.varies = varies(body, x.mode)
@@ -390,27 +393,51 @@ func (x *code) checkForeignTables(stmt parse.Statement) {
 	})
 }
 
+// useMeter gives x a meter for its text, unless it has one. Each object gets its own, because a
+// check of a whole database may analyze thousands.
+func (x *code) useMeter(text string) {
+	x.meter = cmp.Or(x.meter, x.Meter)
+	if x.meter == nil {
+		x.meter = effort.New([]byte(text), x.mode, nil)
+	}
+}
+
 func (x *code) statement(text string, stmt parse.Statement) {
 	if x.database.Sharded {
 		x.checkForeignTables(stmt)
 	}
-	bound, err := semantics.Bind([]byte(text), stmt, semantics.Env{
-		VSchema: x.VSchema, Catalog: x.Catalog, Database: x.database.Name, Mode: x.mode,
+	x.useMeter(text)
+	err := x.meter.Run(func() error {
+		bound, err := semantics.Bind([]byte(text), stmt, semantics.Env{
+			VSchema: x.VSchema, Catalog: x.Catalog, Database: x.database.Name, Mode: x.mode, Meter: x.meter,
+		})
+		if err == nil {
+			x.boundStatement(stmt, bound)
+		}
+		return err
 	})
-	if err != nil {
-		switch stmt.(type) {
-		case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
-			x.mayWrite(text)
-		}
-		if x.database.Sharded {
-			x.result.UsesSharded = true
-			x.fail(nil, &Fault{
-				Reason: "it uses a table whose placement is unknown (" + errcode.Force(err).Error() + ")",
-				Fix:    "correct that name or the vschema", Deferred: true,
-			})
-		}
+	if err == nil {
 		return
 	}
+	switch stmt.(type) {
+	case *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+		x.mayWrite(text)
+	}
+	// The analysis may have ended before it reached a function that writes.
+	if errcode.Has(err, errcode.PlanningLimit) {
+		x.result.writesAnyTable = true
+	}
+	if x.database.Sharded {
+		x.result.UsesSharded = true
+		x.fail(nil, &Fault{
+			Reason: "it uses a table whose placement is unknown (" + errcode.Force(err).Error() + ")",
+			Fix:    "correct that name or the vschema", Deferred: true,
+		})
+	}
+}
+
+// boundStatement checks the tables, writes and calls of a statement whose names are resolved.
+func (x *code) boundStatement(stmt parse.Statement, bound *semantics.Statement) {
 	tree := logical.Build(bound, x)
 	for _, s := range bound.Sources {
 		if !s.Stored() || !x.database.Sharded {

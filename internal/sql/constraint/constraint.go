@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -31,6 +32,8 @@ type Schema struct {
 	// NumbersRows is true if the statement's AUTO_INCREMENT values are made unique across shards,
 	// as by an online schema change.
 	NumbersRows bool
+	// Meter limits the analysis of stored code. If it is nil, each routine or trigger gets its own.
+	Meter *effort.Meter
 }
 
 // Fault explains why an object cannot work on shards.

@@ -9,8 +9,10 @@ package exact
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -42,6 +44,54 @@ func Select(column string, t *catalog.Type) string {
 		return "COALESCE(UNIX_TIMESTAMP(" + column + "), 0 * LENGTH(" + column + "))"
 	}
 	return column
+}
+
+// SelectStored is Select for a value that identifies a row. It has no trailing spaces if the column
+// is a CHAR, even in a session with the SQL mode PAD_CHAR_TO_FULL_LENGTH. It therefore equals the
+// value that an INSERT gave the column, and the value in a related column of another length.
+func SelectStored(column string, t *catalog.Type) string { return Select(Unpadded(column, t), t) }
+
+// Unpadded returns an expression for a column that does not depend on PAD_CHAR_TO_FULL_LENGTH.
+func Unpadded(column string, t *catalog.Type) string {
+	if t.Base == "char" {
+		return "RTRIM(" + column + ")"
+	}
+	return column
+}
+
+// ComparesPadding reports whether PAD_CHAR_TO_FULL_LENGTH changes which strings equal a column.
+func ComparesPadding(t *catalog.Type) bool { return t.Base == "char" && !t.PadSpace() }
+
+// AppendMembers appends the members of an IN list that matches the columns of type t with the value
+// v, a result of SelectStored, in any SQL mode. There are several only if ComparesPadding is true.
+func AppendMembers(dst, v []byte, t *catalog.Type) ([]byte, error) {
+	literal, err := AppendLiteral(nil, v, t)
+	if err != nil || !ComparesPadding(t) {
+		return append(dst, literal...), err
+	}
+	dst = append(dst, literal...)
+	// The planner can route by a literal, but not by a call.
+	if length, known := characters(v, t.Charset); known {
+		if length >= t.Length {
+			return dst, nil
+		}
+		padded := slices.Concat(v, bytes.Repeat([]byte(" "), t.Length-length))
+		return AppendLiteral(append(dst, ','), padded, t)
+	}
+	// GREATEST keeps RPAD from cutting the value of a longer column, which would match other rows.
+	return fmt.Appendf(dst, ",RPAD(%[1]s, GREATEST(CHAR_LENGTH(%[1]s), %[2]d), _ascii' ')", literal, t.Length), nil
+}
+
+// characters returns the length of a string, if its character set is a common one in which a space
+// is one byte.
+func characters(v []byte, charset string) (length int, known bool) {
+	switch charset {
+	case "utf8mb4", "utf8mb3", "utf8":
+		return utf8.RuneCount(v), true
+	case "latin1", "ascii":
+		return len(v), true
+	}
+	return 0, false
 }
 
 // IsBytes reports whether Select returns the stored bytes of the type's values.

@@ -215,6 +215,7 @@ func (d *Decomposition) equalities(r, other *Route) (out []*Cond) {
 		for _, c := range source.Columns {
 			// With a.x = b.x AND b.x = c.x, the class also joins a and c.
 			class := d.facts(r.within).classes[c]
+			d.Meter.Scan(len(class) * len(r.Inputs))
 			if i := slices.IndexFunc(class, inRoute); i >= 0 {
 				out = append(out, &Cond{Pair: [2]*semantics.Column{class[i], c}})
 			}
@@ -295,6 +296,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 		}
 		// Merging may have added the same equality already.
 		pair := cond.Equality()
+		d.Meter.Scan(2 * len(r.Conds))
 		r.Conds = slices.DeleteFunc(r.Conds, func(added *Cond) bool {
 			return added.Node == nil && (added.Pair == pair || added.Pair == reversed(pair))
 		})
@@ -312,6 +314,7 @@ func (d *Decomposition) pushFilters(r *Route) {
 	// Comparisons reject NULL, so those of the enclosing joins apply too.
 	for j := r.within; j != nil; j = j.parent {
 		for _, cond := range j.Conds {
+			d.Meter.Scan(len(r.Conds))
 			if !slices.Contains(r.Conds, cond) {
 				d.pushComparison(r, cond)
 			}
@@ -342,6 +345,7 @@ func (d *Decomposition) pushDisjunction(r *Route, cond *Cond) {
 		filter.Any = append(filter.Any, own)
 	}
 	if filter.Any != nil {
+		d.Meter.Allocate(len(filter.Any) * factBytes)
 		r.Implied = append(r.Implied, filter)
 	}
 }
@@ -399,7 +403,9 @@ func (d *Decomposition) pushComparison(r *Route, cond *Cond) {
 		return false
 	}
 	for _, other := range d.facts(r.within).class(column) {
+		d.Meter.Scan(len(r.Inputs))
 		if slices.Contains(r.Inputs, other.Source) && (other == column || comparesAlike(other)) {
+			d.Meter.Allocate(2 * factBytes)
 			r.Implied = append(r.Implied, Filter{Unit: cond.Unit, Any: [][]parse.Expr{{cond.Node}}, Column: other})
 			return
 		}
@@ -421,6 +427,7 @@ func (d *Decomposition) project(r *Route) {
 		case *parse.ColumnRef:
 			used[u.Refs[x].Column] = true
 		case *parse.FuncCall:
+			d.Meter.Scan(len(r.Partials))
 			return !slices.Contains(r.Partials, x)
 		case *parse.Match: // only the shard has the full-text index
 			if u == s.Unit && d.plain(u, x, r.Sources()) {
@@ -432,6 +439,7 @@ func (d *Decomposition) project(r *Route) {
 	})
 	// Stars and USING read columns without naming them in a node.
 	if !s.IgnoresStars() {
+		d.Meter.Work(len(s.Outputs))
 		for _, o := range s.Outputs {
 			used[o.Column] = true
 		}

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
@@ -14,7 +15,11 @@ type facts struct {
 	classes map[*semantics.Column][]*semantics.Column // columns that are equal
 	lists   []valueList
 	choices []choice
+	meter   *effort.Meter
 }
+
+// factBytes estimates the memory for one element of a field of facts.
+const factBytes = 64
 
 // choice has the lists of each branch of an OR. Those of at least one branch hold.
 type choice [][]valueList
@@ -29,8 +34,9 @@ type valueList struct {
 
 // facts returns the facts of j, including those of the enclosing joins and queries.
 func (t *Tree) facts(j *Join) *facts {
+	t.Meter.Work(1)
 	if j == nil {
-		return &facts{classes: map[*semantics.Column][]*semantics.Column{}}
+		return &facts{classes: map[*semantics.Column][]*semantics.Column{}, meter: t.Meter}
 	}
 	if j.known != nil {
 		return j.known
@@ -38,7 +44,8 @@ func (t *Tree) facts(j *Join) *facts {
 	// Facts flow only inwards: a LEFT JOIN keeps the outer rows that fail its ON. So the enclosing
 	// facts are copied before any are added.
 	outer := t.facts(j.parent)
-	f := &facts{maps.Clone(outer.classes), slices.Clip(outer.lists), slices.Clip(outer.choices)}
+	t.Meter.Allocate((len(outer.classes) + len(outer.lists) + len(outer.choices)) * factBytes)
+	f := &facts{maps.Clone(outer.classes), slices.Clip(outer.lists), slices.Clip(outer.choices), t.Meter}
 	pairs := slices.Clone(j.links)
 	for _, cond := range j.Conds {
 		if cond.Node == nil {
@@ -66,7 +73,9 @@ func (f *facts) class(c *semantics.Column) []*semantics.Column {
 }
 
 func (f *facts) equal(x, y *semantics.Column) bool {
-	return x != nil && (x == y || slices.Contains(f.classes[x], y))
+	class := f.classes[x]
+	f.meter.Scan(len(class))
+	return x != nil && (x == y || slices.Contains(class, y))
 }
 
 // unite records that two columns are equal, if that equality is transitive.
@@ -77,6 +86,7 @@ func (f *facts) unite(x, y *semantics.Column) {
 		return
 	}
 	class := slices.Concat(f.class(x), f.class(y))
+	f.meter.Work(len(class))
 	for _, c := range class {
 		f.classes[c] = class
 	}
@@ -143,10 +153,11 @@ func (t *Tree) derive(u *semantics.Unit, e parse.Expr) (d derivation) {
 					branch := t.derive(u, operand)
 					branches = append(branches, slices.Clone(branch.lists)) // either appends to them
 					if i > 0 {
-						branch = either(common, branch)
+						branch = t.either(common, branch)
 					}
 					common = branch
 				}
+				t.Meter.Allocate((len(common.pairs) + len(common.lists)) * factBytes)
 				d.choices = append(d.choices, branches)
 				d.pairs = append(d.pairs, common.pairs...)
 				d.lists = append(d.lists, common.lists...)
@@ -204,7 +215,8 @@ func (t *Tree) deriveLists(d *derivation, u *semantics.Unit, left parse.Expr, ro
 }
 
 // either returns the consequences of x OR y.
-func either(x, y derivation) (d derivation) {
+func (t *Tree) either(x, y derivation) (d derivation) {
+	t.Meter.Scan(2*len(x.pairs)*len(y.pairs) + len(x.lists)*len(y.lists))
 	// An equality holds only if both branches have it.
 	for _, pair := range x.pairs {
 		if slices.Contains(y.pairs, pair) || slices.Contains(y.pairs, reversed(pair)) {
@@ -214,6 +226,7 @@ func either(x, y derivation) (d derivation) {
 	// id = 1 OR id = 2 is id IN (1, 2).
 	for _, list := range x.lists {
 		if i := slices.IndexFunc(y.lists, func(other valueList) bool { return other.column == list.column }); i >= 0 {
+			t.Meter.Allocate(len(y.lists[i].values) * factBytes)
 			d.lists = append(d.lists, valueList{column: list.column, values: append(list.values, y.lists[i].values...)})
 		}
 	}

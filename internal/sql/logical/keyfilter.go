@@ -117,9 +117,12 @@ func (d *Decomposition) schedule() {
 		}
 		return f.After[0].share
 	}
+	const sortComparisons = 64 // for each filter, including the copying
 	// usable returns the filters whose inputs are scheduled, the most selective first.
 	usable := func(r *Route) (out []KeyFilter) {
+		d.Meter.Work(1)
 		for _, f := range candidates[r] {
+			d.Meter.Scan(len(f.After) * (sortComparisons + len(d.Routes)))
 			if all(f.After, func(input *Route) bool { return slices.Contains(d.Routes, input) }) {
 				out = append(out, f)
 			}
@@ -215,7 +218,13 @@ func (d *Decomposition) keyFilters(r *Route) (out []KeyFilter) {
 					// The values come from a temporary table, which must contain the column.
 					from := equal.Origin()
 					input := d.RouteOf[from.Source]
-					if input != nil && input != r && slices.Contains(input.Columns, from) {
+					if input == nil {
+						d.Meter.Work(1)
+						continue
+					}
+					d.Meter.Scan(len(input.Columns))
+					if input != r && slices.Contains(input.Columns, from) {
+						d.Meter.Allocate(2 * factBytes)
 						out = append(out, KeyFilter{
 							Column: c, Operator: "IN", From: from, Type: from.Type, After: []*Route{input},
 						})

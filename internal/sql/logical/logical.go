@@ -257,6 +257,7 @@ func (t *Tree) assignsTo(j *Join) bool {
 
 // recursive reports whether s is a use of a WITH query that refers to itself.
 func (t *Tree) recursive(s *semantics.Source) bool {
+	t.Meter.Scan(len(t.Sources))
 	return s.CTE != nil && slices.ContainsFunc(t.Sources, func(x *semantics.Source) bool { return x.Target == s })
 }
 
@@ -267,10 +268,12 @@ func (s *Select) commutes(c *semantics.Column) bool {
 	}
 	// The filter must remove whole groups and whole partitions. A ROLLUP total spans all groups.
 	keepsGroups := !s.Rollup() && (!s.Grouped() || s.groupsBy(c))
+	s.Meter.Scan(len(s.Windows))
 	return keepsGroups && all(s.Windows, func(w *parse.Over) bool { return slices.Contains(s.partition(w), c) })
 }
 
 func (s *Select) groupsBy(c *semantics.Column) bool {
+	s.Meter.Scan(len(s.Group))
 	return slices.ContainsFunc(s.Group, func(g semantics.Term) bool { return g.Column == c })
 }
 
@@ -318,6 +321,7 @@ func (t *Tree) flatten(u *semantics.Unit, f *semantics.From, j *Join) {
 
 func (j *Join) add(u *semantics.Unit, e parse.Expr) {
 	for _, c := range operands("AND", e) {
+		u.Meter.Allocate(factBytes)
 		j.Conds = append(j.Conds, &Cond{Expr: semantics.Expr{Unit: u, Node: c}})
 	}
 }
@@ -393,6 +397,7 @@ type traits struct {
 }
 
 func (t *Tree) inspectCond(c *Cond) traits {
+	t.Meter.Work(1)
 	if c.Node == nil {
 		return traits{columns: c.Pair[:]}
 	}
@@ -413,6 +418,7 @@ func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
 		case parse.Query:
 			out.subquery = true
 			ownBlocks[u.Queries[x].Block] = true
+			t.Meter.Work(len(u.Queries[x].Outputs))
 			for _, o := range u.Queries[x].Outputs {
 				ownOutputs[o] = true
 			}
@@ -459,6 +465,9 @@ func (t *Tree) IsConstant(e semantics.Expr) bool { return t.plain(e.Unit, e.Node
 // EffectOf returns the strongest effect in a part of the statement.
 func (t *Tree) EffectOf(u *semantics.Unit, n parse.Node) Effect { return t.inspect(u, n).effect }
 
+// compareSteps is the work of comparing the text of two expressions, apart from their length.
+const compareSteps = 10
+
 // Same reports whether two expressions of a unit are spelled alike and use the same columns.
 func (t *Tree) Same(u *semantics.Unit, x, y parse.Expr) bool {
 	x, y = semantics.Unparen(x), semantics.Unparen(y)
@@ -468,6 +477,7 @@ func (t *Tree) Same(u *semantics.Unit, x, y parse.Expr) bool {
 	if x == y {
 		return true
 	}
+	t.Meter.Work(compareSteps + x.Range().End - x.Range().Start)
 	// One name can mean a column in GROUP BY and an alias in ORDER BY.
 	if !parse.SameExpr(u.Src, x, u.Src, y) || !slices.Equal(t.inspect(u, x).columns, t.inspect(u, y).columns) {
 		return false

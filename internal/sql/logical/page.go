@@ -302,6 +302,7 @@ func (d *Decomposition) isConstantPerResultRow(s *Select, term semantics.Term) b
 
 // SameTerm reports whether two keys of a block have the same value.
 func (t *Tree) SameTerm(u *semantics.Unit, x, y semantics.Term) bool {
+	t.Meter.Work(1)
 	if x.Column != nil || y.Column != nil { // a column from * has no expression
 		return x.Column == y.Column
 	}

@@ -37,6 +37,7 @@ type key struct {
 
 // keysOf returns the vindexes by which the planner can compute the shard of a row of s.
 func (t *Tree) keysOf(s *semantics.Source) []key {
+	t.Meter.Work(1)
 	keys, cached := t.keys[s]
 	if cached || s.Kind != semantics.Sharded {
 		return keys
@@ -150,6 +151,7 @@ type locality struct {
 
 // colocate tries to prove that all sources are local to the drivers. It returns nil if it cannot.
 func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
+	t.Meter.Work(len(drivers) + len(sources))
 	together := slices.Concat(drivers, sources)
 	databases, ok := databasesOf(together)
 	if !ok || len(sources) > 0 && t.needsFirstCopy(together) {
@@ -170,6 +172,7 @@ func (t *Tree) colocate(drivers, sources []*semantics.Source) *locality {
 	// Each local table brings keys to which others may be tied, so repeat until none is added.
 	for progress := true; progress; {
 		progress = false
+		t.Meter.Work(len(sources))
 		for _, s := range sources {
 			if !l.local[s] && (slices.ContainsFunc(t.keysOf(s), l.tied) || pinnedWith(s, drivers)) {
 				l.add(s)
@@ -211,6 +214,7 @@ func (l *locality) addKey(k key) {
 	k.partial = k.partial || l.home[source] != s.Join
 	l.keys = append(l.keys, k)
 
+	l.Meter.Scan(2*len(l.Sources) + len(s.Outputs))
 	at := slices.IndexFunc(l.Sources, func(derived *semantics.Source) bool {
 		return derived.Query != nil && derived.Query.Unparen() == s.Query && len(derived.Columns) == len(s.Outputs)
 	})
@@ -241,6 +245,7 @@ func (l *locality) tied(k key) bool {
 		valuesX, valuesY := f.list(x).values, f.list(y).values
 		return len(valuesX) == 1 && len(valuesY) == 1 && l.ctx.SameValue(valuesX[0], valuesY[0])
 	}
+	l.Meter.Work(len(l.keys))
 	return slices.ContainsFunc(l.keys, func(local key) bool {
 		return shardkey.SameShard(k.Key, local.Key) && slices.EqualFunc(k.columns, local.columns, equal)
 	})

@@ -133,6 +133,7 @@ func (d *Decomposition) decomposes(r *Route, f *parse.FuncCall) bool {
 	inOwnClause := false
 	for _, e := range s.Exprs {
 		parse.Walk(e, func(n parse.Node) bool {
+			d.Meter.Work(1)
 			inOwnClause = inOwnClause || n == f
 			_, isSubquery := n.(parse.Query)
 			return !isSubquery
@@ -194,6 +195,7 @@ func isWithin(n parse.Node, e parse.Expr) (found bool) {
 func (r *Route) drives() bool {
 	// The outer joins that remain can add rows, but cannot remove any.
 	hasAllInputs := !r.Optional() && len(r.within.Inputs) == len(r.Inputs)
+	r.Select.Meter.Scan(len(r.within.Conds) * len(r.Conds))
 	return hasAllInputs && all(r.within.Conds, func(cond *Cond) bool { return slices.Contains(r.Conds, cond) })
 }
 
@@ -293,6 +295,7 @@ func (d *Decomposition) pushLimit(r *Route) {
 // unionOrder translates the ORDER BY of a UNION ALL for one arm. A term is empty if that fails.
 func (d *Decomposition) unionOrder(s *Select) (order []semantics.Term) {
 	for _, item := range s.union.OrderBy {
+		d.Meter.Scan(len(s.union.Outputs))
 		// A key is the name or the position of a result column.
 		ref, _ := item.Expr.(*parse.ColumnRef)
 		at := slices.Index(s.union.Outputs, s.Refs[ref].Output)

@@ -33,7 +33,9 @@ func (t *Tree) Disjunctions(s *semantics.Source, limit int) (out [][]Branch) {
 		}
 		var branches []Branch
 		for _, lists := range c {
-			branches = append(branches, Branch{&facts{classes: f.classes, lists: slices.Concat(lists, f.lists)}})
+			t.Meter.Allocate((len(lists) + len(f.lists)) * factBytes)
+			lists = slices.Concat(lists, f.lists)
+			branches = append(branches, Branch{&facts{classes: f.classes, lists: lists, meter: t.Meter}})
 		}
 		out = append(out, branches)
 	}

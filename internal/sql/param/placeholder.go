@@ -16,6 +16,10 @@ import (
 type Placeholder struct {
 	use     use
 	derived kind
+	// isColumnValue is true if the placeholder is all that a statement assigns to a column.
+	isColumnValue bool
+	// mayBeNumeric is true if that column is named, and is not known to hold dates or times.
+	mayBeNumeric bool
 }
 
 // use is what a statement does with a parameter.
@@ -47,6 +51,7 @@ const (
 	timeOfDay
 	text
 	blob
+	keyword // DEFAULT or IGNORE
 )
 
 func (k kind) isInteger() bool  { return k == signed || k == unsigned || k == year }
@@ -161,7 +166,13 @@ func (f *finder) visit(n parse.Node) bool {
 		f.markAssigned(x.Set)
 	case *parse.InsertStmt:
 		for _, row := range x.Rows {
-			f.mark(stored, row.Values...)
+			for i, e := range row.Values {
+				var column parse.ColumnRef
+				if i < len(x.Columns) {
+					column.Name = x.Columns[i]
+				}
+				f.markColumnValue(&column, e)
+			}
 		}
 		f.markAssigned(x.Set)
 		f.markAssigned(x.OnDuplicate)
@@ -228,8 +239,17 @@ func (f *finder) markOrder(order []parse.OrderItem, limit *parse.Limit) {
 }
 
 func (f *finder) markAssigned(list []parse.Assignment) {
-	for _, a := range list {
-		f.mark(stored, a.Value)
+	for i := range list {
+		f.markColumnValue(&list[i].Column, list[i].Value)
+	}
+}
+
+// markColumnValue marks e as the value of a column, whose name is empty if it is unknown.
+func (f *finder) markColumnValue(column *parse.ColumnRef, e parse.Expr) {
+	f.mark(stored, e)
+	if p := f.placeholder(e); p != nil {
+		f.list[p.Index].isColumnValue = true
+		f.list[p.Index].mayBeNumeric = column.Name.Name != "" && f.isTemporal != nil && !f.isTemporal(column)
 	}
 }
 

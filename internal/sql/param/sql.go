@@ -22,7 +22,7 @@ type Session struct {
 }
 
 // Expressions returns the SQL that replaces each placeholder. A value without a placeholder is
-// written as a literal. The error is MySQL's for a value that LIMIT does not accept.
+// written as a literal. The error is a server's for a value that its placeholder does not accept.
 func Expressions(placeholders []Placeholder, values []Value, s Session) ([][]byte, error) {
 	at := func(i int) Placeholder {
 		if i < len(placeholders) {
@@ -55,13 +55,19 @@ type writer struct {
 
 func (w writer) expression(sent Value, p Placeholder) ([]byte, error) {
 	switch {
-	case sent.kind == unknown:
-		return sent.sql, nil
+	case sent.kind == keyword && !p.isColumnValue:
+		return nil, wire.Errorf(errno.MariaDBInvalidDefault,
+			"Default/ignore value is not supported for such parameter usage")
 	case p.use == rowCount:
 		return w.rowCount(sent)
+	case sent.kind == unknown, sent.kind == keyword:
+		return sent.sql, nil
 	case p.use == sortKey && !w.Mode.MariaDB:
 		// MySQL sorts by the constant. An integer literal would be the position of a column.
 		return []byte("NULL"), nil
+	case p.use == stored && sent.kind.isTemporal() && w.mayStoreNumber(p):
+		// A numeric column stores the date 2024-01-31 as 20240131, but its string as 2024.
+		return w.temporal(sent, p, sent.kind), nil
 	case p.use == stored: // the assignment converts the value as it was sent
 		return w.literal(sent), nil
 	}
@@ -84,6 +90,15 @@ func (w writer) expression(sent Value, p Placeholder) ([]byte, error) {
 		return w.literal(v), nil
 	}
 	return w.number(v, p, target), nil
+}
+
+// mayStoreNumber reports whether p can be the value of a numeric column. Any other column converts
+// a date like its string, by which the planner can route.
+func (w writer) mayStoreNumber(p Placeholder) bool {
+	if p.derived != unknown {
+		return p.derived.isNumber()
+	}
+	return p.mayBeNumeric || p.isColumnValue && w.InSQL
 }
 
 // unconverted writes NULL or a string.
@@ -168,6 +183,10 @@ func (w writer) temporal(v Value, p Placeholder, target kind) []byte {
 	if keepsPrecision && !bytes.Contains(v.data, []byte(".")) {
 		precision = ""
 	}
+	// The value of an expression has as many digits as its type.
+	if _, fraction, ok := bytes.Cut(v.data, []byte(".")); ok && w.Mode.MariaDB && w.InSQL {
+		precision = "(" + strconv.Itoa(len(fraction)) + ")"
+	}
 	switch {
 	case v.kind == timeOfDay:
 		return cast(literal, "TIME"+precision)
@@ -226,20 +245,27 @@ func (w writer) literal(v Value) []byte {
 
 // rowCount writes a value of LIMIT or OFFSET, where the grammar allows only an unsigned integer.
 func (w writer) rowCount(v Value) ([]byte, error) {
+	command := "mysqld_stmt_execute"
+	if w.InSQL {
+		command = "EXECUTE"
+	}
+	incorrect := func() error { return wire.Errorf(errno.WrongArguments, "Incorrect arguments to %s", command) }
+	if v.kind == unknown { // its number cannot be told from its text
+		return nil, incorrect()
+	}
 	if !w.Mode.MariaDB {
-		command := "mysqld_stmt_execute"
-		if w.InSQL {
-			command = "EXECUTE"
-		}
 		if v.kind == signed && v.data[0] == '-' {
 			return nil, wire.Errorf(errno.ValueOutOfRange, "signed integer value is out of range in '%s'", command)
 		}
 		isAcceptedString := v.kind.isString() && !w.InSQL
 		if !v.kind.isInteger() && !isAcceptedString && v.kind != null {
-			return nil, wire.Errorf(errno.WrongArguments, "Incorrect arguments to %s", command)
+			return nil, incorrect()
 		}
 	}
 	s := strings.TrimSpace(string(v.data))
+	if v.kind.isTemporal() && w.InSQL { // 2024-01-31 counts as 20240131
+		s = s[:min(len(s), 1)] + strings.NewReplacer("-", "", ":", "", " ", "").Replace(s[min(len(s), 1):])
+	}
 	if v.kind == double || v.kind == decimal {
 		f, _ := parseDouble(s)
 		round := math.Round
@@ -252,6 +278,13 @@ func (w writer) rowCount(v Value) ([]byte, error) {
 	s, isNegative := strings.CutPrefix(strings.TrimPrefix(s, "+"), "-")
 	digits := s[:len(s)-len(strings.TrimLeft(s, "0123456789"))]
 	n, _ := strconv.ParseUint(digits, 10, 64) // 0 without digits, and the maximum if too large
+	// In EXECUTE, MariaDB refuses what is negative as a BIGINT. A string or a double can overflow
+	// it.
+	overflows := n > math.MaxInt64 && v.kind != unsigned && v.kind != decimal
+	isBelowZero := isNegative && n != 0
+	if w.InSQL && (isBelowZero || overflows) {
+		return nil, incorrect()
+	}
 	if isNegative {
 		n = -n
 	}

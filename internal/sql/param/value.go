@@ -2,12 +2,14 @@ package param
 
 import (
 	"bytes"
+	"encoding/hex"
 	"math"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Value is the value of one parameter, with the type in which the client sent it.
@@ -48,15 +50,18 @@ func FromProtocol(p *wire.Param) (Value, error) {
 	return Value{kind: k, data: p.Raw}, nil
 }
 
-// FromSQL converts a value of EXECUTE ... USING. sql is a constant, and content is its value if it
-// is a string.
-func FromSQL(sql string, content []byte) Value {
+// FromSQL converts a value of EXECUTE ... USING. sql is a constant.
+func FromSQL(sql string, mode parse.Mode) Value {
 	_, signedErr := strconv.ParseInt(sql, 10, 64)
 	_, unsignedErr := strconv.ParseUint(sql, 10, 64)
 	f, isDouble := parseDouble(sql)
 	switch {
 	case strings.EqualFold(sql, "NULL"):
 		return Value{kind: null}
+	case strings.EqualFold(sql, "TRUE"):
+		return Value{kind: signed, data: []byte("1")}
+	case strings.EqualFold(sql, "FALSE"):
+		return Value{kind: signed, data: []byte("0")}
 	case signedErr == nil:
 		return Value{kind: signed, data: []byte(sql)}
 	case unsignedErr == nil:
@@ -65,11 +70,57 @@ func FromSQL(sql string, content []byte) Value {
 		return Value{kind: decimal, data: []byte(sql)}
 	case isDouble:
 		return Value{kind: double, data: formatDouble(f)}
-	case content != nil:
-		return Value{kind: text, data: content, sql: []byte(sql)}
 	}
-	return Value{kind: unknown, sql: []byte(sql)}
+	return fromString([]byte(sql), mode)
 }
+
+// fromString is FromSQL for the remaining constants. Its result is of unknown kind unless sql is
+// one quoted string, or an introducer followed by hexadecimal digits.
+func fromString(sql []byte, mode parse.Mode) Value {
+	introducer, digits, isHex := bytes.Cut(bytes.TrimSuffix(sql, []byte("'")), []byte(" x'"))
+	if isHex && bytes.HasPrefix(sql, []byte("_")) {
+		data, err := hex.AppendDecode(nil, digits)
+		switch {
+		case err != nil:
+		case string(introducer) == "_binary":
+			return Value{kind: blob, data: data, sql: sql}
+		default:
+			return Value{kind: text, data: data, sql: sql}
+		}
+	}
+	slots, _ := parse.Slots(sql, mode)
+	if len(slots) == 1 && slots[0].Kind == parse.SlotString && slots[0].Start == 0 {
+		return Value{kind: text, data: parse.Unquote(sql, slots[0], mode, nil), sql: sql}
+	}
+	return Value{kind: unknown, sql: sql}
+}
+
+// FromKeyword converts DEFAULT and IGNORE, which MariaDB accepts in EXECUTE ... USING. ok is false
+// for any other expression. src is the text of the statement.
+func FromKeyword(e parse.Expr, src []byte) (_ Value, ok bool) {
+	sql := e.Range().Text(src)
+	ok = bytes.EqualFold(sql, []byte("DEFAULT")) || bytes.EqualFold(sql, []byte("IGNORE"))
+	return Value{kind: keyword, sql: sql}, ok
+}
+
+// WithType returns a result of FromSQL with the protocol type of its source, where the constant
+// does not show that type. It ignores other types, and the zero value.
+func (v Value) WithType(protocolType byte, isUnsigned bool) Value {
+	if protocolType == 0 {
+		return v
+	}
+	k := kindOf(protocolType, isUnsigned)
+	switch {
+	case v.kind.isInteger() && (k == unsigned || k == decimal):
+		v.kind = k
+	case v.kind.isString() && k.isTemporal():
+		return Value{kind: k, data: v.data}
+	}
+	return v
+}
+
+// Size returns about the length of the expression for v.
+func (v Value) Size() int { return max(len(v.data), len(v.sql)) }
 
 // formatDouble writes an exponent, without which the literal would be a decimal.
 func formatDouble(f float64) []byte { return strconv.AppendFloat(nil, f, 'e', -1, 64) }

@@ -498,7 +498,8 @@ func (p *parser) wordValue(t *token, start int) Expr {
 			return &FuncCall{Name: t.word, NameSpan: p.from(start), Span: p.from(start)}
 		}
 	case "IGNORE": // MariaDB: like DEFAULT, but leaves the value unset
-		if isOneOf(p.ahead(1).word, ",", ")") || p.ahead(1).kind == kindEOF {
+		endsValue := isOneOf(p.ahead(1).word, ",", ")", ";", "WHERE", "ORDER", "LIMIT", "ON", "RETURNING")
+		if endsValue || p.ahead(1).kind == kindEOF {
 			p.next()
 			return &RawExpr{Span: p.from(start)}
 		}

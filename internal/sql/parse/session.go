@@ -126,6 +126,9 @@ func (p *parser) startTransaction(start int) Statement {
 			s.Span = p.from(start)
 			return s
 		}
+		if s.ReadOnly && s.ReadWrite {
+			p.fail()
+		}
 		if !p.accept(",") {
 			s.Span = p.from(start)
 			return s

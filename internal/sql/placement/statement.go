@@ -126,6 +126,9 @@ func (p *planner) addQueryColumns(def *catalog.Table) {
 	bound, _ := semantics.Bind(p.SQL, p.Tree.Query, semantics.Env{
 		VSchema: p.before.VSchema, Catalog: p.before.Catalog, Database: p.Database, Mode: p.before.Mode,
 	})
+	if bound.Root == nil {
+		return
+	}
 	for _, output := range bound.Root.Outputs {
 		c := catalog.Column{Name: output.Name, Nullable: true}
 		if output.Column != nil && output.Column.Type != nil {

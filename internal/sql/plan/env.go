@@ -3,6 +3,7 @@ package plan
 import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -48,6 +49,10 @@ type Env struct {
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string
+
+	// Account is charged for the planning, and can interrupt it. If it is nil, only the fixed
+	// limits of package effort apply.
+	Account effort.Account
 
 	// Sizes answers the Plan.Sizes of an earlier plan for the same statement. It may be nil.
 	Sizes TableSizes

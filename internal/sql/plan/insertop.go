@@ -50,6 +50,9 @@ type Insert struct {
 	// Needed has the positions in the catalog of the columns whose values the gateway needs.
 	Needed   []int
 	Defaults map[int]ValueRef // of those Needed columns whose default is a constant
+	// ReadsTriggerVariable is true if the statement names a user variable that a trigger of the
+	// table can assign, so that the values of a row may depend on the rows before it.
+	ReadsTriggerVariable bool
 }
 
 // Resolves reports whether a duplicate key is not an error.

@@ -15,6 +15,9 @@ type Modify struct {
 	// set, that is needed only when no row matches.
 	Check  *Route
 	Simple bool
+	// Describe is a query without rows that has the columns of RETURNING, for the shard of Check.
+	// It is nil unless Select computes a part of them.
+	Describe *Text
 	// Direct is the original statement, if the shards can also run it. For a reference table, it is
 	// used if many rows match. For other tables, it is used outside transactions.
 	Direct *Route
@@ -48,7 +51,7 @@ type ModifyTarget struct {
 	// Indexes has the global indexes in which a changed row can need a new entry.
 	Indexes []*globalindex.Index
 	KeyWork KeyWork
-	// Early is true if the cascade of another target can update the rows. They are written before
+	// Early is true if the cascade of another target can change the rows. They are written before
 	// that, while their keys and shards are still those that Select has returned.
 	Early bool
 	// Ambiguous is true if a row of NULLs can be either stored or the result of an outer join.

@@ -63,6 +63,10 @@ type Plan struct {
 	NeedsSettings bool
 	// Sizes is set if the statement reads the statistics of sharded tables.
 	Sizes *SizeRequest
+	// TextBytes estimates the size of the plan's SQL for the planned statement, from above.
+	TextBytes int
+	// LiteralCopies is the highest number of times that this SQL may contain one literal.
+	LiteralCopies int
 
 	props.Properties
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -36,7 +37,7 @@ func RowKey(t *catalog.Table) (columns []int, unique bool) {
 // is returned as bytes in UTF-8, whatever the session's character set is.
 func VindexItem(column string, t *catalog.Type) string {
 	if t.Collation != "" {
-		return "CONVERT(CONVERT(" + column + " USING utf8mb4) USING binary)"
+		return "CONVERT(CONVERT(" + exact.Unpadded(column, t) + " USING utf8mb4) USING binary)"
 	}
 	return column
 }

@@ -175,12 +175,16 @@ func (t *Text) String() string {
 
 // add appends a piece, merging adjacent fixed pieces.
 func (t *Text) add(p piece) {
-	// Fewer pieces make each rendering cheaper.
+	// Fewer pieces make each rendering cheaper. But merging copies both pieces, so a list with
+	// thousands of items would take quadratic time if its pieces could grow without limit.
+	const maxMergedBytes = 512
 	if p.kind == pieceFixed {
 		if p.fixed == "" {
 			return
 		}
-		if n := len(t.pieces); n > 0 && t.pieces[n-1].kind == pieceFixed {
+		n := len(t.pieces)
+		followsFixed := n > 0 && t.pieces[n-1].kind == pieceFixed
+		if followsFixed && len(t.pieces[n-1].fixed)+len(p.fixed) <= maxMergedBytes {
 			t.pieces[n-1].fixed += p.fixed
 			return
 		}
@@ -197,6 +201,16 @@ func FixedText(s string) *Text {
 
 // Empty reports whether t has no pieces.
 func (t *Text) Empty() bool { return len(t.pieces) == 0 }
+
+// Size estimates the memory of t in bytes, without the values of its placeholders.
+func (t *Text) Size() int {
+	const pieceBytes = 56
+	size := len(t.pieces) * pieceBytes
+	for i := range t.pieces {
+		size += len(t.pieces[i].fixed)
+	}
+	return size
+}
 
 // SystemSchemas lists the system schemas, formatted for an IN list.
 const SystemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys'"

@@ -92,7 +92,7 @@ func (p *assignmentPlanner) sequential() bool {
 		inSubquery := p.b.env.Mode.MariaDB && other.Block.Parent != nil
 		return other.Block == p.target.Block || inSubquery
 	})
-	return !readAgain
+	return !readAgain && !p.hasOtherAlias(p.target)
 }
 
 // placement describes where an expression can be evaluated. If it needs both places, its parts are
@@ -105,7 +105,7 @@ type placement struct {
 
 func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
 	copied := hasCopies(p.target.Source)
-	parse.Walk(e, func(n parse.Node) bool {
+	p.b.walk(e, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case parse.Query: // it may read other shards
 			place.needsSelect = true
@@ -151,6 +151,10 @@ func (p *assignmentPlanner) placeColumn(named *semantics.Column, place *placemen
 		if p.sequential() && p.readsAssigned(named) {
 			place.needsShard = true
 		}
+	case p.changesUnderOtherAlias(c):
+		// A server computes all values from the old rows, but the shard may already have the new
+		// one.
+		place.needsSelect = true
 	case !slices.Contains(p.assigned, c) || p.known[c] != nil:
 		// Both places know the value.
 	case p.sequential(): // only the shard has the new value
@@ -164,12 +168,25 @@ func (p *assignmentPlanner) placeColumn(named *semantics.Column, place *placemen
 	}
 }
 
+// changesUnderOtherAlias reports whether another target can change c, a column of the target.
+func (p *assignmentPlanner) changesUnderOtherAlias(c *semantics.Column) bool {
+	p.Meter.Scan(len(p.targets))
+	return slices.ContainsFunc(p.targets, func(other *dmlTarget) bool {
+		if other == p.target || other.Def != p.target.Def {
+			return false
+		}
+		p.Meter.Scan(len(other.set))
+		isAssigned := slices.ContainsFunc(other.set, func(a assignment) bool { return a.column.Def == c.Def })
+		return isAssigned || other.changes(c.Name)
+	})
+}
+
 // shardExpr returns e as the row's shard evaluates it. The largest parts that Select must and can
 // compute become placeholders. column receives the value, and may be nil.
 func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *plan.Text {
 	ed := p.b.uncommented()
 	isOperand := map[parse.Node]bool{} // of arithmetic that stays on the shard
-	parse.Walk(e, func(n parse.Node) bool {
+	p.b.walk(e, func(n parse.Node) bool {
 		place := p.placementOf(n)
 		selectWhole := place.needsSelect && !place.needsShard
 		switch x := n.(type) {
@@ -202,8 +219,8 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		}
 
 		usedAsNumber := isOperand[part] || column != nil && storesNumbers(column.Type)
-		if !p.b.env.Mode.MariaDB && isFloat(p.ColumnOf(e)) {
-			usedAsNumber = true // MySQL stores all digits even in a string column
+		if isFloat(p.ColumnOf(e)) {
+			usedAsNumber = true // a server stores all digits even in a string column
 		}
 		// A server stores 1 / 3 in a string column with all its hidden digits.
 		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
@@ -226,7 +243,7 @@ func (p *assignmentPlanner) readsAssigned(c *semantics.Column) (found bool) {
 	}
 	// With v.total defined as a + b, SET a = 1, c = total must see the new a.
 	view := c.Source.Query
-	parse.Walk(view.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
+	p.b.walk(view.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {
 			found = found || p.readsAssigned(view.ColumnOf(ref))
 		}
@@ -303,7 +320,7 @@ func storesNumbers(t *catalog.Type) bool {
 // plan.SelectedValue.
 func (p *assignmentPlanner) selectValue(e parse.Expr, precise, padded bool) *plan.Text {
 	// Select runs before the write, so a column that has been assigned becomes its literal.
-	parse.Walk(e, func(n parse.Node) bool {
+	p.b.walk(e, func(n parse.Node) bool {
 		ref, ok := n.(*parse.ColumnRef)
 		if !ok {
 			return true

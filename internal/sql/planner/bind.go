@@ -8,6 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -22,7 +24,9 @@ type builder struct {
 	src     []byte
 	slots   []parse.Slot
 	env     plan.Env
-	subSpan parse.Span // set when planning only a portion of src
+	subSpan parse.Span    // set when planning only a portion of src
+	meter   *effort.Meter // shared by all builders of the statement; may be nil
+	output  *outputSize   // likewise
 
 	guards           []plan.Guard
 	seen             map[string]bool   // the tables used, as "database.table"
@@ -45,9 +49,20 @@ type builder struct {
 	origin map[int32]int
 }
 
-// newBuilder returns a builder for the client's statement.
+// outputSize measures the SQL that is written for a statement, including what no plan keeps.
+type outputSize struct {
+	bytes  int
+	copies []int // how often each of the client's slots was copied
+}
+
+// newBuilder returns a builder for the client's statement. Its methods must be called within
+// b.meter.Run.
 func newBuilder(src []byte, slots []parse.Slot, env plan.Env) *builder {
-	b := &builder{src: src, slots: slots, env: env}
+	b := &builder{
+		src: src, slots: slots, env: env, meter: effort.New(src, env.Mode, env.Account),
+		output: &outputSize{copies: make([]int, len(slots))},
+	}
+	b.env.Account = nil // parts of the plan keep the Env, and are shared between sessions
 	b.env.Catalog = env.Catalog.WithTemporary(env.Temporary)
 	b.private = slices.ContainsFunc(env.Temporary, func(t catalog.Temporary) bool {
 		return t.Def != nil || plan.Hides(t, env.VSchema, env.Catalog)
@@ -89,10 +104,11 @@ func (b *builder) subplan(t *plan.Text) (*plan.Plan, error) {
 // derive parses generated text and returns a builder for it.
 func (b *builder) derive(t *plan.Text) (*builder, parse.Statement, error) {
 	client := b.root()
-	sub := &builder{env: b.env, client: client}
+	sub := &builder{env: b.env, client: client, meter: b.meter, output: b.output}
 	// The text is rendered with this statement's literals, so that it can be parsed. origin lets
 	// the resulting plan refer to the client's slots again.
 	sub.src, sub.origin = t.Trace(client.src, client.slots)
+	b.meter.Allocate(len(sub.src) + parse.EstimateMemory(sub.src, b.env.Mode))
 	var ok bool
 	if sub.slots, ok = parse.Slots(sub.src, b.env.Mode); !ok {
 		// Without slots, this statement's literals become fixed text in the plan.
@@ -113,7 +129,25 @@ func (b *builder) names() semantics.Env {
 	e := &b.env
 	return semantics.Env{
 		VSchema: e.VSchema, Catalog: e.Catalog, Database: e.Database, TabletType: e.TabletType, Mode: e.Mode,
+		Meter: b.meter,
 	}
+}
+
+// schema returns the inputs of package constraint, whose analysis of stored code counts as
+// planning.
+func (b *builder) schema() constraint.Schema {
+	s := b.env.Schema()
+	s.Meter = b.meter
+	return s
+}
+
+// walk is parse.Walk, but counts the nodes that it visits.
+func (b *builder) walk(root parse.Node, visit func(parse.Node) bool) {
+	const visitSteps = 4 // most visitors look the node up in several maps
+	parse.Walk(root, func(n parse.Node) bool {
+		b.meter.Work(visitSteps)
+		return visit(n)
+	})
 }
 
 // table looks up a table in the vschema and records its use.
@@ -220,11 +254,12 @@ func (a *analysis) owner(u *semantics.Unit) *builder {
 		return a.b
 	}
 	// The literals of a view are the same for every statement, so its builder has no slots.
-	return &builder{src: u.Src}
+	return &builder{src: u.Src, meter: a.b.meter, output: a.b.output}
 }
 
 // value returns the reference to a constant in terms of the client's statement.
 func (a *analysis) value(e semantics.Expr) (plan.ValueRef, bool) {
+	a.b.meter.Work(2)
 	b := a.owner(e.Unit)
 	ref, ok := b.valueOf(e.Node)
 	if !ok && e.View == nil { // a view's strings are in the character set of its creator
@@ -295,6 +330,7 @@ func (a *analysis) EffectOfCall(f *parse.FuncCall) logical.Effect {
 	env := a.b.env
 	// A function that counts in a user variable must see all rows on one connection.
 	if stored := env.Catalog.Database(cmp.Or(f.Schema.Name, env.Database)).Function(f.Name); stored != nil {
+		a.b.meter.Work(len(stored.Body))
 		if isStoredAggregate(stored, env.Mode) || env.Props().ChangesState(f) {
 			return logical.Serial
 		}

@@ -23,7 +23,7 @@ func (a *analysis) withFunctions(target *logical.Target) *logical.Target {
 	env := a.b.env
 	var called []*vschema.Database
 	var own *vschema.Database // the session's, if a call depends on the default database
-	parse.Walk(a.Root.Node, func(n parse.Node) bool {
+	a.b.walk(a.Root.Node, func(n parse.Node) bool {
 		f, ok := n.(*parse.FuncCall)
 		if !ok || !props.IsStored(f, env.Mode) {
 			return true

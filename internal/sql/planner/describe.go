@@ -20,7 +20,19 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, data
 	if stmt == nil || env.ForcedShard != "" {
 		return nil, ""
 	}
-	a, err := newBuilder(src, nil, env).analyze(stmt)
+	b := newBuilder(src, nil, env)
+	// If the meter stops this, a server gets the original statement and reports what it lacks.
+	_ = b.meter.Run(func() error {
+		text, database = b.withStandIns(stmt)
+		return nil
+	})
+	return text, database
+}
+
+// withStandIns returns the results of Describe.
+func (b *builder) withStandIns(stmt parse.Statement) (text []byte, database string) {
+	src := b.src
+	a, err := b.analyze(stmt)
 	if err != nil {
 		return nil, ""
 	}
@@ -30,7 +42,7 @@ func Describe(src []byte, stmt parse.Statement, env plan.Env) (text []byte, data
 			return a.qualify().compile(a.b.statementSpan()).Append(nil, src, nil), shards.database
 		}
 		// The target of an UPDATE or DELETE must stay a real table.
-		if text, database = describeModify(src, stmt, env); text != nil {
+		if text, database = b.describeModify(stmt); text != nil {
 			return text, database
 		}
 	}

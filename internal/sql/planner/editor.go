@@ -45,6 +45,7 @@ func (e *editor) insert(pos int, text string) {
 
 // put replaces the span with a template.
 func (e *editor) put(s parse.Span, with *plan.Text) {
+	e.b.meter.Allocate(with.Size())
 	e.edits = append(e.edits, edit{span: s, with: with})
 }
 
@@ -53,7 +54,13 @@ func (e *editor) put(s parse.Span, with *plan.Text) {
 func (e *editor) compile(within parse.Span) *plan.Text {
 	// At one offset, insertions come before a replacement, which would otherwise swallow them.
 	// Other ties keep the order of the calls, so the first replacement wins.
-	edits := slices.Clone(e.edits)
+	e.b.meter.Scan(len(e.edits))
+	var edits []edit
+	for _, edit := range e.edits {
+		if edit.span.Start >= within.Start && edit.span.End <= within.End {
+			edits = append(edits, edit)
+		}
+	}
 	slices.SortStableFunc(edits, func(x, y edit) int {
 		replaces := func(e edit) int { return min(e.span.End-e.span.Start, 1) }
 		return cmp.Or(cmp.Compare(x.span.Start, y.span.Start), cmp.Compare(replaces(x), replaces(y)))
@@ -61,10 +68,11 @@ func (e *editor) compile(within parse.Span) *plan.Text {
 	out := &plan.Text{}
 	copied := within.Start // the source before this offset has been written or replaced
 	for _, edit := range edits {
-		if edit.span.Start < copied || edit.span.End > within.End {
+		if edit.span.Start < copied {
 			continue
 		}
 		e.b.addSource(out, copied, edit.span.Start)
+		e.b.countText(edit.with.Size())
 		out.Add(edit.with)
 		copied = edit.span.End
 	}
@@ -80,6 +88,9 @@ func transferText(e *plan.Text, t *catalog.Type) *plan.Text {
 // addSource appends the bytes [from, to) of the planned statement to t. Each literal becomes a
 // slot, so that the plan serves other statements with the same fingerprint.
 func (b *builder) addSource(t *plan.Text, from, to int) {
+	// Literals count too, although the plan has only their slots, because the executor copies them.
+	const slotBytes = 112 // with the fixed text that follows it
+	b.countText(max(to-from, 0))
 	first := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
 	for i := first; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
 		slot, fromClient := b.clientSlot(i)
@@ -88,10 +99,22 @@ func (b *builder) addSource(t *plan.Text, from, to int) {
 		}
 		t.AddFixed(string(b.src[from:b.slots[i].Start]))
 		t.AddSlot(slot)
+		b.countText(slotBytes)
+		if b.output != nil {
+			b.output.copies[slot]++
+		}
 		from = int(b.slots[i].End)
 	}
 	if from < to {
 		t.AddFixed(string(b.src[from:to]))
+	}
+}
+
+// countText counts bytes of SQL that are about to be written.
+func (b *builder) countText(bytes int) {
+	b.meter.Allocate(bytes)
+	if b.output != nil {
+		b.output.bytes += bytes
 	}
 }
 
@@ -119,5 +142,6 @@ func (e *editor) rewrite(within parse.Span) *plan.Text {
 
 // columnName returns the name of c, qualified by its table.
 func columnName(c *semantics.Column) string {
+	c.Source.Block.Meter.Allocate(len(c.Source.Name) + len(c.Name))
 	return value.Ident(c.Source.Name) + "." + value.Ident(c.Name)
 }

@@ -121,6 +121,7 @@ func (g *gatherer) fetch(r *logical.Route, items []*plan.Text, filtered bool) *p
 		query.Add(plan.LimitText(g.b.noLimit()))
 	}
 	query.AddFixed(g.lockClause(r))
+	g.b.countText(query.Size())
 	return &plan.Route{
 		Database: shards.database, Dest: shards.dest, Text: query, Lock: props.TakesRowLocks(g.Root.Node),
 	}
@@ -172,7 +173,7 @@ func (g *gatherer) shardTable(r *logical.Route, s *semantics.Source) *plan.Text 
 // have depended on USING, on an alias or on the scope of an ON clause.
 func (g *gatherer) shardText(r *logical.Route, u *semantics.Unit, root parse.Node) *plan.Text {
 	ed := &editor{b: g.owner(u), defaultDatabase: r.Target.Database}
-	parse.Walk(root, func(n parse.Node) bool {
+	g.b.walk(root, func(n parse.Node) bool {
 		if s := u.Tables[n]; s != nil { // of a subquery
 			ed.qualifyTable(s)
 		}
@@ -195,7 +196,7 @@ func (g *gatherer) implied(r *logical.Route, filter logical.Filter) *plan.Text {
 		// With a.x = b.y, the comparison a.x > 5 becomes b.y > 5. It names no other column.
 		comparison := filter.Any[0][0]
 		ed := &editor{b: g.owner(filter.Unit)}
-		parse.Walk(comparison, func(n parse.Node) bool {
+		g.b.walk(comparison, func(n parse.Node) bool {
 			if _, ok := n.(*parse.ColumnRef); ok {
 				ed.replace(n.Range(), columnName(filter.Column))
 			}

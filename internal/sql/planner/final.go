@@ -26,7 +26,7 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	ed := &editor{b: g.owner(u)}
 	var blocks []*semantics.Block
 	generated := map[parse.Node]bool{} // already written from the logical tree
-	parse.Walk(root, func(n parse.Node) bool {
+	g.b.walk(root, func(n parse.Node) bool {
 		if generated[n] {
 			return false
 		}
@@ -128,6 +128,7 @@ func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse
 
 // finalStar replaces * or t.* by its columns, unless it selects the right ones as it is.
 func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectItem) {
+	g.Meter.Scan(len(s.Outputs))
 	unchanged := !s.Merged && all(s.Sources, func(src *semantics.Source) bool {
 		r := g.parts.RouteOf[src]
 		if r == nil {
@@ -135,6 +136,7 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 		}
 		hasComputed := len(r.Matches) > 0 || len(r.Partials) > 0
 		// The copy of an invisible column may have to be visible; see define.
+		g.Meter.Work(len(src.Columns))
 		hasInvisible := slices.ContainsFunc(src.Columns, func(c *semantics.Column) bool {
 			return g.names[c] != "" && c.Def.Invisible
 		})
@@ -162,7 +164,9 @@ func (g *gatherer) finalStar(ed *editor, s *logical.Select, item *parse.SelectIt
 // finalColumn returns the qualified name of c in the final query.
 func (g *gatherer) finalColumn(c *semantics.Column) string {
 	if r := g.parts.RouteOf[c.Source]; r != nil {
-		return g.alias(r) + "." + value.Ident(cmp.Or(g.names[c], c.Name))
+		name := g.alias(r) + "." + value.Ident(cmp.Or(g.names[c], c.Name))
+		g.Meter.Allocate(len(name))
+		return name
 	}
 	return columnName(c)
 }
@@ -201,6 +205,7 @@ func (g *gatherer) keepNames(ed *editor, block *semantics.Block) {
 			ed.insert(o.Item.End, " AS "+value.Ident(strings.ToUpper(o.Name)))
 			continue
 		}
+		g.Meter.Scan(len(ed.edits))
 		edited := slices.ContainsFunc(ed.edits, func(e edit) bool {
 			return e.span.Start >= o.Item.Start && e.span.End <= o.Item.End
 		})

@@ -260,6 +260,12 @@ func (m *modifier) planKeys() {
 			if other.Table != t.Table && reached.updated[other.Table] {
 				m.op.Targets[n].Early = true
 			}
+			// A child that the cascade has deleted no longer counts, so the order of a server's
+			// join decides. MySQL deletes a parent that it has found by a unique key last.
+			deletesChildren := m.op.Delete && other.Table != t.Table && reached.changed[other.Table]
+			if deletesChildren && !m.b.env.Mode.MariaDB && m.SelectsOneRow(t.Source) {
+				m.op.Targets[n].Early = true
+			}
 		}
 	}
 }

@@ -171,6 +171,7 @@ func originOf(c *semantics.Column) plan.Origin {
 // that is unambiguous without a database name.
 func (g *gatherer) alias(r *logical.Route) string {
 	s := r.Inputs[0]
+	g.Meter.Scan(4*len(g.Sources) + len(s.Name))
 	// FROM shop.t, archive.t is valid, but two temporary tables cannot both be called t.
 	ambiguous := slices.ContainsFunc(g.Sources, func(other *semantics.Source) bool {
 		sameText := other.Block.View == s.Block.View
@@ -243,6 +244,7 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 	primary := primaryKey(r)
 	for _, s := range r.Sources() {
 		for _, c := range s.Columns {
+			g.Meter.Scan(len(r.Columns))
 			if slices.Contains(r.Columns, c) || slices.Contains(primary, c) {
 				t.add(g.define(r, c, len(t.Columns)), plan.FixedText(columnName(c)))
 			}
@@ -287,6 +289,8 @@ func (g *gatherer) table(r *logical.Route) *plan.GatherTable {
 
 // define returns the n-th column of r's temporary table, which is a copy of c.
 func (g *gatherer) define(r *logical.Route, c *semantics.Column, n int) plan.GatherColumn {
+	const definitionBytes = 512 // with the select item that fills the column
+	g.b.countText(definitionBytes)
 	// A NOT NULL column of a merged outer join can still be NULL.
 	outerJoined := !slices.Contains(r.Inputs, c.Source)
 	out := plan.GatherColumn{Name: c.Name, Type: *c.Type, Nullable: c.Def.Nullable || outerJoined, Origin: originOf(c)}

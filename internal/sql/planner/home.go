@@ -56,8 +56,17 @@ func (b *builder) keyspaceIDOf(db *vschema.Database, names ...parse.TableName) (
 
 // KeyspaceIDOfLoad returns the keyspace ID whose shard can run LOAD DATA in a spread database as it
 // is, or nil if the gateway must read the rows.
-func KeyspaceIDOfLoad(src []byte, x *parse.LoadDataStmt, env plan.Env) []byte {
+func KeyspaceIDOfLoad(src []byte, x *parse.LoadDataStmt, env plan.Env) (id []byte) {
 	b := newBuilder(src, nil, env)
+	// If the meter stops this, planning the gateway's INSERT statements reports the same error.
+	_ = b.meter.Run(func() error {
+		id = b.keyspaceIDOfLoad(x)
+		return nil
+	})
+	return id
+}
+
+func (b *builder) keyspaceIDOfLoad(x *parse.LoadDataStmt) []byte {
 	a, err := b.analyze(insertOf(x))
 	if err != nil {
 		return nil
@@ -220,7 +229,7 @@ func (a *analysis) pinOfFunction(u *semantics.Unit, f *parse.FuncCall) *pin {
 	if def == nil {
 		return nil
 	}
-	if r := a.b.env.Schema().Routine(db, def); r.Pinned != nil && r.Fault == nil && !r.Writes {
+	if r := a.b.schema().Routine(db, def); r.Pinned != nil && r.Fault == nil && !r.Writes {
 		return &pin{db, r.Pinned}
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -102,12 +103,36 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 			ins.op.Source.Pinned = stagingShard.id
 		}
 	}
+	ins.op.ReadsTriggerVariable = ins.readsTriggerVariable()
+	evaluatesRowsTogether := ins.op.Select || len(ins.op.Rows) > 1 && ins.op.Source.Final != nil
+	if ins.op.ReadsTriggerVariable && evaluatesRowsTogether {
+		return nil, errcode.New(errcode.Unsupported,
+			"across shards, an INSERT with a query that also reads a variable which its trigger assigns",
+			"copy the variable to another one first, or insert one row at a time")
+	}
 	// Without slots, or with batches, the plan contains this statement's own values or offsets.
 	reusable := len(b.slots) > 0 && x.Bulk == nil
 	return &plan.Plan{
 		Class: plan.Write, Root: ins.op, NoCache: !reusable || len(b.slots) > maxCachedValues,
 		Reason: "each row goes to its shard",
 	}, nil
+}
+
+// readsTriggerVariable returns plan.Insert.ReadsTriggerVariable.
+func (ins *insertPlanner) readsTriggerVariable() (found bool) {
+	// Without a tree, the effects are those of the triggers alone.
+	write := props.Statement{Class: plan.Write, Tables: []string{ins.op.Table.String()}}
+	triggers := ins.b.env.Props().EffectsOf(write, 0)
+	if triggers == nil {
+		return false
+	}
+	ins.b.walk(ins.stmt, func(n parse.Node) bool {
+		if v, ok := n.(*parse.Variable); ok && !v.System {
+			found = found || slices.Contains(triggers.Assigned, strings.ToLower(v.Name))
+		}
+		return !found
+	})
+	return found
 }
 
 // maxCachedValues is the maximum number of literals in an INSERT whose plan is cached. Each adds
@@ -188,7 +213,7 @@ func (ins *insertPlanner) planText() error {
 	x, op := ins.stmt, ins.op
 	// The rows can go to a table of another name, so t.a and the columns of a view become plain
 	// columns of that table. Subqueries keep their names.
-	parse.Walk(x, func(n parse.Node) bool {
+	ins.b.walk(x, func(n parse.Node) bool {
 		ref, isRef := n.(*parse.ColumnRef)
 		if !isRef {
 			_, isQuery := n.(parse.Query)

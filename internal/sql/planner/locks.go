@@ -27,19 +27,22 @@ type selectForWrite struct {
 // BuildLockQuery plans one of the texts of a plan.OrderedLock, after the executor has filled it in.
 // env is that of the statement's plan. The result runs with src as its input. If gather is set, it
 // is a Gather even if one shard has all the rows.
-func BuildLockQuery(src []byte, env plan.Env, gather bool) (plan.Op, error) {
+func BuildLockQuery(src []byte, env plan.Env, gather bool) (op plan.Op, err error) {
 	b := newBuilder(src, nil, env)
 	b.claimsByKey = true
 	text := plan.FixedText(string(src))
-	if gather {
-		op, err := b.gatherText(text)
-		return op, err
-	}
-	p, err := b.subplan(text)
-	if err != nil {
-		return nil, err
-	}
-	return p.Root, nil
+	err = b.meter.Run(func() (err error) {
+		if gather {
+			op, err = b.gatherText(text)
+			return err
+		}
+		p, err := b.subplan(text)
+		if err == nil {
+			op = p.Root
+		}
+		return err
+	})
+	return op, err
 }
 
 // firstCopies returns the reference tables that a locking clause applies to. Two sessions exclude
@@ -425,7 +428,7 @@ func (l *lockPlanner) dependsOnKeys(term semantics.Term) bool {
 		return false
 	}
 	depends := true
-	parse.Walk(term.Expr, func(n parse.Node) bool {
+	l.b.walk(term.Expr, func(n parse.Node) bool {
 		if x, ok := n.(*parse.ColumnRef); ok {
 			// The query for the candidates lacks the aliases of the select list.
 			ref := l.block.Refs[x]

@@ -236,6 +236,7 @@ func (m *merger) newKey(term semantics.Term) plan.Key {
 		return key
 	}
 	// The width of * may change before the catalog does, so positions in the list are not reliable.
+	m.Meter.Scan(2 * len(m.block.Select.Items))
 	hasStar := slices.ContainsFunc(m.block.Select.Items, func(x parse.SelectItem) bool { return x.Star })
 	if term.Output < 0 || hasStar {
 		key.Col = m.hide(text)
@@ -292,7 +293,7 @@ func (m *merger) exprNeedsWeight(u *semantics.Unit, e parse.Expr) bool {
 	if f, ok := semantics.Unparen(e).(*parse.FuncCall); ok && f.Name == "RAND" && !m.partial {
 		return false
 	}
-	parse.Walk(e, func(n parse.Node) bool {
+	m.b.walk(e, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Collate:
 			m.require(singleLevel(strings.ToLower(x.Name)))
@@ -332,7 +333,7 @@ func (m *merger) group(route *plan.Route) plan.Op {
 	group := &plan.Group{Input: route, Scalar: len(block.Group) == 0}
 	for _, term := range block.Group {
 		// Grouping by an aggregate is invalid, and a hidden copy would change the server's error.
-		parse.Walk(term.Expr, func(n parse.Node) bool {
+		m.b.walk(term.Expr, func(n parse.Node) bool {
 			f, _ := n.(*parse.FuncCall)
 			m.require(m.Aggregates[f] == nil)
 			return true

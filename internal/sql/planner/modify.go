@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -60,6 +61,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 		Delete: d.verb == "DELETE", Ignore: d.ignores(), Unrestricted: d.unrestricted(),
 	}
 	lockNested(m.ed, d.Root.Node)
+	d.orderAliases()
 	for _, t := range d.targets {
 		if err := m.checkTarget(t); err != nil {
 			return nil, err
@@ -67,6 +69,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 		m.op.Targets = append(m.op.Targets, m.lower(t))
 	}
 	m.planKeys()
+	m.op.Describe = m.describeReturning()
 	query := m.query() // after the targets, which add its select items
 	if m.err != nil {
 		return nil, m.err
@@ -88,6 +91,46 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 		disableSubqueryCache(m.op.Select.Root)
 	}
 	return d.modifyPlan(m.op, reason), nil
+}
+
+// orderAliases puts the targets in the order of FROM if two of them are one table. A server writes
+// them in that order, so the later alias wins if both assign a column of one row.
+func (d *dmlPlanner) orderAliases() {
+	if !slices.ContainsFunc(d.targets, d.hasOtherAlias) {
+		return
+	}
+	position := func(t *dmlTarget) int { return slices.Index(d.Sources, t.Source) }
+	slices.SortFunc(d.targets, func(x, y *dmlTarget) int { return cmp.Compare(position(x), position(y)) })
+}
+
+// hasOtherAlias reports whether an UPDATE also changes the table of t under another name.
+func (d *dmlPlanner) hasOtherAlias(t *dmlTarget) bool {
+	d.Meter.Scan(len(d.targets))
+	isAlias := func(other *dmlTarget) bool { return other != t && other.Def == t.Def }
+	return d.verb == "UPDATE" && slices.ContainsFunc(d.targets, isAlias)
+}
+
+// describeReturning returns plan.Modify.Describe. The targets must have been lowered.
+func (m *modifier) describeReturning() *plan.Text {
+	hasValues := slices.ContainsFunc(m.op.Targets, func(t *plan.ModifyTarget) bool { return len(t.Values) > 0 })
+	if len(m.returns) == 0 || !hasValues || m.op.Check.Text.Empty() {
+		return nil
+	}
+	ed := m.standIns(m.op.Check.Database)
+	ed.edits = append(ed.edits, m.b.uncommented().edits...)
+	var items, from []*plan.Text
+	for _, item := range m.returns {
+		items = append(items, ed.compile(item.Span))
+	}
+	for _, table := range m.from {
+		from = append(from, ed.compile(table.Range()))
+	}
+	query := new(plan.Text)
+	if m.Root.With != nil {
+		query = plan.Wrap("", ed.compile(m.Root.With.Span), " ")
+	}
+	query.AddClause("SELECT ", ", ", items).AddClause(" FROM ", ", ", from).AddFixed(" LIMIT 0")
+	return query
 }
 
 func (d *dmlPlanner) ignores() bool {
@@ -127,6 +170,10 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":
 		// The gateway writes first, and undoes the write if another shard has a duplicate.
 		return unsupported("of a key of a table that cannot roll back", "use ENGINE=InnoDB")
+	case m.hasOtherAlias(t) && !hasRowKey(t.Def):
+		// After the first write, nothing would identify a row for the second.
+		return unsupported("of a table without a primary key through two aliases, across shards,",
+			"give "+t.Table.String()+" a primary key, or use one statement for each alias")
 	case m.history || t.hasPortion(m.b.env):
 		// A write by key would change the whole current row instead.
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
@@ -155,6 +202,11 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 	return nil
 }
 
+func hasRowKey(t *catalog.Table) bool {
+	_, unique := plan.RowKey(t)
+	return unique
+}
+
 // lower adds the select items of a target and returns its operator.
 func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 	env := m.b.env
@@ -169,7 +221,7 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 	key, unique := plan.RowKey(t.Def)
 	for _, i := range key {
 		c := t.Columns[i]
-		m.items = append(m.items, transferText(plan.FixedText(m.expose(c)), c.Type))
+		m.items = append(m.items, plan.FixedText(exact.SelectStored(m.expose(c), c.Type)))
 		if !t.changes(c.Name) {
 			out.Kept = append(out.Kept, i)
 			continue
@@ -306,7 +358,7 @@ func (m *modifier) order() (keys []*plan.Text) {
 
 // indexedFilter returns the first column in WHERE that an index starts with, or nil.
 func (d *dmlPlanner) indexedFilter() (found *semantics.Column) {
-	parse.Walk(d.Root.Block.Where, func(n parse.Node) bool {
+	d.b.walk(d.Root.Block.Where, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
 			if column := baseColumn(d.ColumnOf(x)); column != nil && logical.Indexed(column) {
@@ -366,14 +418,23 @@ func (d *dmlPlanner) check() *plan.Route {
 	if shards := d.route(); shards.singleShard() { // the other shards may be down
 		route.Dest = destOf(shards.fast)
 	}
+	if ed := d.standIns(route.Database); ed != nil {
+		route.Text = ed.compile(d.b.statementSpan())
+	}
+	return route
+}
+
+// standIns returns the edits that replace the tables outside a database with derived tables. It
+// returns nil if that is impossible.
+func (d *dmlPlanner) standIns(database string) *editor {
 	ed := &editor{b: d.b}
 	replaced := map[string]bool{}
 	for _, s := range d.Sources {
-		if s.Table == nil || s.Block.View != nil || s.Table.Database.Name == route.Database {
+		if s.Table == nil || s.Block.View != nil || s.Table.Database.Name == database {
 			continue
 		}
 		if s.Def == nil || s.Node != s.Ref { // its columns are unknown, or it is in TABLE t
-			return route
+			return nil
 		}
 		ed.replace(s.Ref.Span, standIn(s))
 		replaced[s.Name] = true
@@ -381,20 +442,20 @@ func (d *dmlPlanner) check() *plan.Route {
 	ed.dropSchemas(d.Root.Node, func(t parse.TableName) bool { return replaced[t.Name.Name] })
 	// These come last, so that a stand-in wins over a new name for the same table.
 	ed.edits = append(ed.edits, d.qualify().edits...)
-	route.Text = ed.compile(d.b.statementSpan())
-	return route
+	return ed
 }
 
 // describeModify is Describe for an UPDATE or DELETE that runs as a Modify, whose targets must not
 // be replaced by derived tables. It returns nil for other statements.
-func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte, database string) {
+func (b *builder) describeModify(stmt parse.Statement) (text []byte, database string) {
+	src := b.src
 	switch stmt.(type) {
 	case *parse.UpdateStmt, *parse.DeleteStmt:
 	default:
 		return nil, ""
 	}
 	// The plan's Check is the statement with stand-ins for the tables that are only read.
-	p, err := newBuilder(src, nil, env).statement(stmt)
+	p, err := b.statement(stmt)
 	if err != nil { // execution reports it
 		return nil, ""
 	}
@@ -407,7 +468,7 @@ func describeModify(src []byte, stmt parse.Statement, env plan.Env) (text []byte
 	}
 	// No server can prepare the statement. This one has no result either, and as many parameters.
 	text = []byte("DO 0")
-	for _, token := range parse.Lexemes(src, env.Mode) {
+	for _, token := range parse.Lexemes(src, b.env.Mode) {
 		if string(token.Text(src)) == "?" {
 			text = append(text, ", ?"...)
 		}

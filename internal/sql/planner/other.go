@@ -137,7 +137,7 @@ func (b *builder) explain(x *parse.ExplainStmt) (*plan.Plan, error) {
 // explainPlan handles EXPLAIN FORMAT=PELORUS by returning the gateway's plan without contacting a
 // server.
 func (b *builder) explainPlan(x *parse.ExplainStmt) (*plan.Plan, error) {
-	sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.BodySpan}
+	sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.BodySpan, meter: b.meter, output: b.output}
 	inner, err := sub.statement(x.Stmt)
 	if err != nil {
 		return nil, err
@@ -191,7 +191,7 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*plan.Plan, error) {
 func (b *builder) other(x *parse.OtherStmt) (*plan.Plan, error) {
 	if db := b.database(b.env.Database); db != nil && db.Sharded && props.IsCompound(x) {
 		// The statements inside the block see only the rows of the shard that runs it.
-		id := b.env.Schema().KeyspaceIDOf(db, string(x.Text(b.src)), true)
+		id := b.schema().KeyspaceIDOf(db, string(x.Text(b.src)), true)
 		if id == nil {
 			return nil, errcode.New(errcode.Unsupported, "a compound statement that may use sharded tables",
 				"choose one shard with USE `KEYSPACE:SHARD`")

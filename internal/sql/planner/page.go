@@ -246,7 +246,7 @@ func (a *analysis) qualifiedTerm(term semantics.Term) *plan.Text {
 		return plan.FixedText(columnName(term.Column))
 	}
 	ed := &editor{b: a.b}
-	parse.Walk(term.Expr, func(n parse.Node) bool {
+	a.b.walk(term.Expr, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {
 			ed.substitute(ref.Span, plan.FixedText(columnName(a.Refs[ref].Column)))
 		}

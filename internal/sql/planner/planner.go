@@ -22,8 +22,17 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	return build(src, slots, stmt, env)
 }
 
-func build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+func build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (p *plan.Plan, err error) {
 	b := newBuilder(src, slots, env)
+	err = b.meter.Run(func() error {
+		p, err = b.build(stmt, env)
+		return err
+	})
+	return p, err
+}
+
+// build plans the client's statement. env is the caller's, without the temporary tables.
+func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
 	stmt, edited, err := b.followRoutineRules(stmt)
 	if err != nil {
 		return nil, err
@@ -83,6 +92,8 @@ func build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 	} else {
 		p.Fast.Choice = b.choiceOf(p)
 	}
+	p.TextBytes = b.output.bytes
+	p.LiteralCopies = slices.Max(append(b.output.copies, 0))
 	p.NoCache = p.NoCache || b.needsParamValues || b.private
 	// A Fast plan has taken the guards that it needs.
 	if p.Fast == nil && !p.NoCache {

@@ -61,7 +61,7 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 			continue
 		}
 		body := "SELECT 1"
-		parse.Walk(cte.Query, func(n parse.Node) bool {
+		a.b.walk(cte.Query, func(n parse.Node) bool {
 			switch x := n.(type) {
 			case *parse.Param: // a prepared statement must keep its number of parameters
 				body += " + ?"
@@ -83,7 +83,7 @@ func (e *editor) dropSchemas(root parse.Node, match func(parse.TableName) bool) 
 			e.replace(t.Span, value.Ident(t.Name.Name))
 		}
 	}
-	parse.Walk(root, func(n parse.Node) bool {
+	e.b.walk(root, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.ColumnRef:
 			drop(x.Table)

@@ -40,7 +40,7 @@ func (b *builder) followRoutineRules(stmt parse.Statement) (_ parse.Statement, e
 		}
 	}
 	var tables []parse.TableName
-	parse.Walk(stmt, func(n parse.Node) bool {
+	b.walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.CallStmt:
 			visitRoutine(vschema.ProcedurePrefix+strings.ToLower(x.Name.Name.Name), x.Name.Schema, x.Name.Name.Start)

@@ -55,7 +55,7 @@ func (b *builder) placeStoredCode(p *plan.Plan, stmt parse.Statement) error {
 	}
 
 	// First come the triggers and foreign keys, then the procedure, and then each function.
-	placer := &codePlacer{analysis: a, plan: p, err: b.env.Schema().CheckWrites(a.Statement).Err()}
+	placer := &codePlacer{analysis: a, plan: p, err: b.schema().CheckWrites(a.Statement).Err()}
 	if call != nil {
 		database := cmp.Or(call.Name.Schema.Name, b.env.Database)
 		// The procedure's shard also evaluates the arguments.
@@ -101,7 +101,7 @@ func (b *builder) reachesStoredCode(p *plan.Plan, stmt parse.Statement) bool {
 		if t := b.env.Catalog.Table(database, table); t != nil && t.View != nil { // it may call a function
 			return true
 		}
-		if p.Class == plan.Write && b.env.Schema().Reacts(database, table) {
+		if p.Class == plan.Write && b.schema().Reacts(database, table) {
 			return true
 		}
 	}
@@ -123,7 +123,7 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 	if s.err != nil || def == nil || !constraint.Applies(db) {
 		return
 	}
-	routine := s.b.env.Schema().Routine(db, def)
+	routine := s.b.schema().Routine(db, def)
 	name := strings.ToLower(def.Kind) + " " + def.Name
 	if routine.Fault != nil { // its body needs several shards
 		s.err = routine.Fault.Err()
@@ -172,7 +172,7 @@ func (s *codePlacer) place(db *vschema.Database, def *catalog.Routine, u *semant
 	}
 	if keyValues != nil {
 		// In SELECT order_count(id) FROM customer, each row brings the call to the right shard.
-		if s.b.env.Schema().IsKey(routine.Key, u, keyValues) && s.runsWithRows(routine.Writes) {
+		if s.b.schema().IsKey(routine.Key, u, keyValues) && s.runsWithRows(routine.Writes) {
 			return
 		}
 		// In SELECT order_count(5), the constant does.

@@ -197,7 +197,7 @@ func destOf(f *plan.Fast) plan.Dest {
 
 // functionDatabase returns a database that qualifies a function in the statement, or "".
 func (a *analysis) functionDatabase() (name string) {
-	parse.Walk(a.Root.Node, func(n parse.Node) bool {
+	a.b.walk(a.Root.Node, func(n parse.Node) bool {
 		if call, ok := n.(*parse.FuncCall); ok && a.b.database(call.Schema.Name) != nil {
 			name = call.Schema.Name
 			a.b.recordTable(name, "*") // the user must be allowed to see the database

@@ -45,7 +45,7 @@ func (a *analysis) requestSizes() {
 	if a.Root.Open {
 		columns = sizeColumns
 	}
-	parse.Walk(a.Root.Node, func(n parse.Node) bool {
+	a.b.walk(a.Root.Node, func(n parse.Node) bool {
 		if ref, ok := n.(*parse.ColumnRef); ok {
 			name := strings.ToUpper(ref.Name.Name)
 			if slices.Contains(sizeColumns, name) && !slices.Contains(columns, name) {
@@ -139,7 +139,7 @@ func (b *builder) showTableStatus(x *parse.ShowStmt) (*plan.Plan, error) {
 
 	tested := map[string]bool{}
 	if x.Where != nil {
-		parse.Walk(x.Where, func(n parse.Node) bool {
+		b.walk(x.Where, func(n parse.Node) bool {
 			if ref, ok := n.(*parse.ColumnRef); ok {
 				tested[strings.ToLower(ref.Name.Name)] = true
 			}

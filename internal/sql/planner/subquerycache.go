@@ -10,6 +10,7 @@ import (
 func correlatesByText(s *semantics.Statement) (found bool) {
 	for node := range s.Queries {
 		parse.Walk(node, func(n parse.Node) bool {
+			s.Meter.Work(1)
 			ref, _ := n.(*parse.ColumnRef)
 			if c := s.Refs[ref].Column; c != nil && c.Source.Block == s.Root.Block {
 				// Only under a collation can two different values compare as equal.

@@ -31,7 +31,7 @@ func (ins *insertPlanner) planUpsert() (err error) {
 	references := map[parse.Span]plan.UpsertPart{}
 	for _, set := range x.OnDuplicate {
 		numbers := ins.numericOperands(set)
-		parse.Walk(set.Value, func(n parse.Node) bool {
+		ins.b.walk(set.Value, func(n parse.Node) bool {
 			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n]}
 			if ref, ok := n.(*parse.ColumnRef); ok && part.Inserted < 0 && err == nil {
 				part.Source, err = ins.sourceColumn(ref)
@@ -84,7 +84,7 @@ func (ins *insertPlanner) numericOperands(set parse.Assignment) map[parse.Node]b
 	if c := ins.def.Column(ins.tableColumn(set.Column.Name.Name)); c != nil && storesNumbers(&c.Type) {
 		numbers[semantics.Unparen(set.Value)] = true
 	}
-	parse.Walk(set.Value, func(n parse.Node) bool {
+	ins.b.walk(set.Value, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.Unary:
 			numbers[semantics.Unparen(x.Expr)] = x.Op == "-" || x.Op == "~"

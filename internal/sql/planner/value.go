@@ -3,6 +3,7 @@ package planner
 import (
 	"bytes"
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -176,8 +177,9 @@ func (b *builder) sameValue(x, y plan.ValueRef) (same, guard bool) {
 
 // guard adds a Guard for every slot in the span, except comments.
 func (b *builder) guard(s parse.Span) {
-	for i, slot := range b.slots {
-		if int(slot.Start) >= s.Start && int(slot.End) <= s.End && slot.Kind != parse.SlotComment {
+	first := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= s.Start })
+	for i := first; i < len(b.slots) && int(b.slots[i].End) <= s.End; i++ {
+		if b.slots[i].Kind != parse.SlotComment {
 			b.guardSlot(i)
 		}
 	}
@@ -195,7 +197,9 @@ func (b *builder) guardSlot(i int) {
 		}
 		return
 	}
+	b.meter.Scan(len(b.guards))
 	if !slices.ContainsFunc(b.guards, func(g plan.Guard) bool { return g.Slot == i }) {
+		b.countText(int(b.slots[i].End - b.slots[i].Start))
 		b.guards = append(b.guards, plan.Guard{Slot: i, Text: string(b.src[b.slots[i].Start:b.slots[i].End])})
 	}
 }

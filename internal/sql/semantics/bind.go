@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -16,21 +17,30 @@ type binder struct {
 }
 
 // Bind binds stmt, which was parsed from src. It fails with an errcode error if a table or view
-// cannot be resolved, or if the statement has too many tables.
+// cannot be resolved, if a derived table repeats a column name, or if the statement expands too
+// much. The result is then incomplete, and its Root may be nil.
 func Bind(src []byte, stmt parse.Statement, env Env) (*Statement, error) {
-	b := &binder{env: env, Statement: &Statement{Unit: newUnit(src, nil), Unresolved: map[string]bool{}}}
-	sc := &scope{unit: b.Unit}
-	if q, ok := stmt.(parse.Query); ok {
-		b.Root = b.query(q, sc, nil)
-	} else {
-		b.Root = b.statement(stmt, sc)
+	if env.Meter == nil {
+		env.Meter = effort.New(src, env.Mode, nil)
 	}
-	return b.Statement, b.err
+	b := &binder{env: env}
+	b.Statement = &Statement{Unit: b.newUnit(src, nil), Unresolved: map[string]bool{}}
+	err := env.Meter.Run(func() error {
+		sc := &scope{unit: b.Unit}
+		if q, ok := stmt.(parse.Query); ok {
+			b.Root = b.query(q, sc, nil)
+		} else {
+			b.Root = b.statement(stmt, sc)
+		}
+		return b.err
+	})
+	return b.Statement, err
 }
 
-func newUnit(src []byte, view *Source) *Unit {
+func (b *binder) newUnit(src []byte, view *Source) *Unit {
 	return &Unit{
-		Src: src, View: view, Refs: map[*parse.ColumnRef]Ref{}, Tables: map[parse.Node]*Source{},
+		Src: src, View: view, Meter: b.env.Meter,
+		Refs: map[*parse.ColumnRef]Ref{}, Tables: map[parse.Node]*Source{},
 		Queries: map[parse.Query]*Query{}, Aggregates: map[*parse.FuncCall]*Block{}, Uses: map[*parse.CTE][]*Source{},
 	}
 }
@@ -56,6 +66,7 @@ func ClausesOf(q parse.Query) Clauses {
 
 // query binds a query. lock is the locking clause that it inherits, or nil.
 func (b *binder) query(node parse.Query, outer *scope, lock *parse.LockClause) *Query {
+	b.Meter.Allocate(queryBytes)
 	q := &Query{Unit: outer.unit, Node: node, Clauses: ClausesOf(node)}
 	q.Queries[node] = q
 	outer = outer.with(q.With)
@@ -87,6 +98,7 @@ func (b *binder) query(node parse.Query, outer *scope, lock *parse.LockClause) *
 		// A trailing locking clause belongs to the last SELECT. The first one names the columns.
 		left := b.query(x.Left, outer, nil)
 		q.Arms = []*Query{left, b.query(x.Right, outer, lock)}
+		b.Meter.Allocate(len(left.Outputs) * columnBytes)
 		for _, o := range left.Outputs {
 			q.Outputs = append(q.Outputs, &Output{Name: o.Name})
 		}
@@ -155,16 +167,21 @@ func (b *binder) items(list []parse.SelectItem, sc *scope) {
 			continue
 		}
 		b.exprs(sc, item.Expr)
+		// An item without an alias is named after its text, as on a server.
+		name := parse.ColumnName(sc.unit.Src, *item, b.env.Mode)
+		b.Meter.Scan(item.End - item.Start)
+		b.Meter.Allocate(columnBytes + len(name))
 		sc.block.Outputs = append(sc.block.Outputs, &Output{
-			// An item without an alias is named after its text, as on a server.
-			Name: parse.ColumnName(sc.unit.Src, *item, b.env.Mode), Item: item, Expr: item.Expr,
-			Column: sc.unit.ColumnOf(item.Expr),
+			Name: name, Item: item, Expr: item.Expr, Column: sc.unit.ColumnOf(item.Expr),
 		})
 	}
 }
 
 // star adds the columns of * or table.* to the block's outputs. item is nil for TABLE t.
 func (b *binder) star(item *parse.SelectItem, sc *scope) {
+	if b.err != nil { // the enclosing queries must not go on to repeat the columns
+		return
+	}
 	var table parse.TableName
 	if item != nil {
 		table = item.Table
@@ -178,6 +195,7 @@ func (b *binder) star(item *parse.SelectItem, sc *scope) {
 		sc.block.Open = true
 	}
 	for _, c := range columns {
+		b.Meter.Allocate(columnBytes + len(c.Name)) // a plan may spell the name out
 		// A bare star also shows an invisible column that USING names.
 		if !c.invisible() || table.Name.Name == "" && sc.from.compares(c) {
 			sc.block.Outputs = append(sc.block.Outputs, &Output{Name: c.Name, Item: item, Column: c})
@@ -189,6 +207,7 @@ func (b *binder) star(item *parse.SelectItem, sc *scope) {
 func (b *binder) terms(list []parse.OrderItem, sc *scope) (out []Term) {
 	outputs := sc.block.Outputs
 	for _, item := range list {
+		b.Meter.Allocate(nodeBytes)
 		term := Term{Expr: item.Expr, Output: -1, Desc: item.Desc}
 		sc.block.Exprs = append(sc.block.Exprs, item.Expr)
 		switch x := withoutPlus(item.Expr).(type) {
@@ -207,6 +226,7 @@ func (b *binder) terms(list []parse.OrderItem, sc *scope) (out []Term) {
 		case *parse.ColumnRef: // a whole key has its own rules for aliases
 			ref := b.record(x, sc, b.resolveTerm(x, sc))
 			term.Column = ref.Column
+			b.Meter.Scan(len(outputs))
 			term.Output = slices.Index(outputs, ref.Output)
 		default:
 			b.expr(x, sc)
@@ -273,6 +293,7 @@ func (b *binder) statement(stmt parse.Statement, outer *scope) *Query {
 
 // exprs binds expressions and adds them to their block. It ignores nil and literals.
 func (b *binder) exprs(sc *scope, list ...parse.Expr) {
+	b.Meter.Scan(len(list))
 	for _, e := range list {
 		// A large INSERT has very many literals, and they contain no names.
 		if _, literal := e.(*parse.Literal); e != nil && !literal {
@@ -285,6 +306,7 @@ func (b *binder) exprs(sc *scope, list ...parse.Expr) {
 // expr binds the columns, calls and subqueries in e, which may be nil.
 func (b *binder) expr(e parse.Expr, sc *scope) {
 	parse.Walk(e, func(n parse.Node) bool {
+		b.Meter.Allocate(nodeBytes)
 		switch x := n.(type) {
 		case parse.Query:
 			q := b.query(x, sc, nil)

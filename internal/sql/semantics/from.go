@@ -32,16 +32,17 @@ func IsSystemSchema(name string) bool {
 // tableList binds comma-separated tables. sc.from holds the tables that a lateral one can see.
 func (b *binder) tableList(list []parse.TableExpr, sc *scope) (out *From) {
 	for _, t := range list {
-		out = cross(out, b.tableExpr(t, sc.over(cross(sc.from, out))))
+		out = b.cross(out, b.tableExpr(t, sc.over(b.cross(sc.from, out))))
 	}
 	return out
 }
 
 // cross returns the product of two operands, either of which may be nil.
-func cross(l, r *From) *From {
+func (b *binder) cross(l, r *From) *From {
 	if l == nil || r == nil {
 		return cmp.Or(l, r)
 	}
+	b.Meter.Allocate((len(l.columns) + len(r.columns) + len(l.sources) + len(r.sources)) * pointerBytes)
 	return &From{
 		Left: l, Right: r, columns: slices.Concat(l.columns, r.columns), sources: slices.Concat(l.sources, r.sources),
 	}
@@ -66,6 +67,7 @@ func (b *binder) tableExpr(t parse.TableExpr, sc *scope) *From {
 			outer = sc
 		}
 		s.Query = b.query(x.Query, outer, nil)
+		b.checkNames(s, x.Columns)
 		s.export(s.Query, x.Columns)
 		return b.leaf(s, x, sc)
 	case *parse.TableFunc:
@@ -98,11 +100,11 @@ func (b *binder) leaf(s *Source, node parse.Node, sc *scope) *From {
 
 func (b *binder) join(j *parse.JoinExpr, sc *scope) *From {
 	left := b.tableExpr(j.Left, sc)
-	right := b.tableExpr(j.Right, sc.over(cross(sc.from, left))) // a lateral table sees both
+	right := b.tableExpr(j.Right, sc.over(b.cross(sc.from, left))) // a lateral table sees both
 	if b.err != nil {
 		return nil
 	}
-	f := cross(left, right)
+	f := b.cross(left, right)
 	f.On = j.On
 	f.Outer = strings.HasSuffix(j.Kind, "LEFT")
 	if strings.HasSuffix(j.Kind, "RIGHT") { // f.columns keeps the written order for *
@@ -134,7 +136,7 @@ func (b *binder) commonNames(f *From) (names []string) {
 	for _, left := range f.Left.columns {
 		// Invisible columns take no part. An ambiguous name counts, and coalesce leaves it
 		// unresolved.
-		right, matches := findColumn(f.Right.columns, left.Name)
+		right, matches := b.findColumn(f.Right.columns, left.Name)
 		hidden := left.invisible() || right != nil && right.invisible()
 		if matches > 0 && !hidden {
 			names = append(names, left.Name)
@@ -148,8 +150,8 @@ func (b *binder) commonNames(f *From) (names []string) {
 func (b *binder) coalesce(f *From, names []string) {
 	paired := map[*Column]bool{}
 	for _, name := range names {
-		left, _ := findColumn(f.Left.columns, name)
-		right, _ := findColumn(f.Right.columns, name)
+		left, _ := b.findColumn(f.Left.columns, name)
+		right, _ := b.findColumn(f.Right.columns, name)
 		if left == nil || right == nil { // missing or ambiguous
 			b.unresolved(name)
 			continue
@@ -158,6 +160,7 @@ func (b *binder) coalesce(f *From, names []string) {
 		paired[left] = true
 		paired[right] = true
 	}
+	b.Meter.Allocate(len(f.columns) * nodeBytes)
 	// The common columns follow the order of the left table, and not that of USING.
 	common := slices.DeleteFunc(slices.Clone(f.Left.columns), func(c *Column) bool { return !paired[c] })
 	rest := slices.DeleteFunc(slices.Concat(f.Left.columns, f.Right.columns), func(c *Column) bool { return paired[c] })
@@ -169,8 +172,38 @@ func (f *From) compares(c *Column) bool {
 	if f == nil {
 		return false
 	}
+	c.Source.Block.Meter.Scan(len(f.Using))
 	inOwnPair := slices.ContainsFunc(f.Using, func(pair [2]*Column) bool { return pair[0] == c })
 	return inOwnPair || f.Left.compares(c) || f.Right.compares(c)
+}
+
+// checkNames fails if the query of s repeats a column name, as a server does before it expands the
+// next star. In SELECT d.*, d.* FROM (...) d, each level would otherwise double the columns.
+// renamed is the column list that replaces the names. Doubtful cases are left to a server.
+func (b *binder) checkNames(s *Source, renamed []parse.Ident) {
+	if len(renamed) > 0 {
+		return
+	}
+	first := s.Query
+	for len(first.Arms) > 0 {
+		first = first.Arms[0]
+	}
+	const maxName = 64
+	seen := map[string]bool{}
+	for _, o := range first.Outputs {
+		// A server generates another name for an expression whose text is not a valid one.
+		isValid := o.Name != "" && len(o.Name) <= maxName && !strings.HasSuffix(o.Name, " ")
+		isNamed := o.Column != nil || o.Item != nil && o.Item.Alias.Name != ""
+		if !isValid || !isNamed {
+			continue
+		}
+		name := strings.ToLower(o.Name)
+		if seen[name] {
+			b.fail(errcode.New(errcode.DuplicateColumn, o.Name, s.Name))
+			return
+		}
+		seen[name] = true
+	}
 }
 
 // export gives s the result columns of q, renamed to names if there are any.
@@ -181,6 +214,7 @@ func (s *Source) export(q *Query, names []parse.Ident) {
 			names = append(names, parse.Ident{Name: o.Name})
 		}
 	}
+	q.Meter.Allocate(len(names) * columnBytes)
 	for i, name := range names {
 		c := &Column{Source: s, Name: name.Name}
 		// The types of a recursive reference are not known until all arms are bound.
@@ -194,6 +228,7 @@ func (s *Source) export(q *Query, names []parse.Ident) {
 // OutputType returns the type of the i-th result column if it is a plain column of the same type in
 // every arm, and nil otherwise.
 func (q *Query) OutputType(i int) *catalog.Type {
+	q.Meter.Work(1)
 	if q.Open || i >= len(q.Outputs) {
 		return nil
 	}
@@ -207,6 +242,7 @@ func (q *Query) OutputType(i int) *catalog.Type {
 			return nil
 		}
 		// The server converts the arms to a wider type, which is not modeled.
+		q.Meter.Work(visitSteps)
 		if common != nil && t.Definition() != common.Definition() {
 			return nil
 		}
@@ -289,6 +325,7 @@ func (b *binder) stored(s *Source) {
 		}
 		return
 	}
+	b.Meter.Allocate(len(s.Def.Columns) * columnBytes)
 	for i := range s.Def.Columns {
 		def := &s.Def.Columns[i]
 		s.Columns = append(s.Columns, &Column{Source: s, Name: def.Name, Def: def, Type: &def.Type})
@@ -300,6 +337,7 @@ func (b *binder) stored(s *Source) {
 func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 	home := s.Table.Database
 	// A server prints definitions for the default sql_mode, and not for the session's.
+	b.Meter.Allocate(len(s.Def.View.Definition) * viewTextBytes)
 	src := []byte(s.Def.View.Definition)
 	stmt, err := parse.Parse(src, parse.Mode{MariaDB: b.env.Mode.MariaDB, Version: b.env.Mode.Version})
 	node, isQuery := stmt.(parse.Query)
@@ -321,7 +359,7 @@ func (b *binder) view(s *Source, lock *parse.LockClause) bool {
 
 	// The scope has no parent, because a view sees nothing of the statement that uses it.
 	before := *b.Statement
-	unit := newUnit(src, s)
+	unit := b.newUnit(src, s)
 	q := b.query(node, &scope{unit: unit}, lock)
 	if lacksColumns && (b.err != nil || unit.hasUnresolvedColumn()) { // the view is really invalid
 		b.err = errcode.New(errcode.InvalidView, home.Name, s.Table.Name)
@@ -371,6 +409,7 @@ func (u *Unit) hasUnresolvedColumn() bool {
 func (b *binder) cte(s *Source, sc *scope) bool {
 	name := s.Ref.Table.Name.Name
 	for ; sc != nil; sc = sc.parent {
+		countSearch(b.Meter, name, 2*sc.declared)
 		for i := range sc.declared {
 			c := &sc.ctes.CTEs[i]
 			// MariaDB always ignores the case of these names.
@@ -393,7 +432,7 @@ func (b *binder) useCTE(s *Source, with scope, i int) {
 		s.Target = with.defining[at]
 		first := s.Target.Query.Queries[firstArm(s.CTE.Query)]
 		if first == nil || len(first.Outputs) == 0 {
-			first = &Query{Open: true}
+			first = &Query{Unit: b.Unit, Open: true}
 		}
 		s.export(first, s.CTE.Columns)
 		return
@@ -407,10 +446,11 @@ func (b *binder) useCTE(s *Source, with scope, i int) {
 	} else if !b.env.Mode.MariaDB {
 		with.declared = i + 1
 	}
-	unit := newUnit(with.unit.Src, with.unit.View)
+	unit := b.newUnit(with.unit.Src, with.unit.View)
 	s.Kind = Derived
 	s.Query = &Query{Unit: unit} // recursive references need the unit while the query is being bound
 	s.Query = b.query(s.CTE.Query, &scope{parent: &with, unit: unit}, nil)
+	b.checkNames(s, s.CTE.Columns)
 	s.export(s.Query, s.CTE.Columns)
 }
 
@@ -431,6 +471,7 @@ func (c *Column) Origin() *Column {
 	if q == nil || c.Type == nil { // only a plain column passes its type on
 		return c
 	}
+	q.Meter.Scan(len(c.Source.Columns))
 	if from := q.Outputs[slices.Index(c.Source.Columns, c)].Column; from != nil {
 		return from.Origin()
 	}

@@ -79,6 +79,7 @@ func (b *binder) visible(f *From, table parse.TableName) (columns []*Column, sou
 	if table.Name.Name == "" {
 		return f.columns, f.sources
 	}
+	countSearch(b.Meter, table.Name.Name, len(f.sources))
 	for _, s := range f.sources {
 		// A derived table has no database, and matches any.
 		inSchema := table.Schema.Name == "" || s.Schema == "" || b.sameName(s, s.Schema, table.Schema.Name)
@@ -114,7 +115,7 @@ func (b *binder) sameName(s *Source, x, y string) bool {
 func (b *binder) lookupColumn(c *parse.ColumnRef, s *scope) (ref Ref, found bool) {
 	columns, sources := b.visible(s.from, c.Table)
 	// An ambiguous name also ends the search, without a column.
-	if column, matches := findColumn(columns, c.Name.Name); matches > 0 {
+	if column, matches := b.findColumn(columns, c.Name.Name); matches > 0 {
 		return Ref{Column: column}, true
 	}
 	open := slices.IndexFunc(sources, isOpen)
@@ -122,7 +123,7 @@ func (b *binder) lookupColumn(c *parse.ColumnRef, s *scope) (ref Ref, found bool
 		return Ref{}, false
 	}
 	// A table with unknown columns is assumed to have the name, if nothing else can have it.
-	item, named := lookupOutput(c, s.block.Outputs)
+	item, named := b.lookupOutput(c, s.block.Outputs)
 	isSameColumn := item.Column != nil && strings.EqualFold(item.Column.Name, c.Name.Name)
 	mayBeAlias := named && s.clause > inItems && !isSameColumn
 	mayBeOuter := c.Table.Name.Name == "" && s.block.Parent != nil
@@ -141,7 +142,8 @@ func (s *Source) assume(name string) *Column {
 }
 
 // findColumn returns the number of columns with the name, and the column if there is exactly one.
-func findColumn(columns []*Column, name string) (match *Column, n int) {
+func (b *binder) findColumn(columns []*Column, name string) (match *Column, n int) {
+	countSearch(b.Meter, name, len(columns))
 	for _, c := range columns {
 		// A list may contain one column twice, as for GROUP BY a, a.
 		if c != nil && c != match && strings.EqualFold(c.Name, name) {
@@ -156,10 +158,11 @@ func findColumn(columns []*Column, name string) (match *Column, n int) {
 }
 
 // lookupOutput searches the names of a select list.
-func lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
+func (b *binder) lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
 	if c.Table.Name.Name != "" { // an alias has no qualifier
 		return Ref{}, false
 	}
+	countSearch(b.Meter, c.Name.Name, len(outputs))
 	for _, o := range outputs {
 		switch {
 		case !strings.EqualFold(o.Name, c.Name.Name):
@@ -177,16 +180,17 @@ func lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
 // nils.
 func (b *binder) lookupAmong(c *parse.ColumnRef, columns []*Column) (Ref, bool) {
 	qualifier := c.Table.Name.Name
+	b.Meter.Work(len(columns))
 	columns = slices.DeleteFunc(columns, func(x *Column) bool {
 		return x == nil || qualifier != "" && !b.sameName(x.Source, x.Source.Name, qualifier)
 	})
-	column, matches := findColumn(columns, c.Name.Name)
+	column, matches := b.findColumn(columns, c.Name.Name)
 	return Ref{Column: column}, matches > 0
 }
 
 // lookupSelected searches a select list by alias, and then by the names behind the aliases.
 func (b *binder) lookupSelected(c *parse.ColumnRef, blk *Block) (Ref, bool) {
-	if ref, found := lookupOutput(c, blk.Outputs); found {
+	if ref, found := b.lookupOutput(c, blk.Outputs); found {
 		return ref, true
 	}
 	var columns []*Column
@@ -227,7 +231,7 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 			if len(s.result.Arms) != 2 {
 				return Ref{}
 			}
-			ref, _ := lookupOutput(c, s.result.Outputs)
+			ref, _ := b.lookupOutput(c, s.result.Outputs)
 			return ref
 		case s.block == nil: // a WITH clause
 			continue
@@ -239,7 +243,7 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 		}
 		// Within an expression, a column takes precedence over an alias.
 		ref, isColumn := b.lookupColumn(c, s)
-		item, isOutput := lookupOutput(c, s.block.Outputs)
+		item, isOutput := b.lookupOutput(c, s.block.Outputs)
 		if isColumn {
 			// In a window, the flavors disagree about that. The alias may belong to a later item.
 			if s.clause == inWindow {
@@ -261,7 +265,11 @@ func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
 
 // hasAlias reports whether a select item, which may not be bound yet, has c as its alias.
 func (s *scope) hasAlias(c *parse.ColumnRef) bool {
-	return c.Table.Name.Name == "" && s.block.Select != nil && slices.ContainsFunc(s.block.Select.Items,
+	if c.Table.Name.Name != "" || s.block.Select == nil {
+		return false
+	}
+	countSearch(s.unit.Meter, c.Name.Name, len(s.block.Select.Items))
+	return slices.ContainsFunc(s.block.Select.Items,
 		func(item parse.SelectItem) bool { return strings.EqualFold(item.Alias.Name, c.Name.Name) })
 }
 

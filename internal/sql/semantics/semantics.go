@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -21,6 +22,8 @@ type Env struct {
 	Database   string // for unqualified tables
 	TabletType string // selects the routing rules
 	Mode       parse.Mode
+	// Meter limits the binding, and later work on its result. If it is nil, Bind uses its own.
+	Meter *effort.Meter
 }
 
 // Statement is a bound statement.
@@ -46,6 +49,7 @@ type Unit struct {
 	Queries    map[parse.Query]*Query
 	Aggregates map[*parse.FuncCall]*Block // the block that computes each aggregate
 	Uses       map[*parse.CTE][]*Source   // excludes recursive references
+	Meter      *effort.Meter              // that of the statement
 }
 
 // Expr is an expression together with its bindings.
@@ -188,6 +192,9 @@ func (s *Source) IsView() bool { return s.Kind == Derived && s.Table != nil }
 
 // Column returns the named column, ignoring case, or nil.
 func (s *Source) Column(name string) *Column {
+	if s.Block != nil { // otherwise the source is still being bound
+		countSearch(s.Block.Meter, name, len(s.Columns))
+	}
 	for _, c := range s.Columns {
 		if strings.EqualFold(c.Name, name) {
 			return c
@@ -206,6 +213,7 @@ type Column struct {
 
 // ColumnOf returns the column that e names, ignoring parentheses, or nil.
 func (u *Unit) ColumnOf(e parse.Expr) *Column {
+	u.Meter.Work(1)
 	ref, _ := Unparen(e).(*parse.ColumnRef)
 	return u.Refs[ref].Column
 }
@@ -236,6 +244,7 @@ func (q *Query) Unparen() *Query {
 // visiting WITH clauses. It passes the unit that binds each node.
 func (u *Unit) Walk(root parse.Node, visit func(*Unit, parse.Node) bool) {
 	parse.Walk(root, func(n parse.Node) bool {
+		u.Meter.Work(visitSteps)
 		// The definition of a WITH query is bound in the units of its uses, and not in this one.
 		if q, ok := n.(parse.Query); ok && u.Queries[q] == nil {
 			return false
@@ -249,4 +258,20 @@ func (u *Unit) Walk(root parse.Node, visit func(*Unit, parse.Node) bool) {
 		}
 		return true
 	})
+}
+
+// Estimates for effort.Meter.
+const (
+	visitSteps    = 4   // a visitor of Walk looks each node up in several maps
+	pointerBytes  = 8   // an element of a list of columns or sources
+	columnBytes   = 128 // a Column or an Output, with the entries that planning keeps for it
+	nodeBytes     = 64  // the bindings and the logical form of one node of the syntax tree
+	queryBytes    = 800 // a Query with its Block, scopes and logical form
+	viewTextBytes = 24  // the syntax tree for each byte of a view's definition
+)
+
+// countSearch counts the work of comparing a name with n others. An alias can be very long.
+func countSearch(m *effort.Meter, name string, n int) {
+	const bytesPerComparison = 4
+	m.Scan(n * (2 + len(name)/bytesPerComparison))
 }

@@ -82,6 +82,7 @@ func Comparable(a, b *catalog.Type) bool {
 
 // TypeOf infers the type of e. It covers common expressions and returns Unknown for the others.
 func (u *Unit) TypeOf(e parse.Expr) Type {
+	u.Meter.Work(1)
 	switch x := Unparen(e).(type) {
 	case *parse.ColumnRef:
 		if c := u.Refs[x].Column; c != nil {
