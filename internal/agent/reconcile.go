@@ -381,7 +381,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	a.role.repl, a.role.grantedDB = rp, database
 	a.role.mu.Unlock()
 	a.reader.SetFlavor(fl)
-	return nil
+	return rp.KeepSettings(ctx)
 }
 
 // converge applies the desired role. It does not touch a server that already has that role.
@@ -571,6 +571,10 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {
 		// On failure, transactions that were received again are saved too.
 		a.log.Warn("promotion_state_not_recorded", "term", d.Term, "error", err)
+	}
+	// The last regular check may be seconds old, and a primary's first writes need the settings.
+	if err := rp.KeepSettings(ctx); err != nil {
+		return "", err
 	}
 	return rp.Promote(ctx, repl.Promotion{
 		Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync,

@@ -4,11 +4,12 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// restoreSetup restores the sidecar tables and the server_id if they were changed. It does not
-// change the server_id of an adopted server. It skips a server whose data directory was deleted,
-// because that server may report its tables as dropped.
+// restoreSetup restores the sidecar tables, the server_id and the required settings if they were
+// changed. It changes no variable of an adopted server. It skips a server whose data directory was
+// deleted, because that server may report its tables as dropped.
 func (a *Agent) restoreSetup(ctx context.Context, rp *repl.Repl, database string) error {
 	id := uint32(0)
 	if a.srv != nil {
@@ -21,5 +22,21 @@ func (a *Agent) restoreSetup(ctx context.Context, rp *repl.Repl, database string
 	for _, problem := range problems {
 		a.log.Warn("setup_restored", "reason", problem)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	if err := rp.KeepSettings(ctx); err != nil {
+		return err
+	}
+	return rp.RenewApplier(ctx)
+}
+
+// reportSettings adds the required settings that the server lacks to a status.
+func (a *Agent) reportSettings(s *tabletv1.FullStatus) {
+	if rp, err := a.currentRepl(); err == nil {
+		s.WrongSettings = rp.WrongSettings()
+	}
+	if s.WrongSettings == nil {
+		s.Unknowns["wrong_settings"] = "the server's settings have not been read yet"
+	}
 }

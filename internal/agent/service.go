@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/request"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -653,6 +654,11 @@ func (a *Agent) execute(
 			return err
 		}
 		sent = true
+		if req.GetHidden() {
+			ddlnote.Hide(c.Client())
+			r = new(dba.Result)
+			return c.Exec(ctx, req.GetSql())
+		}
 		r, err = c.Query(ctx, req.GetSql(), min(limit, dba.MaxRows))
 		return err
 	})

@@ -136,6 +136,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	a.reportArchive(s)
 	a.reportAccounts(s)
 	a.deployment.report(s)
+	a.reportSettings(s)
 	s.EventsError = new(a.events.Problem())
 	a.role.mu.Lock()
 	a.reportLeaseGrants(s.Lease)

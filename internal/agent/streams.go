@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -22,10 +23,14 @@ const replicaStatusTimeout = 2 * time.Second
 func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 	return func(ctx context.Context, initial []string) (*client.Conn, error) {
 		c := a.db.As(as.User, as.Secret())
-		return client.DialReserved(ctx, client.Config{
+		conn, err := client.DialReserved(ctx, client.Config{
 			Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
 			TLSPolicy: a.node.ServerPolicy,
 		})
+		if err == nil {
+			ddlnote.Sign(conn)
+		}
+		return conn, err
 	}
 }
 

@@ -3,7 +3,6 @@ package backup
 import (
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
@@ -28,14 +27,11 @@ type KeptStatements struct {
 	announced map[[2]string]bool
 }
 
-// Rewrite must see a shard's logged statements in order. It returns the text and the default
-// database for the mark of each.
+// Rewrite must see a shard's logged statements in order, as ddlnote.Open returns them. It returns
+// the text and the default database for the mark of each.
 func (k *KeptStatements) Rewrite(text, session []byte) (markText, markSession []byte) {
-	// A note differs between the shards, whose marks must match.
-	withoutNote, _ := ddlnote.Cut(string(text))
-	text = text[:len(withoutNote)]
 	const maxHeader = 8 << 10
-	header := withoutNote[:min(len(text), maxHeader)]
+	header := string(text[:min(len(text), maxHeader)])
 	if database, statement, isMarker := trash.ParseMarker(header); isMarker {
 		if k.announced == nil || len(k.announced) >= maxAnnounced {
 			k.announced = map[[2]string]bool{}

@@ -19,7 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -51,17 +51,17 @@ const (
 )
 
 // SetupSQL returns what must have run on the connections of AsSystem and AsReader. A wait for a
-// metadata lock stalls all other users of the table, so it is as short as MySQL allows. The DDL
-// that Pelorus derives changes nothing that clients see.
+// metadata lock stalls all other users of the table, so it is as short as MySQL allows.
 func SetupSQL() string {
 	return "SET NAMES utf8mb4, lock_wait_timeout = 1, foreign_key_checks = 0, autocommit = 1, " +
-		"sql_mode = 'NO_ENGINE_SUBSTITUTION', " + ddlnote.Hidden.Mark() +
-		" /*!80400 , restrict_fk_on_non_standard_key = OFF */"
+		"sql_mode = 'NO_ENGINE_SUBSTITUTION' /*!80400 , restrict_fk_on_non_standard_key = OFF */"
 }
 
 // Conn is a connection to a primary.
 type Conn struct {
 	*client.Conn
+	// Key signs the notes on the client's statement. It is that of the gateways' account.
+	Key *marker.Key
 	// Release gives the connection up. It must be closed unless it is reusable.
 	Release func(reusable bool)
 	// Watch, if set, lets a KILL of the client's statement reach the connection until stop is

@@ -528,14 +528,8 @@ func (j *job) dropNewTable(ctx context.Context, w *run.Work) error {
 	err := eachShard(main.Shards, func(_ int, shard string) error {
 		return onShard(shard, j.withSystem(ctx, main.Database, shard, func(c *Conn) error {
 			// A merged binlog has the CREATE TABLE, and so needs this statement too.
-			if err := c.ExecAll(ctx, "SET "+j.plan.scopeOn(main, shard).Mark()); err != nil {
-				return err
-			}
-			_, err := c.Exec(ctx, "DROP TABLE IF EXISTS "+table.sql())
-			if resetErr := c.ExecAll(ctx, "SET "+ddlnote.Hidden.Mark()); resetErr != nil {
-				return errors.New(resetErr.Error()) // the connection must not be used again
-			}
-			return err
+			note := ddlnote.Note{Scope: j.plan.scopeOn(main, shard)}
+			return c.ExecAll(ctx, note.On("DROP TABLE IF EXISTS "+table.sql()))
 		}))
 	})
 	j.announceTables(ctx, []name{{table.Database, table.Name}})

@@ -138,8 +138,22 @@ func (p *plan) addNotes(t *target, id string) {
 	}
 	isMain := t.shardStatement == p.main()
 	note := ddlnote.Note{Scope: p.scopeOn(t.shardStatement, t.shard), ID: id}
+	t.mode = p.Mode
 	if isMain && p.Log.LosesComments {
-		t.mark = note.Scope
+		// A mark would change the AUTO_INCREMENT values of CREATE TABLE ... SELECT. A new table
+		// needs none, because a merged binlog shows it when the first shard has it.
+		x := parse.ParseHeader(t.SQL, p.Mode)
+		if stmt, err := parse.Parse(t.SQL, p.Mode); err == nil {
+			x = ddl.Of(stmt)
+		}
+		if x == nil || x.Object == "TABLE" && x.Query != nil {
+			return
+		}
+		t.note = note
+		// The gateway may have removed the query, to insert its rows later.
+		if !ddlnote.KeepsComments(x) {
+			t.marked = x
+		}
 		return
 	}
 	if isMain && p.Log.SQL != nil {
@@ -149,7 +163,7 @@ func (p *plan) addNotes(t *target, id string) {
 	if isMain && p.Log.HasKeys {
 		note.Stamp = p.Planned.UnixMicro()
 	}
-	t.noted = string(withoutTerminator(t.SQL, p.Mode)) + note.Comment()
+	t.note = note
 }
 
 // logAlso puts an ALTER TABLE of the statement's table into the merged binlog, for a change that no

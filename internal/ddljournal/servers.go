@@ -61,7 +61,12 @@ func withConn(
 	if err != nil {
 		return err
 	}
+	// The DDL that Pelorus derives changes nothing that clients see.
+	if as == AsSystem {
+		ddlnote.Hide(c.Conn)
+	}
 	err = use(c)
+	c.Intercept(nil) // the connection may return to a pool
 	c.Release(err == nil || isAnswer(err))
 	return err
 }
@@ -248,9 +253,14 @@ type target struct {
 	// timestamp is the time that the session gets for the statement, or "".
 	timestamp string
 
-	// For a merged binlog, noted replaces SQL, and the session gets mark. Each may be empty.
-	noted string
-	mark  ddlnote.Scope
+	// For a merged binlog, note describes the statement. It may be zero. marked is the tree of a
+	// statement that needs a mark in place of a seal, or nil.
+	note   ddlnote.Note
+	marked *parse.DDLStmt
+	// mode is that of the client's session.
+	mode parse.Mode
+	// sealed replaces SQL on conn, unless it is empty.
+	sealed string
 
 	conn *Conn
 	// restore is the SET statement that gives conn its own settings back.
@@ -371,7 +381,8 @@ func (j *job) connect(ctx context.Context, w *run.Work, targets []*target) (conn
 func (t *target) lockConn(ctx context.Context) error {
 	// The LIMIT overrides the session's sql_select_limit.
 	_, rows, err := t.conn.QueryAll(ctx, "SELECT GET_LOCK("+value.String(t.lock)+", 1), @@session.lock_wait_timeout, "+
-		"CONCAT(@@global.read_only) IN ('0', 'OFF'), @@session.auto_increment_offset LIMIT 1")
+		"CONCAT(@@global.read_only) IN ('0', 'OFF'), @@session.auto_increment_increment, "+
+		"@@session.auto_increment_offset, CAST(DATABASE() AS BINARY) LIMIT 1")
 	if err != nil {
 		return err
 	}
@@ -384,9 +395,17 @@ func (t *target) lockConn(ctx context.Context) error {
 	seconds, _ := strconv.Atoi(rows[0][1].String())
 	set := fmt.Sprint("SET SESSION lock_wait_timeout = ", min(seconds, statementLockWait))
 	t.restore = "SET SESSION lock_wait_timeout = " + rows[0][1].String()
-	if t.mark != ddlnote.Unknown {
-		set += ", " + t.mark.Mark()
-		t.restore += ", SESSION auto_increment_offset = " + rows[0][3].String()
+	// Marks and seals are valid only on the connection that they are made for.
+	session := ddlnote.SessionOf(t.conn.Conn, t.conn.Key)
+	session.Mode.ANSIQuotes = t.mode.ANSIQuotes
+	switch {
+	case t.marked != nil:
+		set += ", " + session.Mark(t.note.Scope, t.marked)
+		t.restore += ", SESSION auto_increment_increment = " + rows[0][3].String() +
+			", SESSION auto_increment_offset = " + rows[0][4].String()
+	case !t.note.IsZero():
+		t.note.Client = &ddlnote.Client{Database: rows[0][5]}
+		t.sealed = session.Seal(string(withoutTerminator(t.SQL, t.mode)), t.note)
 	}
 	if t.timestamp != "" {
 		set += ", SESSION timestamp = " + t.timestamp
@@ -423,7 +442,7 @@ func (j *job) disconnect() {
 // exec runs the statement. After an error, t.progress says what has become of it.
 func (j *job) exec(ctx context.Context, t *target) error {
 	t.progress = unknown
-	ok, err := t.conn.Exec(j.statementContext(ctx), cmp.Or(t.noted, string(t.SQL)))
+	ok, err := t.conn.Exec(j.statementContext(ctx), cmp.Or(t.sealed, string(t.SQL)))
 	if err == nil {
 		t.progress = done
 		t.ok = ok

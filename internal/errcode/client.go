@@ -47,7 +47,8 @@ func clientErrors() []Info {
 		{Code: ForbiddenObject, Errno: errno.TableAccessDenied, RPC: PermissionDenied,
 			Text: "access to %s is denied: it is reserved for Pelorus", Args: []string{"object"},
 			Cause: "The _pelorus sidecar database stores state that failover and atomic commit rely on. " +
-				"Tables whose names start with _pelorus store global indexes.",
+				"Tables whose names start with _pelorus store global indexes. Names that start with _plr_, " +
+				"_rows_of_ or pelorus_block_ belong to workflows, and backups and binlog readers skip them.",
 			Hint: "Use the pelorus commands to inspect it."},
 		{Code: Killed, Errno: errno.Interrupted, RPC: Canceled,
 			Text:  "query execution was interrupted",

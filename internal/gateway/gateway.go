@@ -54,6 +54,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -419,6 +420,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},
 			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
+			MarkerKey:     marker.Following(g.creds.App.Secret),
 			ReloadCatalog: g.schemas.Reload,
 			Replicas:      replicaread.NewMonitor(g.targets, g.reg),
 			Fence: planfence.New(planfence.Config{

@@ -54,7 +54,7 @@ func (g *gateway) newRehearsalShared(targets *discovery.Watcher, shadow *rewrite
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: 2, Wait: g.cfg.PoolWait,
 			}, prometheus.NewRegistry()),
 			Memory: back.Memory, MariaDB: back.MariaDB, Log: g.log, FindAccount: back.FindAccount,
-			AccountWait: back.AccountWait, ReloadCatalog: back.ReloadCatalog,
+			AccountWait: back.AccountWait, ReloadCatalog: back.ReloadCatalog, MarkerKey: back.MarkerKey,
 		},
 		Targets: targets, Plans: plancache.New(), Scopes: real.Scopes, Variables: real.Variables,
 		Clients: clients.New(), Accounts: real.Accounts, Limits: real.Limits,

@@ -31,7 +31,8 @@ const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
 
 // An online schema change starts its statements with comments, which readers of the binlog
 // recognize. SwapComment precedes a swap and holds the submitted statement in hexadecimal.
-// ChangeComment holds the ID of the change.
+// ChangeComment holds the ID of the change. Readers see such a comment only if the connection has
+// sealed its statement; see ddlnote.Sign.
 const SwapComment, ChangeComment = "/* pelorus:alter ", "/* pelorus:change "
 
 // KeysChangeID takes the place of the ID in a statement that converts a foreign key between the

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // An option is one line, and neither a [group] nor an !include.
@@ -12,7 +14,7 @@ var optionPattern = regexp.MustCompile(`^[ \t]*[A-Za-z][\w.-]*[ \t]*(=[^\r\n\x00
 
 // reservedOptions lists the server options with which a server starts, but cannot be a tablet. A
 // line is accepted if it has the value that Pelorus sets itself.
-var reservedOptions = []struct{ names, value, reason string }{
+var reservedOptions = append([]reservedOption{
 	{
 		names: "datadir socket pid_file port server_id report_host report_port log_error log_bin log_bin_index " +
 			"log_basename relay_log relay_log_index user",
@@ -31,16 +33,25 @@ var reservedOptions = []struct{ names, value, reason string }{
 			"wsrep_provider wsrep_notify_cmd basedir chroot",
 		reason: "it would run other code with the server's privileges",
 	},
-	{names: "binlog_format", value: "row", reason: "reshards and restores read the rows in the binlog"},
-	{
-		names: "binlog_row_image binlog_row_metadata", value: "full",
-		reason: "reshards and restores read the rows in the binlog",
-	},
-	{
-		names: "gtid_mode enforce_gtid_consistency gtid_strict_mode log_replica_updates log_slave_updates " +
-			"skip_replica_start skip_slave_start",
-		value: "on", reason: "failovers depend on it",
-	},
+	{names: "skip_replica_start skip_slave_start", value: "on", reason: "failovers depend on it"},
+}, requiredOptions()...)
+
+// reservedOption has names that spaces separate. Without a value, any line for them is refused.
+type reservedOption struct{ names, value, reason string }
+
+// requiredOptions reserves the settings that features rely on.
+func requiredOptions() (options []reservedOption) {
+	for _, s := range flavor.RequiredSettings() {
+		names := s.Name
+		switch s.Name {
+		case "log_bin": // as an option, it is the name of the binlog files
+			continue
+		case "log_replica_updates":
+			names += " log_slave_updates"
+		}
+		options = append(options, reservedOption{names, strings.ToLower(s.Value), s.Purpose + " depends on it"})
+	}
+	return options
 }
 
 // splitOption returns the name and the value of an option line, in lower case. Servers treat "-"

@@ -9,6 +9,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/undo/label"
 	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
 )
@@ -118,11 +120,17 @@ func FuzzLabel(f *testing.F) {
 	f.Add("DELETE FROM t", "a */ b", "DELETE FROM t")
 	f.Add("DELETE FROM t WHERE id IN (1)\n/* pelorus root */", "", "DELETE FROM t LIMIT 1")
 	f.Fuzz(func(t *testing.T, sql, user, original string) {
-		label.Parse([]byte(sql))
-		logged := label.Append(nil, []byte(sql), user, []byte("5f.1"), []byte(original))
-		gotUser, statement, labeled := label.Parse(logged)
-		if !labeled || gotUser != user || !strings.HasPrefix(original, string(statement)) {
-			t.Errorf("%q gives %q, %q, %t", logged, gotUser, statement, labeled)
+		author := label.Author{User: user, Key: marker.KeyOf("secret")}
+		keys := marker.Keys{author.Key}
+		if _, labeled := label.Parse(keys, []byte(sql)); labeled {
+			t.Errorf("a client's text %q has a label", sql)
+		}
+		logged := author.Append(nil, []byte(sql), []byte("5f.1"), []byte(original))
+		got, labeled := label.Parse(keys, parse.AsLogged(logged, author.Mode))
+		isWellFormed := parse.Tokenizes([]byte(sql), author.Mode) && parse.Tokenizes(logged, author.Mode)
+		isOriginal := sql == original || strings.HasPrefix(original, string(got.Statement))
+		if isRight := labeled && got.User == user && isOriginal; isWellFormed && !isRight {
+			t.Errorf("%q gives %q, %t", logged, got, labeled)
 		}
 		if strings.Count(string(logged), "*/") != strings.Count(sql, "*/")+1 {
 			t.Errorf("the label of %q ends early", logged)

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -65,8 +66,34 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		statements = append(statements, fmt.Sprintf("SET @password_keys = x'%x'", keys),
 			"REPLACE INTO "+meta+" (name, value) VALUES ('"+redo.KeysRow+"', @password_keys)")
 	}
+	markerKeys, err := m.missingMarkerKeys(ctx)
+	if err != nil {
+		return err
+	}
+	statements = append(statements, markerKeys...)
 	if len(statements) == 0 {
 		return nil
 	}
 	return m.write(ctx, func(ctx context.Context, c *dba.Conn, _ bool) error { return c.Exec(ctx, statements...) })
+}
+
+// missingMarkerKeys returns the statements that store the keys which the server lacks, for the
+// accounts that sign markers. They run before the server accepts a new password, so no reader of
+// the binlog meets a marker before its key.
+func (m *Manager) missingMarkerKeys(ctx context.Context) (statements []string, _ error) {
+	stored, err := m.cfg.DB.Query(ctx, marker.ReadSQL)
+	if err != nil {
+		return nil, fmt.Errorf("read the keys of the binlog's markers: %w", err)
+	}
+	// The local root account has the password of DBA.
+	owner := m.creds.DBA.Derive(flavor.OwnerAccount, "")
+	passwords := slices.Concat(m.creds.App.Accepted(), m.creds.DBA.Accepted(), m.creds.Stream.Accepted(),
+		owner.Accepted())
+	names := stored.Pairs()
+	for _, password := range passwords {
+		if key := marker.KeyOf(password); names[key.RowName()] == "" {
+			statements = append(statements, key.StoreSQL()...)
+		}
+	}
+	return statements, nil
 }

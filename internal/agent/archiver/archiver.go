@@ -227,6 +227,7 @@ func (a *Archiver) session(
 	defer stream.Close()
 	batches := make(chan *batch, 1)
 	r := &reader{stream: stream, out: batches, heartbeat: u.next.Time, idle: &a.idle, bulkShare: bulkShare(shard)}
+	r.keys = tailer.NewKeyring(ctx, a.cfg.Dial, stream.Coordinates)
 	r.urgent = func() (urgent bool) {
 		a.update(func() { urgent = a.hurry > 0 })
 		return urgent

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -62,6 +63,7 @@ type eventSource interface {
 // reader divides a binlog stream into batches and indexes them.
 type reader struct {
 	stream eventSource
+	keys   *tailer.Keyring
 	out    chan<- *batch
 	// urgent reports whether to flush without waiting for flushInterval.
 	urgent func() bool
@@ -273,7 +275,9 @@ func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
 	case *event.Unknown:
 		t.changesData = t.changesData || !b.Skip
 	case *event.Query:
-		return t.addStatement(r.kept.Rewrite(b.Text, b.Database)), nil
+		mode := tailer.Statement{Session: *b, MariaDB: t.id.Number == 0}.Mode()
+		text := ddlnote.Open(r.keys, b, mode).Text
+		return t.addStatement(r.kept.Rewrite(text, b.Database)), r.keys.Err()
 	case *event.Rows:
 		if b.Table.Database == flavor.Sidecar {
 			t.beats = t.beats || b.Table.Name == "heartbeat"

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
@@ -32,7 +33,7 @@ func (s *script) Coordinates() event.Coordinates { return event.Coordinates{File
 // batchesOf describes each batch as EVENTS/TRANSACTIONS, followed by the texts of its marks.
 func batchesOf(t *testing.T, eventBytes int, bodies ...event.Body) (string, error) {
 	out := make(chan *batch, len(bodies))
-	r := &reader{stream: &script{bodies, eventBytes}, out: out, idle: new(idleState)}
+	r := &reader{stream: &script{bodies, eventBytes}, out: out, idle: new(idleState), keys: new(tailer.Keyring)}
 	r.urgent = func() bool { return true }
 	err := r.run(t.Context())
 	close(out)

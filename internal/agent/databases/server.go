@@ -57,7 +57,8 @@ type server struct {
 func session(ctx context.Context, db *dba.DB, f func(*dba.Conn) error) error {
 	return db.Session(ctx, func(c *dba.Conn) error {
 		// A merged binlog gets only the statements with a note.
-		if err := c.Exec(ctx, sessionSQL+", "+ddlnote.Hidden.Mark()); err != nil {
+		ddlnote.Hide(c.Client())
+		if err := c.Exec(ctx, sessionSQL); err != nil {
 			return err
 		}
 		return f(c)
@@ -337,7 +338,8 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 		statements = append(statements, "ALTER DATABASE "+value.Ident(d.DBName)+options)
 	}
 	if op.GetAction() == databases.ActionCreate {
-		statements[len(statements)-1] += s.note(d, "CREATE DATABASE "+value.Ident(d.Name)+options)
+		last := &statements[len(statements)-1]
+		*last = s.note(d, "CREATE DATABASE "+value.Ident(d.Name)+options).On(*last)
 	}
 	err = session(ctx, s.Owner(), func(c *dba.Conn) error {
 		if err := c.Exec(ctx, statements...); err != nil {
@@ -348,12 +350,12 @@ func (s *server) apply(ctx context.Context, d *topo.Database) (outcome databases
 	return outcome, err
 }
 
-// note returns the comment that makes a merged binlog show d's operation as sql. It is "" if the
+// note returns the note that makes a merged binlog show d's operation as sql. It is zero if the
 // shard has only a copy that a workflow has made.
-func (s *server) note(d *topo.Database, sql string) string {
+func (s *server) note(d *topo.Database, sql string) ddlnote.Note {
 	op := d.Record.GetOperation()
 	if op.GetAction() == databases.ActionRemoveShards || !d.BelongsOn(s.shard.GetName()) {
-		return ""
+		return ddlnote.Note{}
 	}
 	note := ddlnote.Note{
 		Scope: ddlnote.Alone, ID: fmt.Sprint(op.GetId(), " ", op.GetAction()),
@@ -366,7 +368,7 @@ func (s *server) note(d *topo.Database, sql string) string {
 	if created := d.Record.GetCreatedAt(); created != nil && !d.IsFirst() && !drops(op) {
 		note.Stamp = created.AsTime().UnixMicro()
 	}
-	return note.Comment()
+	return note
 }
 
 func createSQL(d *topo.Database, options string) string {
@@ -405,7 +407,7 @@ func (s *server) drop(ctx context.Context, d *topo.Database) error {
 		if d.IsFirst() {
 			err = empty(ctx, c, d, tables, note)
 		} else {
-			err = c.Exec(ctx, "DROP DATABASE IF EXISTS "+value.Ident(d.DBName)+note)
+			err = c.Exec(ctx, note.On("DROP DATABASE IF EXISTS "+value.Ident(d.DBName)))
 		}
 		if err != nil || !endsDatabase {
 			return err
@@ -467,7 +469,7 @@ func (s *server) deleteCounters(ctx context.Context, d *topo.Database, tables ma
 // empty makes a first database look as if it had been dropped and created again. Really dropping
 // it would fail or block the logins that select it, which also serve the other databases. note
 // follows the last statement.
-func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string]string, note string) error {
+func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string]string, note ddlnote.Note) error {
 	database, name := value.Ident(d.DBName), value.String(d.DBName)
 	// Events come first, because they could create tables. The header of a package takes its body
 	// with it, and a table its triggers.
@@ -501,7 +503,8 @@ func empty(ctx context.Context, c *dba.Conn, d *topo.Database, tables map[string
 	if err != nil {
 		return err
 	}
-	return c.Exec(ctx, append(statements, "ALTER DATABASE "+database+" COLLATE "+value.String(r.Text(0, 0))+note)...)
+	reset := "ALTER DATABASE " + database + " COLLATE " + value.String(r.Text(0, 0))
+	return c.Exec(ctx, append(statements, note.On(reset))...)
 }
 
 // createMissing creates the serving databases that belong on the server and that it lacks. A

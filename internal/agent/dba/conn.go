@@ -70,6 +70,9 @@ func (c *Conn) ID() uint32 { return c.c.ConnectionID() }
 // Version returns the server version from the handshake.
 func (c *Conn) Version() string { return c.c.ServerVersion() }
 
+// Client returns the underlying connection. Change its state only in a Session.
+func (c *Conn) Client() *client.Conn { return c.c }
+
 // Exec runs statements one after the other and stops at the first error.
 func (c *Conn) Exec(ctx context.Context, statements ...string) error {
 	for _, s := range statements {

@@ -264,7 +264,7 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 	err := m.write(ctx, m.cfg.Admin, func(c *dba.Conn) error {
 		// The statement must be in the event's character set, which ALTER EVENT takes from the
 		// session.
-		alter := e.alter(want) + ddlnote.Note{Scope: ddlnote.Hidden}.Comment()
+		alter := e.alter(want)
 		encoded, err := c.Query(ctx, "SELECT CAST(CONVERT("+value.String(alter)+" USING "+
 			value.String(e.charset)+") AS BINARY)", 1)
 		if err != nil {
@@ -274,6 +274,7 @@ func (m *Manager) restore(ctx context.Context, e *event, want status) error {
 		if err != nil || !slices.Contains(now, before) { // the application may have just altered it
 			return err
 		}
+		ddlnote.Hide(c.Client())
 		return c.Exec(ctx, "SET SESSION character_set_client = "+value.String(e.charset)+
 			", collation_connection = "+value.String(e.collation), encoded.Text(0, 0))
 	})

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -96,8 +97,9 @@ func TestOptionLines(t *testing.T) {
 				t.Errorf("%s has %q:\n%s", c.version, n, text)
 			}
 		}
-		if lines[len(lines)-1] != "max-connections = 7" {
-			t.Errorf("%s: extra lines must come last to take precedence", c.version)
+		last := append([]string{"max-connections = 7"}, s.Binary().Flavor.RequiredOptions()...)
+		if !slices.Equal(lines[len(lines)-len(last):], last) {
+			t.Errorf("%s: extra lines must take precedence over all but the required settings", c.version)
 		}
 		if strings.Contains(strings.Join(s.optionLines(1000), "\n"), "user = ") {
 			t.Errorf("%s: the user option must be set only when running as root", c.version)

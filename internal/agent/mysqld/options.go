@@ -84,10 +84,6 @@ func (s *Server) optionLines(uid int) []string {
 	}
 	l = append(l, performanceSchemaOptions(f, c.PerformanceSchema)...)
 	l = append(l, f.ReplicationOptions(applierThreads)...)
-	// "pelorus undo list" shows the statements of a transaction. MariaDB logs them by default.
-	if !f.IsMariaDB() {
-		l = append(l, "binlog_rows_query_log_events = ON")
-	}
 	if c.MaxBinlogBytes > 0 {
 		l = append(l, fmt.Sprintf("max-binlog-size = %d", c.MaxBinlogBytes))
 	}
@@ -134,7 +130,9 @@ func (s *Server) optionLines(uid int) []string {
 	// The agent starts the event scheduler once the server is primary. Only DISABLED overrides
 	// this.
 	l = append(l, "event-scheduler = OFF")
-	return append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
+	l = append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
+	// The last line for an option wins, however an operator has spelled an earlier one.
+	return append(l, f.RequiredOptions()...)
 }
 
 // relayLogSpace returns relay_log_space_limit for a disk with the given free and total bytes. It is

@@ -5,6 +5,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // PendingOptions returns the sorted names of the options that have changed since the server was
@@ -50,13 +52,19 @@ func optionName(line string) string {
 func (s *Server) changedOptions(text string) []string {
 	started := withoutDerivedLimit(strings.Split(text, "\n"))
 	wanted := withoutDerivedLimit(s.optionLines(os.Geteuid()))
+	// The agent changes these without a restart.
+	changedAtRunTime := []string{"server-id"}
+	for _, setting := range s.Binary().Flavor.RequiredSettings() {
+		if setting.Change != flavor.AtRestart {
+			changedAtRunTime = append(changedAtRunTime, setting.Name)
+		}
+	}
 	var names []string
 	for _, line := range slices.Concat(started, wanted) {
 		name := optionName(line)
 		isOption := name != "" && name[0] != '#'
 		differs := slices.Contains(started, line) != slices.Contains(wanted, line)
-		// The agent changes the server ID at run time.
-		if isOption && differs && name != "server-id" {
+		if isOption && differs && !slices.Contains(changedAtRunTime, name) {
 			names = append(names, name)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -135,7 +136,10 @@ func (d Database) changeDatabase(ctx context.Context, req *tabletv1.ApplyObjects
 		return nil
 	}
 	return d.DB.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, d.setupSQL()); err != nil {
+		if d.IsHidden {
+			ddlnote.Hide(c.Client())
+		}
+		if err := c.Exec(ctx, resetSQL); err != nil {
 			return err
 		}
 		// As with statementTimeout, the statements must end before a later request starts.

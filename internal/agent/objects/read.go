@@ -39,18 +39,14 @@ type Database struct {
 // session runs f in a session that prints definitions as they were written.
 func (d Database) session(ctx context.Context, f func(*dba.Conn) error) error {
 	return d.DB.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, d.setupSQL(), "USE "+value.Ident(d.Name)); err != nil {
+		if d.IsHidden {
+			ddlnote.Hide(c.Client())
+		}
+		if err := c.Exec(ctx, resetSQL, "USE "+value.Ident(d.Name)); err != nil {
 			return err
 		}
 		return f(c)
 	})
-}
-
-func (d Database) setupSQL() string {
-	if d.IsHidden {
-		return resetSQL + ", " + ddlnote.Hidden.Mark()
-	}
-	return resetSQL
 }
 
 // resetSQL restores the settings of a session. A statement that waits for a lock blocks all other

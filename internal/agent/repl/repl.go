@@ -97,7 +97,9 @@ type Repl struct {
 	login, dba credentials.Login
 	// apps lists the users that are disconnected when the server is fenced.
 	apps []string
-	log  *slog.Logger
+	// streamUser is the account of streams and workflows.
+	streamUser string
+	log        *slog.Logger
 	// adopted is true for an externally managed server. It may have external replicas, so
 	// source-side semi-sync is left enabled.
 	adopted bool
@@ -117,6 +119,10 @@ type Repl struct {
 	idVerifiedStart atomic.Uint64
 	// usualNetTimeout is the slave_net_timeout to restore after a search, or 0.
 	usualNetTimeout atomic.Int64
+	// wrongSettings is the result of WrongSettings. hasStaleSessions and hasStaleApplier are true
+	// from the correction of a setting until nothing has the earlier value.
+	wrongSettings                     atomic.Pointer[string]
+	hasStaleSessions, hasStaleApplier atomic.Bool
 
 	mu              sync.Mutex
 	sourcePassword  string    // the replication password that the server is assumed to have stored
@@ -151,7 +157,10 @@ func (r *Repl) ReplicationDeferred(term uint64) bool {
 
 // New creates a Repl for a server of the given flavor.
 func New(db *dba.DB, fl *flavor.Flavor, creds credentials.Credentials, log *slog.Logger) *Repl {
-	return &Repl{db: db, fl: fl, login: creds.Repl, dba: creds.DBA, apps: []string{creds.App.User}, log: log}
+	return &Repl{
+		db: db, fl: fl, login: creds.Repl, dba: creds.DBA, apps: []string{creds.App.User},
+		streamUser: creds.Stream.User, log: log,
+	}
 }
 
 // WithAdopted sets whether the server is externally managed, and returns r.

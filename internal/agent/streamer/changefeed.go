@@ -84,7 +84,7 @@ func (m *Streamer) readChanges(
 	if err != nil {
 		return err
 	}
-	filter, err := cdc.NewFilter(req, func(database, table string) (*move.Table, error) {
+	filter, err := cdc.NewFilter(req, m.cfg.Shard, func(database, table string) (*move.Table, error) {
 		return m.DescribeTable(ctx, database, table)
 	})
 	if err != nil {
@@ -101,6 +101,7 @@ func (m *Streamer) readChanges(
 		cfg.Annotate = cdc.Annotate
 		cfg.Savepoint = cdc.Savepoint
 		cfg.NextPart = cdc.NextPart
+		cfg.NeedsKeys = true
 	}
 	f, err := tailer.Open(ctx, cfg)
 	if err != nil {
@@ -254,7 +255,7 @@ func (s *feedSender) addChanges(out *changev1.ReadChangesResponse, t *tailer.Txn
 			if err := s.filter.CheckStatement(text, s.snapshot.Running()); err != nil {
 				return err
 			}
-			next.Statements = append(next.Statements, strings.ToValidUTF8(text, "\uFFFD"))
+			next.Statements = append(next.Statements, strings.ToValidUTF8(strings.TrimSpace(text), "\uFFFD"))
 			s.snapshot.Statement(q.Database, text)
 		}
 	}

@@ -390,12 +390,10 @@ func (m *Streamer) runPendingCleanup(
 	d *reshardv1.PendingCleanup,
 ) error {
 	// The session serves the cleanups of all movements.
-	scope := ddlnote.Unknown
 	if move.KeepsSchema(mv) {
-		scope = ddlnote.Hidden
-	}
-	if err := conn.ExecAll(ctx, "SET "+scope.Mark()); err != nil {
-		return err
+		ddlnote.Hide(conn)
+	} else {
+		ddlnote.Sign(conn)
 	}
 	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {

@@ -309,10 +309,6 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
-	// The targets of a reshard are not in a merged binlog while streams write to them.
-	if move.KindOf(s.movement) == move.KindDatabase {
-		session = append(session, ddlnote.HideSQL())
-	}
 	cfg := client.Config{FoundRows: true, LocalFiles: true, InitSQL: session}
 	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
 		return external.Dial(ctx, source, s.cfg.Login, cfg)
@@ -320,5 +316,10 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	cfg.Addr = topo.ServerAddr(t)
 	cfg.User = s.cfg.Login.User
 	cfg.Password = s.cfg.Login.Secret()
-	return client.DialReserved(ctx, cfg)
+	conn, err := client.DialReserved(ctx, cfg)
+	// The targets of a reshard are not in a merged binlog while streams write to them.
+	if err == nil && move.KindOf(s.movement) == move.KindDatabase {
+		ddlnote.Hide(conn)
+	}
+	return conn, err
 }

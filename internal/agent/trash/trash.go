@@ -101,7 +101,8 @@ func (s *Service) session(ctx context.Context, f func(server) error) error {
 	pool := s.cfg.Admin()
 	defer pool.Close()
 	return pool.Session(ctx, func(c *dba.Conn) error {
-		if err := c.Exec(ctx, sessionSQL, ddlnote.HideSQL()); err != nil {
+		ddlnote.Hide(c.Client())
+		if err := c.Exec(ctx, sessionSQL); err != nil {
 			return err
 		}
 		return f(server{Conn: c, pool: pool, log: s.cfg.Log, isShort: isShortOfSpace(s.cfg.Status().GetServer())})

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -223,7 +224,7 @@ func (j *job) markLostLocks(ctx context.Context, c *client.Conn) {
 		}
 	}
 	// The transaction must commit even without the mark, and a broken connection fails that anyway.
-	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL())
+	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL(marker.KeyOf(j.r.cfg.App.Secret())))
 }
 
 // dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -113,8 +114,12 @@ func (f *finder) restart() error {
 	return nil
 }
 
-func annotate(notes []note, logged []byte) []note {
-	user, text, labeled := label.Parse(logged)
+func annotate(notes []note, logged []byte, keys marker.Keyring) []note {
+	parsed, labeled := label.Parse(keys, logged)
+	user, text := parsed.User, logged
+	if labeled {
+		text = parsed.Statement
+	}
 	shown := string(text[:min(len(text), label.MaxStatementBytes)])
 	if len(text) > label.MaxStatementBytes {
 		shown += "..."

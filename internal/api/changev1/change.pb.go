@@ -250,7 +250,10 @@ type Logged struct {
 	// saved has the IDs of the cross-shard transactions whose redo records the commit has saved.
 	Saved []string `protobuf:"bytes,10,rep,name=saved" json:"saved,omitempty"`
 	// branch is set if the commit is part of a cross-shard transaction.
-	Branch        *Branch `protobuf:"bytes,11,opt,name=branch" json:"branch,omitempty"`
+	Branch *Branch `protobuf:"bytes,11,opt,name=branch" json:"branch,omitempty"`
+	// lacks_labels is true in the last part of a gateway's transaction that the server has logged without
+	// the texts of its statements. The roles of its rows are then unknown.
+	LacksLabels   *bool `protobuf:"varint,12,opt,name=lacks_labels,json=lacksLabels" json:"lacks_labels,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -360,6 +363,13 @@ func (x *Logged) GetBranch() *Branch {
 		return x.Branch
 	}
 	return nil
+}
+
+func (x *Logged) GetLacksLabels() bool {
+	if x != nil && x.LacksLabels != nil {
+		return *x.LacksLabels
+	}
+	return false
 }
 
 // Branch ties the commit on one shard to its cross-shard transaction.
@@ -563,7 +573,9 @@ type Statement struct {
 	SqlMode   *uint64 `protobuf:"varint,4,opt,name=sql_mode,json=sqlMode" json:"sql_mode,omitempty"`
 	TimeNames *uint32 `protobuf:"varint,5,opt,name=time_names,json=timeNames" json:"time_names,omitempty"`
 	// thread is the session's connection ID.
-	Thread        *uint32 `protobuf:"varint,6,opt,name=thread" json:"thread,omitempty"`
+	Thread *uint32 `protobuf:"varint,6,opt,name=thread" json:"thread,omitempty"`
+	// note is a ddlnote.Note as JSON, which the agent has verified. It is absent if the statement has none.
+	Note          []byte `protobuf:"bytes,7,opt,name=note" json:"note,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -638,6 +650,13 @@ func (x *Statement) GetThread() uint32 {
 		return *x.Thread
 	}
 	return 0
+}
+
+func (x *Statement) GetNote() []byte {
+	if x != nil {
+		return x.Note
+	}
+	return nil
 }
 
 // Marker tells the feeds of a database that its rows change shards. A workflow writes it into the
@@ -1526,7 +1545,7 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\tsuccessor\x18\x03 \x01(\v2 .pelorus.change.v1.ShardPositionR\tsuccessor\x127\n" +
 	"\bsnapshot\x18\x04 \x01(\v2\x1b.pelorus.change.v1.SnapshotR\bsnapshot\x121\n" +
 	"\x06marker\x18\x05 \x01(\v2\x19.pelorus.change.v1.MarkerR\x06marker\x121\n" +
-	"\x06logged\x18\x06 \x03(\v2\x19.pelorus.change.v1.LoggedR\x06logged\"\xee\x02\n" +
+	"\x06logged\x18\x06 \x03(\v2\x19.pelorus.change.v1.LoggedR\x06logged\"\x91\x03\n" +
 	"\x06Logged\x12\x1b\n" +
 	"\tsource_id\x18\x01 \x01(\fR\bsourceId\x12\x16\n" +
 	"\x06domain\x18\x02 \x01(\rR\x06domain\x12\x16\n" +
@@ -1541,7 +1560,8 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\x05stamp\x18\t \x01(\x03R\x05stamp\x12\x14\n" +
 	"\x05saved\x18\n" +
 	" \x03(\tR\x05saved\x121\n" +
-	"\x06branch\x18\v \x01(\v2\x19.pelorus.change.v1.BranchR\x06branch\"y\n" +
+	"\x06branch\x18\v \x01(\v2\x19.pelorus.change.v1.BranchR\x06branch\x12!\n" +
+	"\flacks_labels\x18\f \x01(\bR\vlacksLabels\"y\n" +
 	"\x06Branch\x12 \n" +
 	"\vtransaction\x18\x01 \x01(\tR\vtransaction\x12\x18\n" +
 	"\adecides\x18\x02 \x01(\bR\adecides\x12\x14\n" +
@@ -1558,7 +1578,7 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\x05flags\x18\x06 \x01(\rR\x05flags\x12\x16\n" +
 	"\x06bodies\x18\a \x03(\fR\x06bodies\x12\x14\n" +
 	"\x05stamp\x18\b \x01(\x03R\x05stamp\x12\x12\n" +
-	"\x04role\x18\t \x01(\rR\x04role\"\xb8\x01\n" +
+	"\x04role\x18\t \x01(\rR\x04role\"\xcc\x01\n" +
 	"\tStatement\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\fR\x04text\x12)\n" +
@@ -1566,7 +1586,8 @@ const file_pelorus_change_v1_change_proto_rawDesc = "" +
 	"\bsql_mode\x18\x04 \x01(\x04R\asqlMode\x12\x1d\n" +
 	"\n" +
 	"time_names\x18\x05 \x01(\rR\ttimeNames\x12\x16\n" +
-	"\x06thread\x18\x06 \x01(\rR\x06thread\"\xec\x01\n" +
+	"\x06thread\x18\x06 \x01(\rR\x06thread\x12\x12\n" +
+	"\x04note\x18\a \x01(\fR\x04note\"\xec\x01\n" +
 	"\x06Marker\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x126\n" +
 	"\x05after\x18\x02 \x03(\v2 .pelorus.change.v1.ShardPositionR\x05after\x12=\n" +

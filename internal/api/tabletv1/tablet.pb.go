@@ -856,7 +856,9 @@ type FullStatus struct {
 	// pending_options names the changed server options that need a restart, separated by commas.
 	PendingOptions *string `protobuf:"bytes,81,opt,name=pending_options,json=pendingOptions" json:"pending_options,omitempty"`
 	// initializing is true while the agent creates a data directory and first starts the server on it.
-	Initializing       *bool               `protobuf:"varint,82,opt,name=initializing" json:"initializing,omitempty"`
+	Initializing *bool `protobuf:"varint,82,opt,name=initializing" json:"initializing,omitempty"`
+	// wrong_settings describes the required server settings that the agent cannot correct, or is empty.
+	WrongSettings      *string             `protobuf:"bytes,83,opt,name=wrong_settings,json=wrongSettings" json:"wrong_settings,omitempty"`
 	Archive            *ArchiveStatus      `protobuf:"bytes,100,opt,name=archive" json:"archive,omitempty"`
 	AcknowledgedWrites *AcknowledgedWrites `protobuf:"bytes,110,opt,name=acknowledged_writes,json=acknowledgedWrites" json:"acknowledged_writes,omitempty"`
 	unknownFields      protoimpl.UnknownFields
@@ -1143,6 +1145,13 @@ func (x *FullStatus) GetInitializing() bool {
 		return *x.Initializing
 	}
 	return false
+}
+
+func (x *FullStatus) GetWrongSettings() string {
+	if x != nil && x.WrongSettings != nil {
+		return *x.WrongSettings
+	}
+	return ""
 }
 
 func (x *FullStatus) GetArchive() *ArchiveStatus {
@@ -4806,8 +4815,10 @@ type ExecuteSqlRequest struct {
 	Account              *string `protobuf:"bytes,61,opt,name=account" json:"account,omitempty"`
 	AccountVersion       *string `protobuf:"bytes,62,opt,name=account_version,json=accountVersion" json:"account_version,omitempty"`
 	SkipForeignKeyChecks *bool   `protobuf:"varint,70,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// hidden keeps a DDL statement out of the keyspace's merged binlog. The response is then empty.
+	Hidden        *bool `protobuf:"varint,71,opt,name=hidden" json:"hidden,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExecuteSqlRequest) Reset() {
@@ -4892,6 +4903,13 @@ func (x *ExecuteSqlRequest) GetAccountVersion() string {
 func (x *ExecuteSqlRequest) GetSkipForeignKeyChecks() bool {
 	if x != nil && x.SkipForeignKeyChecks != nil {
 		return *x.SkipForeignKeyChecks
+	}
+	return false
+}
+
+func (x *ExecuteSqlRequest) GetHidden() bool {
+	if x != nil && x.Hidden != nil {
+		return *x.Hidden
 	}
 	return false
 }
@@ -6419,7 +6437,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xf3\x0e\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x9a\x0f\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -6458,7 +6476,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x12#\n" +
 	"\raddress_error\x18P \x01(\tR\faddressError\x12'\n" +
 	"\x0fpending_options\x18Q \x01(\tR\x0ependingOptions\x12\"\n" +
-	"\finitializing\x18R \x01(\bR\finitializing\x12:\n" +
+	"\finitializing\x18R \x01(\bR\finitializing\x12%\n" +
+	"\x0ewrong_settings\x18S \x01(\tR\rwrongSettings\x12:\n" +
 	"\aarchive\x18d \x01(\v2 .pelorus.tablet.v1.ArchiveStatusR\aarchive\x12V\n" +
 	"\x13acknowledged_writes\x18n \x01(\v2%.pelorus.tablet.v1.AcknowledgedWritesR\x12acknowledgedWrites\x1a;\n" +
 	"\rUnknownsEntry\x12\x10\n" +
@@ -6765,7 +6784,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"R\n" +
 	"\x18ReassignDefinersResponse\x12\x18\n" +
 	"\aobjects\x18\x01 \x03(\tR\aobjects\x12\x1c\n" +
-	"\tdatabases\x18\x02 \x03(\tR\tdatabases\"\x8e\x02\n" +
+	"\tdatabases\x18\x02 \x03(\tR\tdatabases\"\xa6\x02\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x1b\n" +
@@ -6774,7 +6793,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bas_owner\x18< \x01(\bR\aasOwner\x12\x18\n" +
 	"\aaccount\x18= \x01(\tR\aaccount\x12'\n" +
 	"\x0faccount_version\x18> \x01(\tR\x0eaccountVersion\x125\n" +
-	"\x17skip_foreign_key_checks\x18F \x01(\bR\x14skipForeignKeyChecks\"\xd5\x01\n" +
+	"\x17skip_foreign_key_checks\x18F \x01(\bR\x14skipForeignKeyChecks\x12\x16\n" +
+	"\x06hidden\x18G \x01(\bR\x06hidden\"\xd5\x01\n" +
 	"\x12ExecuteSqlResponse\x123\n" +
 	"\acolumns\x18\x01 \x03(\v2\x19.pelorus.tablet.v1.ColumnR\acolumns\x12*\n" +
 	"\x04rows\x18\x02 \x03(\v2\x16.pelorus.tablet.v1.RowR\x04rows\x12#\n" +

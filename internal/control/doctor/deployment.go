@@ -51,6 +51,11 @@ func (f *Findings) checkServerSetup(t *controlv1.TabletStatus) {
 	if why := st.GetAddressError(); why != "" {
 		f.Add(Failure, "server_address_refused", alias, why, "until then, other hosts cannot use the server")
 	}
+	if wrong := st.GetWrongSettings(); wrong != "" {
+		f.Add(Warning, "server_setting_wrong", alias, wrong,
+			"restart a managed server with pelorus tablet stop and pelorus tablet start, after a reparent if it is "+
+				"a primary; change the configuration of an adopted server, and restart it")
+	}
 	if names := st.GetPendingOptions(); names != "" {
 		f.Add(Info, "server_restart_pending", alias, "options have changed since the server started: "+names,
 			"reparent if it is a primary, then run pelorus tablet stop and pelorus tablet start")

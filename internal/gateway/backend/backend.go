@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -62,6 +63,8 @@ type Config struct {
 	AccountWait time.Duration
 	Fence       *planfence.Fence   // may be nil
 	ReadLocks   *readlock.Registry // may be nil
+	// MarkerKey returns the key that signs labels, savepoints and notes for the binlog.
+	MarkerKey func() *marker.Key
 	// Shadow is set only for the other side of the rehearsal of a SHARD BY.
 	Shadow *rewrite.Shadow
 	// ReloadCatalog returns when Targets has the current schema of a database.

@@ -23,10 +23,15 @@ func (b *Backend) Labels(p *plan.Plan) bool { return p != nil && p.Class == plan
 // isMerged reports whether the keyspace of sh has a merged binlog.
 func isMerged(sh *discovery.Shard) bool { return sh.Keyspace.Binlog != nil }
 
+// Author returns what labels the session's writes.
+func (b *Backend) Author() label.Author {
+	return label.Author{User: b.User, Mode: b.Mode, Key: b.cfg.MarkerKey()}
+}
+
 // AppendLabeled appends a write for sh with its label. original is the client's text, or nil.
 func (b *Backend) AppendLabeled(dst []byte, sh *discovery.Shard, sql, original []byte, role stamp.Role) []byte {
 	if !isMerged(sh) {
-		return label.Append(dst, sql, b.User, nil, original)
+		return b.Author().Append(dst, sql, nil, original)
 	}
 	// After USE KEYSPACE:SHARD, a client writes the copies of a reference table by itself.
 	if b.Route.Scope.Shard == "" {
@@ -41,8 +46,8 @@ func (b *Backend) AppendLabeled(dst []byte, sh *discovery.Shard, sql, original [
 		role |= stamp.Unordered
 	}
 	var mark [stamp.MaxMarkBytes]byte
-	l := stamp.Label{Stamp: b.cfg.Clock.Now(), Role: role}
-	return label.Append(dst, sql, b.User, l.AppendMark(mark[:0]), original)
+	l := stamp.Label{Stamp: b.cfg.Clock.Now(), Role: role, Place: stamp.PlaceOf(sh.Name, sh.Database.DBName)}
+	return b.Author().Append(dst, sql, l.AppendMark(mark[:0]), original)
 }
 
 // Labeled returns a write of plan p as the server of sh gets it.
@@ -50,7 +55,7 @@ func (r *Statement) Labeled(p *plan.Plan, sh *discovery.Shard, q exec.Query) []b
 	if !q.Write || q.Lookup != nil || !r.b.Labels(p) {
 		return q.SQL
 	}
-	const usualLabelBytes = 96
+	const usualLabelBytes = 160
 	return r.b.AppendLabeled(make([]byte, 0, len(q.SQL)+usualLabelBytes), sh, q.SQL, r.Original, q.Role)
 }
 
@@ -88,7 +93,7 @@ func (b *Backend) beginWrite(p *ShardSession, sh *discovery.Shard, pl *plan.Plan
 		return nil
 	}
 	if b.Tx.lastWriter != p {
-		first = p.endRun()
+		first = b.endRun(p)
 	}
 	b.Tx.lastWriter = p
 	p.lastWrite = b.cfg.Clock.Now()
@@ -99,14 +104,15 @@ func (b *Backend) beginWrite(p *ShardSession, sh *discovery.Shard, pl *plan.Plan
 }
 
 // endRun returns the statements that give a stamp to the rows on p that lack one.
-func (p *ShardSession) endRun() []string {
-	marker := stamp.Savepoint{Kind: stamp.Run, Stamp: p.unstamped}
+func (b *Backend) endRun(p *ShardSession) []string {
+	savepoint := stamp.Savepoint{Kind: stamp.Run, Stamp: p.unstamped}
 	p.unstamped = 0
-	if marker.Stamp == 0 || !p.wrote {
+	if savepoint.Stamp == 0 || !p.wrote {
 		return nil
 	}
+	name := savepoint.Name(b.cfg.MarkerKey())
 	// A server searches all savepoints of a transaction whenever it sets one.
-	statements := []string{marker.SQL(), "RELEASE SAVEPOINT " + marker.Name()}
+	statements := []string{"SAVEPOINT " + name, "RELEASE SAVEPOINT " + name}
 	for _, sql := range statements {
 		p.appendRedo(redo.Statement{SQL: []byte(sql)})
 	}
@@ -123,14 +129,14 @@ func (p *ShardSession) prepend(statements ...string) {
 
 // beforeSavepoint must precede a savepoint on p. A rollback to it would remove a later stamp from
 // the binlog, but not the rows that need it.
-func (p *ShardSession) beforeSavepoint() { p.prepend(p.endRun()...) }
+func (b *Backend) beforeSavepoint(p *ShardSession) { p.prepend(b.endRun(p)...) }
 
 // stampBranches precedes the atomic commit of the writers.
 func (b *Backend) stampBranches(writers []*ShardSession) {
 	for _, p := range writers {
 		// Rows that no stamp follows are merged last.
 		if p != b.Tx.lastWriter {
-			p.prepend(p.endRun()...)
+			p.prepend(b.endRun(p)...)
 		}
 	}
 }
@@ -138,7 +144,7 @@ func (b *Backend) stampBranches(writers []*ShardSession) {
 // stampCommit precedes the COMMIT on p, after all checks of other shards.
 func (b *Backend) stampCommit(p *ShardSession) {
 	if p.lastWrite != 0 {
-		p.prepend(stamp.Savepoint{Kind: stamp.Commit, Stamp: b.cfg.Clock.Now()}.SQL())
+		p.prepend(stamp.Savepoint{Kind: stamp.Commit, Stamp: b.cfg.Clock.Now()}.SQL(b.cfg.MarkerKey()))
 	}
 }
 

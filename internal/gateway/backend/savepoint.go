@@ -25,7 +25,7 @@ func (b *Backend) Savepoint(name string) error {
 	// A shard that joins later gets the savepoint from beginStatements.
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
-			p.beforeSavepoint()
+			b.beforeSavepoint(p)
 			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
 				return err
 			}

@@ -370,7 +370,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 	var requests []request
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
-			p.beforeSavepoint()
+			b.beforeSavepoint(p)
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
 			saved[p] = replayState{p.redo.Size(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 		}

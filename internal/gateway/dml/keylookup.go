@@ -9,7 +9,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -343,7 +342,7 @@ func (l *keyLookup) onParts(n int, f func(int) error) error {
 // engine, which changes the order of some errors.
 func (t *storedTable) checksKeysInSQL() bool {
 	db := t.env.Catalog.Database(t.table.Database.Name)
-	return db != nil && db.Flavor.Has(flavor.SQLForeignKeys)
+	return db != nil && db.KeysInSQL
 }
 
 // describeKey returns a key as the messages of servers print it. t is either of its tables.

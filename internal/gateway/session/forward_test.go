@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -276,7 +277,7 @@ func startGateway(t testing.TB, server func(testing.TB) string) (string, *topo.T
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}),
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
-			HotKeys: hotkeys.New(),
+			HotKeys: hotkeys.New(), MarkerKey: marker.Following(func() string { return "secret" }),
 		},
 		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
 		Accounts: logins.NewDirectory(0), Rules: new(rules.Set),

@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
-	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 // comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
@@ -121,7 +120,7 @@ func (s *Session) prepareOnce(t *text) error {
 	}
 	// Sessions that prepare the same text share its handles on the pooled connections.
 	if st.Plan != nil && s.back.Labels(p) {
-		d.sql = label.Append(nil, d.sql, s.user.login.User, nil, d.sql)
+		d.sql = s.back.Author().Prepared(d.sql)
 	}
 	st.Text = s.shared.Prepared.Table.Retain(string(d.sql))
 	params, cols, err := s.back.Describe(d.to, st.Text)

@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -221,12 +220,8 @@ func (s *Session) runStages(st *statement) error {
 	if st.local {
 		return s.runLocal(st)
 	}
-	// The gateway cannot add its own label to the statements in a definition or a compound
-	// statement.
-	mayContainCode := q.plan.Class == plan.DDL || q.plan.Class == plan.Other
-	if mayContainCode && stamp.IsImitated(st.sql) {
-		return s.fail(errcode.New(errcode.Unsupported, "a comment like a gateway's label in this statement",
-			"remove the comment that starts with /* pelorus"))
+	if err := s.checkDDLForBinlog(q); err != nil {
+		return s.fail(err)
 	}
 	if err := s.enterFence(q, planned); err != nil {
 		return s.fail(err)

@@ -1,17 +1,26 @@
 // Package ddlnote defines what Pelorus writes into a shard's binlog about a DDL statement, so that
 // a merged binlog can show the statement once, or not at all. See docs/design/merged-binlog.md.
 //
-// A note is a comment at the end of the statement. Servers generate the logged text of DROP TABLE,
-// CREATE TABLE ... SELECT, views and stored code anew, without comments. For those, and for all
-// statements of a session, a mark in the session's settings gives the Scope.
+// A statement's note is in its seal, which is a final comment that also authenticates the text
+// before it. Servers generate the logged text of DROP TABLE, views and stored code anew, without
+// comments. For those, a mark in the session's settings gives the Scope. Seals and marks are valid
+// only for the connection that they were made for; see docs/design/markers.md.
 package ddlnote
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/json"
-	"strconv"
+	"fmt"
+	"slices"
 	"strings"
+	"unicode"
+
+	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Scope says which shards run a statement, and which of them have rows that it affects. The values
@@ -41,28 +50,6 @@ func ScopeOf(shards int) Scope {
 	return Alone
 }
 
-// markBase plus a Scope is the mark's value of auto_increment_offset. Servers log that variable
-// with each statement, and setting it needs no privilege. They ignore an offset above
-// auto_increment_increment, so no application has a use for these values.
-const markBase = 65520
-
-// Mark returns an assignment for a SET statement that gives a session's statements the scope.
-func (s Scope) Mark() string {
-	return "SESSION auto_increment_offset = " + strconv.Itoa(markBase+int(s))
-}
-
-// HideSQL returns a statement that keeps all further DDL of a session out of merged binlogs, except
-// for statements with a note.
-func HideSQL() string { return "SET SESSION auto_increment_increment = 1, " + Hidden.Mark() }
-
-// FromMark returns the scope of a statement that was logged with an auto_increment_offset.
-func FromMark(offset uint16) Scope {
-	if offset < markBase || offset > markBase+uint16(Copy) {
-		return Unknown
-	}
-	return Scope(offset - markBase)
-}
-
 // Note describes the statement that it follows. Binlogs have it as JSON, so fields may be added
 // but not renamed.
 type Note struct {
@@ -83,6 +70,8 @@ type Note struct {
 	TimeZone string `json:"time_zone,omitempty"`
 	// Stop, if set, says why no statement gives a replica the same rows. Replicas stop there.
 	Stop string `json:"stop,omitempty"`
+	// Client is set if a client has written the statement.
+	Client *Client `json:"client,omitempty"`
 }
 
 // Subject is a table by the name of its database on the servers. Without Table, it is the database.
@@ -91,56 +80,199 @@ type Subject struct {
 	Table    string `json:"table,omitempty"`
 }
 
-// Gateways refuse any statement with "_pelorus" outside a string, so no client can write a note.
-// The line break ends a comment that the statement may end with.
-const opening, closing = "\n/* _pelorus:note ", " */"
+// Client describes the session of a client's statement.
+type Client struct {
+	// Database is its default database on the server. The same text would change other tables in
+	// another one.
+	Database []byte `json:"database"`
+}
 
-// Comment returns the text to append to a statement, which must not end with a semicolon.
-func (n Note) Comment() string {
+// IsZero reports whether the note says nothing.
+func (n Note) IsZero() bool { return n.Scope == Unknown && n.Subject == nil }
+
+// JSON returns the note for FromJSON.
+func (n Note) JSON() []byte {
 	encoded, _ := json.Marshal(n) // cannot fail
-	// This alphabet has no slash, and so cannot end the comment.
-	return opening + base64.RawURLEncoding.EncodeToString(encoded) + closing
+	return encoded
 }
 
-// Carrier returns a statement that only writes the note into the binlog. It locks no table, and all
-// other readers ignore it. database is a name on the server, as SQL.
-func (n Note) Carrier(database string) string {
-	// The first comment is a move.RelatedComment.
-	return "/* pelorus:related note */ DROP PROCEDURE IF EXISTS " + database + "._pelorus_note" + n.Comment()
-}
-
-// Cut divides a logged text into the statement and a result of Comment, which may be "".
-func Cut(text string) (statement, comment string) {
-	if !strings.HasSuffix(text, closing) {
-		return text, ""
-	}
-	// A quote after the opening shows that it is part of a string.
-	at := strings.LastIndex(text, opening)
-	if at < 0 || strings.ContainsAny(text[at:], "'\"`") {
-		return text, ""
-	}
-	return text[:at], text[at:]
-}
-
-// Parse is the inverse of Comment. It returns the zero Note for any other text.
-func Parse(comment string) Note {
-	encoded := strings.TrimSuffix(strings.TrimPrefix(comment, opening), closing)
-	decoded, err := base64.RawURLEncoding.DecodeString(encoded)
+// FromJSON is the inverse of JSON. It returns the zero Note for any other text.
+func FromJSON(encoded []byte) Note {
 	var n Note
-	if err != nil || json.Unmarshal(decoded, &n) != nil || n.Scope > Copy {
+	if json.Unmarshal(encoded, &n) != nil || n.Scope > Copy {
 		return Note{}
 	}
 	return n
 }
 
-// SubjectOf returns the subject of a statement's note, or nil. It allocates nothing for a statement
-// without a note.
-func SubjectOf(statement []byte) *Subject {
-	const maxBytes = 1024 // of a note that has only a subject
-	end := statement[max(0, len(statement)-maxBytes):]
-	if !bytes.Contains(end, []byte(opening)) {
+// encode returns the note in an alphabet that has no slash, and so cannot end a comment.
+func (n Note) encode() string { return base64.RawURLEncoding.EncodeToString(n.JSON()) }
+
+func decode(encoded string) Note {
+	decoded, _ := base64.RawURLEncoding.DecodeString(encoded) // FromJSON rejects a part
+	return FromJSON(decoded)
+}
+
+const (
+	// ownPrefix starts all comments that Pelorus puts before a statement for the readers of the
+	// binlog, such as move.RelatedComment.
+	ownPrefix = "/* pelorus:"
+	// A seal is opening, the encoded note, a space, the tag and closing. The line break ends a
+	// comment that the statement may end with.
+	opening, closing = "\n/* _pelorus:note ", " */"
+)
+
+// Session signs the statements of one connection to a server.
+type Session struct {
+	Key *marker.Key
+	// Thread is the server's ID of the connection, which it logs with each DDL statement.
+	Thread uint32
+	// Mode is that in which the server reads the statements.
+	Mode parse.Mode
+}
+
+// Seal returns a statement with a note. sql must not end with a semicolon.
+func (s Session) Seal(sql string, n Note) string {
+	encoded, thread := n.encode(), s.Thread
+	// A server logs no connection ID with the text before row events.
+	if n.describesRows() {
+		thread = 0
+	}
+	tag := s.Key.Sign(digestOfSeal(thread, marker.ToSign([]byte(sql), s.Mode), []byte(encoded)))
+	return sql + opening + encoded + " " + string(tag.Append(nil)) + closing
+}
+
+// describesRows reports whether the note only names the table that the rows of an INSERT are for.
+func (n Note) describesRows() bool { return n.Scope == Unknown && n.Subject != nil }
+
+func digestOfSeal(thread uint32, signed, encoded []byte) marker.Digest {
+	return marker.Sum("seal", binary.BigEndian.AppendUint32(nil, thread), signed, encoded)
+}
+
+// unseal returns a logged text without its seal, and the note. isSealed is false unless one of the
+// keys has signed the text for the connection.
+func unseal(keys marker.Keyring, thread uint32, logged []byte) (sql []byte, _ Note, isSealed bool) {
+	body, isClosed := bytes.CutSuffix(logged, []byte(closing))
+	if !isClosed {
+		return logged, Note{}, false
+	}
+	at := bytes.LastIndex(body, []byte(opening))
+	if at < 0 {
+		return logged, Note{}, false
+	}
+	encoded, tag, _ := bytes.Cut(body[at+len(opening):], []byte(" "))
+	if !marker.Verify(keys, digestOfSeal(thread, marker.Signed(body[:at]), encoded), tag) {
+		return logged, Note{}, false
+	}
+	return body[:at], decode(string(encoded)), true
+}
+
+// Mark returns the assignments for a SET statement that give the scope to x, a statement whose
+// comments the servers do not log. The caller must restore both variables right after x, which
+// must insert no rows.
+//
+// Servers log auto_increment_increment and auto_increment_offset with each statement, and setting
+// them needs no privilege. Together they hold 32 bits of a tag. Each guess costs a client one
+// logged DDL statement.
+func (s Session) Mark(scope Scope, x *parse.DDLStmt) string {
+	increment, offset := markValues(s.Key, digestOfMark(s.Thread, scope, x))
+	return fmt.Sprintf("SESSION auto_increment_increment = %d, SESSION auto_increment_offset = %d", increment, offset)
+}
+
+func markValues(key *marker.Key, d marker.Digest) (increment, offset uint16) {
+	tag := key.Sign(d)
+	// A server accepts no 0, and logs neither variable if both are 1.
+	return max(binary.BigEndian.Uint16(tag[:]), 2), max(binary.BigEndian.Uint16(tag[2:]), 1)
+}
+
+func digestOfMark(thread uint32, scope Scope, x *parse.DDLStmt) marker.Digest {
+	head := append(binary.BigEndian.AppendUint32(nil, thread), byte(scope))
+	// Only Pelorus' own accounts hide statements, and no client sees their sessions.
+	if scope == Hidden {
+		return marker.Sum("mark", head)
+	}
+	// A client can see the mark of its own statement, so that must not fit any other. The server
+	// may log the names in another order, case and character set.
+	names := []string{asciiLetters(x.Name.Name.Name)}
+	if x.Name.Name.Name == "" && len(x.Tables) > 0 {
+		names = nil
+		for _, t := range x.Tables {
+			names = append(names, asciiLetters(t.Name.Name))
+		}
+	}
+	return marker.Sum("mark", head, []byte(x.Verb), []byte(x.Object), []byte(slices.Min(names)))
+}
+
+// asciiLetters returns the ASCII characters of a name in lower case.
+func asciiLetters(name string) string {
+	return strings.ToLower(strings.Map(func(r rune) rune {
+		if r > unicode.MaxASCII {
+			return -1
+		}
+		return r
+	}, name))
+}
+
+// scopeOfMark returns the scope that a statement's settings give it, or Unknown.
+func scopeOfMark(keys marker.Keyring, q *event.Query, mode parse.Mode) (found Scope) {
+	if q.AutoIncrementIncrement <= 1 {
+		return Unknown
+	}
+	candidates := []Scope{Hidden}
+	x := parseDDL(q.Text, mode)
+	if x != nil && !KeepsComments(x) {
+		candidates = append(candidates, Alone, Shared, Home, Copy)
+	}
+	keys.Any(func(key *marker.Key) bool {
+		for _, scope := range candidates {
+			increment, offset := markValues(key, digestOfMark(q.Thread, scope, x))
+			if increment == q.AutoIncrementIncrement && offset == q.AutoIncrementOffset {
+				found = scope
+				return true
+			}
+		}
+		return false
+	})
+	return found
+}
+
+// Opened is a logged statement whose markers have been verified.
+type Opened struct {
+	// Text lacks a valid seal. It starts with "/* pelorus:" only if Pelorus has written that
+	// comment. A client's imitation has a space before it.
+	Text []byte
+	// Note is zero if the statement has neither a seal nor a mark.
+	Note Note
+	// IsMarked is true if the session's auto_increment variables are a mark, and not its settings.
+	IsMarked bool
+}
+
+// Open verifies the markers of a statement that the server has read in mode. Every reader of a
+// binlog must call it before it looks for a comment of Pelorus. The result may refer to q.
+func Open(keys marker.Keyring, q *event.Query, mode parse.Mode) Opened {
+	text, note, isSealed := unseal(keys, q.Thread, q.Text)
+	if note.Client != nil && !bytes.Equal(note.Client.Database, q.Database) {
+		text, note, isSealed = q.Text, Note{}, false
+	}
+	out := Opened{Text: bytes.TrimSpace(text), Note: note}
+	isOwnText := isSealed && note.Client == nil
+	if !isOwnText && bytes.HasPrefix(out.Text, []byte(ownPrefix)) {
+		out.Text = append([]byte{' '}, out.Text...)
+	}
+	if scope := scopeOfMark(keys, q, mode); scope != Unknown {
+		out.Note.Scope = cmp.Or(note.Scope, scope)
+		out.IsMarked = true
+	}
+	return out
+}
+
+// SubjectOf returns the subject of the note in the text before row events, or nil. It allocates
+// nothing for a statement without a note.
+func SubjectOf(keys marker.Keyring, statement []byte) *Subject {
+	const maxBytes = 1024 // of a seal that has only a subject
+	if !bytes.Contains(statement[max(0, len(statement)-maxBytes):], []byte(opening)) {
 		return nil
 	}
-	_, comment := Cut(string(end))
-	return Parse(comment).Subject
+	_, note, _ := unseal(keys, 0, statement)
+	return note.Subject
 }

@@ -9,11 +9,13 @@ package stamp
 import (
 	"bytes"
 	"cmp"
+	"encoding/hex"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
@@ -51,55 +53,64 @@ type Label struct {
 	// Stamp is when it sent the statement.
 	Stamp int64
 	Role  Role
+	// Place is where it sent the statement. It is zero for a prepared statement.
+	Place Place
+}
+
+// Place identifies a database on one shard.
+type Place [12]byte
+
+// PlaceOf returns the Place of a database, which is given by its name on the servers.
+func PlaceOf(shard, database string) Place {
+	d := marker.Sum("place", []byte(shard), []byte(database))
+	return Place(d[:])
+}
+
+// At returns the label for the rows that its statement has changed in one place. A client can see
+// the gateway's statement, and have stored code repeat it in another database or on another shard.
+// The role therefore counts only where the gateway has sent it.
+func (l Label) At(rows Place) Label {
+	if l.Place != (Place{}) && l.Place != rows {
+		l.Role = Plain
+	}
+	return l
 }
 
 // MaxMarkBytes is the greatest length of a result of AppendMark.
-const MaxMarkBytes = 16 + 1 + 8
+const MaxMarkBytes = 16 + 1 + 8 + 1 + 2*len(Place{})
 
-// AppendMark appends the mark for label.Append, which is STAMP.ROLE in hexadecimal. A Label without
-// a stamp has none.
+// AppendMark appends the mark for a label.Author, which is STAMP.ROLE.PLACE in hexadecimal. A Label
+// without a stamp has none.
 func (l Label) AppendMark(dst []byte) []byte {
 	if l.Stamp == 0 {
 		return dst
 	}
 	dst = strconv.AppendInt(dst, l.Stamp, 16)
-	return strconv.AppendUint(append(dst, '.'), uint64(l.Role), 16)
+	dst = strconv.AppendUint(append(dst, '.'), uint64(l.Role), 16)
+	return hex.AppendEncode(append(dst, '.'), l.Place[:])
 }
 
-// FromLabel reads the logged text of a statement. The result is zero if that has no valid label.
-func FromLabel(logged []byte) Label {
-	mark, labeled := label.Mark(logged)
+// FromLabel reads the logged text of a statement. The result is zero if that has no authentic
+// label.
+func FromLabel(keys marker.Keyring, logged []byte) Label {
+	parsed, labeled := label.Parse(keys, logged)
 	if !labeled {
 		return Label{}
 	}
 	// A prepared statement has one text for all executions. It is forwarded to a single shard.
-	if len(mark) == 0 {
+	if len(parsed.Mark) == 0 {
 		return Label{Role: Routed}
 	}
-	digits, roleDigits, _ := bytes.Cut(mark, []byte("."))
+	digits, rest, _ := bytes.Cut(parsed.Mark, []byte("."))
+	roleDigits, placeDigits, _ := bytes.Cut(rest, []byte("."))
 	stamp := parse(string(digits))
-	role, err := strconv.ParseUint(string(roleDigits), 16, 32)
-	if stamp == 0 || err != nil {
+	role, roleErr := strconv.ParseUint(string(roleDigits), 16, 32)
+	place, placeErr := hex.AppendDecode(nil, placeDigits)
+	isValid := stamp != 0 && len(place) == len(Place{})
+	if !isValid || roleErr != nil || placeErr != nil {
 		return Label{}
 	}
-	return Label{Stamp: stamp, Role: Role(role)}
-}
-
-// IsImitated reports whether a client's text contains a label with a stamp. If that ends a
-// statement in stored code, it is the last one that the server logs, and could hide the statement's
-// rows.
-func IsImitated(sql []byte) bool {
-	for {
-		end := bytes.Index(sql, []byte("*/"))
-		if end < 0 {
-			return false
-		}
-		end += len("*/")
-		if FromLabel(sql[:end]).Stamp != 0 {
-			return true
-		}
-		sql = sql[end:]
-	}
+	return Label{Stamp: stamp, Role: Role(role), Place: Place(place)}
 }
 
 // parse returns the stamp with the hexadecimal digits, or 0.
@@ -111,8 +122,7 @@ func parse(digits string) int64 {
 	return int64(stamp)
 }
 
-// Kind is the meaning of a savepoint, and the start of its name. Gateways refuse a client's
-// statement that has such a name.
+// Kind is the meaning of a savepoint, and the start of its name.
 type Kind string
 
 // The kinds of savepoints. A server logs one only after the transaction has logged rows, so each
@@ -132,18 +142,26 @@ type Savepoint struct {
 	Stamp int64
 }
 
-// Name returns the name of the savepoint, which needs no quotes.
-func (s Savepoint) Name() string { return string(s.Kind) + strconv.FormatInt(s.Stamp, 16) }
+// Name returns the name of the savepoint, which needs no quotes. It is the kind, the stamp in
+// hexadecimal and a tag, and has at most the 64 characters that a server allows.
+func (s Savepoint) Name(key *marker.Key) string {
+	name := strconv.AppendInt([]byte(s.Kind), s.Stamp, 16)
+	return string(key.Sign(marker.Sum("savepoint", name)).Append(name))
+}
 
 // SQL returns the statement that sets the savepoint.
-func (s Savepoint) SQL() string { return "SAVEPOINT " + s.Name() }
+func (s Savepoint) SQL(key *marker.Key) string { return "SAVEPOINT " + s.Name(key) }
 
-// FromSavepoint reads the logged name of a savepoint. The result is zero for any other savepoint.
-func FromSavepoint(logged string) Savepoint {
+// FromSavepoint reads the logged name of a savepoint. The result is zero for any savepoint that
+// none of the keys has signed.
+func FromSavepoint(keys marker.Keyring, logged string) Savepoint {
 	// The quotes depend on ANSI_QUOTES and sql_quote_show_create.
-	name := strings.Trim(logged, "`\"")
+	quoted := strings.Trim(logged, "`\"")
+	tagAt := max(0, len(quoted)-marker.TagLength)
+	name, tag := quoted[:tagAt], quoted[tagAt:]
 	for _, kind := range []Kind{Commit, Run, LostLocks} {
-		if digits, isKind := strings.CutPrefix(name, string(kind)); isKind {
+		digits, isKind := strings.CutPrefix(name, string(kind))
+		if isKind && marker.Verify(keys, marker.Sum("savepoint", []byte(name)), []byte(tag)) {
 			return Savepoint{Kind: kind, Stamp: parse(digits)}
 		}
 	}

@@ -9,40 +9,91 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/marker"
+	sqlparse "github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/undo/label"
 )
 
 func TestFromLabel(t *testing.T) {
-	for logged, want := range map[string]Label{
-		"DELETE FROM t":                              {},
-		"DELETE FROM t\n/* pelorus ann */":           {Role: Routed},
-		"DELETE FROM t\n/* pelorus ann:ff.5 */":      {Stamp: 255, Role: Routed | Copy},
-		"DELETE FROM t\n/* pelorus ann:ff.0 QUJD */": {Stamp: 255},
+	ann := label.Author{User: "ann", Key: marker.KeyOf("secret")}
+	stranger := label.Author{User: "ann", Key: marker.KeyOf("guess")}
+	keys := marker.Keys{marker.KeyOf("older"), ann.Key}
+	copied := Label{Stamp: 255, Role: Routed | Copy, Place: PlaceOf("80-", "shop")}
+	labeled := func(a label.Author, sql string) string {
+		return string(a.Append(nil, []byte(sql), copied.AppendMark(nil), nil))
+	}
+	genuine := labeled(ann, "DELETE FROM t")
+	prepared := string(ann.Prepared([]byte("DELETE FROM t WHERE s = '?' AND id IN (?, ?) LIMIT 5")))
+	executed := strings.Replace(prepared, "(?, ?)", "(-1, 'x')", 1)
+	for _, c := range []struct {
+		logged string
+		want   Label
+	}{
+		{"DELETE FROM t", Label{}},
+		{genuine, copied},
+		{executed, Label{Role: Routed}},
+		// A server changes these texts before it logs them.
+		{labeled(ann, " \n\xa0DELETE FROM t")[3:], copied},
+		{strings.Replace(labeled(ann, "DO 1 /*!99999 +1 */"), "!", " ", 1), copied},
 		// Only the gateway's label counts, which is the last.
-		"DO 1\n/* pelorus x:1.8 */\n/* pelorus ann */": {Role: Routed},
-		"DO '\n/* pelorus x:1.8 */'":                   {},
-		// Nothing of a damaged label is believed.
-		"DO 1\n/* pelorus x:-1.8 */":               {},
-		"DO 1\n/* pelorus x:8000000000000000.8 */": {},
-		"DO 1\n/* pelorus x:1 */":                  {},
+		{string(ann.Prepared([]byte(genuine))), Label{Role: Routed}},
+		{"DO '" + genuine + "'", Label{}},
+		// A client can neither make a label, nor change one, nor move one to another statement.
+		{"DELETE FROM t\n/* pelorus ann:ff.5 */", Label{}},
+		{labeled(stranger, "DELETE FROM t"), Label{}},
+		{strings.Replace(genuine, ":ff.5", ":ff.9", 1), Label{}},
+		{strings.Replace(genuine, "ann", "bob", 1), Label{}},
+		{strings.Replace(genuine, "FROM t", "FROM u", 1), Label{}},
+		{strings.Replace(executed, "FROM t", "FROM u", 1), Label{}},
+		{strings.Replace(executed, "LIMIT 5", "LIMIT 6", 1), Label{}},
+		{strings.Replace(labeled(ann, "DO 1 /* 50000 +1 */"), "/* 5", "/*!5", 1), Label{}},
 	} {
-		if got := FromLabel([]byte(logged)); got != want {
-			t.Errorf("%q gives %+v, want %+v", logged, got, want)
+		if got := FromLabel(keys, []byte(c.logged)); got != c.want {
+			t.Errorf("%q gives %+v, want %+v", c.logged, got, c.want)
+		}
+	}
+
+	for place, want := range map[Place]Role{
+		PlaceOf("80-", "shop"): copied.Role, PlaceOf("-80", "shop"): Plain, PlaceOf("80-", "other"): Plain,
+	} {
+		if got := copied.At(place).Role; got != want {
+			t.Errorf("rows at %x have the role %d, want %d", place, got, want)
 		}
 	}
 }
 
+func TestLabelingAllocatesNothing(t *testing.T) {
+	key := marker.Following(func() string { return "secret" })
+	sql, dst := []byte("UPDATE t SET n = n + 1 WHERE id = 1"), make([]byte, 0, 256)
+	// The race detector makes a sync.Pool drop some of its values.
+	fewest := math.MaxFloat64
+	for range 20 {
+		fewest = min(fewest, testing.AllocsPerRun(1, func() {
+			var mark [MaxMarkBytes]byte
+			l := Label{Stamp: 1, Place: PlaceOf("80-", "shop")}
+			label.Author{User: "ann", Key: key()}.Append(dst, sql, l.AppendMark(mark[:0]), sql)
+		}))
+	}
+	if fewest != 0 {
+		t.Errorf("a label takes %v allocations", fewest)
+	}
+}
+
 func TestFromSavepoint(t *testing.T) {
+	key := marker.KeyOf("secret")
+	commit := Savepoint{Commit, 255}.Name(key)
 	for logged, want := range map[string]Savepoint{
-		"`_pelorus_commit_ff`":    {Commit, 255},
-		`"_pelorus_run_10"`:       {Run, 16},
-		"_pelorus_lost_locks_0":   {Kind: LostLocks},
-		"`_pelorus_commit_-1`":    {Kind: Commit},
-		"`active_record_1`":       {},
-		"`my_pelorus_commit_ff`":  {},
-		"`_pelorus_statement_ff`": {},
+		"`" + commit + "`":                             {Commit, 255},
+		`"` + Savepoint{Run, 16}.Name(key) + `"`:       {Run, 16},
+		Savepoint{Kind: LostLocks}.Name(key):           {Kind: LostLocks},
+		"`active_record_1`":                            {},
+		"`_pelorus_commit_ff`":                         {},
+		"my" + commit:                                  {},
+		strings.Replace(commit, "_ff", "_fe", 1):       {},
+		strings.Replace(commit, "commit", "run", 1):    {},
+		Savepoint{Commit, 255}.Name(marker.KeyOf("x")): {},
 	} {
-		if got := FromSavepoint(logged); got != want {
+		if got := FromSavepoint(marker.Keys{key}, logged); got != want {
 			t.Errorf("%s gives %+v, want %+v", logged, got, want)
 		}
 	}
@@ -74,30 +125,30 @@ func FuzzStamp(f *testing.F) {
 	f.Add("BEGIN DO 1 /* a */\n/* pelorus */:1.8 */;\n/* pelorus :1.8 */; END", "", int64(0), uint32(0))
 	f.Add("_pelorus_commit_", "", int64(1), uint32(0))
 	f.Fuzz(func(t *testing.T, sql, user string, at int64, role uint32) {
-		if FromLabel([]byte(sql)).Stamp < 0 || FromSavepoint(sql).Stamp < 0 || OfTransaction(sql) < 0 {
+		key := marker.KeyOf("secret")
+		keys := marker.Keys{key}
+		if FromLabel(keys, []byte(sql)) != (Label{}) || FromSavepoint(keys, sql) != (Savepoint{}) {
+			t.Errorf("a client's text %q is taken for a marker", sql)
+		}
+		if OfTransaction(sql) < 0 {
 			t.Errorf("%q has a negative stamp", sql)
-		}
-		if FromSavepoint(sql).Kind != "" && !strings.Contains(sql, "_pelorus") {
-			t.Errorf("a client may set savepoint %q", sql)
-		}
-		for end := range len(sql) + 1 { // a statement in stored code can end anywhere
-			if FromLabel([]byte(sql[:end])).Stamp != 0 && !IsImitated([]byte(sql)) {
-				t.Errorf("the label in %q is overlooked", sql)
-			}
 		}
 		if at <= 0 {
 			return
 		}
-		want := Label{Stamp: at, Role: Role(role)}
+		want := Label{Stamp: at, Role: Role(role), Place: PlaceOf("-", user)}
 		mark := want.AppendMark(nil)
-		logged := label.Append(nil, []byte(sql), user, mark, []byte(user))
-		if got := FromLabel(logged); got != want || len(mark) > MaxMarkBytes {
+		logged := label.Author{User: user, Key: key}.Append(nil, []byte(sql), mark, []byte(user))
+		// A server runs no text with an open comment or string, and so logs none.
+		isLogged := sqlparse.Tokenizes([]byte(sql), sqlparse.Mode{}) && sqlparse.Tokenizes(logged, sqlparse.Mode{})
+		got := FromLabel(keys, sqlparse.AsLogged(logged, sqlparse.Mode{}))
+		if isLogged && got != want || len(mark) > MaxMarkBytes {
 			t.Errorf("%q gives %+v, want %+v", logged, got, want)
 		}
 		const maxNameLength = 64
 		for _, s := range []Savepoint{{Commit, at}, {Run, at}, {LostLocks, at}} {
-			if got := FromSavepoint("`" + s.Name() + "`"); got != s || len(s.Name()) > maxNameLength {
-				t.Errorf("%s gives %+v", s.Name(), got)
+			if got := FromSavepoint(keys, "`"+s.Name(key)+"`"); got != s || len(s.Name(key)) > maxNameLength {
+				t.Errorf("%s gives %+v", s.Name(key), got)
 			}
 		}
 	})

@@ -1,8 +1,6 @@
 package statement
 
 import (
-	"bytes"
-	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -33,14 +31,15 @@ type logged struct {
 // describe returns a new entry for a statement, and its scope. The entry is nil if the statement
 // has no part in the log.
 func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
-	text, comment := ddlnote.Cut(string(in.GetText()))
+	text := string(in.GetText())
 	l := logged{
-		State: state, Input: in, note: ddlnote.Parse(comment), session: event.ParseSettings(in.GetStatusVariables()),
+		State: state, Input: in, note: ddlnote.FromJSON(in.GetNote()),
+		session: event.ParseSettings(in.GetStatusVariables()),
 	}
 	l.mode = tailer.Statement{Session: l.session, MariaDB: state.MariaDB}.Mode()
-	scope := cmp.Or(l.note.Scope, ddlnote.FromMark(l.session.AutoIncrementOffset))
+	scope := l.note.Scope
 	isHousekeeping := strings.HasPrefix(text, move.ChangeComment) || strings.HasPrefix(text, move.RelatedComment)
-	if scope == ddlnote.Hidden || isHousekeeping && l.note.Scope == ddlnote.Unknown {
+	if scope == ddlnote.Hidden || isHousekeeping && scope == ddlnote.Unknown {
 		return nil, scope, nil
 	}
 
@@ -83,6 +82,11 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 	}
 	var err error
 	e.Output, err = l.output(texts)
+	if scope == ddlnote.Unknown && ddl.RemovesRows(x) && len(e.Tables) > 0 {
+		table := e.Tables[0]
+		e.IfPartial = []Output{stop(in.Committed, state.Keyspace.ClientName(table.Database),
+			"only some shards have removed rows of "+table.Name+" with DDL")}
+	}
 	return e, scope, err
 }
 
@@ -111,12 +115,16 @@ func (l logged) describeNote(e *entry, scope ddlnote.Scope) (err error) {
 
 // describeOther completes the entry of a statement that has no tree, or returns nil.
 func (l logged) describeOther(e *entry, src []byte) *entry {
-	if !mergedlog.IsUserDatabase(l.GetDatabase()) || bytes.Contains(src, []byte(flavor.Sidecar)) {
+	tokens := parse.Lexemes(src, l.mode)
+	namesSidecar := slices.ContainsFunc(tokens, func(t parse.Lexeme) bool {
+		return strings.HasPrefix(t.Name, flavor.Sidecar)
+	})
+	if !mergedlog.IsUserDatabase(l.GetDatabase()) || namesSidecar {
 		return nil
 	}
 	database := l.Keyspace.ClientName(l.GetDatabase())
 	e.Objects = []object{{Database: fold(l.GetDatabase())}}
-	switch tokens := parse.Lexemes(src, l.mode); {
+	switch {
 	case tokens.Is("INSERT", "REPLACE", "UPDATE", "DELETE", "LOAD", "SELECT", "WITH"):
 		e.Output = []Output{stop(l.Committed, database, "shard "+l.Shard+" has logged a write without its rows")}
 	case tokens.Starts("RENAME", "TABLE"), tokens.Is("TRUNCATE"):

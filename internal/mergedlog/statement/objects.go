@@ -165,7 +165,7 @@ func breaksOldRows(x *parse.DDLStmt) bool {
 		case *parse.DropClause:
 			return c.Part != parse.PartIndex && c.Part != parse.PartCheck
 		case *parse.PartitionClause:
-			return slices.Contains([]string{"DROP", "TRUNCATE", "EXCHANGE", "CONVERT"}, c.Verb)
+			return ddl.RemovesPartitionRows(c)
 		case *parse.ChangeClause, *parse.ConvertClause:
 			return true
 		}

@@ -90,6 +90,10 @@ type entry struct {
 	IsReady   bool     `json:",omitempty"`
 	IsWritten bool     `json:",omitempty"`
 	Output    []Output `json:",omitempty"`
+	// IfPartial precedes Output unless all shards have logged the statement, which Copies counts. A
+	// replica that ran it would also lose the rows of the other shards.
+	IfPartial []Output `json:",omitempty"`
+	Copies    int      `json:",omitempty"`
 
 	// isHolding is true if Holds has kept a transaction back because of the entry.
 	isHolding bool
@@ -180,6 +184,7 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 	}
 	e := t.entries[at]
 	e.pass(in.Shard)
+	e.Copies++
 	if scope == ddlnote.Alone || scope == ddlnote.Home {
 		e.IsReady = true
 		e.Breaks = false // no other shard has rows
@@ -249,8 +254,12 @@ func (t *Tracker) release(state State) (due []Output) {
 		switch {
 		case e.IsWritten:
 		case (e.IsReady || isEverywhere) && !waiting.overlaps(e.Objects):
+			if e.Copies < len(state.Shards) {
+				due = append(due, e.IfPartial...)
+			}
 			due = append(due, e.Output...)
 			e.Output = nil
+			e.IfPartial = nil
 			e.IsWritten = true
 			// A new database of this name can have another home.
 			if len(e.Tables) == 1 && e.Tables[0].Name == "" {
@@ -405,6 +414,21 @@ func (t *Tracker) Before(state func() State, shard string, committed uint32, tab
 	}
 	if isForced {
 		due = append(due, t.release(state())...)
+	}
+	return due
+}
+
+// Unlabeled returns the statements that must precede a transaction which a shard has logged without
+// the labels of its statements. Some of its rows may be ones that a replica changes by itself, so
+// the replicas of their databases must stop.
+func Unlabeled(keyspace *mergedlog.Keyspace, shard string, committed uint32, tables []Table) (due []Output) {
+	var databases []string
+	for _, t := range tables {
+		if t.Database != "" && !slices.Contains(databases, t.Database) {
+			databases = append(databases, t.Database)
+			due = append(due, stop(committed, keyspace.ClientName(t.Database),
+				"the server of shard "+shard+" was set to log rows without their statements"))
+		}
 	}
 	return due
 }

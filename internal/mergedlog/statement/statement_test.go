@@ -1,7 +1,6 @@
 package statement
 
 import (
-	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
@@ -71,22 +70,22 @@ func (s *script) want(got []Output, want []string) {
 	}
 }
 
-// settings returns status variables with flags, and the mark of a scope.
-func settings(scope ddlnote.Scope) []byte {
-	const flagsCode, autoIncrementCode, markBase = 0, 3, 65520
-	variables := []byte{flagsCode, 0, 0, 0, 0}
-	if scope == ddlnote.Unknown {
-		return variables
-	}
-	return binary.LittleEndian.AppendUint16(append(variables, autoIncrementCode, 1, 0), markBase+uint16(scope))
+// noteSeparator divides the text of a statement in these tests from its note.
+const noteSeparator = "\x00note "
+
+func withNote(text string, note ddlnote.Note) string {
+	return text + noteSeparator + string(note.JSON())
 }
 
 func (s *script) passIn(shard, database, text string, variables []byte) []Output {
 	s.t.Helper()
 	s.restart()
+	text, note, _ := strings.Cut(text, noteSeparator)
 	out, err := s.tracker.Pass(s.state, Input{
 		Shard: shard, Received: s.now,
-		Statement: &changev1.Statement{Database: &database, Text: []byte(text), StatusVariables: variables},
+		Statement: &changev1.Statement{
+			Database: &database, Text: []byte(text), StatusVariables: variables, Note: []byte(note),
+		},
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -96,16 +95,16 @@ func (s *script) passIn(shard, database, text string, variables []byte) []Output
 
 func (s *script) pass(shard, text string, want ...string) {
 	s.t.Helper()
-	s.marked(shard, ddlnote.Unknown, text, want...)
+	s.want(s.passIn(shard, "shop", text, nil), want)
 }
 
 func (s *script) marked(shard string, scope ddlnote.Scope, text string, want ...string) {
 	s.t.Helper()
-	s.want(s.passIn(shard, "shop", text, settings(scope)), want)
+	s.pass(shard, noted(text, scope, ""), want...)
 }
 
 func noted(text string, scope ddlnote.Scope, id string) string {
-	return text + ddlnote.Note{Scope: scope, ID: id}.Comment()
+	return withNote(text, ddlnote.Note{Scope: scope, ID: id})
 }
 
 func (s *script) wantHeld(shard, table string, want bool) {
@@ -156,6 +155,15 @@ func TestTracker(t *testing.T) {
 			s.pass(left, shared(alter, "1")) // a repeated step
 			s.wantEmpty()
 		},
+		"stored code truncates one shard": func(s *script) {
+			s.pass(right, truncate)
+			s.idle(time.Minute, "STOP", truncate)
+		},
+		"stored code truncates all shards": func(s *script) {
+			s.pass(right, truncate)
+			s.pass(left, truncate, truncate)
+			s.wantEmpty()
+		},
 		"an index does not wait": func(s *script) {
 			s.pass(right, shared(index, "1"), index)
 			s.wantHeld(right, "t", false)
@@ -204,7 +212,7 @@ func TestTracker(t *testing.T) {
 		},
 		"a statement of the home precedes one that another shard has passed": func(s *script) {
 			s.pass(right, shared(alter, "1"))
-			s.pass(left, truncate, truncate)
+			s.pass(left, "ALTER TABLE t DROP b", "ALTER TABLE t DROP b")
 			s.pass(left, shared(alter, "1"), alter)
 			s.wantEmpty()
 		},
@@ -270,10 +278,10 @@ func TestTracker(t *testing.T) {
 			const table = "CREATE TABLE gone.t (id INT)"
 			for _, home := range s.state.Shards {
 				s.pass(home, table, table)
-				s.pass(home, "DROP DATABASE gone"+ddlnote.Note{
+				s.pass(home, withNote("DROP DATABASE gone", ddlnote.Note{
 					Scope: ddlnote.Alone, ID: home, Subject: &ddlnote.Subject{Database: "gone"},
 					SQL: [][]byte{[]byte("DROP DATABASE `gone`")},
-				}.Comment(), "DROP DATABASE `gone`")
+				}), "DROP DATABASE `gone`")
 			}
 			s.wantEmpty()
 		},
@@ -285,8 +293,10 @@ func TestTracker(t *testing.T) {
 		},
 		"a shard cannot get too far ahead": func(s *script) {
 			for i := range maxEntries {
-				text := shared(fmt.Sprintf("CREATE TABLE t%d (id INT)", i), fmt.Sprint(i))
-				in := Input{Shard: left, Statement: &changev1.Statement{Database: new("shop"), Text: []byte(text)}}
+				in := Input{Shard: left, Statement: &changev1.Statement{
+					Database: new("shop"), Text: fmt.Appendf(nil, "CREATE TABLE t%d (id INT)", i),
+					Note: ddlnote.Note{Scope: ddlnote.Shared, ID: fmt.Sprint(i)}.JSON(),
+				}}
 				if _, err := s.tracker.Pass(s.state, in); err != nil {
 					s.t.Fatal(err)
 				}
@@ -312,8 +322,10 @@ var texts = [][2]string{
 	{"CREATE DEFINER=`plr_u_bob_x`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`dropped_user`@`%` VIEW v AS SELECT 1"},
 	{"CREATE DEFINER=`plr_owner`@`%` VIEW v AS SELECT 1", "CREATE DEFINER=`dropped_user`@`%` VIEW v AS SELECT 1"},
 	{"ALTER TABLE t COMMENT '\n/* _pelorus:note e30 */'", "ALTER TABLE t COMMENT '\n/* _pelorus:note e30 */'"},
-	{"ALTER TABLE t AUTO_INCREMENT = 5" + ddlnote.Note{Scope: ddlnote.Hidden}.Comment(), ""},
+	{noted("ALTER TABLE t AUTO_INCREMENT = 5", ddlnote.Hidden, ""), ""},
 	{"/* pelorus:change keys */ ALTER TABLE t DROP FOREIGN KEY k", ""},
+	{" /* pelorus:related x */ CREATE TABLE h (a INT)", "/* pelorus:related x */ CREATE TABLE h (a INT)"},
+	{"UPDATE t SET n = 1 /* _pelorus */", "STOP"},
 	{"CREATE TABLE _plr_abc_new LIKE t", ""},
 	{"CREATE TABLE _plr_restore_1 (id INT)", "CREATE TABLE _plr_restore_1 (id INT)"},
 	{"DROP TABLE IF EXISTS _pelorus_index_5f0c2a91d3e47b68", ""},
@@ -348,7 +360,8 @@ func TestSettings(t *testing.T) {
 	const invokerCode = 11
 	invoker := append([]byte{invokerCode, 11}, "plr_u_ann_x\x01%"...)
 	unknown := []byte{200, 1, 2}
-	out := s.passIn(left, "shop", "DROP TABLE t", slices.Concat(settings(ddlnote.Alone), invoker, unknown))
+	noFlags := []byte{0, 0, 0, 0, 0}
+	out := s.passIn(left, "shop", noted("DROP TABLE t", ddlnote.Alone, ""), slices.Concat(noFlags, invoker, unknown))
 	noKeyChecks := []byte{0, 0, 0, 0, 4}
 	want := slices.Concat(noKeyChecks, []byte{invokerCode}, []byte("\x03ann\x0410.%"), unknown)
 	if got := out[0].GetStatusVariables(); !slices.Equal(got, want) {
@@ -356,7 +369,7 @@ func TestSettings(t *testing.T) {
 	}
 
 	note := ddlnote.Note{Scope: ddlnote.Alone, TimeZone: "+02:00"}
-	out = s.passIn(left, "shop", "ALTER TABLE t DROP a"+note.Comment(), unknown)
+	out = s.passIn(left, "shop", withNote("ALTER TABLE t DROP a", note), unknown)
 	if got := event.ParseSettings(out[0].GetStatusVariables()).TimeZone; string(got) != note.TimeZone {
 		t.Errorf("the time zone is %q", got)
 	}
@@ -366,9 +379,10 @@ func TestSettings(t *testing.T) {
 // checkpoint.
 func FuzzPass(f *testing.F) {
 	for i, c := range texts {
-		f.Add(c[0], settings(ddlnote.Scope(i%int(ddlnote.Copy+1))))
+		f.Add(noted(c[0], ddlnote.Scope(i%int(ddlnote.Copy+1)), ""), []byte{0, 0, 0, 0, 0})
 	}
-	f.Add(ddlnote.Note{Scope: ddlnote.Shared, Subject: &ddlnote.Subject{Database: "shop"}}.Carrier("shop"), []byte{3})
+	carried := ddlnote.Note{Scope: ddlnote.Shared, Subject: &ddlnote.Subject{Database: "shop"}}
+	f.Add(withNote("DROP PROCEDURE IF EXISTS shop._pelorus_note", carried), []byte{3})
 	f.Fuzz(func(t *testing.T, text string, variables []byte) {
 		s := newScript(t)
 		s.passIn(left, "shop", text, variables)

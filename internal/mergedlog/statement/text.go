@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -61,10 +60,7 @@ func (l logged) output(texts [][]byte) (out []Output, _ error) {
 	if len(l.note.SQL) > 0 {
 		database = cmp.Or(l.note.Database, database)
 	}
-	settings := event.SettingsEdit{
-		TimeZone:             l.note.TimeZone,
-		DefaultAutoIncrement: ddlnote.FromMark(l.session.AutoIncrementOffset) != ddlnote.Unknown,
-	}
+	settings := event.SettingsEdit{TimeZone: l.note.TimeZone}
 	if account := l.session.InvokerUser; privilege.IsInternalAccount(string(account)) {
 		user, err := l.definerFor(string(account))
 		if err != nil {

@@ -11,7 +11,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -52,6 +51,7 @@ type Changes struct {
 // Filter selects changes. Only MatchesStatement is safe for concurrent use.
 type Filter struct {
 	req      *changev1.ReadChangesRequest
+	shard    string
 	keyRange vindex.KeyRange
 	describe func(database, table string) (*move.Table, error)
 	views    map[*event.Table]*tableView
@@ -67,16 +67,17 @@ type tableView struct {
 	placement *move.Placement
 }
 
-// NewFilter creates the filter for a request. describe returns the current definition of a table,
-// or nil if it was dropped.
+// NewFilter creates the filter for a request to a shard. describe returns the current definition of
+// a table, or nil if it was dropped.
 func NewFilter(
-	req *changev1.ReadChangesRequest, describe func(database, table string) (*move.Table, error),
+	req *changev1.ReadChangesRequest, shard string, describe func(database, table string) (*move.Table, error),
 ) (*Filter, error) {
 	keys, err := vindex.ParseShardName(cmp.Or(req.GetKeyRange(), "-"))
 	if err != nil {
 		return nil, fmt.Errorf("%w: invalid key range: %w", ErrFilter, err)
 	}
-	return &Filter{req: req, keyRange: keys, describe: describe, views: map[*event.Table]*tableView{}}, nil
+	views := map[*event.Table]*tableView{}
+	return &Filter{req: req, shard: shard, keyRange: keys, describe: describe, views: views}, nil
 }
 
 // tableFilter reports whether the request includes a table, and returns the table's filter if it
@@ -294,9 +295,19 @@ func placement(t *event.Table, spec *changev1.TableFilter) (*move.Placement, err
 	return place, place.CheckStreamable()
 }
 
-// accountStatement matches statements that may contain a password, even after leading comments.
-var accountStatement = regexp.MustCompile(
-	`(?is)^(\s|/\*.*?\*/|(#|-- )[^\n]*\n)*(GRANT|REVOKE|SET\s+PASSWORD)\b|\bIDENTIFIED\s+(BY|WITH|VIA)\b`)
+// isAccountStatement reports whether a statement manages accounts, and so may contain a password.
+// Only its first words count, because a client can put any others into a comment or a string.
+func isAccountStatement(text string, mode parse.Mode) bool {
+	tokens := parse.Lexemes([]byte(text), mode)
+	// In MariaDB's SET STATEMENT ... FOR, the statement follows the assignments.
+	if tokens.Starts("SET", "STATEMENT") {
+		tokens = tokens[slices.IndexFunc(tokens, func(t parse.Lexeme) bool { return t.Word == "FOR" })+1:]
+	}
+	changesUser := tokens.Starts("CREATE", "USER") ||
+		tokens.Starts("CREATE", "OR", "REPLACE", "USER") ||
+		tokens.Starts("ALTER", "USER")
+	return changesUser || tokens.Is("GRANT", "REVOKE") || tokens.Starts("SET", "PASSWORD")
+}
 
 // MatchesStatement reports whether a binlog statement, run with the given default database, may
 // have changed a requested table. Account management statements never match.
@@ -318,7 +329,7 @@ func (f *Filter) MatchesStatement(database, text string) bool {
 	// safe, it matches if it contains the right words.
 	verbs := []string{"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "TABLE"}
 	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) ||
-		accountStatement.MatchString(text) || move.IsWriteBlockStatement(text) {
+		isAccountStatement(text, parse.Mode{}) || move.IsWriteBlockStatement(text) {
 		return false
 	}
 	if database != f.req.GetDatabase() && !move.Mentions(text, f.req.GetDatabase()) {

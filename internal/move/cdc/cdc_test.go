@@ -31,7 +31,7 @@ func TestMatchesStatement(t *testing.T) {
 			{AllTables: proto.Bool(true)}, {Tables: []*changev1.TableFilter{{Name: proto.String("item")}}},
 		} {
 			req.Database = proto.String("shop")
-			f, err := NewFilter(req, nil)
+			f, err := NewFilter(req, "-", nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
@@ -26,7 +27,11 @@ type loggedChanges struct {
 	// statement describes the statement whose events are being read.
 	statement stamp.Label
 	// restores is the table for which that statement logs rows from the trash, or nil.
-	restores  *ddlnote.Subject
+	restores *ddlnote.Subject
+	// hasTexts is true if the server has logged the text of any statement of the transaction.
+	// isStamped is true if a gateway has set a savepoint of the kind stamp.Commit.
+	hasTexts, isStamped bool
+
 	stamp     int64
 	lostLocks bool
 	saved     []string
@@ -43,19 +48,23 @@ type loggedEvent struct {
 }
 
 // Annotate implements tailer.Config.Annotate.
-func Annotate(changes Changes, statement []byte) Changes {
-	changes.logged.statement = stamp.FromLabel(statement)
-	changes.logged.restores = ddlnote.SubjectOf(statement)
-	changes.logged.stamp = max(changes.logged.stamp, changes.logged.statement.Stamp)
+func Annotate(changes Changes, statement []byte, keys marker.Keyring) Changes {
+	kept := &changes.logged
+	kept.hasTexts = true
+	kept.statement = stamp.FromLabel(keys, statement)
+	kept.restores = ddlnote.SubjectOf(keys, statement)
+	kept.stamp = max(kept.stamp, kept.statement.Stamp)
 	return changes
 }
 
 // Savepoint implements tailer.Config.Savepoint.
-func Savepoint(changes Changes, name string) Changes {
+func Savepoint(changes Changes, name string, keys marker.Keyring) Changes {
 	kept := &changes.logged
-	switch s := stamp.FromSavepoint(name); s.Kind {
+	switch s := stamp.FromSavepoint(keys, name); s.Kind {
 	case stamp.Commit:
-		kept.stamp = s.Stamp
+		// Stored code that repeats an old savepoint must not make its transaction any earlier.
+		kept.stamp = max(kept.stamp, s.Stamp)
+		kept.isStamped = true
 	case stamp.Run:
 		kept.events = append(kept.events, loggedEvent{statement: stamp.Label{Stamp: s.Stamp}})
 	case stamp.LostLocks:
@@ -67,23 +76,31 @@ func Savepoint(changes Changes, name string) Changes {
 // NextPart implements tailer.Config.NextPart.
 func NextPart(part Changes) Changes {
 	kept := &part.logged
-	return Changes{logged: loggedChanges{statement: kept.statement, restores: kept.restores, lostLocks: kept.lostLocks}}
+	return Changes{logged: loggedChanges{
+		statement: kept.statement, restores: kept.restores, lostLocks: kept.lostLocks, hasTexts: kept.hasTexts,
+		isStamped: kept.isStamped, branch: kept.branch,
+	}}
 }
 
 // keepLogged is Decode for a request with as_logged.
 func (f *Filter) keepLogged(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
 	kept := &changes.logged
-	if rows.Table.Database == flavor.Sidecar {
-		return changes, 0, kept.readCommitRecords(rows)
-	}
 	e := loggedEvent{table: rows.Table, rows: rows.Encoded, statement: kept.statement}
-	// No user can write to the trash, so a forged note has no effect.
 	if trash.IsHoldingDatabase(rows.Table.Database) {
 		e.restores = kept.restores
+	}
+	// The next statement may have no text, and must not inherit the label of this one.
+	if rows.Last {
+		kept.statement = stamp.Label{}
+		kept.restores = nil
+	}
+	if rows.Table.Database == flavor.Sidecar {
+		return changes, 0, kept.readCommitRecords(rows)
 	}
 	if e.restores == nil && !mergedlog.IsUserTable(rows.Table.Database, rows.Table.Name) {
 		return changes, 0, nil
 	}
+	e.statement = e.statement.At(stamp.PlaceOf(f.shard, rows.Table.Database))
 	e.rows.Body = bytes.Clone(e.rows.Body)
 	kept.events = append(kept.events, e)
 	return changes, len(e.rows.Body) + valueOverheadBytes, nil
@@ -164,17 +181,27 @@ func Logged(t *tailer.Txn[Changes], isHidden bool) *changev1.Logged {
 	if kept.lostLocks && out.Branch != nil {
 		out.Branch.LostLocks = new(true)
 	}
+	// Only the transactions that a gateway commits have statements whose roles matter.
+	isGateways := kept.isStamped || kept.branch != nil
+	if isGateways && !kept.hasTexts && !t.More {
+		out.LacksLabels = new(true)
+	}
 	for _, s := range t.Statements {
-		if at := ddlnote.Parse(s.Note).Stamp; at != 0 {
-			out.Stamp = &at
+		if s.Note.Stamp != 0 {
+			out.Stamp = &s.Note.Stamp
 		}
 		// No consumer needs these, and they can have passwords.
-		if !accountStatement.MatchString(s.Text) {
-			out.Statements = append(out.Statements, &changev1.Statement{
-				Database: &s.Database, Text: []byte(s.Text + s.Note), StatusVariables: s.Session.StatusVariables,
-				SqlMode: &s.Session.SQLMode, TimeNames: new(uint32(s.Session.TimeNames)), Thread: &s.Session.Thread,
-			})
+		if isAccountStatement(s.Text, s.Mode()) {
+			continue
 		}
+		statement := &changev1.Statement{
+			Database: &s.Database, Text: []byte(s.Text), StatusVariables: s.Session.StatusVariables,
+			SqlMode: &s.Session.SQLMode, TimeNames: new(uint32(s.Session.TimeNames)), Thread: &s.Session.Thread,
+		}
+		if !s.Note.IsZero() {
+			statement.Note = s.Note.JSON()
+		}
+		out.Statements = append(out.Statements, statement)
 	}
 	if isHidden {
 		return out

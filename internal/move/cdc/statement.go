@@ -9,10 +9,11 @@ import (
 )
 
 // An online schema change starts each of its statements with changeComment. The statement that
-// makes the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal.
+// makes the change visible also has alterComment, with the user's ALTER TABLE in hexadecimal. The
+// tailer has verified a comment only if it is at the very start.
 var (
-	alterComment  = regexp.MustCompile(`^\s*(?i:RENAME\s+)?/\* pelorus:alter ((?:[0-9a-fA-F]{2})+) \*/`)
-	changeComment = regexp.MustCompile(`^\s*/\* pelorus:(?:change|related) \S+ \*/`)
+	alterComment  = regexp.MustCompile(`^/\* pelorus:alter ((?:[0-9a-fA-F]{2})+) \*/`)
+	changeComment = regexp.MustCompile(`^/\* pelorus:(?:change|related) \S+ \*/`)
 )
 
 // Statement returns the text with which a feed reports a binlog statement, or "" if it omits it.

@@ -168,7 +168,7 @@ func rotates(x *parse.DDLStmt) bool {
 // applyStatement handles a statement from the binlog. It repeats TRUNCATE and partition rotation on
 // the target. Any other change of the definition is an error, because a cutover would undo it.
 func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
-	if strings.Contains(q.Text, s.tag()) {
+	if s.isOwnStatement(q.Text) {
 		return nil
 	}
 	// The cutover reads the triggers itself, and moves those that the table has by then.

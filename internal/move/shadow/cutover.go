@@ -353,9 +353,9 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 			checks = d.MarkedChecks()
 		}
 		err = c.retryLocking(ctx, true, tables[:1], func() error {
-			return runStatement(ctx, c.Conn, c.Change,
-				feedComment(c.GetSql())+c.tag()+"ALTER TABLE "+c.qualified(c.GetTable())+
-					" ALGORITHM = "+c.GetInstantAlgorithm()+", ", s.Clauses(s.Table, checks)+c.swapNote())
+			begin := feedComment(c.GetSql()) + c.tag() + "ALTER TABLE " + c.qualified(c.GetTable()) +
+				" ALGORITHM = " + c.GetInstantAlgorithm() + ", "
+			return runStatement(ctx, c.Conn, c.Change, c.swapNote().On(begin), s.Clauses(s.Table, checks))
 		})
 		if isRejection(err) {
 			return fmt.Errorf("%w: %w", ErrNotInstant, err)
@@ -368,15 +368,16 @@ func (c *Cutover) Swap(ctx context.Context, instant bool) error {
 	}
 	serving, _ := c.sides()
 	rename := c.tag() + "RENAME TABLE " + c.qualified(c.GetTable()) + " TO " + c.qualified(c.helper(serving)) + ", " +
-		c.qualified(c.Target()) + " TO " + c.qualified(c.GetTable()) + c.swapNote()
+		c.qualified(c.Target()) + " TO " + c.qualified(c.GetTable())
 	if c.reported != "" || c.Stages() {
-		return c.execLocking(ctx, feedComment(cmp.Or(c.reported, c.GetSql()))+rename, true, tables...)
+		swap := feedComment(cmp.Or(c.reported, c.GetSql())) + rename
+		return c.execLocking(ctx, c.swapNote().On(swap), true, tables...)
 	}
 	// A replica of the merged binlog runs the submitted statement under the sql_mode of this one.
 	if err := c.Conn.ExecAll(ctx, "SET sql_mode = "+value.String(c.GetSqlMode())); err != nil {
 		return err
 	}
-	err := c.execLocking(ctx, feedComment(c.GetSql())+rename, true, tables...)
+	err := c.execLocking(ctx, c.swapNote().On(feedComment(c.GetSql())+rename), true, tables...)
 	return cmp.Or(err, c.Conn.ExecAll(ctx, move.SessionSQL()...))
 }
 

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/marker"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -39,7 +41,9 @@ func forServers(t *testing.T, fn func(t *testing.T, s *servers.Server)) {
 			must(t, f.dial("root").ExecAll(t.Context(), "CREATE DATABASE _pelorus",
 				"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE USER app@'127.0.0.1'", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO app@'127.0.0.1'",
-				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0)"))
+				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0)",
+				"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024))"))
+			must(t, f.dial("root").ExecAll(t.Context(), marker.KeyOf("").StoreSQL()...))
 			fn(t, s)
 		})
 	}
@@ -69,7 +73,11 @@ type fixture struct {
 }
 
 func (f *fixture) connect(ctx context.Context, user string) (*client.Conn, error) {
-	return client.Dial(ctx, client.Config{Addr: f.server.Addr, User: user, InitSQL: move.SessionSQL()})
+	conn, err := client.Dial(ctx, client.Config{Addr: f.server.Addr, User: user, InitSQL: move.SessionSQL()})
+	if err == nil && user == "root" {
+		ddlnote.Sign(conn)
+	}
+	return conn, err
 }
 
 func (f *fixture) dial(user string) *client.Conn {

@@ -31,8 +31,8 @@ func (c Change) blankSwapNote() ddlnote.Note {
 	}
 }
 
-// swapNote returns the comment that tells a merged binlog what the swap amounts to.
-func (c *Cutover) swapNote() string {
+// swapNote returns the note that tells a merged binlog what the swap amounts to.
+func (c *Cutover) swapNote() ddlnote.Note {
 	note := c.blankSwapNote()
 	s, err := c.statement(c.Conn)
 	// The log was enabled after the control node had last looked for one.
@@ -57,7 +57,7 @@ func (c *Cutover) swapNote() string {
 	default:
 		note.SQL = [][]byte{[]byte(c.replicaSQL())}
 	}
-	return note.Comment()
+	return note
 }
 
 // replicaSQL returns the submitted statement. A migration ignores ALGORITHM and LOCK, for which a

@@ -97,6 +97,15 @@ func (c Change) qualified(table string) string {
 // tag returns the comment that marks the change's own statements in the binlog.
 func (c Change) tag() string { return move.ChangeComment + c.GetId() + " */ " }
 
+// isOwnStatement reports whether the change has issued a statement from the tailer. Only the start
+// counts, because a client can put the tag anywhere else.
+func (c Change) isOwnStatement(text string) bool {
+	if strings.HasPrefix(text, move.SwapComment) {
+		_, text, _ = strings.Cut(text, " */ ")
+	}
+	return strings.HasPrefix(text, c.tag())
+}
+
 // streamPrefix starts the IDs of the change's rows in move.StreamTable. move.ParseStreamID rejects
 // these IDs, so the cleanup of movements leaves them alone.
 func (c Change) streamPrefix() string { return "schema change " + c.GetId() + "/" }

@@ -153,7 +153,7 @@ func (c Change) AbandonStaging(ctx context.Context, conn *client.Conn) error {
 	// Servers log DROP TABLE without its comments, and the session's account may not run
 	// ddlnote.Note.Carrier. So a table is created only to carry the note.
 	carrier := c.qualified(c.helper(droppedSide))
-	return conn.ExecAll(ctx, c.tag()+"CREATE TABLE "+carrier+" (id int PRIMARY KEY)"+note.Comment(),
+	return conn.ExecAll(ctx, note.On(c.tag()+"CREATE TABLE "+carrier+" (id int PRIMARY KEY)"),
 		"DROP TABLE "+carrier)
 }
 
@@ -223,7 +223,7 @@ func (s *stream) createStagingTable(ctx context.Context) error {
 		return err
 	}
 	if err := conn.ExecAll(ctx, "USE "+value.Ident(s.GetDatabase()),
-		s.tag()+l.create+s.stagingNote("create", l.create).Comment()); err != nil {
+		s.stagingNote("create", l.create).On(s.tag()+l.create)); err != nil {
 		return fmt.Errorf("create table %s for the merged binlog: %w", s.StagingTable(), err)
 	}
 	s.hasStagingTable = true
@@ -342,7 +342,7 @@ func (c *Cutover) logTriggers(ctx context.Context, d *dependents) error {
 		note.SQL = [][]byte{t.withDatabaseRenamed(c.GetDatabase(), note.Database)}
 		// The statement changes nothing. Without the database's name it is ASCII, and so means the
 		// same in the trigger's character set.
-		carrier := c.relatedTag() + "ALTER TABLE " + d.Previous + note.Comment()
+		carrier := note.On(c.relatedTag() + "ALTER TABLE " + d.Previous)
 		if err := c.retryLocking(ctx, true, []string{d.Previous}, func() error {
 			return cmp.Or(c.Conn.ExecAll(ctx, t.settingsSQL(), carrier), c.Conn.ExecAll(ctx, move.SessionSQL()...))
 		}); err != nil {

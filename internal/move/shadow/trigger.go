@@ -172,9 +172,7 @@ func (c *Cutover) moveTriggers(ctx context.Context, d *dependents) error {
 	if err := admin.initSession(ctx); err != nil {
 		return err
 	}
-	if err := conn.ExecAll(ctx, ddlnote.HideSQL()); err != nil {
-		return err
-	}
+	ddlnote.Hide(conn)
 	var drops, creates []string
 	for _, t := range stale {
 		drops = append(drops, "DROP TRIGGER IF EXISTS "+c.qualified(t.Name))

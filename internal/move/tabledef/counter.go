@@ -42,13 +42,14 @@ func LastAutoIncrements(
 	return out, err
 }
 
-// RaiseAutoIncrement makes a table assign its next AUTO_INCREMENT value after last.
+// RaiseAutoIncrement makes a table assign its next AUTO_INCREMENT value after last. conn
+// must have been prepared with ddlnote.Sign.
 func RaiseAutoIncrement(ctx context.Context, conn *client.Conn, database, table string, last uint64) error {
 	// A session that waits for the metadata lock blocks all other users of the table, so keep the
 	// wait short.
-	err := conn.ExecAll(ctx, "SET SESSION lock_wait_timeout = 1",
-		fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d", value.Ident(database), value.Ident(table), last+1)+
-			ddlnote.Note{Scope: ddlnote.Hidden}.Comment()) // each shard has its own value
+	alter := fmt.Sprintf("ALTER TABLE %s.%s AUTO_INCREMENT = %d", value.Ident(database), value.Ident(table), last+1)
+	hidden := ddlnote.Note{Scope: ddlnote.Hidden} // each shard has its own value
+	err := conn.ExecAll(ctx, "SET SESSION lock_wait_timeout = 1", hidden.On(alter))
 	if err != nil {
 		return fmt.Errorf("advance AUTO_INCREMENT of table %s: %w", table, err)
 	}

@@ -21,6 +21,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -98,6 +99,8 @@ type Txn[T any] struct {
 	end event.Coordinates
 	// open is true if the transaction ends with a COMMIT and not with its first statement.
 	open bool
+	// altersNothing is described at event.MariaDBGTID.
+	altersNothing bool
 	// continued is true if earlier parts were already delivered.
 	continued bool
 	// events counts the row events in all parts. rolledBack lists the events to skip. needsReread
@@ -129,8 +132,9 @@ type savepoint[T any] struct {
 // Statement is a statement, and the default database of its session.
 type Statement struct {
 	Database, Text string
-	// Note is the comment of package ddlnote that has followed Text, or "".
-	Note string
+	// Note is what Pelorus has said about the statement, or zero. The tailer has verified it, and
+	// any comment of Pelorus with which Text starts; see ddlnote.Opened.
+	Note ddlnote.Note
 	// Session holds the session settings logged with the statement. Its Database and Text are
 	// cleared.
 	Session event.Query
@@ -181,11 +185,14 @@ type Config[T any] struct {
 	// Wanted, if not nil, selects the transactions for which Decode is called.
 	Wanted func(ID) bool
 	// Annotate, if not nil, receives the text of each statement before its rows, if the server has
-	// logged it. The rules of Decode apply.
-	Annotate func(decoded T, statement []byte) T
+	// logged it. keys verifies the markers in the text. The rules of Decode apply.
+	Annotate func(decoded T, statement []byte, keys marker.Keyring) T
 	// Savepoint, if not nil, receives the name of each savepoint as it is logged, with its quotes.
-	// The rules of Decode apply.
-	Savepoint func(decoded T, name string) T
+	// The rules of Annotate apply.
+	Savepoint func(decoded T, name string, keys marker.Keyring) T
+	// NeedsKeys makes a marker an error if the server has no keys to verify it. Otherwise all its
+	// markers count as imitations.
+	NeedsKeys bool
 	// NextPart, if not nil, returns the value with which a transaction continues after one of its
 	// parts. A part can end within a statement.
 	NextPart func(part T) T
@@ -267,7 +274,9 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 	tl.changed = sync.NewCond(&tl.mu)
 	tl.done.Go(func() {
 		defer stream.Close()
-		tl.fail(tl.run(stream))
+		keys := NewKeyring(ctx, cfg.Dial, stream.Coordinates)
+		keys.needsKeys = cfg.NeedsKeys
+		tl.fail(tl.run(stream, keys))
 	})
 	// A condition variable cannot wait for a context, so this wakes the waiters when it ends.
 	tl.done.Go(func() {
@@ -511,7 +520,7 @@ func (tl *Tailer[T]) setReadMark(at event.Coordinates) {
 }
 
 // run reads the stream until it ends.
-func (tl *Tailer[T]) run(stream *dump.Stream) error {
+func (tl *Tailer[T]) run(stream *dump.Stream, keys *Keyring) error {
 	txn := Txn[T]{PendingXA: tl.cfg.PendingXA}
 	for {
 		e, err := stream.Next()
@@ -548,12 +557,12 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		case *event.MariaDBGTID:
 			txn = tl.begin(Txn[T]{
 				ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone,
-				prepared: b.Prepared,
-				Origin:   Origin{Server: e.Server, Thread: b.Thread, SkipsParallel: b.SkipsParallel},
+				prepared: b.Prepared, altersNothing: b.AltersNothing,
+				Origin: Origin{Server: e.Server, Thread: b.Thread, SkipsParallel: b.SkipsParallel},
 			})
 		case *event.Annotation:
 			if tl.cfg.Annotate != nil {
-				txn.Rows = tl.cfg.Annotate(txn.Rows, b.Text)
+				txn.Rows = tl.cfg.Annotate(txn.Rows, b.Text, keys)
 			}
 		case *event.Rows:
 			if err := tl.addRows(&txn, b); err != nil {
@@ -588,13 +597,16 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		case *event.XID:
 			end = true
 		case *event.Query:
-			if end, err = txn.addStatement(b, tl.cfg.Savepoint); err != nil {
+			if end, err = txn.addStatement(b, keys, tl.cfg.Savepoint); err != nil {
 				return err
 			}
 		case *event.Unknown:
 			if !b.Skip {
 				return fmt.Errorf("the binlog contains an event of unknown type %d: %w", e.Type, event.ErrFormat)
 			}
+		}
+		if err := keys.Err(); err != nil {
+			return err
 		}
 		if !end || txn.ID == (ID{}) {
 			continue
@@ -670,7 +682,9 @@ func (t *Txn[T]) skips(from, to int) bool {
 }
 
 // addStatement processes a query event and reports whether it ends the transaction.
-func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (end bool, err error) {
+func (t *Txn[T]) addStatement(
+	q *event.Query, keys marker.Keyring, onSavepoint func(T, string, marker.Keyring) T,
+) (end bool, err error) {
 	if t.Origin.Thread == 0 {
 		t.Origin.Thread = q.Thread
 		t.Origin.TimeNames = q.TimeNames
@@ -683,7 +697,7 @@ func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (en
 		return false, nil
 	case "SAVEPOINT":
 		if onSavepoint != nil {
-			t.Rows = onSavepoint(t.Rows, rest)
+			t.Rows = onSavepoint(t.Rows, rest, keys)
 		}
 		t.savepoints = append(t.savepoints, savepoint[T]{
 			name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events,
@@ -696,6 +710,10 @@ func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (en
 	case "ROLLBACK":
 		return t.rollback(rest)
 	}
+	// Any client of MariaDB can turn binlog_alter_two_phase on for its session.
+	if t.altersNothing {
+		return true, nil
+	}
 	t.relevance = "it is logged as statements"
 	// The bytes of an event are valid only until the next one is read.
 	session := *q
@@ -704,10 +722,14 @@ func (t *Txn[T]) addStatement(q *event.Query, onSavepoint func(T, string) T) (en
 	session.TimeZone = slices.Clone(q.TimeZone)
 	session.InvokerUser = slices.Clone(q.InvokerUser)
 	session.StatusVariables = slices.Clone(q.StatusVariables)
-	text, note := ddlnote.Cut(text)
-	t.Statements = append(t.Statements, Statement{
-		Database: string(q.Database), Text: text, Note: note, Session: session, MariaDB: t.ID.Number == 0,
-	})
+	s := Statement{Database: string(q.Database), Session: session, MariaDB: t.ID.Number == 0}
+	opened := ddlnote.Open(keys, q, s.Mode())
+	s.Text = string(opened.Text)
+	s.Note = opened.Note
+	if opened.IsMarked {
+		s.Session.StatusVariables = event.SettingsEdit{DefaultAutoIncrement: true}.Apply(q.StatusVariables)
+	}
+	t.Statements = append(t.Statements, s)
 	// A statement outside BEGIN and COMMIT, such as DDL, is a transaction of its own.
 	return !t.open, nil
 }

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 )
 
@@ -14,7 +15,7 @@ func buildTxn(t *testing.T, statements ...string) (txn Txn[[]int], end bool) {
 	t.Helper()
 	for i, text := range statements {
 		var err error
-		if end, err = txn.addStatement(&event.Query{Text: []byte(text)}, nil); err != nil {
+		if end, err = txn.addStatement(&event.Query{Text: []byte(text)}, marker.Keys{}, nil); err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
 		if i == 0 {

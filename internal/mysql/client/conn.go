@@ -26,7 +26,8 @@ type Conn struct {
 	broken   bool
 	busy     bool // a Rows or Pending is open
 
-	prepended []prepended // see Prepend
+	prepended   []prepended // see Prepend
+	interceptor Interceptor // may be nil
 }
 
 // ErrBusy indicates that the previous query's Rows has been neither fully read nor closed.
@@ -53,6 +54,9 @@ func (c *Conn) IsMariaDB() bool { return isMariaDB(&c.greeting) }
 
 // ConnectionID returns the server's ID for this connection, as used by KILL.
 func (c *Conn) ConnectionID() uint32 { return c.greeting.ConnID }
+
+// Password returns the password with which the session's user has logged in.
+func (c *Conn) Password() string { return c.cfg.Password }
 
 // Status returns the status flags of the last OK or EOF.
 func (c *Conn) Status() uint16 { return c.status }

@@ -241,8 +241,25 @@ func (r *Rows) Close() error {
 
 // Exec runs a statement and returns the OK of its last result; rows are skipped.
 func (c *Conn) Exec(ctx context.Context, sql string) (wire.OK, error) {
+	if c.interceptor != nil {
+		return c.interceptor(ctx, sql, c.exec)
+	}
+	return c.exec(ctx, sql)
+}
+
+func (c *Conn) exec(ctx context.Context, sql string) (wire.OK, error) {
 	return c.Send(ctx, []byte(sql)).Wait()
 }
+
+// ExecFunc is Exec without the Interceptor.
+type ExecFunc func(ctx context.Context, sql string) (wire.OK, error)
+
+// Interceptor takes the place of Exec. It runs the statement, and any others, by calling send.
+type Interceptor func(ctx context.Context, sql string, send ExecFunc) (wire.OK, error)
+
+// Intercept sets the Interceptor for Exec and ExecAll, or removes it if i is nil. Queries do not
+// pass through it.
+func (c *Conn) Intercept(i Interceptor) { c.interceptor = i }
 
 // Load runs a LOAD DATA LOCAL statement with r as the file. The connection must have
 // Config.LocalFiles set.

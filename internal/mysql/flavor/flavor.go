@@ -237,7 +237,7 @@ const (
 	FindsKeys                           // keys and certificates in the data directory are loaded, including EC keys
 	ReplacesHashed                      // REPLACE and upserts work correctly with hash-based unique keys
 	SnapshotIsolation                   // innodb_snapshot_isolation exists; it is on by default since MariaDB 11.6.2
-	SQLForeignKeys                      // the SQL layer enforces foreign keys, and not InnoDB
+	SQLForeignKeys                      // the SQL layer enforces foreign keys, unless a setting prevents it
 	capabilityCount
 )
 

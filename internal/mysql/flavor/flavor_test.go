@@ -130,6 +130,7 @@ func describe(f *Flavor) string {
 		section("account "+user, append(append(f.CreateAccount(a), f.Grants(a, "my_shop")...), f.DropAccount(a))...)
 	}
 	section("replication options", f.ReplicationOptions(4)...)
+	section("required options", f.RequiredOptions()...)
 	section("other options", "admin_port: "+f.Option("admin_port"),
 		"innodb_redo_log_capacity: "+f.Option("innodb_redo_log_capacity"),
 		"replica_net_timeout: "+f.Option("replica_net_timeout"), "max_connections: "+f.Option("max_connections"),

@@ -71,23 +71,20 @@ func (f *Flavor) Option(modern string) string {
 	return o.modern
 }
 
-// ReplicationOptions returns the name=value lines of the option file for row-based GTID replication
-// with the given number of applier threads.
+// ReplicationOptions returns the name=value lines of the option file for replication with the given
+// number of applier threads. A server also needs the RequiredOptions.
 func (f *Flavor) ReplicationOptions(applierThreads int) []string {
 	n := strconv.Itoa(applierThreads)
 	out := []string{
-		"binlog_format=ROW", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "binlog_checksum=CRC32",
-		"sync_binlog=1",
-		"innodb_flush_log_at_trx_commit=1", "log_bin_trust_function_creators=ON",
-		f.Option("log_replica_updates") + "=ON", f.Option("skip_replica_start") + "=ON",
+		"binlog_checksum=CRC32", "sync_binlog=1", "innodb_flush_log_at_trx_commit=1",
+		f.Option("skip_replica_start") + "=ON",
 		f.Option("replica_parallel_workers") + "=" + n,
 	}
 	if f.IsMariaDB() {
-		return append(out, "gtid_strict_mode=ON", "slave_parallel_mode=conservative", "master_retry_count=0",
+		return append(out, "slave_parallel_mode=conservative", "master_retry_count=0",
 			"rpl_semi_sync_master_wait_point=AFTER_SYNC")
 	}
-	out = append(out, "gtid_mode=ON", "enforce_gtid_consistency=ON", f.Option("replica_preserve_commit_order")+"=ON",
-		"relay_log_recovery=OFF")
+	out = append(out, f.Option("replica_preserve_commit_order")+"=ON", "relay_log_recovery=OFF")
 	if !f.mysqlAtLeast(8, 0, 27) {
 		out = append(out, f.Option("replica_parallel_type")+"=LOGICAL_CLOCK")
 	}

@@ -116,6 +116,9 @@ func (f *Flavor) StartReceiver() string { return "START " + f.replicaKeyword() +
 // preserves the relay log.
 func (f *Flavor) StopReceiver() string { return "STOP " + f.replicaKeyword() + " IO_THREAD" }
 
+// StopApplier returns the statement that stops only the applier.
+func (f *Flavor) StopApplier() string { return "STOP " + f.replicaKeyword() + " SQL_THREAD" }
+
 // StartApplier returns the statement that starts only the applier.
 func (f *Flavor) StartApplier() string { return "START " + f.replicaKeyword() + " SQL_THREAD" }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
@@ -584,6 +585,7 @@ func (r *partRestore) onPrimaries(ctx context.Context, d *topo.Database, primari
 			return err
 		}
 		defer conn.Close()
+		ddlnote.Sign(conn)
 		if err := movement.PrepareForCreate(ctx, conn, d.DBName); err != nil {
 			return err
 		}

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
-	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -22,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mergedlog"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/store"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -228,15 +228,11 @@ func (s *Service) checkPrimaries(ctx context.Context, keyspace string) error {
 // variable that it lacks is one of the other flavor.
 func checkSettings(server string, settings preflight.Settings) error {
 	var obstacles []error
-	for _, v := range []struct{ name, want string }{
-		{"log_bin", "ON"}, {"gtid_mode", "ON"}, {"binlog_format", "ROW"}, {"binlog_row_image", "FULL"},
-		{"binlog_row_metadata", "FULL"}, {"binlog_row_value_options", ""}, {"binlog_alter_two_phase", "OFF"},
-		// Gateways put their stamps into the text of statements.
-		{"binlog_rows_query_log_events", "ON"}, {"binlog_annotate_row_events", "ON"},
-	} {
-		if has, exists := settings.Variables[v.name]; exists && !strings.EqualFold(has, v.want) {
-			problem := fmt.Sprintf("its %s is %s, but a merged binlog requires %s", v.name, has,
-				cmp.Or(v.want, "an empty value"))
+	for _, s := range flavor.RequiredSettings() {
+		has, exists := settings.Variables[s.Name]
+		if exists && s.NeededBy&flavor.MergedBinlog != 0 && !s.IsMetBy(has) {
+			problem := fmt.Sprintf("its %s is %s, but a merged binlog requires %s", s.Name, has,
+				cmp.Or(s.Value, "an empty value"))
 			obstacles = append(obstacles, preflight.Obstacle(server, problem,
 				"change it in the configuration of all the keyspace's servers, and restart them"))
 		}

@@ -225,9 +225,7 @@ func (j *Job) onPrimary(
 	}
 	defer conn.Close()
 	if j.HidesDDL {
-		if err := conn.ExecAll(ctx, ddlnote.HideSQL()); err != nil {
-			return &unreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
-		}
+		ddlnote.Hide(conn)
 	}
 	return fn(p, conn)
 }

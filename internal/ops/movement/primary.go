@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -20,15 +21,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// Dial opens a session on a tablet's server, initialized with move.SessionSQL.
+// Dial opens a session on a tablet's server, initialized with move.SessionSQL and ddlnote.Sign.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	if source := t.GetSourceOf().GetImport().GetSource(); source != nil {
 		return external.Dial(ctx, source, login, client.Config{InitSQL: move.SessionSQL()})
 	}
-	return client.DialReserved(ctx, client.Config{
+	conn, err := client.DialReserved(ctx, client.Config{
 		Addr: topo.ServerAddr(t), User: login.User,
 		Password: login.Secret(), InitSQL: move.SessionSQL(),
 	})
+	if err == nil {
+		ddlnote.Sign(conn)
+	}
+	return conn, err
 }
 
 // Primary is the primary of a shard, as read from the topology.

@@ -94,7 +94,7 @@ func OpenSessions(
 					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 				}
 				if err == nil && move.KeepsSchema(m) {
-					_, err = side.conns[i].Exec(ctx, ddlnote.HideSQL())
+					ddlnote.Hide(side.conns[i])
 				}
 				if err != nil {
 					return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)

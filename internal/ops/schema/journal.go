@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexddl"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -111,7 +112,8 @@ func (k cluster) Connect(
 		conn.Close()
 		return nil, err
 	}
-	return &ddljournal.Conn{Conn: conn, Release: func(bool) { conn.Close() }}, nil
+	key := marker.KeyOf(k.c.App.Secret())
+	return &ddljournal.Conn{Conn: conn, Key: key, Release: func(bool) { conn.Close() }}, nil
 }
 
 // loginOf returns the server account of a SQL user, or that of schema apply if user is nil.

@@ -251,7 +251,7 @@ func (l logging) logRows(ctx context.Context, conn *client.Conn, name, into stri
 		began := time.Now()
 		insert := fmt.Sprintf("INSERT INTO %s (%s) SELECT %[2]s FROM %s AS kept WHERE %s", scratch, list, kept,
 			table.RangeCondition("kept", next.Range))
-		insert += ddlnote.Note{Subject: subject}.Comment()
+		insert = ddlnote.Note{Subject: subject}.On(insert)
 		if err := execAll(ctx, conn, "BEGIN", insert, "DELETE FROM "+scratch, "COMMIT"); err != nil {
 			return err
 		}

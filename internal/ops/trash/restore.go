@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/databases"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -246,11 +245,11 @@ func (s Service) createCopies(ctx context.Context, r restore, d *topo.Database) 
 		if err != nil {
 			return err
 		}
-		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:] +
-			ddlnote.Note{Scope: ddlnote.Hidden}.Comment()
+		sql := "CREATE TABLE IF NOT EXISTS " + def.WithoutCounter()[def.Name.Start:]
 		if err := each(others, func(_ int, p schema.Primary) error {
-			_, err := s.Agents.Agent(p.Tablet).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &d.DBName, AsOwner: new(true)}))
+			_, err := s.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+				Sql: &sql, Database: &d.DBName, AsOwner: new(true), Hidden: new(true),
+			}))
 			return err
 		}); err != nil {
 			return fmt.Errorf("create the empty copies of table %s: %w", t.GetName(), err)

@@ -89,6 +89,9 @@ type Properties struct {
 	Collation string
 	UTC       bool // the default time zone is UTC
 	FoldNames bool // table names are case-insensitive (lower_case_table_names is not 0)
+	// KeysInSQL is true if the SQL layer enforces foreign keys, and not InnoDB. MySQL 9.6 and later
+	// do that unless innodb_native_foreign_keys is on.
+	KeysInSQL bool
 	// Isolation is the default isolation level, such as "REPEATABLE-READ". It may be empty.
 	Isolation string
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -252,7 +253,8 @@ func TestOptions(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, asReplica := range []bool{false, true} {
-				extra := append(probe.ReplicationOptions(2), probe.FencedStart(asReplica)...)
+				extra := slices.Concat(probe.ReplicationOptions(2), probe.RequiredOptions(),
+					probe.FencedStart(asReplica))
 				srv := servers.StartWith(t, flavorKind, servers.Options{Extra: extra})
 				st := probe.ParseState(root(t, srv).row(probe.StateQuery()))
 				if st.ReadOnly == nil || !*st.ReadOnly {

@@ -29,8 +29,8 @@ import (
 // These tests show that a replica with all foreign keys and unique keys can apply what gateways
 // write, and then has the same rows.
 
-// forEachKeyHandling runs a test on both flavors and on MySQL 9, which can handle foreign keys
-// above the engine, and then logs their cascades.
+// forEachKeyHandling runs a test on both flavors and on MySQL 9, which would handle foreign keys
+// above the engine without the required settings.
 func forEachKeyHandling(t *testing.T, test func(*testing.T, cluster.Options)) {
 	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
@@ -277,12 +277,8 @@ func (s *scratch) runRandom(lines []string) (written int) {
 			s.t.Logf("the statements that have succeeded:\n%s", strings.Join(history, "\n"))
 		}
 	}()
-	// MySQL 9.7 replicates a REPLACE wrongly if it keeps children that the server knows. Only the
-	// versions that check keys above the engine have this variable.
-	_, err := s.replica.DB.ExecContext(s.t.Context(), "DO @@innodb_native_foreign_keys")
-	skipsReplace := err == nil
 	for i, line := range lines {
-		if st := script.Decode(line); st.Query || skipsReplace && strings.HasPrefix(st.SQL, "REPLACE ") {
+		if st := script.Decode(line); st.Query {
 			continue
 		}
 		if affected, err := s.send(line); err == nil {

@@ -30,6 +30,9 @@ type MariaDBGTID struct {
 	XA                  XA
 	// SkipsParallel is the skip_parallel_replication of the session.
 	SkipsParallel bool
+	// AltersNothing is true if the next statement is the start or the rollback of an ALTER TABLE
+	// under binlog_alter_two_phase. An ALTER that commits is logged once more.
+	AltersNothing bool
 	// Thread is the connection ID of the session, or 0 before MariaDB 11.5.
 	Thread uint32
 }
@@ -148,6 +151,9 @@ const (
 	mariaThread   = 0x10
 )
 
+// Extra flags of a MariaDB GTID event for two of the phases of an ALTER TABLE.
+const mariaAlterStart, mariaAlterRollback = 0x2, 0x8
+
 // readMariaGTID parses a MariaDB GTID event: sequence number (8 bytes), domain (4) and flags (1).
 // Depending on the flags, a group commit ID (8) and an XA identifier follow. Newer servers add
 // extra flags (1), which announce a count of engines (1), the start of an ALTER (8) and a thread ID
@@ -169,6 +175,7 @@ func readMariaGTID(c *cursor, server uint32) *MariaDBGTID {
 	b.SkipsParallel = flags&mariaParallel == 0
 	optional := cursor{p: c.p} // a missing field reads as zero
 	extra := optional.u8()
+	b.AltersNothing = extra&(mariaAlterStart|mariaAlterRollback) != 0
 	if extra&mariaEngines != 0 {
 		optional.u8()
 	}

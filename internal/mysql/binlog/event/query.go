@@ -26,8 +26,9 @@ type Query struct {
 	TimeZone []byte
 	// TimeNames is the number of the session's lc_time_names. 0 is en_US.
 	TimeNames uint16
-	// AutoIncrementOffset is the session's auto_increment_offset. It may be 0 for the default.
-	AutoIncrementOffset uint16
+	// AutoIncrementIncrement and AutoIncrementOffset are the session's variables of those names.
+	// They may be 0 for the default.
+	AutoIncrementIncrement, AutoIncrementOffset uint16
 	// InvokerUser is the user name in CURRENT_USER, or nil if the statement does not use it.
 	InvokerUser []byte
 	// StatusVariables has all settings of the session, as the event encodes them.
@@ -133,7 +134,7 @@ func (b *Query) readStatusVar(c *cursor) (isKnown bool) {
 	case varMicroseconds, varMariaMicros:
 		b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16
 	case varAutoIncrement:
-		c.u16()
+		b.AutoIncrementIncrement = c.u16()
 		b.AutoIncrementOffset = c.u16()
 	case varFlags, varWritten:
 		c.u32()

@@ -32,6 +32,8 @@ type commit struct {
 	statements []*changev1.Statement
 	chunks     []chunk
 	tables     []statement.Table
+	// lacksLabels is described at changev1.Logged.
+	lacksLabels bool
 	// note has a successor or a marker, or is nil.
 	note *changev1.ReadChangesResponse
 	// bytes estimates the memory in use, and spilledBytes is the size in the spool.

@@ -201,6 +201,7 @@ func (r *reader) mayRead() bool {
 func (r *reader) addPart(c *commit, part *changev1.Logged, spills bool) error {
 	c.committed = part.GetCommitted()
 	c.stamp = max(c.stamp, part.GetStamp())
+	c.lacksLabels = part.GetLacksLabels()
 	c.saved = append(c.saved, part.GetSaved()...)
 	c.statements = append(c.statements, part.GetStatements()...)
 	for _, s := range part.GetStatements() {

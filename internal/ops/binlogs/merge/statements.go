@@ -37,6 +37,9 @@ func (m *Merger) passStatements(ctx context.Context, c choice) error {
 	}
 	for _, b := range c.branches {
 		due := m.statements.Before(state, b.queue.shard, b.committed, b.tables)
+		if b.lacksLabels {
+			due = append(due, statement.Unlabeled(state().Keyspace, b.queue.shard, b.committed, b.tables)...)
+		}
 		if err := m.appendStatements(ctx, due); err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // Service is a hosted service, whose customers cannot run SET GLOBAL.
@@ -68,20 +69,6 @@ func (s Settings) HowToSet(name, want string) string {
 	return statement + "a hosted service has a parameter or flag for it"
 }
 
-// requiredBinlogSettings lists the variables needed for a binlog with complete row changes. A
-// server that does not have a variable already behaves as required.
-var requiredBinlogSettings = []struct {
-	name, want, purpose string
-	// perSession is true if a session keeps the value that it started with.
-	perSession bool
-}{
-	{"binlog_format", "ROW", "streaming", true},
-	{"binlog_row_image", "FULL", "streaming", true},
-	{"log_bin_trust_function_creators", "ON", "creating write block triggers", false},
-	{"binlog_row_value_options", "", "streaming", true},
-	{"binlog_alter_two_phase", "OFF", "streaming", true},
-}
-
 const enableGTIDs = "SET GLOBAL enforce_gtid_consistency = ON, then set gtid_mode to OFF_PERMISSIVE, ON_PERMISSIVE " +
 	"and ON in that order"
 
@@ -98,17 +85,16 @@ func (s Settings) CheckBinlog() error {
 		}[s.Service]
 		errs = append(errs, Obstacle("the server", "its log_bin is OFF, but streaming requires ON", fix))
 	}
-	for _, v := range requiredBinlogSettings {
-		has, exists := s.Variables[v.name]
-		if !exists || strings.EqualFold(has, v.want) {
+	for _, required := range flavor.RequiredSettings() {
+		has, exists := s.Variables[required.Name]
+		if !exists || required.NeededBy&flavor.Streams == 0 || required.IsMetBy(has) {
 			continue
 		}
-		fix := s.HowToSet(v.name, v.want)
-		if v.perSession {
+		fix := s.HowToSet(required.Name, required.Value)
+		if required.Change == flavor.AtLogin {
 			fix += "; then reconnect applications"
 		}
-		errs = append(errs, Obstacle("the server", fmt.Sprintf("its %s is %s, but %s requires %s",
-			v.name, has, v.purpose, cmp.Or(v.want, "an empty value")), fix))
+		errs = append(errs, Obstacle("the server", "its "+required.Problem(has), fix))
 	}
 	switch mode := s.Variables["gtid_mode"]; {
 	case strings.HasSuffix(mode, "_PERMISSIVE"):

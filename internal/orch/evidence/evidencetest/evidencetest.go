@@ -140,7 +140,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 		Peers:       &tabletv1.Peers{},
 		Fitness:     &tabletv1.FitnessStatus{Settings: new(""), Divergence: new(""), AcksWithheld: new(false)},
 		EventsError: new(""), AccountsError: new(""), CredentialsFingerprint: new(""),
-		AddressError: new(""), PendingOptions: new(""), Initializing: new(false),
+		AddressError: new(""), PendingOptions: new(""), WrongSettings: new(""), Initializing: new(false),
 	}
 	if !primary {
 		st.Replication = &tabletv1.ReplicationStatus{

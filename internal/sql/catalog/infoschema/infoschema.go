@@ -78,12 +78,13 @@ func (r Reader) Properties() (d catalog.Properties, _ error) {
 		isolation = "CONCAT('' /*!80000 , @@global.transaction_isolation */ /*M! , @@global.tx_isolation */)"
 	}
 	err := r.scan("VERSION(), DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME, @@lower_case_table_names, "+
-		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600, "+isolation,
+		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600, "+isolation+
+		", 0 /*!90600 OR NOT @@global.innodb_native_foreign_keys */",
 		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
 			version = f[0]
 			d = catalog.Properties{
 				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
-				Isolation: f[5],
+				Isolation: f[5], KeysInSQL: f[6] == "1",
 			}
 		})
 	if err != nil {

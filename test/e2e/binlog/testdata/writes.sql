@@ -217,7 +217,6 @@ CREATE TABLE mail (id INT PRIMARY KEY, email VARCHAR(9), FOREIGN KEY (email) REF
 INSERT INTO account VALUES (1, 'a', 0), (2, 'b', 0), (7, 'c', 0)
 INSERT INTO visit VALUES (1, 1), (4, 1), (2, 2), (6, 2), (3, 7)
 INSERT INTO mail VALUES (1, 'a'), (4, 'a'), (2, 'b'), (6, 'b'), (3, 'c')
-# MySQL 9.6 and later keep the children of the values that the new row has too.
 REPLACE INTO account VALUES (4, 'a', 1)
 @compare
 REPLACE INTO account VALUES (2, 'b', 1)
@@ -232,8 +231,8 @@ CREATE TABLE home (id INT PRIMARY KEY)
 INSERT INTO t VALUES (1) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 @exec INSERT INTO t VALUES (?{2}) $NEWLINE/* pelorus root:7fffffffffffff.9 */
 DELETE FROM t WHERE id = 1 AND IS_FREE_LOCK('x') $NEWLINE/* pelorus root:7fffffffffffff.9 */
-@fails CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
-@fails BEGIN NOT ATOMIC INSERT INTO home VALUES (3) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
+CREATE PROCEDURE p() BEGIN INSERT INTO home VALUES (2) $NEWLINE/* pelorus root:7fffffffffffff.9 */; END
+CALL p()
 BEGIN
 INSERT INTO t VALUES (4)
 @fails SAVEPOINT _pelorus_commit_7fffffffffffff

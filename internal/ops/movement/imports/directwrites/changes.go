@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/external"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -33,7 +34,7 @@ func (c changes) merge(later changes) changes {
 }
 
 // annotate is tailer.Config.Annotate.
-func annotate(c changes, statement []byte) changes {
+func annotate(c changes, statement []byte, _ marker.Keyring) changes {
 	if c.statement == "" {
 		c.statement = string(statement[:min(len(statement), maxStatementStart)])
 	}

@@ -217,6 +217,15 @@ func withRoutines(code string, routines map[string]string) string {
 	return strings.Join(bodies, " ")
 }
 
+// isOtherAccount reports whether a transaction is known to be from a session of another account
+// than the import's. at is by the server's clock.
+func (s *server) isOtherAccount(origin tailer.Origin, at time.Time) bool {
+	t, isKnown := s.threads[origin.Thread]
+	// A restarted server uses the same thread IDs again.
+	isSameThread := isKnown && origin.Server == s.id && !at.Before(s.startedAt.Add(-slack))
+	return isSameThread && !t.runsEvent && t.user != s.user
+}
+
 // attribute names the client of a transaction that lacks the mark. at is by the server's clock.
 // isDirect is false if the transaction is a gateway's after all.
 func (s *server) attribute(origin tailer.Origin, at time.Time, changed changes) (w write, isDirect bool) {

@@ -235,7 +235,17 @@ func (s *session) read(ctx context.Context) error {
 		}
 		changed := s.scope.addStatements(s.partial, txn.Statements)
 		s.partial = changes{}
-		if len(changed.tables) > 0 && !isMarked(txn.Origin, s.server.conn.IsMariaDB()) {
+		isOwn := len(changed.tables) == 0 || isMarked(txn.Origin, s.server.conn.IsMariaDB())
+		// Any client of the source can set the mark, so the account of its thread overrules it.
+		if isOwn && len(changed.tables) > 0 && txn.Origin.Thread != 0 {
+			if !s.server.knows(txn.Origin) {
+				if err := refreshServer(); err != nil {
+					return err
+				}
+			}
+			isOwn = !s.server.isOtherAccount(txn.Origin, txn.Time)
+		}
+		if !isOwn {
 			err := refreshImport()
 			if err == nil && !s.server.knows(txn.Origin) {
 				err = refreshServer()
