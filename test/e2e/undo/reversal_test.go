@@ -235,7 +235,8 @@ func (fx fixture) undoRound(s *generated) (refused bool) {
 	statements = statements[:pick(s.Rand, 1, 1, 2)]
 	var since []string
 	switch n := s.IntN(4); {
-	case n == 0 && !s.mustSucceed():
+	case s.mustSucceed(): // with a newer column, the undo cannot avoid a trigger on UPDATE
+	case n == 0:
 		statements = []string{"DELETE FROM item$"} // the conversion must not change a remaining row
 		since = []string{"ALTER TABLE item$ MODIFY c " + s.conversion.to}
 	case n == 1:
