@@ -176,8 +176,8 @@ func TestDetachVSchema(t *testing.T) {
 	if len(problems) > 0 {
 		t.Fatal(problems)
 	}
-	if table, err := cluster.FindTable("", "", "t"); err != nil || table.Database.Name != "shop" {
-		t.Errorf("the global name t: %v, %v", table, err)
+	if !cluster.Database("shop_old").RequireExplicitRouting {
+		t.Error("the tables of the copy can make a name in another vschema ambiguous")
 	}
 	if n := len(cluster.Database("shop_old").Table("t").ColumnVindexes); n != 2 {
 		t.Errorf("the copy has %d vindexes, want 2", n)

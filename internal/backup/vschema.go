@@ -10,7 +10,7 @@ import (
 )
 
 // DetachVSchema returns the vschema for a copy of database from. names has the new name of each
-// database that is copied with it, and its own. The copy takes no part in global routing, and
+// database that is copied with it, and its own. No other vschema finds its tables by name, and
 // writes to it never reach or wait for the tables of a live database. Sequences there stay in use.
 // notes describes what was removed.
 func DetachVSchema(text, from string, names map[string]string) (out string, notes []string, _ error) {

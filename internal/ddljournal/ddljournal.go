@@ -75,6 +75,9 @@ type Session struct {
 	User *ddlv1.User `json:"-"`
 	// Settings is a SET statement, or "".
 	Settings string
+	// Variables is a SET statement for the user variables from which CREATE TABLE ... SELECT
+	// derives columns, or "". A gateway's connections have them already.
+	Variables string `json:",omitempty"`
 }
 
 // Cluster is how an owner of a statement reaches servers and gateways. Connect and Announce must be

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
@@ -124,6 +126,55 @@ func (t *target) lacksPrecondition() bool {
 	return false
 }
 
+// dropLeftCopies drops the empty copies of an unsharded table that its home no longer has, if the
+// statement needs the table's name. Stored code leaves them behind, because it runs DROP TABLE on
+// the home alone. It returns errStale if it has dropped any: the plan has assumed that the table
+// exists.
+func (j *job) dropLeftCopies(ctx context.Context) error {
+	main := j.plan.main()
+	if j.first == nil {
+		return nil
+	}
+	var dropped []name
+	for i, o := range main.Objects {
+		needsName := o.MustExist == fact.False || o.MustExist == fact.Unknown && main.Verb == "CREATE"
+		if !o.IsTarget || o.Kind != ddl.TableKind || !needsName {
+			continue
+		}
+		table := name{o.Database, o.Name}
+		o.Home = j.first.planned.homeOf(table, true)
+		home := slices.Index(main.Shards, o.Home)
+		if home < 0 || j.targets[0][home].definitions[i].exists() {
+			continue
+		}
+		copies := slices.DeleteFunc(slices.Clone(j.targets[0]), func(t *target) bool {
+			return t.definitions[i].table == nil
+		})
+		if len(copies) == 0 {
+			continue
+		}
+		counts, err := countRows(ctx, j.cluster, o.Database, shardsOf(copies), []string{o.Name}, 1)
+		if err != nil {
+			return err
+		}
+		if slices.Max(counts) > 0 { // it is no copy, and the statement reports that the table exists
+			continue
+		}
+		if err := eachTarget(copies, func(t *target) error {
+			_, _, err := j.replaceCopy(ctx, t, o)
+			return err
+		}); err != nil {
+			return err
+		}
+		dropped = append(dropped, table)
+	}
+	if len(dropped) == 0 {
+		return nil
+	}
+	j.announceTables(ctx, dropped)
+	return fmt.Errorf("%w: only copies of table %s were left", errStale, dropped[0])
+}
+
 // differingColumns returns a table that a statement reads, or else also one that it changes, whose
 // columns differ between the shards. It returns "" if there is none.
 func differingColumns(targets []*target, withTargets bool) string {
@@ -166,6 +217,9 @@ func (j *job) filledTargets(ctx context.Context) (filled []*target, _ error) {
 // errOrphan is the failure of a trial that has found a row without a parent.
 var errOrphan = errors.New("a row has no parent")
 
+// errZeroDate is the failure of a trial that passes once zero dates are allowed.
+var errZeroDate = errors.New("a row has a zero date")
+
 // tryAll runs a trial on the candidates, with the rows of those that are filled. It returns one on
 // which the trial has failed, or nil.
 func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled []*target) (*target, error) {
@@ -178,8 +232,14 @@ func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled [
 	if err != nil {
 		return nil, err
 	}
-	// Any other failure may be due to the copy, and the statement itself may then succeed.
-	for _, isRelevant := range []func(error) bool{isAboutRows, func(err error) bool { return err != nil }} {
+	// A trial always copies the table, which checks all values again. The statement itself may work
+	// in place, and succeed where its trial has failed. So the likeliest failure comes first.
+	isConstraint := func(err error) bool {
+		return errors.Is(err, errOrphan) || errno.InClass(err, errno.ClassConstraint)
+	}
+	isZeroDate := func(err error) bool { return errors.Is(err, errZeroDate) }
+	isAny := func(err error) bool { return err != nil }
+	for _, isRelevant := range []func(error) bool{isConstraint, isAboutRows, isZeroDate, isAny} {
 		if i := slices.IndexFunc(failures, isRelevant); i >= 0 {
 			return candidates[i], nil
 		}
@@ -188,8 +248,8 @@ func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled [
 }
 
 func isAboutRows(err error) bool {
-	return errors.Is(err, errOrphan) || errno.Is(err, errno.CheckViolated) ||
-		errno.InClass(err, errno.ClassData, errno.ClassConstraint, errno.ClassWarning)
+	return errno.Is(err, errno.CheckViolated, errno.RowTooLarge) ||
+		errno.InClass(err, errno.ClassData, errno.ClassWarning)
 }
 
 // try runs a trial with the client's account, and returns its failure. err means that the trial has
@@ -228,14 +288,21 @@ func (t *target) try(ctx context.Context, trial *ddl.Trial, withRows bool) (fail
 		}
 	}
 	if sql := trial.AlterSQL(def); sql != "" {
-		if _, err := c.Exec(ctx, sql); isRefusal(err) {
+		_, err := c.Exec(ctx, sql)
+		// A zero date that the table has had for years must not hide a later row's failure.
+		if errno.Is(err, errno.TruncatedValue) {
+			failure = errZeroDate
+			err = execWithZeroDates(ctx, c, sql)
+		}
+		if isRefusal(err) {
 			return err, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
 	if !withRows {
-		return nil, nil
+		return failure, nil
 	}
 	for _, sql := range trial.OrphanSQL() {
 		_, rows, err := c.QueryAll(ctx, sql)
@@ -248,7 +315,27 @@ func (t *target) try(ctx context.Context, trial *ddl.Trial, withRows bool) (fail
 			return nil, unprovable(err)
 		}
 	}
-	return nil, nil
+	return failure, nil
+}
+
+// execWithZeroDates runs a statement without the parts of sql_mode that forbid zero dates.
+func execWithZeroDates(ctx context.Context, c *Conn, sql string) error {
+	_, rows, err := c.QueryAll(ctx, "SELECT CAST(@@session.sql_mode AS BINARY) LIMIT 1")
+	if err != nil {
+		return err
+	}
+	own := rows[0][0].String()
+	modes := slices.DeleteFunc(strings.Split(own, ","), func(mode string) bool {
+		return slices.Contains([]string{"NO_ZERO_DATE", "NO_ZERO_IN_DATE", "TRADITIONAL"}, mode)
+	})
+	err = c.ExecAll(ctx, "SET SESSION sql_mode = "+value.String(strings.Join(modes, ",")), sql)
+	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	if _, failed := c.Exec(cleanup, "SET SESSION sql_mode = "+value.String(own)); failed != nil {
+		_ = c.Kill() // it must not serve the session with other settings
+		return fmt.Errorf("restore sql_mode after a trial: %s", failed.Error())
+	}
+	return err
 }
 
 // makeCopy creates the temporary table of a trial.

@@ -361,11 +361,14 @@ func (j *job) connect(ctx context.Context, w *run.Work, targets []*target) (conn
 			return err
 		}
 		t.conn = c
-		if err := t.lockConn(ctx); err != nil {
-			t.disconnect(false)
-			return err
+		err = t.lockConn(ctx)
+		if variables := j.plan.Session.Variables; err == nil && j.first == nil && variables != "" {
+			err = c.ExecAll(ctx, variables)
 		}
-		return nil
+		if err != nil {
+			t.disconnect(false)
+		}
+		return err
 	})
 	// A successor looks for the named locks after it has taken over. So either it finds them, or
 	// this check fails.

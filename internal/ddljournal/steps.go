@@ -307,6 +307,9 @@ func (j *job) prepare(ctx context.Context, w *run.Work) error {
 			}
 		}
 		j.hasBaselines = true
+		if err := j.dropLeftCopies(waiting); err != nil {
+			return err
+		}
 		if err := j.checkCatalog(); err != nil {
 			return err
 		}

@@ -7,7 +7,6 @@ const (
 	NoSuchDatabase    Code = 1101 // keyspace
 	NoDatabase        Code = 1102
 	NoSuchTable       Code = 1103 // keyspace, table
-	AmbiguousTable    Code = 1104 // table, keyspaces
 	NoSuchShard       Code = 1105 // keyspace, shard
 	InvalidVSchema    Code = 1106 // keyspace
 	UnknownTargetType Code = 1108 // text
@@ -30,16 +29,12 @@ func nameErrors() []Info {
 			Hint:  "List the databases with SHOW DATABASES, or create it with CREATE DATABASE."},
 		{Code: NoDatabase, Errno: errno.NoDatabaseSelected, RPC: InvalidArgument,
 			Text:  "no database selected",
-			Cause: "The statement uses an unqualified table name, and the session has no default database.",
-			Hint:  "USE a database, name it when connecting, or write DATABASE.TABLE."},
+			Cause: "The statement names a table or routine without its database, and the session has none.",
+			Hint:  "USE a database, name it when connecting (--database), or write DATABASE.TABLE."},
 		{Code: NoSuchTable, Errno: errno.NoSuchTable, RPC: NotFound,
 			Text: "table '%s.%s' is not in the vschema", Args: []string{"keyspace", "table"},
 			Cause: "The name is that of an index table, or of another table that clients cannot use.",
 			Hint:  "Check the name. \"pelorus index list\" shows the global indexes."},
-		{Code: AmbiguousTable, Errno: errno.AmbiguousName, RPC: InvalidArgument,
-			Text: "table '%s' is in several databases: %s", Args: []string{"table", "keyspaces"},
-			Cause: "The session has no default database, and the unqualified table name is ambiguous.",
-			Hint:  "Write DATABASE.TABLE."},
 		{Code: NoSuchShard, Errno: errno.NoSuchDatabase, RPC: NotFound,
 			Text: "keyspace '%s' has no shard '%s'", Args: []string{"keyspace", "shard"},
 			Cause: "The shard was named in USE or in a command, and is not in the topology; it may have " +

@@ -82,7 +82,7 @@ func (b *fixture) homeRefusals(t *testing.T) {
 		CREATE VIEW fees AS SELECT member_id, amount FROM fee
 		CREATE TEMPORARY TABLE fee (member_id INT, amount INT)
 		SELECT * FROM fees JOIN author ON id = member_id => PLR1850
-		DROP TABLE fee, balance2 => PLR1850
+		DROP VIEW fee => PLR1850
 		DROP TEMPORARY TABLE fee`)
 	expect(t, c, "SELECT COUNT(*) FROM fees", "4")
 	if c.IsMariaDB() {

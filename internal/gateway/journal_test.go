@@ -130,7 +130,7 @@ func (x journalTest) rowsDoNotFit(t *testing.T) {
 
 func (x journalTest) shardDiffers(t *testing.T) {
 	shard := x.dial(t, "app:80-")
-	runOrRefuse(t, shard, "ALTER TABLE t ADD z INT\nCREATE TABLE u (id INT PRIMARY KEY)")
+	runOrRefuse(t, shard, "ALTER TABLE t ADD z INT\nCREATE TABLE u (id INT PRIMARY KEY)\nINSERT INTO u VALUES (4)")
 	x.expectRefusal(t, "ALTER TABLE t ADD z INT", errno.DuplicateColumn)
 	x.expectRefusal(t, "CREATE TABLE u (id INT PRIMARY KEY) SHARD BY (id)", errno.TableExists)
 	x.expectRefusal(t, "RENAME TABLE t TO u", errno.TableExists)

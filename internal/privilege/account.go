@@ -26,7 +26,8 @@ type Account struct {
 	Name string
 	// Grants has entries for the keyspace's first database only. In returns those of any other.
 	Grants grant.Set
-	// SeesRoutines lets the account read routines of other definers.
+	// SeesRoutines lets the account do what a global SELECT allows apart from reading tables: read
+	// routines of other definers, and on MariaDB create views over JSON_TABLE.
 	SeesRoutines bool
 	// Guarded lists the lookup tables and the tables of remote foreign keys on which the user's
 	// statements need more than its grants. The gateway reaches them through

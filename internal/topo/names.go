@@ -67,6 +67,8 @@ func ValidateDatabaseName(name string) error {
 		reason = "it has a character that a server cannot store in a name"
 	case strings.HasSuffix(name, " "):
 		reason = "it ends with a space"
+	case strings.EqualFold(name, "*any*"): // accounts have a grant on it; see flavor.TableFunctionReader
+		reason = "MariaDB uses it for table functions"
 	// MariaDB takes the rest of a name with the prefix #mysql50# for the name of a directory.
 	case reservedName(name), strings.HasPrefix(strings.ToLower(name), "_pelorus"), strings.HasPrefix(name, "#mysql50#"):
 		reason = "it is reserved"

@@ -220,6 +220,7 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 			}
 			if want.SeesRoutines {
 				a.grants.add(fl.RoutineReader())
+				a.grants.add(fl.TableFunctionReader())
 			}
 			list = append(list, a)
 		}

@@ -92,10 +92,8 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	if err := b.Commit(); err != nil {
 		return err
 	}
-	if b.Tx.locked {
-		if err := b.UnlockTables(); err != nil {
-			return err
-		}
+	if err := b.releaseTableLocks(); err != nil {
+		return err
 	}
 	b.Tx.open(next, beginOptionsOf(st))
 	// A shard normally joins with its first statement, but a snapshot is of this moment.

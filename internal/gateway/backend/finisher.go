@@ -203,6 +203,24 @@ func (r *Statement) scratchConn(ctx context.Context, to Target, connect connecto
 func (f *finisher) Workspace() *gather.Workspace { return f.space }
 func (f *finisher) Quota() *gather.Quota         { return f.quota }
 
+// DescribingStatement returns a Statement that only derives column types from the query in p.
+func (b *Backend) DescribingStatement(snap *discovery.Snapshot, p *plan.Plan) *Statement {
+	r := b.Statement(snap)
+	r.described = p
+	return r
+}
+
+func (f *finisher) Describe(ctx context.Context, sql []byte) ([]gather.Column, error) {
+	if err := f.enter(ctx); err != nil {
+		return nil, err
+	}
+	// A column that is derived from a user variable gets the variable's type.
+	if err := f.r.b.PushState(f.conn, f.r.described); err != nil {
+		return nil, err
+	}
+	return f.space.Describe(ctx, sql)
+}
+
 func (f *finisher) Final(
 	ctx context.Context, sql []byte, rename func(string) string, found *uint64,
 ) (exec.Rows, error) {

@@ -30,6 +30,8 @@ import (
 
 // Statement is the execution state of one statement. It implements dml.Session.
 type Statement struct {
+	described *plan.Plan // see DescribingStatement
+
 	b    *Backend
 	snap *discovery.Snapshot
 	plan *plan.Plan

@@ -102,12 +102,13 @@ type Txn struct {
 
 	Autocommit    bool
 	Mode          txn.Mode // how multi-shard writes are committed
-	explicit      bool     // the client sent BEGIN
+	explicit      bool     // the client sent BEGIN, or called a procedure that did
 	implicit      int      // nesting depth of gateway-opened single-statement transactions
 	begin         beginOptions
 	next          characteristics
 	reserved      bool // a connection has, or is about to get, temporary tables or locks
-	locked        bool // the client sent LOCK TABLES
+	locked        bool // LOCK TABLES is in effect
+	unlockCommits bool // see UnlockCommits
 	shardSessions []*ShardSession
 	savepoints    []string
 	redoIsFull    bool // the redo logs exceed their memory, and could not be moved to files
@@ -167,6 +168,9 @@ func (b *Backend) EndTxn(commit, chain bool) error {
 		return err
 	}
 	if chain {
+		if err := b.releaseTableLocks(); err != nil { // the chain begins a transaction, as BEGIN does
+			return err
+		}
 		begin.snapshot = false // a chain keeps only the access mode
 		t.open(next, begin)
 	}
@@ -186,7 +190,13 @@ func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
 func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
 	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
+	b.Tx.noteBegunByCode()
 }
+
+// noteBegunByCode records that stored code has left a transaction open on its server. The
+// transaction is the session's, so the other shards must join it instead of committing each
+// statement.
+func (t *Txn) noteBegunByCode() { t.explicit = t.explicit || t.Autocommit && !t.needsBegin() }
 
 // Addr returns the server's address.
 func (p *ShardSession) Addr() string { return p.server.Addr() }
@@ -304,6 +314,7 @@ func (b *Backend) UnlockTables() error {
 		failed = errors.Join(failed, err)
 	}
 	b.Tx.locked = false
+	b.Tx.unlockCommits = false
 	b.finishTxn()
 	return failed
 }
@@ -524,6 +535,9 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 	switch {
 	case status&wire.StatusInTrans != 0:
 		p.begun = true
+		if MayOpenTxn(pl) {
+			b.Tx.noteBegunByCode()
+		}
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all. A query without
 		// tables is not a transaction, so it leaves the characteristics for the next one.

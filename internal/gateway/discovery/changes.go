@@ -36,7 +36,7 @@ func changesOf(before *Snapshot, version uint64, names []string) changes {
 	next := changes{shared: before.changes.shared, databases: map[string]uint64{}}
 	maps.Copy(next.databases, before.changes.databases)
 	for _, name := range names {
-		// A statement without a default database can find its tables in any first one.
+		// A statement without a default database or tables can run in any first one.
 		if db := before.Databases[name]; db != nil && db.IsFirst() {
 			return changes{shared: version}
 		}

@@ -27,7 +27,7 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 	if err != nil {
 		return nil, err
 	}
-	columns, err := g.finisher.Workspace().Describe(ctx, g.Fill(op.Final))
+	columns, err := g.finisher.Describe(ctx, g.Fill(op.Final))
 	definitions := make([]plan.ColumnDefinition, len(columns))
 	for i, column := range columns {
 		// NULL is spelled out, because a TIMESTAMP can be NOT NULL by default.

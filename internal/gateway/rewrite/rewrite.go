@@ -96,7 +96,7 @@ const (
 // Statement replaces references to session state with their values. It adds aliases so that the
 // result column names stay the same. sql is the text of stmt; neither is modified.
 func Statement(stmt parse.Statement, sql []byte, mode parse.Mode, v *Values) *Result {
-	if d, ok := stmt.(*parse.DDLStmt); ok && d.Object == "VIEW" {
+	if d := ddlOf(stmt); d != nil && d.Object == "VIEW" {
 		return &Result{} // the definition must not keep this session's values
 	}
 	return rewrite(stmt, sql, namedItems(stmt), mode, v)
@@ -127,6 +127,7 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		operands: map[parse.Node]bool{}, stored: map[parse.Node]bool{}, sql: sql, mode: mode,
 	}
 	parse.Walk(stmt, w.collect)
+	definesColumns := ddlOf(stmt) != nil
 	var edits parse.Edits
 	var changed []parse.Span
 	// Insertions at one offset keep their order, so a filter opens before the edits of the
@@ -144,6 +145,10 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 			changed = append(changed, f.Span)
 		}
 		text, ok := w.value(n)
+		// The call is never evaluated, but gives the column its length and nullability.
+		if ok && definesColumns && returnsName(n) {
+			text = "IF(TRUE, " + text + ", " + string(n.Range().Text(sql)) + ")"
+		}
 		if ok {
 			edits.Replace(n.Range(), text)
 			changed = append(changed, n.Range())
@@ -165,6 +170,28 @@ func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode pa
 		w.out.SQL = edits.Apply(nil, sql)
 	}
 	return w.out
+}
+
+// ddlOf returns a DDL statement, which may be inside MariaDB's SET STATEMENT, or nil.
+func ddlOf(stmt parse.Statement) *parse.DDLStmt {
+	if set, ok := stmt.(*parse.SetStmt); ok {
+		return ddlOf(set.Body)
+	}
+	x, _ := stmt.(*parse.DDLStmt)
+	return x
+}
+
+// returnsName reports whether n is a function that returns the name of a database or an account.
+// Its type is the same on all servers, and wider than that of a literal.
+func returnsName(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.FuncCall:
+		return slices.Contains([]string{"DATABASE", "SCHEMA", "USER", "SESSION_USER", "SYSTEM_USER", "CURRENT_USER"},
+			x.Name)
+	case *parse.ColumnRef:
+		return strings.EqualFold(x.Name.Name, "CURRENT_USER")
+	}
+	return false
 }
 
 // bareColumns returns the spans of the items that are only a column's name.
@@ -557,19 +584,17 @@ func VersionNumber(announced string) int {
 
 // EndsTransaction reports whether st causes an implicit commit.
 func EndsTransaction(st parse.Statement) bool {
-	switch t := st.(type) {
-	case *parse.LockTablesStmt:
-		return true
-	case *parse.DDLStmt:
-		return !t.Temporary && t.Verb != "CHECKSUM"
+	if d := ddlOf(st); d != nil {
+		return !d.Temporary && d.Verb != "CHECKSUM"
 	}
-	return false
+	_, isLock := st.(*parse.LockTablesStmt)
+	return isLock
 }
 
 // IsTemporaryDDL reports whether st creates or drops a temporary table.
 func IsTemporaryDDL(st parse.Statement) bool {
-	d, ok := st.(*parse.DDLStmt)
-	return ok && d.Temporary
+	d := ddlOf(st)
+	return d != nil && d.Temporary
 }
 
 // NameParams adds aliases, so that columns keep their names when placeholders become literals.

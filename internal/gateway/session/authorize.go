@@ -126,7 +126,7 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 		// The next two errors avoid names that the client did not write and may not see.
 		case redirected:
 			return errcode.New(errcode.TableDenied, n.AnyOf, account.Name, n.Alias.Table)
-		case !visible && n.Inferred:
+		case n.Database == "":
 			return errcode.New(errcode.NoDatabase)
 		case !visible, n.Table == "":
 			return errcode.New(errcode.DatabaseDenied, s.user.login.User, n.Database)

@@ -165,8 +165,10 @@ func (s *Session) planWithVariables(q *query) (err error) {
 	if losesCollation {
 		q.values.HasCollation = hasCollation(s.withLoadedCatalog(q.snap).Catalog, p.Tables)
 	}
+	// CREATE TABLE ... SELECT derives columns from the types. Its INSERT gets a plan of its own.
+	definesColumns := p.Class == plan.DDL && !needsAllValues
 	switch {
-	case !routedByValue, valuesMayChange:
+	case !routedByValue, valuesMayChange, definesColumns:
 		q.values.KeepVars = true
 	case p.Class == plan.Read && !needsAllValues:
 		q.values.KeyVarsOnly = true

@@ -11,7 +11,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
@@ -61,7 +60,7 @@ func (s *Session) checkedDatabase(q *query) *vschema.Database {
 	if q.plan.Temporary || q.plan.StaysOnPinnedShard() && x.Object != "EVENT" {
 		return nil
 	}
-	return q.snap.VSchema.Database(s.databaseOfDDL(x, q.plan))
+	return q.snap.VSchema.Database(s.databaseOfDDL(x))
 }
 
 // checkConstraints refuses DDL that would break a constraint or hide rows. The journal has checks
@@ -110,7 +109,7 @@ func (s *Session) counterOwner(db *vschema.Database, table string) *vschema.Tabl
 }
 
 // databaseOfDDL returns the database that a planned statement changes.
-func (s *Session) databaseOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
+func (s *Session) databaseOfDDL(x *parse.DDLStmt) string {
 	scope := s.back.Route.Scope
 	if scope.Shard != "" {
 		return scope.Database
@@ -118,10 +117,6 @@ func (s *Session) databaseOfDDL(x *parse.DDLStmt, p *plan.Plan) string {
 	name := cmp.Or(x.Name.Schema.Name, scope.Database)
 	if len(x.Tables) > 0 {
 		name = cmp.Or(x.Tables[0].Schema.Name, name)
-	}
-	// Without a default database, the planner has found the table by its name.
-	if name == "" && len(p.Tables) > 0 {
-		name, _, _ = strings.Cut(p.Tables[0], ".")
 	}
 	return name
 }

@@ -3,7 +3,6 @@ package session
 import (
 	"cmp"
 	"errors"
-	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -16,10 +15,15 @@ import (
 
 // createSelect runs a CREATE TABLE ... SELECT in steps.
 func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
+	if op.Query != "" {
+		if _, err := s.compile(q.snap, []byte(op.Query)); err != nil {
+			return s.fail(err)
+		}
+	}
 	// The shards create an empty table, so they cannot derive its columns from the query.
 	if op.Columns != nil {
 		columns, err := exec.DefineColumns(s.ctx, op.Columns, exec.Input{Src: q.sql, Slots: q.slots},
-			s.back.Statement(s.back.Route.Snapshot()))
+			s.back.DescribingStatement(s.back.Route.Snapshot(), q.plan))
 		if err != nil {
 			return s.fail(s.back.HandleError(err))
 		}
@@ -35,15 +39,16 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	s.stmt.journal.fill = fill
 	_, created, err := s.runStep([]byte(op.Create))
 	s.stmt.journal.fill = nil
-	if err != nil {
-		return s.fail(s.back.HandleError(err))
-	}
 	// With IF NOT EXISTS, an existing table gets no rows.
-	at := slices.IndexFunc(created.Warnings, func(w backend.Warning) bool { return w.Code == errno.TableExists })
-	if at >= 0 {
-		s.last.setWarnings(created.Warnings[at])
+	if op.MayExist != "" && errno.Is(err, errno.TableExists) {
+		s.last.setWarnings(backend.Warning{
+			Level: "Note", Code: errno.TableExists, Text: "Table '" + op.MayExist + "' already exists",
+		})
 		s.last.rowCount = 0
 		return s.resp.OK(wire.OK{Warnings: 1}, s.stmt.more)
+	}
+	if err != nil {
+		return s.fail(s.back.HandleError(err))
 	}
 	// The journal has filled its table, or has dropped it again.
 	if !s.stmt.journal.hasRun {
@@ -57,7 +62,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 		}
 		return s.fail(err)
 	}
-	r := cmp.Or(filled, created) // a table that only some shards had is completed, but not filled
+	r := cmp.Or(filled, created) // a control node may have finished the statement
 	pending := s.awaitIndexes()
 	ok.Warnings += uint16(len(pending))
 	s.last.setWarnings(append(r.Warnings, pending...)...)

@@ -18,7 +18,7 @@ func (s *Session) placeEvent(q *query) error {
 	if q.plan.Fast != nil || s.shared.Schemas == nil {
 		return nil
 	}
-	name := s.databaseOfDDL(x, q.plan)
+	name := s.databaseOfDDL(x)
 	db, serving := q.snap.VSchema.Database(name), q.snap.Databases[name]
 	if db == nil || serving == nil {
 		return nil

@@ -51,7 +51,7 @@ func (s *Session) beginIndexDDL(q *query) error {
 	if x == nil || s.shared.Schemas == nil || q.plan.StaysOnPinnedShard() {
 		return nil
 	}
-	database := s.databaseOfDDL(x, q.plan)
+	database := s.databaseOfDDL(x)
 	if db := q.snap.VSchema.Database(database); db == nil || !db.Sharded {
 		return nil
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -73,21 +72,18 @@ func (s *Session) usesJournal(q *query) bool {
 // new text and plan. It fails with errRestart if q must be planned again.
 func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	x := ddl.Of(q.tree)
-	if err := s.checkNoTemporary(q, x); err != nil {
-		return nil, err
-	}
 	mayGrow := x.Verb != "DROP" && x.Verb != "TRUNCATE"
 	state := &s.stmt.journal
 	deposit := len(q.sql)
 	if state.hasRestarted {
 		deposit = 0
 	}
-	if err := s.admitDefinition(q.snap, s.databaseOfDDL(x, q.plan), deposit, mayGrow); err != nil {
+	if err := s.admitDefinition(q.snap, s.databaseOfDDL(x), deposit, mayGrow); err != nil {
 		return nil, err
 	}
 	st := &ddljournal.Statement{
 		SQL: q.sql, Tree: q.tree, Mode: s.back.Mode,
-		Database: cmp.Or(s.back.Route.Scope.Database, s.databaseOfDDL(x, q.plan)),
+		Database: cmp.Or(s.back.Route.Scope.Database, s.databaseOfDDL(x)),
 		By:       "SQL user " + s.user.login.User,
 
 		NoKeyChecks: s.vars.SkipsForeignKeyChecks(), NonStandardKeys: s.vars.AllowsNonStandardKeys(),
@@ -101,6 +97,7 @@ func (s *Session) runJournaled(q *query) (*ddlResult, error) {
 	})
 	account := cmp.Or(s.stmt.definer, s.user.account)
 	st.Session.User = &ddlv1.User{Name: &account.Name.User, Host: &account.Name.Host, Id: &account.ID}
+	st.Session.Variables = s.vars.StateSQL(q.plan.Effects)
 	if settings := s.back.Settings; settings != nil {
 		st.Session.Settings = settings.SQL
 		st.NotUTF8 = settings.NonUTF8Client
@@ -166,28 +163,6 @@ func (s *Session) journalError(err error) error {
 		return s.back.HandleError(err)
 	}
 	return s.back.HandleError(reason)
-}
-
-// checkNoTemporary refuses a statement on several shards that drops or renames a temporary table
-// together with a permanent one. Only the home has the first.
-func (s *Session) checkNoTemporary(q *query, x *parse.DDLStmt) error {
-	if x.Object != "TABLE" || x.Verb != "DROP" && x.Verb != "RENAME" {
-		return nil
-	}
-	for _, t := range x.Tables {
-		database := cmp.Or(t.Schema.Name, s.back.Route.Scope.Database)
-		i := s.temporary.index(database, t.Name.Name)
-		db := q.snap.VSchema.Database(database)
-		isTemporary := i >= 0 && s.temporary[i].confirmed
-		// The other shards skip the name, unless it is also that of a permanent table.
-		isSkipped := x.IfExists && s.shared.Targets.Current().Catalog.Table(database, t.Name.Name) == nil
-		isSpread := db != nil && db.Sharded
-		if isTemporary && isSpread && !isSkipped {
-			return errcode.New(errcode.Unsupported, x.Verb+" TABLE of both temporary and permanent tables",
-				"use a separate statement for "+t.Name.Name)
-		}
-	}
-	return nil
 }
 
 // respondToDDL sends the response to a statement that the journal has run.

@@ -57,6 +57,9 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 		return s.fail(errcode.New(errcode.LocalInfileRefused))
 	}
 	name := cmp.Or(st.Table.Schema.Name, s.back.Route.Scope.Database)
+	if name == "" {
+		return s.fail(errcode.New(errcode.NoDatabase))
+	}
 	db := snap.Databases[name]
 	if db == nil {
 		return s.fail(unknownDatabase(name, st.Table.Name.Name, s.shared.MariaDB))

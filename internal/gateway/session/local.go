@@ -149,7 +149,8 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte) error {
 			if st.Words[len(st.Words)-1] == "STATUS" {
 				s.counts = commandCounts{}
 			}
-			return s.sendOK() // the servers close their files themselves
+			// The servers close their files themselves, so only the implicit commit is left.
+			return s.sendOutcome(s.back.Commit())
 		}
 		if isGlobalReadLock(sql, s.back.Mode) {
 			// The lock exists to find a position, so it needs a merged binlog.

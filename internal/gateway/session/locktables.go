@@ -8,11 +8,15 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -26,7 +30,7 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if s.readLock != nil {
 		return s.sendOutcome(s.lockUnderReadLock(st))
 	}
-	if st.Unlock && !s.back.Tx.Locked() {
+	if st.Unlock && !s.back.Tx.UnlockCommits() {
 		return s.sendOK() // as in MySQL, UNLOCK TABLES commits only if tables were locked
 	}
 	// Both statements commit implicitly, which a server would do for its own shard only.
@@ -34,7 +38,7 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 		return s.fail(err)
 	}
 	// A new LOCK TABLES releases the old locks, also on the shards that it does not need.
-	if s.back.Tx.Locked() {
+	if s.back.Tx.UnlockCommits() {
 		if err := s.back.UnlockTables(); err != nil || st.Unlock {
 			return s.sendOutcome(err)
 		}
@@ -44,14 +48,97 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if err != nil {
 		return s.fail(err)
 	}
+	named := locks
 	if st.Write {
 		locks = append(foreignKeyLocks(snap, s.env(snap), locks), locks...)
 	}
 	locks = append(lookupLocks(snap, locks, st.Write), locks...)
+	s.lockOwners = nil
+	if len(locks) > len(named) {
+		for _, l := range named {
+			s.lockOwners = append(s.lockOwners, grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)})
+		}
+	}
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
 	}
 	return s.sendOutcome(s.lockShards(locksByShard(locks), wait))
+}
+
+// syncTableLocks follows a statement that may have ended LOCK TABLES on a server.
+func (s *Session) syncTableLocks(st *statement) {
+	if !s.back.Tx.Locked() || st.plan == nil {
+		return
+	}
+	switch {
+	case st.plan.Class == plan.Other:
+		s.back.SyncTableLocks(backend.ByStoredCode)
+	case st.plan.Class != plan.DDL:
+	case s.forgetDroppedOwners(st):
+		s.back.SyncTableLocks(backend.ByLastDrop)
+	default:
+		s.back.SyncTableLocks(backend.ByDrop)
+	}
+}
+
+// forgetDroppedOwners removes the tables that a statement has dropped from s.lockOwners, and
+// reports whether it has removed the last one.
+func (s *Session) forgetDroppedOwners(st *statement) bool {
+	x := ddl.Of(st.tree)
+	if x == nil || x.Verb != "DROP" || len(s.lockOwners) == 0 {
+		return false
+	}
+	current := s.shared.Targets.Current().Catalog
+	s.lockOwners = slices.DeleteFunc(s.lockOwners, func(o grant.Object) bool {
+		isNamed := slices.ContainsFunc(x.Tables, func(t parse.TableName) bool { return t.Name.Name == o.Table })
+		isGone := current.Database(o.Database) != nil && current.Table(o.Database, o.Table) == nil
+		return isNamed && isGone
+	})
+	return len(s.lockOwners) == 0
+}
+
+// checkLocked returns the server's error if LOCK TABLES is in effect, and a statement uses a table
+// on a shard where the session has locked nothing. That shard would accept the statement. The
+// shards with locks check their tables themselves.
+func (s *Session) checkLocked(st *statement) error {
+	p := st.plan
+	if !s.back.Tx.Locked() || p == nil || s.back.Route.Scope.Shard != "" {
+		return nil
+	}
+	if p.Class == plan.Show || p.Class == plan.Other {
+		return nil
+	}
+	env := s.env(s.withLoadedCatalog(st.snap))
+	for _, n := range p.Needs {
+		db := st.snap.Databases[n.Database]
+		isPermanent := env.Catalog.Table(n.Database, n.Table) != nil && s.temporary.index(n.Database, n.Table) < 0
+		// A parent of a new foreign key needs no lock. A routing rule or a reference table leads to
+		// other tables than those that the client has locked.
+		isUsed := n.AnyOf != 0 && !n.AnyOf.Has(grant.References)
+		if db == nil || !isPermanent || !isUsed {
+			continue
+		}
+		entry := env.VSchema.Database(n.Database).Table(n.Table)
+		if n.Alias.Table != "" || entry != nil && len(plan.Copies(entry)) > 1 {
+			continue
+		}
+		for _, sh := range shardsWithRows(db, n.Table, env) {
+			if !s.back.Tx.HasTableLocks(sh) {
+				return wire.Errorf(errno.TableNotLocked, "Table '%s' was not locked with LOCK TABLES", n.Table)
+			}
+		}
+	}
+	return nil
+}
+
+// shardsWithRows returns the shards that may have rows of a table or view. env must have the
+// catalog of db.
+func shardsWithRows(db *discovery.Database, table string, env plan.Env) []*discovery.Shard {
+	id := planner.KeyspaceIDOfTable(db.Name, table, env)
+	if sh := db.Find(id); id != nil && sh != nil {
+		return []*discovery.Shard{sh}
+	}
+	return db.Shards
 }
 
 // maxLockAttempts limits how often LOCK TABLES starts again. Each attempt stalls writers for a
@@ -98,10 +185,7 @@ func (s *Session) placeLocks(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 		l.shards = l.database.Shards
 		// Without the catalog, the name could be that of a view of sharded tables.
 		if env.ForcedShard == "" && visible.Database(l.database.Name) != nil {
-			id := planner.KeyspaceIDOfTable(l.database.Name, l.table, env)
-			if sh := l.database.Find(id); id != nil && sh != nil {
-				l.shards = []*discovery.Shard{sh}
-			}
+			l.shards = shardsWithRows(l.database, l.table, env)
 		}
 		usesAllShards = usesAllShards || len(l.shards) > 1
 	}

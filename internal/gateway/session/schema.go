@@ -411,10 +411,6 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 	}
 	scope := s.back.Route.Scope
 	c := &bus.SchemaChange{Database: scope.Database, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
-	// Without a qualifier or a default database, only the plan knows where the table is.
-	if len(p.Tables) > 0 {
-		c.Database, _, _ = strings.Cut(p.Tables[0], ".")
-	}
 	named := map[string]bool{}
 	for _, t := range append(slices.Clone(ddl.Tables), ddl.Name) {
 		if t.Name.Name == "" {
@@ -425,6 +421,8 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *bus.SchemaCh
 		if ddl.Object != "DATABASE" {
 			c.Database = cmp.Or(t.Schema.Name, scope.Database, c.Database)
 			named[strings.Clone(c.Database)] = true
+		} else {
+			c.Database = strings.Clone(t.Name.Name)
 		}
 	}
 	// DROP TABLE and RENAME TABLE can change several databases.

@@ -161,6 +161,9 @@ type Session struct {
 	cursors   prepared.Cursors
 	last      diagnostics
 	counts    commandCounts
+	// lockOwners has the tables that the last LOCK TABLES has named, if the gateway has also locked
+	// others on their behalf. It is empty otherwise.
+	lockOwners []grant.Object
 	// lastDropped is the record of the last database that the session has dropped, or nil.
 	lastDropped *topov1.Database
 	// registration is the client's COM_REGISTER_SLAVE, or nil.

@@ -119,6 +119,9 @@ var errRestart = errors.New("the statement must start again")
 // runStatement runs st, which begin has returned, and records it in the statistics.
 func (s *Session) runStatement(st *statement) error {
 	err := s.runAttempts(st)
+	if err == nil {
+		s.syncTableLocks(st)
+	}
 	err = cmp.Or(err, s.endSettings(st))
 	s.end(st, err)
 	return err
@@ -219,6 +222,12 @@ func (s *Session) runStages(st *statement) error {
 	// Run.
 	if st.local {
 		return s.runLocal(st)
+	}
+	if err := s.checkLocked(st); err != nil {
+		if rewrite.EndsTransaction(st.tree) { // a server commits before it opens the tables of DDL
+			err = cmp.Or(s.back.Commit(), err)
+		}
+		return s.fail(err)
 	}
 	if err := s.checkDDLForBinlog(q); err != nil {
 		return s.fail(err)
@@ -522,9 +531,13 @@ func (s *Session) runUncacheable(st *statement) (handled bool, err error) {
 		return true, s.fail(err)
 	}
 	// Its steps are statements of their own, each of which gets the checks below.
-	if op, ok := p.Root.(*plan.CreateSelect); ok {
+	switch op := p.Root.(type) {
+	case *plan.CreateSelect:
 		s.beginPlan(p)
 		return true, s.createSelect(&st.query, op)
+	case *plan.DropTables:
+		s.beginPlan(p)
+		return true, s.dropTables(op)
 	}
 	// A temporary table exists on one connection, which must stay with the session.
 	if rewrite.IsTemporaryDDL(st.tree) {

@@ -5,7 +5,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -76,7 +79,7 @@ func (s *Session) noteTemporaryChanges(q *query) {
 		})
 	}
 	for _, t := range ddl.Of(q.tree).Tables { // DDL is never cached, so it has its tree
-		s.temporary.suspect(cmp.Or(t.Schema.Name, s.back.Route.Scope.Database, p.Fast.Database), t.Name.Name)
+		s.temporary.suspect(cmp.Or(t.Schema.Name, s.back.Route.Scope.Database), t.Name.Name)
 	}
 }
 
@@ -173,4 +176,29 @@ func (s *Session) draftOf(db *catalog.Database, sql []byte, x *parse.DDLStmt) *d
 	draft := ddl.NewDraft(catalog.Merge(db.Name, &catalog.Shard{Properties: db.Properties}), s.back.Mode)
 	draft.Apply(sql, x)
 	return draft
+}
+
+// dropTables runs a DROP TABLE in steps. The permanent tables come first, because only their
+// statement can fail once the session has confirmed its temporary tables.
+func (s *Session) dropTables(op *plan.DropTables) error {
+	var failure error
+	var warnings []backend.Warning
+	for _, sql := range op.Statements() {
+		_, r, err := s.runStep([]byte(sql))
+		if err == nil {
+			warnings = append(warnings, r.Warnings...)
+			continue
+		}
+		failure = cmp.Or(failure, s.back.HandleError(err))
+		// If one table is missing, MySQL drops none, and MariaDB drops the others.
+		if !s.shared.MariaDB || !errno.Is(err, errno.DropMissingTable) {
+			break
+		}
+	}
+	if failure != nil {
+		return s.fail(failure)
+	}
+	s.last.setWarnings(warnings...)
+	s.last.rowCount = 0
+	return s.resp.OK(wire.OK{Warnings: uint16(len(warnings))}, s.stmt.more)
 }

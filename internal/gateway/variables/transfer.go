@@ -23,6 +23,20 @@ import (
 // Push implements backend.State.
 func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (string, error) {
 	v.before = readSettings(ctx, c, e.Settings)
+	sql := v.StateSQL(e)
+	if sql == "" {
+		return "", nil
+	}
+	_, err := c.Exec(ctx, sql)
+	return sql, err
+}
+
+// StateSQL returns the SET statement that copies the state in e to a connection, or "" if there is
+// none to copy. e may be nil.
+func (v *Variables) StateSQL(e *props.Effects) string {
+	if e == nil {
+		return ""
+	}
 	names := e.Variables
 	if e.Dynamic || e.ReadsAll {
 		names = slices.AppendSeq(slices.Clone(names), maps.Keys(v.user))
@@ -37,11 +51,9 @@ func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *props.Effects) (s
 		sets = append(sets, fmt.Sprint("last_insert_id = ", v.session.Values().LastInsertID))
 	}
 	if len(sets) == 0 {
-		return "", nil
+		return ""
 	}
-	sql := "SET " + strings.Join(sets, ", ")
-	_, err := c.Exec(ctx, sql)
-	return sql, err
+	return "SET " + strings.Join(sets, ", ")
 }
 
 // Pull implements backend.State. Changed system variables take effect in Settle.

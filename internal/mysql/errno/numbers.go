@@ -30,6 +30,7 @@ const (
 	DuplicateEntry         = 1062 // ER_DUP_ENTRY
 	Syntax                 = 1064 // ER_PARSE_ERROR
 	EmptyQuery             = 1065 // ER_EMPTY_QUERY
+	NonUniqueTable         = 1066 // ER_NONUNIQ_TABLE
 	InvalidDefault         = 1067 // ER_INVALID_DEFAULT
 	MultiplePrimaryKeys    = 1068 // ER_MULTIPLE_PRI_KEY
 	NoSuchKeyColumn        = 1072 // ER_KEY_COLUMN_DOES_NOT_EXITS
@@ -38,6 +39,7 @@ const (
 	TargetTableRead        = 1093 // ER_UPDATE_TABLE_USED
 	NoSuchThread           = 1094 // ER_NO_SUCH_THREAD: KILL of a session that has already ended
 	KillDenied             = 1095 // ER_KILL_DENIED_ERROR
+	TableNotLocked         = 1100 // ER_TABLE_NOT_LOCKED
 	WrongDatabaseName      = 1102 // ER_WRONG_DB_NAME
 	SelectTooBig           = 1104 // ER_TOO_BIG_SELECT
 	Unknown                = 1105 // ER_UNKNOWN_ERROR
@@ -135,6 +137,7 @@ const (
 	TableDefinitionChanged = 1412 // ER_TABLE_DEF_CHANGED
 	NoOpenCursor           = 1421 // ER_STMT_HAS_NO_OPEN_CURSOR
 	DatetimeOverflow       = 1441 // ER_DATETIME_FUNCTION_OVERFLOW
+	ViewReadsTarget        = 1443 // ER_VIEW_PREVENT_UPDATE
 	RowIsReferenced        = 1451 // ER_ROW_IS_REFERENCED_2
 	NoParentRow            = 1452 // ER_NO_REFERENCED_ROW_2
 	TooManyStatements      = 1461 // ER_MAX_PREPARED_STMT_COUNT_REACHED

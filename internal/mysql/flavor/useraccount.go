@@ -67,6 +67,16 @@ func (f *Flavor) RoutineReader() (privilege, object string) {
 	return "SELECT", "`mysql`.`proc`"
 }
 
+// TableFunctionReader returns the privilege that an account without global SELECT needs to create
+// or define a view over JSON_TABLE, and the object that it is granted on. Both are empty if it
+// needs none. MariaDB checks such a view as if the function were a table in the database *any*.
+func (f *Flavor) TableFunctionReader() (privilege, object string) {
+	if !f.IsMariaDB() {
+		return "", ""
+	}
+	return "SELECT", "`*any*`.*"
+}
+
 // ReadOnlyBypass returns the global privilege for writing despite read_only, or "" if only SUPER
 // allows that.
 func (f *Flavor) ReadOnlyBypass() string {

@@ -131,10 +131,13 @@ func TestTrial(t *testing.T) {
 		"ALTER TABLE a MISSPELLED":                                      "ALTER TABLE $ MISSPELLED",
 		"SET STATEMENT sql_mode = '' FOR ALTER TABLE a MODIFY i BIT": "SET STATEMENT sql_mode = '' FOR " +
 			"ALTER TABLE $ MODIFY i BIT",
-		"ALTER TABLE a ADD FOREIGN KEY (i) REFERENCES q (j)": " partial " +
-			"SELECT 1 FROM a c WHERE c.`i` IS NOT NULL AND NOT EXISTS (SELECT 1 FROM q p WHERE p.`j` = c.`i`) LIMIT 1",
-		"ALTER TABLE a PARTITION BY RANGE (i) (PARTITION p VALUES LESS THAN MAXVALUE)": " partial",
-		"ALTER TABLE a PARTITION BY LIST (i) (PARTITION p VALUES IN (1))":              " partial obstacle",
+		"ALTER TABLE a ADD FOREIGN KEY (i) REFERENCES q (j)": "ALTER TABLE $ FORCE partial SELECT 1 FROM " +
+			TrialTable + " c WHERE c.`i` IS NOT NULL " +
+			"AND NOT EXISTS (SELECT 1 FROM q p WHERE p.`j` = c.`i`) LIMIT 1",
+		"ALTER TABLE a PARTITION BY RANGE (i) (PARTITION p VALUES LESS THAN MAXVALUE)": "ALTER TABLE $ FORCE partial",
+		"ALTER TABLE a PARTITION BY LIST (i) (PARTITION p VALUES IN (1))":              "ALTER TABLE $ FORCE partial obstacle",
+		"ALTER TABLE a ADD PERIOD FOR p (s, e)":                                        " partial obstacle",
+		"ALTER TABLE a ROW_FORMAT = COMPRESSED":                                        " obstacle",
 	} {
 		trial := trialOf(sql)
 		got := strings.ReplaceAll(trial.AlterSQL(def), TrialTable, "$")

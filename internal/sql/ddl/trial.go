@@ -27,6 +27,9 @@ type Trial struct {
 	src     parse.Source
 	clauses []trialClause
 	keys    []trialKey
+	// rebuilds is true if a clause that the trial leaves out can make a server rebuild the table.
+	// That computes the generated columns again, and can check each row.
+	rebuilds bool
 }
 
 type trialClause struct {
@@ -51,6 +54,7 @@ func TrialOf(src parse.Source, x *parse.DDLStmt, checksKeys bool) *Trial {
 	if !checksKeys {
 		t.keys = nil
 	}
+	t.rebuilds = t.rebuilds || len(t.keys) > 0 // a server copies the table to check a new key
 	for _, key := range t.keys {
 		if len(key.columns) != len(key.def.ParentColumns) {
 			t.Obstacle = "a new foreign key does not name the columns of its parent"
@@ -94,13 +98,18 @@ func (t *Trial) addClause(clause parse.AlterClause) {
 		keep("")
 	case *parse.OptionsClause:
 		for _, o := range c.Options {
-			if o.Name == "CHARSET" || o.Name == "COLLATE" { // the defaults of the redefined columns
-				t.clauses = append(t.clauses, trialClause{text: t.src.Text(o)})
-			}
+			t.addOption(o)
 		}
-	case *parse.MethodClause, *parse.RenameTableClause:
+	case *parse.RenameTableClause:
+	case *parse.MethodClause:
+		t.rebuilds = t.rebuilds || c.Value == "COPY"
+	case *parse.CommandClause:
+		t.IsPartial = true
+		keepsRows := strings.HasSuffix(c.Name, " KEYS") || strings.HasSuffix(c.Name, " TABLESPACE")
+		t.rebuilds = t.rebuilds || !keepsRows
 	case *parse.Partitioning:
 		t.IsPartial = true
+		t.rebuilds = true
 		if !coversAllValues(t.src, c) {
 			t.Obstacle = "a row may belong to none of the new partitions"
 		}
@@ -112,7 +121,30 @@ func (t *Trial) addClause(clause parse.AlterClause) {
 		}
 	default:
 		t.IsPartial = true
+		t.Obstacle = "no trial is known for the clause " + t.src.Text(clause)
 	}
+}
+
+func (t *Trial) addOption(o parse.Option) {
+	isCompressed := o.Name == "ROW_FORMAT" && strings.EqualFold(o.Value, "COMPRESSED")
+	impliesCompressed := o.Name == "KEY_BLOCK_SIZE" && o.Value != "0"
+	switch {
+	case isCompressed, impliesCompressed: // MySQL has no compressed temporary tables
+		t.Obstacle = "a row may be too large for a compressed page"
+	// The first two are the defaults of the redefined columns. The others limit the size of a row.
+	case slices.Contains([]string{"CHARSET", "COLLATE", "ENGINE", "ROW_FORMAT"}, o.Name):
+		t.clauses = append(t.clauses, trialClause{text: t.src.Text(o)})
+	case !OnlyDescribesTable(o):
+		t.rebuilds = true
+	}
+}
+
+// OnlyDescribesTable reports whether a server changes a table option without reading any row.
+func OnlyDescribesTable(o parse.Option) bool {
+	return slices.Contains([]string{
+		"COMMENT", "AUTO_INCREMENT", "CHARSET", "COLLATE", "STATS_PERSISTENT", "STATS_AUTO_RECALC",
+		"STATS_SAMPLE_PAGES",
+	}, o.Name)
 }
 
 // coversAllValues reports whether every row belongs to one of the partitions.
@@ -142,9 +174,14 @@ func (t *Trial) addElements(c *parse.AddClause) {
 			t.keys = append(t.keys, trialKey{e.Columns, e})
 			t.IsPartial = true
 			continue
+		case *parse.PeriodDef: // a temporary table cannot have one
+			t.IsPartial = true
+			t.Obstacle = "a row may end before its new period starts"
+			continue
 		case *parse.IndexDef:
 			if !fitsTemporaryTable(e) {
 				t.IsPartial = true
+				t.rebuilds = true
 				continue
 			}
 			if t.x.Object == "INDEX" {
@@ -180,14 +217,13 @@ func fitsTemporaryTable(e parse.TableElement) bool {
 	return true
 }
 
-// AltersCopy reports whether the trial has a clause to run. If not, it needs no copy.
-func (t *Trial) AltersCopy() bool { return len(t.clauses) > 0 }
+// AltersCopy reports whether the trial has a statement to run. If not, it needs no copy.
+func (t *Trial) AltersCopy() bool { return len(t.clauses) > 0 || t.rebuilds }
 
 // ReadsRows reports whether the trial, or its Obstacle, is about rows at all.
 func (t *Trial) ReadsRows() bool {
 	// ALTER IGNORE discards or adjusts what does not fit.
-	hasChecks := t.AltersCopy() || len(t.keys) > 0
-	return t.Obstacle != "" || hasChecks && !t.x.Ignore
+	return t.Obstacle != "" || t.AltersCopy() && !t.x.Ignore
 }
 
 // CreateSQL returns the statement that creates the empty copy of a table. Like the definition, it
@@ -240,8 +276,11 @@ func (t *Trial) AlterSQL(d *Definition) string {
 			clauses = append(clauses, c.text)
 		}
 	}
-	if len(clauses) == 0 {
+	if len(clauses) == 0 && !t.rebuilds {
 		return ""
+	}
+	if len(clauses) == 0 { // any other clause rebuilds a temporary table too
+		clauses = []string{"FORCE"}
 	}
 	verb := "ALTER TABLE "
 	if t.x.Ignore {
@@ -255,10 +294,6 @@ func (t *Trial) AlterSQL(d *Definition) string {
 // OrphanSQL returns, for each new foreign key, a query for a row without a parent. They follow
 // AlterSQL, and need the same settings.
 func (t *Trial) OrphanSQL() (queries []string) {
-	child := t.src.Text(t.x.Tables[0])
-	if t.AltersCopy() {
-		child = TrialTable
-	}
 	for _, key := range t.keys {
 		var filled, matches []string
 		for i, column := range key.columns {
@@ -266,7 +301,7 @@ func (t *Trial) OrphanSQL() (queries []string) {
 			filled = append(filled, own+" IS NOT NULL")
 			matches = append(matches, "p."+value.Ident(key.def.ParentColumns[i].Name)+" = "+own)
 		}
-		queries = append(queries, "SELECT 1 FROM "+child+" c WHERE "+strings.Join(filled, " AND ")+
+		queries = append(queries, "SELECT 1 FROM "+TrialTable+" c WHERE "+strings.Join(filled, " AND ")+
 			" AND NOT EXISTS (SELECT 1 FROM "+t.src.Text(key.def.Parent)+" p WHERE "+strings.Join(matches, " AND ")+
 			") LIMIT 1")
 	}

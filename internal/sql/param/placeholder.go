@@ -20,6 +20,7 @@ type Placeholder struct {
 	isColumnValue bool
 	// mayBeNumeric is true if that column is named, and is not known to hold dates or times.
 	mayBeNumeric bool
+	column       columnRole
 }
 
 // use is what a statement does with a parameter.
@@ -176,6 +177,10 @@ func (f *finder) visit(n parse.Node) bool {
 		}
 		f.markAssigned(x.Set)
 		f.markAssigned(x.OnDuplicate)
+	case *parse.DDLStmt:
+		if x.Query != nil {
+			f.markColumns(x.Query)
+		}
 	case *parse.CallStmt:
 		f.mark(stored, x.Args...)
 	case *parse.KillStmt:

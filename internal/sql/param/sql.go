@@ -44,6 +44,7 @@ func Expressions(placeholders []Placeholder, values []Value, s Session) ([][]byt
 		if list[i], err = w.expression(v, at(i)); err != nil {
 			return nil, err
 		}
+		list[i] = w.withColumnType(list[i], v, at(i))
 	}
 	return list, nil
 }

@@ -114,7 +114,13 @@ var tableScripts = []script{
 		CREATE TABLE a (id INT, v INT, w VARCHAR(9), UNIQUE (id, v, w)) SHARD BY (id)
 		CREATE TABLE u (id INT)
 		ALTER TABLE a ADD x INT NOT NULL, ADD KEY (v), ALTER v SET DEFAULT 1, COMMENT 'x' => rows: none
-		ALTER TABLE a MODIFY v BIGINT, CHANGE w w2 VARCHAR(20) => rows: none
+		ALTER TABLE a MODIFY v INT DEFAULT 2, CHANGE w w2 VARCHAR(20) => rows: none
+		ALTER TABLE a MODIFY v BIGINT => rows: all
+		ALTER TABLE a ADD KEY (x), ALGORITHM = COPY => rows: all
+		CREATE TABLE g (id INT, part INT AS (10 DIV id) VIRTUAL) SHARD BY (id)
+		CREATE INDEX i ON g (id) => rows: none
+		CREATE INDEX j ON g (part) => rows: all
+		ALTER TABLE g ADD n INT => rows: all
 		ALTER TABLE a MODIFY v INT => rows: all
 		ALTER TABLE a MODIFY v INT NOT NULL => rows: all
 		ALTER TABLE a ADD d DATE NOT NULL => rows: all

@@ -221,6 +221,13 @@ func (*NextValue) Inputs() []Op { return nil }
 // and then Insert, and Drop if that fails.
 type CreateSelect struct {
 	Create, Insert, Drop string
+	// MayExist is the table's name if the client has written IF NOT EXISTS. Create lacks that
+	// clause, because only an error tells reliably that the table is not new: a session can turn
+	// the server's note off.
+	MayExist string
+	// Query is the query alone if Create replaces a table. The session plans it first, so that the
+	// old table survives if the gateway refuses the query.
+	Query string
 	// Columns is set if the table's servers lack a table of the query. It is the query without
 	// rows. See Complete.
 	Columns *Gather
@@ -269,3 +276,23 @@ func (c *CreateSelect) Complete(selected []ColumnDefinition) *CreateSelect {
 func (*CreateSelect) Inputs() []Op { return nil }
 
 func (c *CreateSelect) line() string { return "Create the table, then " + c.Insert }
+
+// DropTables is a DROP TABLE whose tables are on different connections, because some are temporary.
+// The session runs Permanent, unless it is empty, and then the statements of Temporary.
+type DropTables struct {
+	Permanent string
+	Temporary []string // one statement for each database
+}
+
+// Inputs implements Op.
+func (*DropTables) Inputs() []Op { return nil }
+
+// Statements returns the statements in the order in which they run.
+func (d *DropTables) Statements() []string {
+	if d.Permanent == "" {
+		return d.Temporary
+	}
+	return append([]string{d.Permanent}, d.Temporary...)
+}
+
+func (d *DropTables) line() string { return "Run " + strings.Join(d.Statements(), ", then ") }

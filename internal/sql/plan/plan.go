@@ -149,8 +149,6 @@ type Need struct {
 	// Alias is the name that a routing rule redirected to Object, or zero. Privileges on either
 	// count.
 	Alias grant.Object
-	// Inferred is set if neither the statement nor the session names a database.
-	Inferred bool
 }
 
 // Refs returns the values of a ByValue destination, one per column.

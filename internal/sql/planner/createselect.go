@@ -4,9 +4,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -14,6 +18,9 @@ import (
 // createSelect plans CREATE TABLE ... SELECT as an empty table and an INSERT ... SELECT. It returns
 // nil if each shard of the database can run the statement as it is.
 func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*plan.Plan, error) {
+	if x.OrReplace && !b.env.Mode.MariaDB { // MySQL reports the syntax error
+		return nil, nil
+	}
 	// The tables of a DDL plan are those that it changes, so the query gets a builder of its own.
 	reader := *b
 	reader.seen = nil
@@ -47,20 +54,36 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	if mayRunWhole && a.SingleShard(a.Sources).Through(database) != nil {
 		return nil, nil
 	}
-	if _, err := b.table(x.Tables[0]); err != nil { // the INSERT needs the table's vindexes
+	created, err := b.table(x.Tables[0]) // the INSERT needs the table's vindexes
+	if err != nil {
 		return nil, err
+	}
+	// The INSERT would add the rows to the temporary table, and leave the new one empty.
+	if !x.Temporary && b.isTemporary(database.Name, created.Name) {
+		return nil, errcode.New(errcode.HiddenByTemporary, created.String())
 	}
 
 	query := x.Query.Range()
+	rows := string(withoutParens(x.Query).Range().Text(b.src))
 	target := newTableOf(b.src, x)
 	op := &plan.CreateSelect{}
+	if x.OrReplace && !x.Temporary {
+		if err := a.checkReplaced(created, lacksTable); err != nil {
+			return nil, err
+		}
+		op.Query = rows
+	}
 	// In CREATE TEMPORARY TABLE t SELECT * FROM t, the empty table would hide the one to read. And
 	// the INSERT cannot list the columns of a star that covers a temporary table.
-	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name]
+	hidesTable := b.env.Catalog.Table(database.Name, created.Name) != nil
+	hidesInput := reader.seen[database.Name+"."+x.Tables[0].Name.Name] || hidesTable && a.reachesUnlistedTables()
 	lacksNames := len(target.defined) > 0 && a.Root.Open
 	if x.Temporary && (hidesInput || lacksNames) {
 		target = scratchTable(database)
 		op.Copy = string(b.src[:query.Start]) + " SELECT * FROM " + target.name
+	}
+	if x.IfNotExists && !x.OrReplace && op.Copy == "" {
+		op.MayExist = created.Name
 	}
 	op.Drop = "DROP TABLE " + target.name
 	if x.Temporary {
@@ -74,16 +97,14 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 			columns = append(columns, value.Ident(o.Name))
 		}
 	}
-	op.Insert = target.verb + " INTO " + target.name + " (" + strings.Join(columns, ", ") + ") " +
-		string(query.Text(b.src))
+	op.Insert = target.verb + " INTO " + target.name + " (" + strings.Join(columns, ", ") + ") " + rows
 	p := &plan.Plan{
 		Class: plan.DDL, Root: op, NoCache: true, Temporary: x.Temporary, Reason: "the rows come from other shards",
 	}
 
-	reader.subSpan = query
-	emptyQuery := a.withoutRows()
 	if !lacksTable { // each shard derives the columns from its own tables
-		op.Create = string(emptyQuery.Append([]byte(target.beforeQuery), b.src, b.slots))
+		reader.subSpan = query
+		op.Create = string(a.withoutRows().Append([]byte(target.beforeQuery), b.src, b.slots))
 		return p, nil
 	}
 	// The shards lack a table of the query. Another server derives the definitions of the columns,
@@ -92,8 +113,76 @@ func (b *builder) createSelect(x *parse.DDLStmt, database *vschema.Database) (*p
 	op.NamesAt = len(target.verb + " INTO " + target.name + " (")
 	op.Create = target.head + "(" + target.afterColumns
 	op.ColumnsAt = len(target.head) + len("(")
-	op.Columns, err = b.gatherLocked(emptyQuery, database.Name)
+	reader.subSpan = withoutParens(x.Query).Range()
+	op.Columns, err = b.gatherLocked(a.withoutRows(), database.Name)
 	return p, err
+}
+
+// checkReplaced refuses a CREATE OR REPLACE whose query may read the table that it replaces. The
+// query runs after the replacement, and would find an empty table. lacksTable is true if the
+// statement that replaces the table has no query, so that no server checks this.
+func (a *analysis) checkReplaced(replaced *vschema.Table, lacksTable bool) error {
+	tables := a.b.env.Catalog
+	def := tables.Table(replaced.Database.Name, replaced.Name)
+	if def == nil {
+		return nil
+	}
+	// The catalog compares names as the servers do, which may ignore case.
+	isReplaced := func(t *vschema.Table) bool { return tables.Table(t.Database.Name, t.Name) == def }
+	refuse := func(reason string) error {
+		return errcode.New(errcode.Unsupported, "CREATE OR REPLACE TABLE with a query that "+reason,
+			"create the table under another name, and then rename it")
+	}
+	for _, s := range a.Sources {
+		if s.Table == nil {
+			continue
+		}
+		inView := s.Block != nil && s.Block.View != nil
+		switch {
+		case isReplaced(s.Table) && inView:
+			return wire.Errorf(errno.ViewReadsTarget,
+				"The definition of table '%s' prevents operation CREATE on table '%s'",
+				s.Block.View.Table.Name, def.Name)
+		case isReplaced(s.Table):
+			return wire.Errorf(errno.TargetTableRead,
+				"Table '%s' is specified twice, both as a target for 'CREATE' and as a separate source for data",
+				def.Name)
+		case slices.ContainsFunc(plan.Linked(s.Table), isReplaced):
+			return refuse("may use the table as a lookup table or as a copy of " + s.Table.String())
+		}
+	}
+	if lacksTable && a.reachesUnlistedTables() {
+		return refuse("calls a stored function or uses a sequence, and reads a temporary table or another database")
+	}
+	return nil
+}
+
+// reachesUnlistedTables reports whether a query or its views can use tables that are not among its
+// sources, through a stored function or a sequence.
+func (a *analysis) reachesUnlistedTables() bool {
+	found := false
+	a.Walk(a.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
+		if f, ok := n.(*parse.FuncCall); ok && !found {
+			found = props.IsStored(f, a.b.env.Mode) || props.UsesSequence(f, a.b.env.Mode)
+		}
+		return !found
+	})
+	return found
+}
+
+// withoutParens removes the parentheses around a query that have no clause of their own. MariaDB
+// accepts (WITH ... SELECT ...) in CREATE TABLE, but not in INSERT.
+func withoutParens(q parse.Query) parse.Query {
+	outer, ok := q.(*parse.ParenQuery)
+	if !ok {
+		return q
+	}
+	ordersRows := len(outer.OrderBy) > 0 || outer.Limit != nil
+	hasOtherClause := outer.With != nil || outer.Lock != nil || outer.Into != nil
+	if ordersRows || hasOtherClause {
+		return q
+	}
+	return withoutParens(outer.Query)
 }
 
 // newTable has the parts of the statement that creates the table of a plan.CreateSelect.
@@ -107,6 +196,13 @@ type newTable struct {
 }
 
 func newTableOf(src []byte, x *parse.DDLStmt) newTable {
+	// See plan.CreateSelect.MayExist. Spaces keep the offsets of the other parts.
+	if x.IfNotExists && !x.OrReplace {
+		src = slices.Clone(src)
+		for _, span := range x.Conditions {
+			copy(src[span.Start:], strings.Repeat(" ", span.End-span.Start))
+		}
+	}
 	nameEnd := x.Tables[0].End
 	verbs := map[string]string{"": "INSERT", "IGNORE": "INSERT IGNORE", "REPLACE": "REPLACE"}
 	t := newTable{

@@ -19,8 +19,14 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
 	}
+	if p, err := b.dropInSteps(x); p != nil || err != nil {
+		return p, err
+	}
 	database, err := b.ddlDatabase(x)
 	if err != nil {
+		return nil, err
+	}
+	if err := b.checkRenamedTemporary(x, database); err != nil {
 		return nil, err
 	}
 	if x.Query != nil && x.Object == "VIEW" {
@@ -32,7 +38,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 	if err := b.checkCodeBeside(x, database); err != nil {
 		return nil, err
 	}
-	onlyTemporary := b.changesOnlyTemporary(x, database)
+	onlyTemporary := b.changesOnlyTemporary(x)
 	if onlyTemporary && database.Sharded {
 		if err := checkTemporary(x); err != nil {
 			return nil, err
@@ -47,7 +53,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 		return b.temporaryPlan(x, database), nil
 	}
 	// The other shards lack the table, or would copy the permanent one that it hides.
-	if database.Sharded && b.isTemporary(cmp.Or(x.Like.Schema.Name, database.Name), x.Like.Name.Name) {
+	if database.Sharded && b.namesTemporary(x.Like) {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... LIKE a temporary table",
 			"use CREATE TABLE ... SELECT, or the text of SHOW CREATE TABLE")
 	}
@@ -105,12 +111,9 @@ func (b *builder) ddlDatabase(x *parse.DDLStmt) (*vschema.Database, error) {
 		name := cmp.Or(t.Schema.Name, b.env.Database)
 		if x.Object == "DATABASE" { // the parser lists it as a table
 			name = t.Name.Name
-		} else if name == "" { // without a default database, the vschema may still know the table
-			table, err := b.table(t)
-			if err != nil {
-				return nil, errcode.New(errcode.NoDatabase)
-			}
-			name = table.Database.Name
+		}
+		if name == "" {
+			return nil, errcode.New(errcode.NoDatabase)
 		}
 		if b.database(name) == nil {
 			return nil, errcode.New(errcode.NoSuchDatabase, name)

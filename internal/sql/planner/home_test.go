@@ -158,8 +158,9 @@ func TestTemporaryTables(t *testing.T) {
 		rename table fee to a, a to b
 		truncate fee
 		drop table if exists fee, t, missing
-		drop table fee, post => PLR1850
-		rename table t to u, post to v => PLR1850
+		drop table fee, post => Run DROP TABLE post, then DROP TEMPORARY TABLE fee
+		rename table t to u, post to v => both temporary and permanent
+		rename table fee to u, fee to v => both temporary and permanent
 		create table copy like t => PLR1001
 		create table copy select * from t => then INSERT INTO copy
 		select * from fees join post on post.id = amount => PLR1850`)

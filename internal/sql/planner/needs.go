@@ -96,9 +96,8 @@ func (n *needFinder) add(need plan.Need) {
 // resolve returns the object that a name leads to, without a privilege.
 func (n *needFinder) resolve(t parse.TableName) plan.Need {
 	named := grant.Object{Database: cmp.Or(t.Schema.Name, n.env.Database), Table: t.Name.Name}
-	need := plan.Need{Object: named, Inferred: named.Database == ""}
-	usesVSchema := n.routed || need.Inferred
-	if !usesVSchema || semantics.IsSystemSchema(named.Database) {
+	need := plan.Need{Object: named}
+	if !n.routed || semantics.IsSystemSchema(named.Database) {
 		return need
 	}
 	// An unknown table keeps its name, so that it is denied like one that exists.
@@ -106,7 +105,7 @@ func (n *needFinder) resolve(t parse.TableName) plan.Need {
 		need.Object = grant.Object{Database: to.Database.Name, Table: to.Name}
 	}
 	// A user keeps access to a table that has moved to another database.
-	if need.Object != named && !need.Inferred {
+	if need.Object != named {
 		need.Alias = named
 	}
 	return need
@@ -287,7 +286,7 @@ func (n *needFinder) statement(stmt parse.Statement, scope needScope) {
 	case *parse.ShowStmt:
 		if name := cmp.Or(x.DB.Name, x.Table.Schema.Name); name != "" {
 			n.database(name, 0)
-		} else if n.env.Database == "" { // the vschema supplies the database
+		} else if n.env.Database == "" { // see checkDefaultDatabase
 			n.table(x.Table, 0)
 		}
 	case *parse.ExplainStmt:

@@ -76,14 +76,6 @@ func (b *builder) show(x *parse.ShowStmt) (*plan.Plan, error) {
 // showDefinition plans a statement that describes a database or one of its objects. Both may be
 // empty. isTable is true if the object is a table, a view or a sequence.
 func (b *builder) showDefinition(database string, table parse.TableName, isTable bool) (*plan.Plan, error) {
-	// Without a default database, the vschema may still know a table of this name.
-	if database == "" && b.env.Database == "" && table.Name.Name != "" {
-		t, err := b.table(table)
-		if err != nil {
-			return nil, err
-		}
-		database = t.Database.Name
-	}
 	p, err := b.onDatabase(database, plan.Show, "every shard returns the same result")
 	if err != nil || !isTable || table.Name.Name == "" {
 		return p, err

@@ -33,6 +33,9 @@ func build(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (
 
 // build plans the client's statement. env is the caller's, without the temporary tables.
 func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+	if err := b.checkDefaultDatabase(stmt); err != nil {
+		return nil, err
+	}
 	stmt, edited, err := b.followRoutineRules(stmt)
 	if err != nil {
 		return nil, err
@@ -76,7 +79,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	// This follows the properties. The statements for a remote key fire no trigger and use no
 	// default, so their tables must not make a plan depend on the clock or on connection state.
 	b.addRelated(p)
-	if err := b.checkHidden(p); err != nil {
+	if err := b.checkHidden(p, stmt); err != nil {
 		return nil, err
 	}
 	if p.Fast == nil {

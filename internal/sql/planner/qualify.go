@@ -107,7 +107,7 @@ func (e *editor) qualifyTable(s *semantics.Source) bool {
 	if s.Table == nil {
 		return false
 	}
-	// The names differ if a routing rule applies, or if the session has no default database.
+	// The names differ if a routing rule applies.
 	hasItsName := s.Schema == s.Table.Database.Name && s.Ref.Table.Name.Name == s.Table.Name
 	isElsewhere := e.defaultDatabase != nil && e.defaultDatabase != s.Table.Database
 	lacksQualifier := isElsewhere && s.Ref.Table.Schema.Name == ""

@@ -1,10 +1,17 @@
 package planner
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -19,13 +26,22 @@ func (b *builder) isTemporary(database, table string) bool {
 	return b.env.Catalog.Database(database).IsTemporary(table)
 }
 
-// changesOnlyTemporary reports whether DDL in db leaves every permanent object as it is.
-func (b *builder) changesOnlyTemporary(x *parse.DDLStmt, db *vschema.Database) bool {
-	isTemporary := func(t parse.TableName) bool { return b.isTemporary(db.Name, t.Name.Name) }
+// objectOf returns the table that a name in DDL refers to.
+func (b *builder) objectOf(t parse.TableName) grant.Object {
+	return grant.Object{Database: cmp.Or(t.Schema.Name, b.env.Database), Table: t.Name.Name}
+}
+
+func (b *builder) namesTemporary(t parse.TableName) bool {
+	o := b.objectOf(t)
+	return b.isTemporary(o.Database, o.Table)
+}
+
+// changesOnlyTemporary reports whether DDL leaves every permanent object as it is.
+func (b *builder) changesOnlyTemporary(x *parse.DDLStmt) bool {
 	switch {
 	case x.Temporary:
 		return true
-	case !slices.ContainsFunc(x.Tables, isTemporary):
+	case !slices.ContainsFunc(x.Tables, b.namesTemporary):
 		return false
 	case x.Object == "INDEX":
 		return true
@@ -33,19 +49,124 @@ func (b *builder) changesOnlyTemporary(x *parse.DDLStmt, db *vschema.Database) b
 	case x.Verb == "CREATE", x.Object != "TABLE" && x.Object != "SEQUENCE":
 		return false
 	case x.Verb == "ALTER": // any other name is the new one
-		return isTemporary(x.Tables[0])
+		return b.namesTemporary(x.Tables[0])
 	case x.Verb == "RENAME":
-		renamed := map[string]bool{}
-		for pair := range slices.Chunk(x.Tables, 2) {
-			if !isTemporary(pair[0]) && !renamed[pair[0].Name.Name] {
-				return false
-			}
-			renamed[pair[len(pair)-1].Name.Name] = true
-		}
-		return true
+		temporary, permanent := b.renamedKinds(x)
+		return temporary && !permanent
 	}
-	// DROP TABLE IF EXISTS may also name tables that do not exist.
-	return all(x.Tables, func(t parse.TableName) bool { return b.env.Catalog.Table(db.Name, t.Name.Name) == nil })
+	// The statement may also name tables that do not exist.
+	return all(x.Tables, func(t parse.TableName) bool {
+		o := b.objectOf(t)
+		return b.env.Catalog.Table(o.Database, o.Table) == nil
+	})
+}
+
+// renamedKinds reports whether RENAME TABLE renames any temporary table, and any permanent one.
+func (b *builder) renamedKinds(x *parse.DDLStmt) (temporary, permanent bool) {
+	if !b.env.Mode.MariaDB { // MySQL's RENAME TABLE does not see temporary tables
+		return false, true
+	}
+	// Each pair sees the result of the earlier ones. In RENAME TABLE t TO a, t TO b, the second t
+	// is the permanent table that the temporary one has hidden.
+	isTemporary := map[grant.Object]bool{}
+	for _, t := range x.Tables {
+		isTemporary[b.objectOf(t)] = b.namesTemporary(t)
+	}
+	for pair := range slices.Chunk(x.Tables, 2) {
+		from, to := b.objectOf(pair[0]), b.objectOf(pair[len(pair)-1])
+		if !isTemporary[from] {
+			permanent = true
+			continue
+		}
+		temporary = true
+		isTemporary[from] = false
+		isTemporary[to] = true
+	}
+	return temporary, permanent
+}
+
+// checkRenamedTemporary refuses a RENAME TABLE with temporary tables that no one server can run.
+// Separate statements would not be atomic.
+func (b *builder) checkRenamedTemporary(x *parse.DDLStmt, db *vschema.Database) error {
+	if x.Verb != "RENAME" || x.Object != "TABLE" {
+		return nil
+	}
+	temporary, permanent := b.renamedKinds(x)
+	if !temporary {
+		return nil
+	}
+	for _, t := range x.Tables {
+		other := b.database(b.objectOf(t).Database)
+		// The other shards, or the vschema, would apply the temporary table's pair to a permanent
+		// table.
+		hasMoreThanServer := other.Sharded || other.Table(t.Name.Name) != nil
+		if permanent && hasMoreThanServer {
+			return errcode.New(errcode.Unsupported, "RENAME TABLE of both temporary and permanent tables",
+				"use a separate statement for the temporary tables")
+		}
+		// The table would stay on a connection that statements with its new name do not use.
+		if !logical.ShareShard(db, db.Home, other, other.Home) {
+			return errcode.New(errcode.Unsupported, "moving a temporary table to a database with another home",
+				"copy it with CREATE TEMPORARY TABLE ... SELECT")
+		}
+	}
+	return nil
+}
+
+// dropInSteps plans a DROP TABLE that names a temporary table, and another table that may not be on
+// the same connection alone. It returns nil for any other statement.
+func (b *builder) dropInSteps(x *parse.DDLStmt) (*plan.Plan, error) {
+	if x.Verb != "DROP" || x.Object != "TABLE" {
+		return nil, nil
+	}
+	var permanent []string
+	temporary := map[string][]string{} // by database
+	databases := map[*vschema.Database]bool{}
+	isAnySpread := false
+	for _, t := range x.Tables {
+		db := b.database(b.objectOf(t).Database)
+		if db == nil { // ddlDatabase reports it
+			return nil, nil
+		}
+		databases[db] = true
+		isAnySpread = isAnySpread || db.Sharded
+		name := string(t.Text(b.src))
+		if x.Temporary || b.namesTemporary(t) {
+			temporary[db.Name] = append(temporary[db.Name], name)
+		} else {
+			permanent = append(permanent, name)
+		}
+	}
+	needsOtherShards := len(databases) > 1 || isAnySpread && !b.changesOnlyTemporary(x)
+	if len(temporary) == 0 || !needsOtherShards {
+		return nil, nil
+	}
+	// A server makes this check before it drops anything.
+	named := map[grant.Object]bool{}
+	for _, t := range x.Tables {
+		o := b.objectOf(t)
+		if named[o] {
+			return nil, wire.Errorf(errno.NonUniqueTable, "Not unique table/alias: '%s'", o.Table)
+		}
+		named[o] = true
+		b.recordTable(o.Database, o.Table)
+	}
+
+	condition := ""
+	if x.IfExists {
+		condition = "IF EXISTS "
+	}
+	op := &plan.DropTables{}
+	if len(permanent) > 0 {
+		op.Permanent = "DROP TABLE " + condition + strings.Join(permanent, ", ")
+	}
+	for _, database := range slices.Sorted(maps.Keys(temporary)) {
+		op.Temporary = append(op.Temporary, "DROP TEMPORARY TABLE "+condition+strings.Join(temporary[database], ", "))
+	}
+	return &plan.Plan{
+		Class: plan.DDL, Root: op, NoCache: true, Temporary: len(permanent) == 0,
+		Reason: "a temporary table is on one connection",
+	}, nil
 }
 
 // checkTemporary refuses DDL on temporary tables that a spread database cannot run.
@@ -102,8 +223,12 @@ func (b *builder) noteTemporary(s *semantics.Source) {
 // checkHidden refuses a plan whose own statements name a table that a temporary table hides. The
 // home would run them on the temporary table. That is not what a view, a lookup vindex, a copy or a
 // foreign key means, nor DDL that the other shards run on the permanent table.
-func (b *builder) checkHidden(p *plan.Plan) error {
-	if len(b.env.Temporary) == 0 || p.Temporary {
+func (b *builder) checkHidden(p *plan.Plan, stmt parse.Statement) error {
+	_, hasSteps := p.Root.(*plan.DropTables) // each step is checked by itself
+	x := ddl.Of(stmt)
+	ignoresTemporary := x != nil && x.Verb == "RENAME" && !b.env.Mode.MariaDB
+	isExempt := p.Temporary || hasSteps || ignoresTemporary
+	if len(b.env.Temporary) == 0 || isExempt {
 		return nil
 	}
 	// A server resolves the names of a forwarded statement. But the plan of a write through a view

@@ -12,7 +12,7 @@ import (
 )
 
 // FindTable resolves a name to one of the session's temporary tables, or else through the routing
-// rules and the vschema. database may be empty. A view needs no vschema entry.
+// rules and the vschema. An empty database is an error. A view needs no vschema entry.
 func (e Env) FindTable(database, name string) (*vschema.Table, error) {
 	if e.VSchema == nil || !e.Catalog.Database(database).IsTemporary(name) {
 		return e.findPermanent(database, name)
@@ -31,7 +31,7 @@ func (e Env) FindTable(database, name string) (*vschema.Table, error) {
 
 // findPermanent is like FindTable, but ignores temporary tables, as the query of a view does.
 func (e Env) findPermanent(database, name string) (*vschema.Table, error) {
-	if e.VSchema == nil || database == "" && IsSystemSchema(name) {
+	if e.VSchema == nil {
 		return nil, errcode.New(errcode.NoDatabase)
 	}
 	tabletType := cmp.Or(e.TabletType, vschema.Primary)

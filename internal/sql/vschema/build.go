@@ -222,20 +222,22 @@ func (b *builder) findUnqualified(db *Database, name string) *Table {
 			found = append(found, t)
 		}
 	}
-	if found = preferGlobal(found); len(found) != 1 {
+	if found = preferFirst(found); len(found) != 1 {
 		return nil
 	}
 	return found[0]
 }
 
-// preferGlobal drops the tables that global routing excludes, unless there are no others. A
-// restored copy or a new tenant thus makes no name in another vschema ambiguous.
-func preferGlobal(tables []*Table) []*Table {
-	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return !t.Database.routesGlobally() })
-	if len(global) == 0 {
+// preferFirst keeps the tables of first databases without require_explicit_routing, unless there
+// are none. A restored copy or a new tenant thus makes no name in another vschema ambiguous.
+func preferFirst(tables []*Table) []*Table {
+	preferred := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool {
+		return !t.Database.IsFirst() || t.Database.RequireExplicitRouting
+	})
+	if len(preferred) == 0 {
 		return tables
 	}
-	return global
+	return preferred
 }
 
 // resolve finds a table that a vschema names as table or database.table. A table in a compact
@@ -459,7 +461,7 @@ func (b *builder) findSource(name string) (*Table, error) {
 			found = append(found, t)
 		}
 	}
-	if found = preferGlobal(found); len(found) != 1 {
+	if found = preferFirst(found); len(found) != 1 {
 		return nil, unresolvedError{
 			fmt.Errorf("%d keyspaces declare a source %s: write it as keyspace.table", len(found), name),
 		}

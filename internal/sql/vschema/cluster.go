@@ -25,9 +25,7 @@ const (
 type Cluster struct {
 	version   uint64
 	databases map[string]*Database
-	sorted    []*Database         // by name
-	only      *Database           // the first database, if the cluster has only one keyspace
-	global    map[string][]*Table // by table name; see Database.routesGlobally
+	sorted    []*Database // by name
 	rules     routes
 
 	// Recompile needs these.
@@ -50,7 +48,7 @@ type Database struct {
 	AutoShard  bool
 	Generation uint64
 
-	RequireExplicitRouting bool   // exclude its tables from global routing
+	RequireExplicitRouting bool   // see preferFirst
 	ForeignKeyMode         string // "" or unspecified, disallow, unmanaged, managed
 	OwnNamedLocks          bool   // its sessions take named locks on its home shard
 	HasCopies              bool   // one of its tables is a copy or the source of a reference table

@@ -103,13 +103,12 @@ func TestFindTable(t *testing.T) {
 		{c, "shop", "", "orders", "shop.orders", 0, true},
 		{c, "shop", "main", "anything", "main.anything", 0, false},
 		{c, "main", "shop", "orders", "shop.orders", 0, true},
-		{c, "", "", "orders", "shop.orders", 0, true},
-		{c, "", "", "products", "main.products", 0, false}, // the source of the reference
+		{c, "", "", "orders", "", errcode.NoDatabase, false},
 		{c, "", "", "undeclared", "", errcode.NoDatabase, false},
 		{c, "shop", "", "Orders", "shop.Orders", 0, true}, // table names are case-sensitive
 		{c, "nosuch", "", "orders", "", errcode.NoSuchDatabase, false},
 		{c, "shop", "nosuch", "orders", "", errcode.NoSuchDatabase, false},
-		{single, "", "", "anything", "only.anything", 0, false},
+		{single, "", "", "anything", "", errcode.NoDatabase, false},
 	}
 	for _, test := range tests {
 		got, err := test.cluster.FindTable(test.ks, test.schema, test.table)
@@ -195,21 +194,6 @@ func TestDocumentation(t *testing.T) {
 	}
 }
 
-func TestAmbiguousAndExplicit(t *testing.T) {
-	in := map[string]Input{
-		"a": {JSON: `{"tables": {"t": {}, "u": {}}}`},
-		"b": {JSON: `{"tables": {"t": {}}}`},
-		"c": {JSON: `{"require_explicit_routing": true, "tables": {"u": {}}}`},
-	}
-	c := mustCluster(t, in, "")
-	if _, err := c.FindTable("", "", "t"); !errcode.Has(err, errcode.AmbiguousTable) {
-		t.Errorf("t: %v, want ambiguous", err)
-	}
-	if u, err := c.FindTable("", "", "u"); err != nil || u.String() != "a.u" {
-		t.Errorf("u is %v, %v; want a.u", u, err)
-	}
-}
-
 func TestRoutingRules(t *testing.T) {
 	rules := `{"rules": [
 	  {"from_table": "customer", "to_tables": ["shop.customers"]},
@@ -222,7 +206,7 @@ func TestRoutingRules(t *testing.T) {
 	tests := []struct {
 		tabletType, ks, schema, table, want string
 	}{
-		{Primary, "", "", "customer", "shop.customers"},
+		{Primary, "main", "", "customer", "main.customer"},
 		{Primary, "old", "", "orders", "shop.orders"},
 		{Primary, "main", "", "moved", "shop.orders"},
 		{ReadOnly, "main", "", "moved", "shop.orders"},
@@ -234,6 +218,9 @@ func TestRoutingRules(t *testing.T) {
 		if err != nil || got.String() != test.want {
 			t.Errorf("%+v: %v, %v", test, got, err)
 		}
+	}
+	if _, err := c.FindTable("", "", "customer"); !errcode.Has(err, errcode.NoDatabase) {
+		t.Errorf("customer without a database: %v, want NoDatabase", err)
 	}
 	if _, err := c.FindTable("main", "", "gone"); !errcode.Has(err, errcode.TableDisabled) {
 		t.Errorf("gone: %v, want TableDisabled", err)
@@ -345,11 +332,12 @@ func TestProblems(t *testing.T) {
 
 func TestRuleProblems(t *testing.T) {
 	tests := []struct{ rules, want, closed string }{
-		{`{"rules": [{"from_table": "a", "to_tables": ["main.x", "main.y"]}]}`,
-			"rules[0]: to_tables of a names 2 tables", "a"},
-		{`{"rules": [{"from_table": "a", "to_tables": ["x"]}]}`, `"x" is not of the form keyspace.table`, "a"},
-		{`{"rules": [{"from_table": "a", "to_tables": ["nosuch.x"]}]}`, "unknown database 'nosuch'", "a"},
-		{`{"rules": [{"from_table": "a", "to_tables": ["main.x"]}, {"from_table": "a", "to_tables": ["main.y"]}]}`,
+		{`{"rules": [{"from_table": "d.a", "to_tables": ["main.x", "main.y"]}]}`,
+			"rules[0]: to_tables of d.a names 2 tables", "a"},
+		{`{"rules": [{"from_table": "d.a", "to_tables": ["x"]}]}`, `"x" is not of the form keyspace.table`, "a"},
+		{`{"rules": [{"from_table": "d.a", "to_tables": ["nosuch.x"]}]}`, "unknown database 'nosuch'", "a"},
+		{`{"rules": [{"from_table": "d.a", "to_tables": ["main.x"]},
+			{"from_table": "d.a", "to_tables": ["main.y"]}]}`,
 			"rules[1]: there is another rule", "a"},
 		{`{"rules": [{"from_table": "a@spare", "to_tables": ["main.x"]}]}`, "@spare is not @primary", ""},
 		{`{"rules": [{"from_keyspace": "a", "to_keyspace": "nosuch"}]}`, "there is no keyspace nosuch", ""},
@@ -368,7 +356,7 @@ func TestRuleProblems(t *testing.T) {
 		if test.closed == "" {
 			continue
 		}
-		if _, err := c.FindTable("", "", test.closed); !errcode.Has(err, errcode.InvalidVSchema) {
+		if _, err := c.FindTable("d", "", test.closed); !errcode.Has(err, errcode.InvalidVSchema) {
 			t.Errorf("%s: table %s returns %v, want the rule's error", test.rules, test.closed, err)
 		}
 	}

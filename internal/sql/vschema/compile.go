@@ -157,7 +157,7 @@ func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint6
 		c = &Cluster{}
 	}
 	next := &Cluster{
-		version: version, databases: make(map[string]*Database, len(inputs)), global: map[string][]*Table{},
+		version: version, databases: make(map[string]*Database, len(inputs)),
 		rulesText: rules, opts: c.opts,
 	}
 	names := slices.Sorted(maps.Keys(inputs))
@@ -195,7 +195,6 @@ func (c *Cluster) Recompile(inputs map[string]Input, rules string, version uint6
 			}
 		}
 	}
-	next.indexGlobalNames()
 
 	parsed, err := ParseRules(rules)
 	if err != nil {
@@ -221,25 +220,6 @@ func (db *Database) standsAlone(copied [][2]string) bool {
 		database, table := name[0], name[1]
 		return database == db.Name || database == "" && db.tables[table] != nil
 	})
-}
-
-// indexGlobalNames prepares findGlobal.
-func (c *Cluster) indexGlobalNames() {
-	var firsts []*Database
-	for _, db := range c.sorted {
-		if db.IsFirst() {
-			firsts = append(firsts, db)
-		}
-		if !db.routesGlobally() {
-			continue
-		}
-		for name, t := range db.tables {
-			c.global[name] = append(c.global[name], t)
-		}
-	}
-	if len(firsts) == 1 {
-		c.only = firsts[0]
-	}
 }
 
 // Check validates text as the new vschema of database, given the current inputs and rules. It

@@ -1,7 +1,7 @@
 package vschema
 
 import (
-	"strings"
+	"cmp"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
@@ -19,26 +19,21 @@ func (c *Cluster) FindTable(defaultDatabase, schema, table string) (*Table, erro
 }
 
 // FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the
-// statement and defaultKS is the session's database; either may be empty. Routing rules take
-// precedence. An undeclared table is unsharded; see Database.Resolve. If no database is given,
-// exactly one first database must declare the table, unless the cluster has only one keyspace.
+// statement and defaultDatabase is the session's database; one of them may be empty. Routing rules
+// take precedence. An undeclared table is unsharded; see Database.Resolve.
 //
-// Errors have the errcode codes NoSuchDatabase, NoSuchTable, AmbiguousTable, NoDatabase,
-// TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is
-// invalid).
+// Errors have the errcode codes NoSuchDatabase, NoSuchTable, NoDatabase, TableDisabled (by a
+// routing rule) and InvalidVSchema (the table's declaration or rule is invalid).
 func (c *Cluster) FindTableOn(tabletType, defaultDatabase, schema, table string) (*Table, error) {
-	db := schema
+	db := cmp.Or(schema, defaultDatabase)
 	if db == "" {
-		db = defaultDatabase
+		return nil, errcode.New(errcode.NoDatabase)
 	}
 	if r, ok := c.rules.table(tabletType, db, table); ok {
 		if r.err != nil {
 			return nil, r.err
 		}
 		return r.to, nil
-	}
-	if db == "" {
-		return c.findGlobal(table)
 	}
 	return c.findIn(c.rules.database(tabletType, db), table)
 }
@@ -71,47 +66,4 @@ func (c *Cluster) findIn(database, table string) (*Table, error) {
 		return nil, t.broken
 	}
 	return t, nil
-}
-
-// routesGlobally reports whether a name without a database can refer to db's tables. Only a first
-// database qualifies. Otherwise creating a tenant or a test database with the same tables would
-// make the names of a running application ambiguous.
-func (db *Database) routesGlobally() bool { return db.IsFirst() && !db.RequireExplicitRouting }
-
-func (c *Cluster) findGlobal(table string) (*Table, error) {
-	if c.only != nil { // the index of names lacks the undeclared tables
-		return c.findIn(c.only.Name, table)
-	}
-	switch found := c.global[table]; len(found) {
-	case 0:
-		return nil, errcode.New(errcode.NoDatabase)
-	case 1:
-		return c.findIn(found[0].Database.Name, table)
-	default:
-		if t := commonSource(found); t != nil {
-			return c.findIn(t.Database.Name, table)
-		}
-		names := make([]string, len(found))
-		for i, t := range found {
-			names[i] = t.Database.Name
-		}
-		return nil, errcode.New(errcode.AmbiguousTable, table, strings.Join(names, ", "))
-	}
-}
-
-// commonSource returns the table that is the source of all the other tables in found. It returns
-// nil if there is none, in which case the name is ambiguous.
-func commonSource(found []*Table) *Table {
-	for _, t := range found {
-		others := 0
-		for _, o := range found {
-			if o == t || o.Source == t {
-				others++
-			}
-		}
-		if others == len(found) {
-			return t
-		}
-	}
-	return nil
 }

@@ -17,7 +17,7 @@ func isObjectName(name string) bool {
 }
 
 // RoutedObject returns the database to which a rule routes a view or routine, or nil. name includes
-// its prefix, and database may be empty.
+// its prefix.
 func (c *Cluster) RoutedObject(tabletType, database, name string) *Database {
 	if r, ok := c.rules.table(tabletType, database, name); ok && r.to != nil {
 		return r.to.Database

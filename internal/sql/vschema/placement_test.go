@@ -49,19 +49,6 @@ func TestPlacement(t *testing.T) {
 	}
 }
 
-func TestOtherDatabasesKeepNamesUnambiguous(t *testing.T) {
-	inputs := tenants()
-	c, _ := NewCluster(inputs, "", 1)
-	if table, err := c.FindTable("", "", "undeclared"); err != nil || table.String() != "shop.undeclared" {
-		t.Errorf("with one keyspace: %v, %v", table, err)
-	}
-	inputs["main"] = Input{}
-	c, _ = NewCluster(inputs, "", 1)
-	if table, err := c.FindTable("", "", "big"); err != nil || table.String() != "shop.big" {
-		t.Errorf("with two keyspaces: %v, %v", table, err)
-	}
-}
-
 func TestRecompile(t *testing.T) {
 	inputs := tenants()
 	inputs["bad"] = Input{JSON: "{"}

@@ -96,10 +96,8 @@ func (r *routes) table(tabletType, db, table string) (route, bool) {
 	if len(r.tables) == 0 {
 		return route{}, false
 	}
-	name := table
-	if db != "" {
-		name = db + "." + table
-	}
+	// A rule whose from_table has no database never applies. Rule files of Vitess have such rules.
+	name := db + "." + table
 	// A rule for one tablet type takes precedence, so that reads can be switched before writes.
 	if to, ok := r.tables[name+"@"+tabletType]; ok {
 		return to, true

@@ -55,7 +55,6 @@ func TestRestoreBeforeDrop(t *testing.T) {
 
 		f.exec(f.DB("old"), "UPDATE account SET balance = 7")
 		f.expect(bank.Keyspace, "SELECT SUM(balance) FROM account", "0")
-		f.expect("", "SELECT SUM(balance) FROM account", "0") // the copy is not in global routing
 		for _, path := range files(t, dir+"/store", "") {
 			if data, err := os.ReadFile(path); err == nil && !bytes.HasPrefix(data, []byte("age-encryption.org/")) {
 				t.Errorf("%s is not encrypted", path)

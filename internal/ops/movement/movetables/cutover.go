@@ -48,7 +48,6 @@ func (j *job) reroute(
 	if err != nil {
 		return topo.Change{}, err
 	}
-	others := j.takeForeignRules(rules)
 	before := rules.Encode()
 	routed, unrouted := objectRuleNames(m)
 	for _, name := range append(movement.TableNames(m), routed...) {
@@ -57,29 +56,10 @@ func (j *job) reroute(
 	for _, name := range unrouted {
 		removeRules(rules, j.spec.GetSource(), j.spec.GetTarget(), name)
 	}
-	j.takeForeignRules(rules)
 	if rules.Encode() == before {
 		return topo.Change{}, nil
 	}
-	rules.Rules = append(others, rules.Rules...)
 	return topo.RoutingRulesChange(&topov1.RoutingRules{Json: new(rules.Encode())}, rev)
-}
-
-// takeForeignRules removes and returns the rules that the workflow must neither change nor add. A
-// session without a database finds tables only in first databases, so the rules for unqualified
-// names are not those of a workflow between two others.
-func (j *job) takeForeignRules(rules *vschema.Rules) (taken []vschema.Rule) {
-	if j.spec.SourceKeyspace == nil || j.spec.TargetKeyspace == nil {
-		return nil
-	}
-	rules.Rules = slices.DeleteFunc(rules.Rules, func(r vschema.Rule) bool {
-		isUnqualified := r.FromTable != "" && !strings.Contains(r.FromTable, ".")
-		if isUnqualified {
-			taken = append(taken, r)
-		}
-		return isUnqualified
-	})
-	return taken
 }
 
 // RoutingChange implements movement.TrafficSwitcher with routing rules.

@@ -130,7 +130,6 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	if err != nil {
 		return err
 	}
-	j.takeForeignRules(rules)
 	var errs []error
 	for _, name := range movement.TableNames(m) {
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {

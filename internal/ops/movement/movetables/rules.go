@@ -16,10 +16,9 @@ var readTypes = []string{vschema.Replica, vschema.ReadOnly}
 // routes maps each tablet type to the database that serves a table.
 type routes map[string]string
 
-// tableAliases maps each name by which a query can refer to a table to the database that it
-// implies, or to "" if it is unqualified.
+// tableAliases maps each name by which a query can refer to a table to the database in that name.
 func tableAliases(source, target, table string) map[string]string {
-	return map[string]string{source + "." + table: source, target + "." + table: target, table: ""}
+	return map[string]string{source + "." + table: source, target + "." + table: target}
 }
 
 // objectRuleNames returns the names under which rules route the views and routines of a movement.
@@ -90,7 +89,7 @@ func setRules(rules *vschema.Rules, source, target, table string, to routes) {
 	rule := func(from, database string) {
 		rules.Rules = append(rules.Rules, vschema.Rule{FromTable: from, ToTables: []string{database + "." + table}})
 	}
-	for _, from := range []string{source + "." + table, target + "." + table, table} {
+	for _, from := range []string{source + "." + table, target + "." + table} {
 		// A name that already implies the serving database needs no rule.
 		if tableAliases(source, target, table)[from] != to[vschema.Primary] {
 			rule(from, to[vschema.Primary])
@@ -112,7 +111,9 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 		forTable := isRuleFor(r, source, target, table)
 		contradicts := forTable && !toSource
 		// Under another name, the table would stay reachable on the side that does not serve.
-		bypasses := !forTable && (toSource || slices.Contains(r.ToTables, target+"."+table))
+		isQualified := strings.Contains(r.FromTable, ".") // no other rule applies to a statement
+		leadsToTable := toSource || slices.Contains(r.ToTables, target+"."+table)
+		bypasses := !forTable && isQualified && leadsToTable
 		switch {
 		case contradicts, bypasses:
 			return r.FromTable

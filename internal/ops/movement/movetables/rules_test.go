@@ -19,12 +19,12 @@ func TestSetRules(t *testing.T) {
 		to   routes
 		want string
 	}{
-		{routes{"primary": "a", "replica": "a", "rdonly": "a"}, "b.t>a.t t>a.t"},
-		{routes{"primary": "b", "replica": "b", "rdonly": "b"}, "a.t>b.t t>b.t"},
+		{routes{"primary": "a", "replica": "a", "rdonly": "a"}, "b.t>a.t"},
+		{routes{"primary": "b", "replica": "b", "rdonly": "b"}, "a.t>b.t"},
 		{routes{"primary": "a", "replica": "b", "rdonly": "a"},
-			"a.t@replica>b.t b.t>a.t b.t@replica>b.t t>a.t t@replica>b.t"},
+			"a.t@replica>b.t b.t>a.t b.t@replica>b.t"},
 		{routes{"primary": "b", "replica": "b", "rdonly": "a"},
-			"a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t t>b.t t@rdonly>a.t"},
+			"a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t"},
 	} {
 		rules := &vschema.Rules{Rules: []vschema.Rule{
 			{FromTable: "other", ToTables: []string{"a.other"}}, {FromTable: "b.t@replica", ToTables: []string{"a.t"}},
@@ -48,7 +48,7 @@ func TestSetRules(t *testing.T) {
 			t.Errorf("%v: %v", c.to, problems)
 		}
 		for typ, keyspace := range c.to {
-			for _, from := range []string{"", "a", "b"} {
+			for _, from := range []string{"a", "b"} {
 				if found, err := cluster.FindTableOn(typ, from, "", "t"); err != nil ||
 					found.String() != keyspace+".t" {
 					t.Errorf("%v: %q.t for %s is %v (%v), want %s.t", c.to, from, typ, found, err, keyspace)
@@ -68,7 +68,7 @@ func TestConflictingRule(t *testing.T) {
 	for text, want := range map[string]string{
 		``: "",
 		`{"rules": [{"from_table": "a.other", "to_tables": ["b.other"]}]}`: "",
-		`{"rules": [{"from_table": "t", "to_tables": ["c.t"]}]}`:           "t",
+		`{"rules": [{"from_table": "t", "to_tables": ["c.t"]}]}`:           "",
 		`{"rules": [{"from_table": "b.t", "to_tables": ["a.t"]}]}`:         "",
 		`{"rules": [{"from_table": "a.t", "to_tables": ["b.t"]}]}`:         "a.t",
 		`{"rules": [{"from_table": "b.t@replica", "to_tables": ["c.t"]}]}`: "b.t@replica",
