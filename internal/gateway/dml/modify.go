@@ -303,14 +303,25 @@ func (m *modification) selectRows(ctx context.Context) error {
 // applyStrictMode returns the error that the warnings of a query would have been in a write. For
 // example, WHERE n = 'x' is a warning in a SELECT, but error 1292 in an UPDATE.
 func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
+	failure := strictFailure(warnings)
+	if failure == nil {
+		return nil
+	}
+	// Asking only now spares the usual statement a round trip.
+	return m.failIf(ctx, isStrictMode, failure)
+}
+
+// isStrictMode is an SQL condition on the session's settings.
+const isStrictMode = "LOCATE('STRICT_', @@sql_mode)"
+
+// strictFailure returns the first of a query's warnings that strict mode makes an error in a write,
+// as that error. It returns nil if there is none.
+func strictFailure(warnings []Warning) error {
 	for _, w := range warnings {
 		state := strictState(w.Code)
-		if w.Level != "Warning" || state == "" || concernsPartialAggregate(w) {
-			continue
+		if w.Level == "Warning" && state != "" && !concernsPartialAggregate(w) {
+			return &wire.MySQLError{Errno: w.Code, State: state, Message: w.Text}
 		}
-		// Asking only now spares the usual statement a round trip.
-		return m.failIf(ctx, "LOCATE('STRICT_', @@sql_mode)",
-			&wire.MySQLError{Errno: w.Code, State: state, Message: w.Text})
 	}
 	return nil
 }

@@ -257,6 +257,10 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		return err
 	}
 
+	if err := s.applyStrictMode(ctx); err != nil {
+		return err
+	}
+
 	if s.rows != nil {
 		columns = slices.Insert(columns, 0, stagingNumber)
 	} else if ins.changesState {
@@ -292,6 +296,27 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		return err
 	}
 	return s.query(ctx, evaluateCalls, nil)
+}
+
+// applyStrictMode returns the error that a warning of the gathered tables would have been in the
+// INSERT. Their shards have evaluated parts of its query in a SELECT, which only warns.
+func (s *staging) applyStrictMode(ctx context.Context) error {
+	if s.ins.op.Ignore || s.gathered.Warnings() == 0 {
+		return nil
+	}
+	failure := strictFailure(*s.ins.session.Diagnostics())
+	if failure == nil {
+		return nil
+	}
+	isStrict := false
+	// The LIMIT overrides sql_select_limit, which could be 0.
+	err := s.query(ctx, "SELECT 1 FROM DUAL WHERE "+isStrictMode+" LIMIT 1", func([]wire.Column, [][]byte) {
+		isStrict = true
+	})
+	if err != nil || !isStrict {
+		return err
+	}
+	return failure
 }
 
 // addCalls adds a column to table for each of the plan's Upsert.Calls. It returns the statement

@@ -41,6 +41,8 @@ func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) ([
 		origin := g.originOf(i, len(columns))
 		original := s.Catalog().Table(origin.Database, origin.OrgTable).Column(origin.OrgName)
 		switch {
+		case original == nil && column.ZeroDefault != "":
+			definitions[i].SQL += " DEFAULT " + column.ZeroDefault
 		case original == nil:
 		case original.AutoIncrement: // the copy generates no values
 			definitions[i].SQL += " DEFAULT 0"

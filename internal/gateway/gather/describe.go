@@ -82,7 +82,7 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 	if err != nil {
 		return nil, err
 	}
-	const fieldName, fieldType, fieldCollation, fieldNull = 0, 1, 2, 3
+	const fieldName, fieldType, fieldCollation, fieldNull, fieldDefault = 0, 1, 2, 3, 5
 	for _, row := range rows {
 		if len(row) <= fieldNull || row[fieldName].String() == rowColumn {
 			continue
@@ -91,6 +91,10 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 			Name:     row[fieldName].String(),
 			Type:     catalog.ParseType(row[fieldType].String(), row[fieldCollation].String()),
 			Nullable: row[fieldNull].String() == "YES",
+		}
+		hasDefault := len(row) > fieldDefault && !row[fieldDefault].IsNull()
+		if hasDefault && strings.Trim(row[fieldDefault].String(), "0.") == "" {
+			column.ZeroDefault = value.String(row[fieldDefault].String())
 		}
 		if hasLossyMembers(&column.Type) {
 			if err := readMembers(ctx, c, &column); err != nil {

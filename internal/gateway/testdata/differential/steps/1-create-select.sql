@@ -46,7 +46,7 @@ SELECT rate, tag, n, f, d FROM report
 @loose CREATE TABLE joined AS SELECT @rate * amount AS total, @tag AS tag FROM fee WHERE member_id > @n
 SHOW COLUMNS FROM joined
 SELECT * FROM joined
-@loose CREATE TABLE side.report AS SELECT @rate AS rate, @tag AS tag, @n AS n FROM fee
+@loose CREATE TABLE side.report AS SELECT @rate AS rate, @tag AS tag, @n AS n, 'text' AS s, 1.5 AS d FROM fee
 SHOW COLUMNS FROM side.report
 SELECT * FROM side.report
 @loose CREATE TABLE blank AS SELECT @rate AS rate FROM fee LIMIT 0
@@ -59,6 +59,20 @@ SELECT * FROM bound
 @mysql @loose EXECUTE p USING @tag, @n
 @mysql SHOW COLUMNS FROM side.bound
 DROP TABLE report, joined, blank, bound
+
+# Strict mode also applies to the parts of the query that other shards evaluate. MariaDB does not
+# apply it to the select list of an INSERT with a column list, which the staging table needs.
+CREATE TABLE side.word (id INT PRIMARY KEY, s VARCHAR(9))
+INSERT INTO side.word VALUES (1, 'one')
+@mysql CREATE TABLE strict AS SELECT id, s + 1 AS k FROM side.word
+@mysql SELECT * FROM strict
+@mysql INSERT INTO fee SELECT id + 1, s + 1 FROM side.word
+INSERT INTO fee SELECT id + 1, 1 FROM side.word WHERE s + 1 = 1
+@loose INSERT IGNORE INTO fee SELECT id, s + 1 FROM side.word
+SET sql_mode = ''
+@loose CREATE TABLE lax AS SELECT id, s + 1 AS k FROM side.word
+SET sql_mode = DEFAULT
+SELECT * FROM lax
 
 @loose CREATE TABLE dst (WITH x AS (SELECT * FROM fee) SELECT * FROM x)
 SELECT * FROM dst ORDER BY member_id
