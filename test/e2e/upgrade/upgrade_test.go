@@ -50,7 +50,7 @@ func TestUpgrade(t *testing.T) {
 
 			// Each role can go back. The first control node, which answers, is then old itself.
 			fx.roll(versionMix{[2]binaryVersion{o, n}, o, [3]binaryVersion{o, o, o}})
-			fx.wantFinalizeRefused("agent ", "agent ", "agent ", "gateway ", "gateway ", "control ")
+			fx.wantFinalizeRefused("agent ", "agent ", "agent ", "topo ", "gateway ", "gateway ", "control ")
 
 			fx.roll(versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}})
 			fx.wantFinalizeRefused("topo ")
