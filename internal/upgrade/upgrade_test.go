@@ -21,15 +21,15 @@ func TestAdmit(t *testing.T) {
 		cluster string
 		want    errcode.Code
 	}{
-		{Version{0, 4}, "0.4", 0},
-		{Version{0, 4}, "0.3", 0},
-		{Version{0, 10}, "0.9", 0},
-		{Version{0, 4}, "", 0},
-		{Version{0, 3}, "0.4", errcode.BinaryTooOld},
-		{Version{0, 9}, "0.10", errcode.BinaryTooOld},
-		{Version{0, 9}, "1.0", errcode.BinaryTooOld},
-		{Version{0, 5}, "0.3", errcode.BinaryTooNew},
-		{Version{1, 4}, "0.4", errcode.BinaryTooNew},
+		{Version{2, 4}, "2.4", 0},
+		{Version{2, 4}, "2.3", 0},
+		{Version{2, 10}, "2.9", 0},
+		{Version{2, 4}, "", 0},
+		{Version{2, 3}, "2.4", errcode.BinaryTooOld},
+		{Version{2, 9}, "2.10", errcode.BinaryTooOld},
+		{Version{2, 9}, "3.0", errcode.BinaryTooOld},
+		{Version{2, 5}, "2.3", errcode.BinaryTooNew},
+		{Version{3, 4}, "2.4", errcode.BinaryTooNew},
 	} {
 		if err := Admit(c.binary, Parse(c.cluster)); codeOf(err) != c.want {
 			t.Errorf("binary %v in cluster %q: %v", c.binary, c.cluster, err)
@@ -38,13 +38,13 @@ func TestAdmit(t *testing.T) {
 }
 
 func TestRequire(t *testing.T) {
-	f := Feature{Name: "flying", Since: Version{0, 4}}
-	for _, cluster := range []string{"0.4", "0.5", "1.0"} {
+	f := Feature{Name: "flying", Since: Version{2, 4}}
+	for _, cluster := range []string{"2.4", "2.5", "3.0"} {
 		if err := f.Require(Parse(cluster)); err != nil {
 			t.Errorf("cluster %s: %v", cluster, err)
 		}
 	}
-	for _, cluster := range []string{"0.3", "", "newest", "9", "0.4.0", "-1.4", "0.99999"} {
+	for _, cluster := range []string{"2.3", "", "newest", "9", "2.4.0", "-1.4", "2.99999"} {
 		err := f.Require(Parse(cluster))
 		if codeOf(err) != errcode.NotFinalized || !strings.Contains(err.Error(), "pelorus upgrade finalize") {
 			t.Errorf("cluster %q: %v", cluster, err)
@@ -73,25 +73,25 @@ func TestFinalize(t *testing.T) {
 		finalized bool
 		blockers  []string
 	}{
-		{"no upgrade", "0.3", [3]string{"0.3.0", "0.3.1", "0.3.0"}, "0.3", true, nil},
-		{"no upgrade, and a tablet is down", "0.3", [3]string{"0.3.0", "0.3.0", ""}, "0.3", true, nil},
-		{"ready", "0.3", [3]string{"0.4.0", "0.4.2", "0.4.0"}, "0.4", false, nil},
-		{"an old gateway", "0.3", [3]string{"0.4.0", "0.3.9", "0.4.0"}, "0.4", false,
-			[]string{"gateway g runs 0.3.9: restart it with release 0.4"}},
-		{"an old control node answers", "0.3", [3]string{"0.3.0", "0.3.0", "0.4.0"}, "0.4", false,
-			[]string{"control c runs 0.3.0", "gateway g runs 0.3.0"}},
-		{"a tablet is down", "0.3", [3]string{"0.4.0", "0.4.0", ""}, "0.4", false,
-			[]string{"agent a has not reported its release (it last registered 0.4.0): start its agent"}},
-		{"an unreadable release", "0.3", [3]string{"0.4.0", "next", "0.4.0"}, "0.4", false,
+		{"no upgrade", "2.3", [3]string{"2.3.0", "2.3.1", "2.3.0"}, "2.3", true, nil},
+		{"no upgrade, and a tablet is down", "2.3", [3]string{"2.3.0", "2.3.0", ""}, "2.3", true, nil},
+		{"ready", "2.3", [3]string{"2.4.0", "2.4.2", "2.4.0"}, "2.4", false, nil},
+		{"an old gateway", "2.3", [3]string{"2.4.0", "2.3.9", "2.4.0"}, "2.4", false,
+			[]string{"gateway g runs 2.3.9: restart it with release 2.4"}},
+		{"an old control node answers", "2.3", [3]string{"2.3.0", "2.3.0", "2.4.0"}, "2.4", false,
+			[]string{"control c runs 2.3.0", "gateway g runs 2.3.0"}},
+		{"a tablet is down", "2.3", [3]string{"2.4.0", "2.4.0", ""}, "2.4", false,
+			[]string{"agent a has not reported its release (it last registered 2.4.0): start its agent"}},
+		{"an unreadable release", "2.3", [3]string{"2.4.0", "next", "2.4.0"}, "2.4", false,
 			[]string{"gateway g runs next"}},
-		{"a lost record", "", [3]string{"0.3.0", "0.3.0", "0.3.0"}, "0.3", false, nil},
-		{"a lost record in a mixed cluster", "", [3]string{"0.4.0", "0.4.0", "0.3.0"}, "0.4", false,
-			[]string{"agent a runs 0.3.0"}},
-		{"never backward", "0.4", [3]string{"0.3.0", "0.3.0", "0.3.0"}, "0.4", true, nil},
+		{"a lost record", "", [3]string{"2.3.0", "2.3.0", "2.3.0"}, "2.3", false, nil},
+		{"a lost record in a mixed cluster", "", [3]string{"2.4.0", "2.4.0", "2.3.0"}, "2.4", false,
+			[]string{"agent a runs 2.3.0"}},
+		{"never backward", "2.4", [3]string{"2.3.0", "2.3.0", "2.3.0"}, "2.4", true, nil},
 	} {
 		s := Assess(Parse(c.cluster), []Process{
 			{Kind: Control, Name: "c", Release: c.releases[0]}, {Kind: Gateway, Name: "g", Release: c.releases[1]},
-			{Kind: Agent, Name: "a", Release: c.releases[2], LastRelease: "0.4.0"},
+			{Kind: Agent, Name: "a", Release: c.releases[2], LastRelease: "2.4.0"},
 		})
 		if s.Target.String() != c.target || s.Finalized() != c.finalized {
 			t.Errorf("%s: the target is %v, and finalized is %v", c.name, s.Target, s.Finalized())
@@ -110,8 +110,8 @@ func TestFinalize(t *testing.T) {
 }
 
 func TestPending(t *testing.T) {
-	features := []Feature{{"active", Version{0, 3}}, {"next", Version{0, 4}}, {"later", Version{0, 5}}}
-	s := Assess(Parse("0.3"), []Process{{Release: "0.4.0"}})
+	features := []Feature{{"active", Version{2, 3}}, {"next", Version{2, 4}}, {"later", Version{2, 5}}}
+	s := Assess(Parse("2.3"), []Process{{Release: "2.4.0"}})
 	if got := s.Pending(features); len(got) != 1 || got[0].Name != "next" {
 		t.Errorf("got %v", got)
 	}
@@ -124,15 +124,15 @@ func TestRestore(t *testing.T) {
 		want              string
 		code              errcode.Code
 	}{
-		{"0.5", "0.5", true, "0.5", 0},
-		{"0.5", "0.4", true, "0.4", 0},
-		{"0.5", "", true, "0.4", 0},
-		{"0.5", "0.3", true, "", errcode.BinaryTooNew},
-		{"0.5", "0.3", false, "0.3", 0},
-		{"0.4", "0.5", true, "", errcode.NotFinalized},
-		{"0.4", "0.5", false, "", errcode.NotFinalized},
+		{"2.5", "2.5", true, "2.5", 0},
+		{"2.5", "2.4", true, "2.4", 0},
+		{"2.5", "", true, "2.4", 0},
+		{"2.5", "2.3", true, "", errcode.BinaryTooNew},
+		{"2.5", "2.3", false, "2.3", 0},
+		{"2.4", "2.5", true, "", errcode.NotFinalized},
+		{"2.4", "2.5", false, "", errcode.NotFinalized},
 	} {
-		got, err := Restore(Version{0, 5}, Parse(c.cluster), Parse(c.archived), c.whole)
+		got, err := Restore(Version{2, 5}, Parse(c.cluster), Parse(c.archived), c.whole)
 		if codeOf(err) != c.code || err == nil && got.String() != c.want {
 			t.Errorf("%+v: got %v, %v", c, got, err)
 		}
@@ -140,7 +140,7 @@ func TestRestore(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add("0.3.0")
+	f.Add("2.3.0")
 	f.Fuzz(func(t *testing.T, text string) {
 		_ = OfRelease(text)
 		if v, known := Parse(text).Get(); known && Describe(Parse(v.String())) != v.String() {

@@ -12,8 +12,8 @@ import (
 
 func TestGatewaysInUpgradeAdvice(t *testing.T) {
 	advice, skews := doctor.PlanUpgrade(doctor.Cluster{
-		Nodes:    nodes("0.4.0"),
-		Gateways: []doctor.Node{{Name: "old", Release: "0.3.0"}, {Name: "new", Release: "0.5.0"}, {Name: "unknown"}},
+		Nodes:    nodes("2.4.0"),
+		Gateways: []doctor.Node{{Name: "old", Release: "2.3.0"}, {Name: "new", Release: "2.5.0"}, {Name: "unknown"}},
 	})
 	if next := advice.GetNext(); len(next) != 2 || !slices.Equal(next[0].GetNames(), []string{"old"}) {
 		t.Errorf("steps: %v", next)

@@ -38,7 +38,7 @@ func nodes(releases ...string) []doctor.Node {
 }
 
 func TestOldSystemTables(t *testing.T) {
-	old, current, olderAgent := tablet(1, "0.4.0"), tablet(2, "0.4.0"), tablet(3, "0.3.0")
+	old, current, olderAgent := tablet(1, "2.4.0"), tablet(2, "2.4.0"), tablet(3, "2.3.0")
 	old.Status.Server = &tabletv1.ServerStatus{OldSystemTables: new("10.6")}
 	current.Status.Server = &tabletv1.ServerStatus{OldSystemTables: new("")}
 	var f doctor.Findings
@@ -58,28 +58,28 @@ func TestUpgradeOrder(t *testing.T) {
 		next      []string // kind and names of each step
 		skews     []string // scopes, prefixed with ! if unsupported
 	}{
-		{"all the same", nodes("0.4.0", "0.4.0"), []string{"0.4.0", "0.4.0"}, nil, "0.4.0", nil, nil},
-		{"no registered component is newer", nil, []string{"0.3.0"}, nil, "0.3.0", nil, nil},
-		{"control went first", nodes("0.4.0"), []string{"0.3.0", "0.3.0", "0.3.0"}, nil, "0.4.0",
+		{"all the same", nodes("2.4.0", "2.4.0"), []string{"2.4.0", "2.4.0"}, nil, "2.4.0", nil, nil},
+		{"no registered component is newer", nil, []string{"2.3.0"}, nil, "2.3.0", nil, nil},
+		{"control went first", nodes("2.4.0"), []string{"2.3.0", "2.3.0", "2.3.0"}, nil, "2.4.0",
 			[]string{"agent zone1-102 zone1-103", "agent zone1-101"}, []string{"zone1-101", "zone1-102", "zone1-103"}},
-		{"one agent went first", nodes("0.4.0", "0.4.0"), []string{"0.4.0", "0.5.0", "0.4.0"}, nil, "0.5.0",
+		{"one agent went first", nodes("2.4.0", "2.4.0"), []string{"2.4.0", "2.5.0", "2.4.0"}, nil, "2.5.0",
 			[]string{"agent zone1-103", "agent zone1-101", "control c1 c2"},
 			[]string{"c1", "c2", "zone1-101", "zone1-103"}},
-		{"control is last", nodes("0.5.0", "0.4.0"), []string{"0.5.0", "0.5.0"}, nil, "0.5.0", []string{"control c2"},
+		{"control is last", nodes("2.5.0", "2.4.0"), []string{"2.5.0", "2.5.0"}, nil, "2.5.0", []string{"control c2"},
 			[]string{"c2"}},
-		{"unhealthy tablet is listed separately", nodes("0.4.0"), []string{"0.4.0", "0.3.0", "0.3.0"},
-			[]int{2}, "0.4.0",
+		{"unhealthy tablet is listed separately", nodes("2.4.0"), []string{"2.4.0", "2.3.0", "2.3.0"},
+			[]int{2}, "2.4.0",
 			[]string{"agent zone1-102", "agent zone1-103"}, []string{"zone1-102", "zone1-103"}},
-		{"patches", nodes("0.4.1"), []string{"0.4.0", "0.4.1"}, nil, "0.4.1", []string{"agent zone1-101"},
+		{"patches", nodes("2.4.1"), []string{"2.4.0", "2.4.1"}, nil, "2.4.1", []string{"agent zone1-101"},
 			[]string{"zone1-101"}},
-		{"an agent two behind", nodes("0.7.0"), []string{"0.5.0"}, nil, "0.7.0", []string{"agent zone1-101"},
+		{"an agent two behind", nodes("2.7.0"), []string{"2.5.0"}, nil, "2.7.0", []string{"agent zone1-101"},
 			[]string{"!zone1-101"}},
-		{"a control node two behind", nodes("0.6.0", "0.4.0"), []string{"0.6.0"}, nil, "0.6.0", []string{"control c2"},
+		{"a control node two behind", nodes("2.6.0", "2.4.0"), []string{"2.6.0"}, nil, "2.6.0", []string{"control c2"},
 			[]string{"!c2"}},
-		{"another major release", nodes("1.0.0"), []string{"0.9.0"}, nil, "1.0.0", []string{"agent zone1-101"},
+		{"another major release", nodes("3.0.0"), []string{"2.9.0"}, nil, "3.0.0", []string{"agent zone1-101"},
 			[]string{"!zone1-101"}},
-		{"unknown releases", nodes("0.4.0", ""), []string{"", "development"}, nil, "0.4.0", nil, nil},
-		{"releases compare numerically", nodes("0.10.0"), []string{"0.9.0"}, nil, "0.10.0", []string{"agent zone1-101"},
+		{"unknown releases", nodes("2.4.0", ""), []string{"", "development"}, nil, "2.4.0", nil, nil},
+		{"releases compare numerically", nodes("2.10.0"), []string{"2.9.0"}, nil, "2.10.0", []string{"agent zone1-101"},
 			[]string{"zone1-101"}},
 	}
 	for _, tt := range tests {
@@ -114,15 +114,15 @@ func TestUpgradeOrder(t *testing.T) {
 
 func TestClusterVersionFindings(t *testing.T) {
 	for _, c := range []struct{ cluster, agent, want string }{
-		{"0.6", "0.6.0", ""},
-		{"0.5", "0.5.0", ""},
-		{"0.5", "", ""},
-		{"0.5", "0.6.0", "upgrade_not_finalized"},
-		{"", "0.6.0", "cluster_version_unknown"},
+		{"2.6", "2.6.0", ""},
+		{"2.5", "2.5.0", ""},
+		{"2.5", "", ""},
+		{"2.5", "2.6.0", "upgrade_not_finalized"},
+		{"", "2.6.0", "cluster_version_unknown"},
 	} {
 		f := new(doctor.Findings)
 		f.CheckClusterVersion(upgrade.Assess(upgrade.Parse(c.cluster),
-			[]upgrade.Process{{Kind: upgrade.Control, Release: "0.6.0"}, {Kind: upgrade.Agent, Release: c.agent}}))
+			[]upgrade.Process{{Kind: upgrade.Control, Release: "2.6.0"}, {Kind: upgrade.Agent, Release: c.agent}}))
 		got := ""
 		for _, finding := range f.List {
 			got += finding.GetCode()
@@ -134,7 +134,7 @@ func TestClusterVersionFindings(t *testing.T) {
 }
 
 func TestUnknownReleases(t *testing.T) {
-	c := doctor.Cluster{Nodes: nodes("0.4.0", "")}
+	c := doctor.Cluster{Nodes: nodes("2.4.0", "")}
 	for i := range 10 {
 		c.Tablets = append(c.Tablets, tablet(i, ""))
 	}
@@ -207,7 +207,7 @@ func TestLimitedAnalyses(t *testing.T) {
 		return s
 	}
 	limited := func(list ...*tabletv1.FullStatus) string {
-		c := doctor.Cluster{Nodes: nodes("0.4.0"), Needs: needs}
+		c := doctor.Cluster{Nodes: nodes("2.4.0"), Needs: needs}
 		for i, s := range list {
 			tab := tablet(i+1, "")
 			tab.Status = s
@@ -228,28 +228,28 @@ func TestLimitedAnalyses(t *testing.T) {
 		got  string
 		want string
 	}{
-		{"all is reported or explained", limited(status("0.4.0", nil), status("0.4.0", nil)), ""},
+		{"all is reported or explained", limited(status("2.4.0", nil), status("2.4.0", nil)), ""},
 		{"no agent has reported", limited(nil, nil), ""},
-		{"a field is hidden", limited(status("0.4.0", nil), status("0.4.0", noDisk)),
+		{"a field is hidden", limited(status("2.4.0", nil), status("2.4.0", noDisk)),
 			"disk_stalled: zone1-102 lack server.disk_free_bytes"},
-		{"replication is not configured", limited(status("0.4.0", func(s *tabletv1.FullStatus) {
+		{"replication is not configured", limited(status("2.4.0", func(s *tabletv1.FullStatus) {
 			s.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), ""},
-		{"replication state is not reported", limited(status("0.4.0", func(s *tabletv1.FullStatus) {
+		{"replication state is not reported", limited(status("2.4.0", func(s *tabletv1.FullStatus) {
 			s.Replication = &tabletv1.ReplicationStatus{}
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), "lagging: zone1-101 lack lag.heartbeat_lag"},
-		{"peers are hidden", limited(status("0.4.0", func(s *tabletv1.FullStatus) { s.Peers = nil })),
+		{"peers are hidden", limited(status("2.4.0", func(s *tabletv1.FullStatus) { s.Peers = nil })),
 			"isolated: zone1-101 lack peers"},
-		{"an agent that explains nothing", limited(status("0.4.0", silent)),
+		{"an agent that explains nothing", limited(status("2.4.0", silent)),
 			"disk_stalled: zone1-101 lack server.disk_blocked_for; lagging: zone1-101 lack lag.heartbeat_lag; " +
 				"paused: zone1-101 lack host.paused_for"},
 		{"older agents, one of which reports the field", limited(
-			status("0.3.0", silent),
-			status("0.3.0", func(s *tabletv1.FullStatus) {
+			status("2.3.0", silent),
+			status("2.3.0", func(s *tabletv1.FullStatus) {
 				s.Unknowns, s.Lag, s.Host = nil, &tabletv1.LagStatus{}, &tabletv1.HostStatus{}
 				s.Server = nil
 			})),
@@ -267,11 +267,11 @@ func TestLimitedAnalyses(t *testing.T) {
 // never count as missing.
 func TestFactsAreFields(t *testing.T) {
 	fields, others := 0, map[string]bool{}
-	empty := "0.4.0"
+	empty := "2.4.0"
 	for _, row := range analysis.Rules() {
 		for _, f := range row.Needs {
 			c := doctor.Cluster{
-				Nodes: nodes("0.4.0"), Needs: []doctor.AnalysisNeeds{{Code: "x", Facts: []string{f}}},
+				Nodes: nodes("2.4.0"), Needs: []doctor.AnalysisNeeds{{Code: "x", Facts: []string{f}}},
 				Tablets: []doctor.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}},
 			}
 			if got, _ := doctor.PlanUpgrade(c); len(got.GetIncompleteAnalyses()) > 0 {

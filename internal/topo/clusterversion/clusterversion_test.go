@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	older   = upgrade.Version{Minor: 3}
-	newer   = upgrade.Version{Minor: 4}
+	older   = upgrade.Version{Major: 2, Minor: 3}
+	newer   = upgrade.Version{Major: 2, Minor: 4}
 	feature = upgrade.Feature{Name: "flying", Since: newer}
 )
 
@@ -53,7 +53,7 @@ func registered() <-chan struct{} {
 }
 
 func allNew(context.Context) ([]upgrade.Process, error) {
-	return []upgrade.Process{{Kind: upgrade.Control, Release: "0.4.0"}}, nil
+	return []upgrade.Process{{Kind: upgrade.Control, Release: "2.4.0"}}, nil
 }
 
 // hookedStore calls before ahead of each read and write, and fails the request if it does.
@@ -79,7 +79,7 @@ func (s hookedStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (i
 func TestCreate(t *testing.T) {
 	top := oldCluster(t)
 	must(t, Create(t.Context(), top, newer))
-	if got := stored(t, top); got != "0.3" {
+	if got := stored(t, top); got != "2.3" {
 		t.Errorf("a new control node changed the version to %s", got)
 	}
 	top = topo.New(mem.New())
@@ -162,7 +162,7 @@ func TestJoinRacesWithFinalize(t *testing.T) {
 			go func() {
 				joined <- newTracker(side(0), older, "").Join(t.Context(), func() <-chan struct{} {
 					<-turns[0]
-					processes = append(processes, upgrade.Process{Kind: upgrade.Gateway, Release: "0.3.0"})
+					processes = append(processes, upgrade.Process{Kind: upgrade.Gateway, Release: "2.3.0"})
 					return registered()
 				})
 			}()
@@ -186,7 +186,7 @@ func TestJoinRacesWithFinalize(t *testing.T) {
 			}
 			outcome := [2]bool{<-joined == nil, <-finalized == nil}
 			outcomes[outcome] = true
-			if outcome[0] && stored(t, top) != "0.3" {
+			if outcome[0] && stored(t, top) != "2.3" {
 				t.Errorf("schedule %b: an old process has joined a finalized cluster", schedule)
 			}
 		})
@@ -203,7 +203,7 @@ func TestFinalizeWithExpiredIntent(t *testing.T) {
 			_ = retry.Sleep(ctx, 2*finalizingTTL)
 			return allNew(ctx)
 		}, false)
-		if !errors.Is(err, topo.ErrConflict) || stored(t, top) != "0.3" {
+		if !errors.Is(err, topo.ErrConflict) || stored(t, top) != "2.3" {
 			t.Errorf("got %v and version %s", err, stored(t, top))
 		}
 	})
@@ -216,16 +216,16 @@ func TestJoinWithoutEtcd(t *testing.T) {
 			return ctx.Err()
 		}}
 		never := func() <-chan struct{} { return nil }
-		if err := newTracker(down, older, "0.4").Join(t.Context(), never); !errcode.Has(err, errcode.BinaryTooOld) {
+		if err := newTracker(down, older, "2.4").Join(t.Context(), never); !errcode.Has(err, errcode.BinaryTooOld) {
 			t.Errorf("an old binary with a saved version: %v", err)
 		}
-		for saved, active := range map[string]bool{"0.4": true, "0.3": false, "": false} {
+		for saved, active := range map[string]bool{"2.4": true, "2.3": false, "": false} {
 			tracker := newTracker(down, newer, saved)
 			if err := tracker.Join(t.Context(), never); err != nil || tracker.Active(feature) != active {
 				t.Errorf("a new binary with saved version %q: %v, %v", saved, err, tracker.Active(feature))
 			}
 		}
 		// etcd overrules the saved version, which may be that of another cluster.
-		must(t, newTracker(oldCluster(t), older, "0.4").Join(t.Context(), registered))
+		must(t, newTracker(oldCluster(t), older, "2.4").Join(t.Context(), registered))
 	})
 }

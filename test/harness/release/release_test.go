@@ -20,7 +20,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("%q is read as %v", bad, got)
 		}
 	}
-	got, err := parse("1.3.0 " + commit + " 2026-01-02\n0.4.0 " + commit + " 2026-02-03\n")
+	got, err := parse("1.3.0 " + commit + " 2026-01-02\n1.4.0 " + commit + " 2026-02-03\n")
 	want := []Release{{"1.3.0", commit, "2026-01-02"}, {"1.4.0", commit, "2026-02-03"}}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%v, %v, want %v", got, err, want)
