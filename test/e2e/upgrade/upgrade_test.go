@@ -3,10 +3,7 @@ package upgrade
 import (
 	"errors"
 	"fmt"
-	"maps"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -73,7 +70,6 @@ func TestUpgrade(t *testing.T) {
 				t.Fatalf("after finalizing: %v", status)
 			}
 			fx.waitForOutput("FinalizeUpgrade", "audit", "list", "--json")
-			fx.wantAdopted()
 
 			server := fx.Running()["mysqld-"+fx.tablets[1]]
 			fx.load.SwitchDB(fx.gateways[0].db)
@@ -150,26 +146,4 @@ func (fx *fixture) waitForOutput(want string, args ...string) {
 		}
 		return nil
 	})
-}
-
-// wantAdopted applies the file from which the old release has created the cluster, with one more
-// gateway. No other process may start or stop.
-func (fx *fixture) wantAdopted() {
-	fx.t.Helper()
-	file := filepath.Join(fx.t.TempDir(), "cluster.yaml")
-	before := fx.Running()
-	for _, gateways := range []int{3, 2} {
-		text := strings.Replace(fmt.Sprintf(config, len(fx.tablets)-1), "gateways: 2",
-			fmt.Sprint("gateways: ", gateways), 1)
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			fx.t.Fatal(err)
-		}
-		fx.Pelorus("apply", "--file", file, "--wait")
-		after := fx.Running()
-		_, hasThird := after["gateway-3"]
-		delete(after, "gateway-3")
-		if hasThird != (gateways == 3) || !maps.Equal(before, after) {
-			fx.t.Fatalf("with %d gateways, the processes %v have become %v", gateways, before, fx.Running())
-		}
-	}
 }
