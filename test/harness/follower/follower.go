@@ -176,6 +176,34 @@ func (f *Follower) Check(ctx context.Context) error {
 	return nil
 }
 
+// SkipTransaction lets a replica go on after the transaction at which it has stopped.
+func (f *Follower) SkipTransaction(ctx context.Context) error {
+	statements := []string{"STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA"}
+	if f.Flavor == servers.MySQL {
+		var failed string
+		err := f.DB.QueryRowContext(ctx, "SELECT applying_transaction FROM "+
+			"performance_schema.replication_applier_status_by_worker WHERE last_error_number <> 0").Scan(&failed)
+		if err != nil {
+			return fmt.Errorf("find the transaction that has failed: %w", err)
+		}
+		statements = []string{
+			"STOP REPLICA", "SET gtid_next = " + value.String(failed), "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC",
+			"START REPLICA",
+		}
+	}
+	conn, err := f.DB.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for _, statement := range statements {
+		if _, err := conn.ExecContext(ctx, statement); err != nil {
+			return fmt.Errorf("%s on the replica: %w", statement, err)
+		}
+	}
+	return nil
+}
+
 // Compare returns nil if the databases have the same tables, columns and rows on the server as
 // through the gateway.
 func (f *Follower) Compare(ctx context.Context, gateway *sql.DB, databases ...string) error {
