@@ -135,9 +135,10 @@ func TestTrial(t *testing.T) {
 			TrialTable + " c WHERE c.`i` IS NOT NULL " +
 			"AND NOT EXISTS (SELECT 1 FROM q p WHERE p.`j` = c.`i`) LIMIT 1",
 		"ALTER TABLE a PARTITION BY RANGE (i) (PARTITION p VALUES LESS THAN MAXVALUE)": "ALTER TABLE $ FORCE partial",
-		"ALTER TABLE a PARTITION BY LIST (i) (PARTITION p VALUES IN (1))":              "ALTER TABLE $ FORCE partial obstacle",
-		"ALTER TABLE a ADD PERIOD FOR p (s, e)":                                        " partial obstacle",
-		"ALTER TABLE a ROW_FORMAT = COMPRESSED":                                        " obstacle",
+		"ALTER TABLE a PARTITION BY LIST (i) (PARTITION p VALUES IN (1))": "ALTER TABLE $ FORCE " +
+			"partial obstacle",
+		"ALTER TABLE a ADD PERIOD FOR p (s, e)": " partial obstacle",
+		"ALTER TABLE a ROW_FORMAT = COMPRESSED": " obstacle",
 	} {
 		trial := trialOf(sql)
 		got := strings.ReplaceAll(trial.AlterSQL(def), TrialTable, "$")
