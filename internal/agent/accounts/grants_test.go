@@ -51,6 +51,7 @@ func TestForgedUser(t *testing.T) {
 		allowed.execute(redo.CommitProcedure)
 		allowed.execute(gatewayfence.ReadProcedure)
 		allowed.add(fl.RoutineReader())
+		allowed.add(fl.TableFunctionReader()) // no database can have its name
 		got := userAccounts(fl, creds.App, &Desired{Databases: map[string]string{"shop": "shop"}},
 			&topov1.User{Name: &creds.DBA.User, Accounts: []*topov1.Account{forged}})
 		if len(got) != 1 {
