@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -131,7 +132,10 @@ func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*d
 	})
 	t.Cleanup(servers.Close)
 	ks := discoverytest.Keyspace("k", &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"})
-	cfg := &Config{Targets: new(discovery.Watcher), MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}
+	cfg := &Config{
+		Targets: new(discovery.Watcher), MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler),
+		MarkerKey: marker.Following(func() string { return "secret" }),
+	}
 	b := New(t.Context(), cfg, 1, &route.Scope{})
 	b.Reset()
 	b.ReserveConn()
