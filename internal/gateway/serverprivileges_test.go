@@ -202,7 +202,7 @@ func (b *fixture) testWorkOnBehalf(t *testing.T) {
 	const gathered = "SELECT SUM(a.code + 0) OVER () FROM badge a JOIN badge b ON a.code - 0 = b.id + 0 => 4"
 	expectAll(t, guest.gateway, "SELECT id FROM badge WHERE code = 5 => 4", gathered, "BEGIN", gathered, "COMMIT")
 
-	author := b.confinedUser(t, "author", "shop", "DELETE, TRIGGER ON shop.badge")
+	author := b.confinedUser(t, "author", "shop", "DELETE, TRIGGER ON shop.badge", "SHARD_ADMIN ON *.*")
 	denied := func(u confined, sql, hint string) {
 		if _, err := u.gateway.Exec(t.Context(), sql); !strings.Contains(fmt.Sprint(err), hint) {
 			t.Errorf("%s: got %v, want the hint %q", sql, err, hint)
