@@ -150,6 +150,15 @@ func (a *entryAudit) check(t *testing.T, after string) {
 	}
 }
 
+// checkStep is check for each statement of a long script. That takes most of the script's time, so
+// the gate leaves it to the full tier.
+func (a *entryAudit) checkStep(t *testing.T, after string) {
+	t.Helper()
+	if testenv.AtLeast(testenv.Full) {
+		a.check(t, after)
+	}
+}
+
 func (a *entryAudit) checkIndex(t *testing.T, x *globalindex.Index, after string) {
 	t.Helper()
 	places := map[string][][]byte{}

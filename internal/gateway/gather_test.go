@@ -120,7 +120,7 @@ func (b *fixture) gatherValues(t *testing.T) {
 	if b.flavor == servers.MariaDB {
 		columns = append(columns, []string{"uuid", "'123e4567-e89b-12d3-a456-426655440000'"},
 			[]string{"inet6", "'::1'"})
-	} else {
+	} else if servers.HasVectors(b.servers[0].Version) {
 		columns = append(columns, []string{"vector(2)", "STRING_TO_VECTOR('[1.5, 2]')"})
 	}
 	for i := range b.servers { // a zone whose clocks go back at 01:00 UTC on 2020-10-25

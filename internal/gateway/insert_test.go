@@ -138,7 +138,7 @@ func (p *insertPair) answer(c *client.Conn, line string) string {
 
 func (p *insertPair) same(t *testing.T, line string) bool {
 	t.Helper()
-	defer p.audit.check(t, line)
+	defer p.audit.checkStep(t, line)
 	return sameAnswer(t, line, p.answer(p.single, line), p.answer(p.sharded, line))
 }
 

@@ -143,9 +143,9 @@ func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn, audit *ent
 				}
 			}
 			ok := (refused || same(protocol+line)) && sameTables(t, gw, line, same)
-			audit.check(t, line)
+			audit.checkStep(t, line)
 			same("ROLLBACK")
-			audit.check(t, "the rollback of "+line)
+			audit.checkStep(t, "the rollback of "+line)
 			if !ok {
 				break
 			}

@@ -24,7 +24,32 @@ func TestKeysHold(t *testing.T) {
 		t.Run("equal strings", b.equalStringsAreOneKey)
 		t.Run("generated values", b.restartGeneratesNewValues)
 		t.Run("moving row", b.findsMovingRow)
+		t.Run("transaction gives way", b.transactionGivesWayToDDL)
 	})
+}
+
+// transactionGivesWayToDDL lets a transaction write to a table whose ALTER TABLE, half done, waits
+// for a metadata lock of that transaction.
+func (b *fixture) transactionGivesWayToDDL(t *testing.T) {
+	if b.flavor != servers.MySQL {
+		t.Skip("only MySQL locks the children of a table that it alters")
+	}
+	writer, admin := b.dial(t, "app"), b.dial(t, "app")
+	expectAll(t, admin, "CREATE TABLE owner (id INT PRIMARY KEY, x INT) SHARD BY (id)",
+		"CREATE TABLE pet (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES owner (id)) SHARD BY (id)",
+		"INSERT INTO owner VALUES (1, 1), (4, 4), (6, 6)", "INSERT INTO pet VALUES (1), (4)")
+	expectAll(t, writer, "BEGIN", "SELECT id FROM pet WHERE id = 4")
+	altered := make(chan string)
+	go func() { altered <- runLine(admin, "ALTER TABLE owner ADD UNIQUE (x)") }()
+	first := b.direct(t, 0, "app")
+	awaitCatalog(t, "the key on the first shard", func() bool {
+		return rows(t, first, "SHOW INDEX FROM owner WHERE Key_name = 'x'") != ""
+	})
+	expectAll(t, writer, "1213 INSERT INTO pet SELECT id FROM owner WHERE id = 6")
+	if got := <-altered; !strings.HasPrefix(got, "ok") {
+		t.Errorf("ALTER TABLE: %s", got)
+	}
+	expectAll(t, writer, "1062 INSERT INTO owner VALUES (2, 4)", "INSERT INTO pet SELECT id FROM owner WHERE id = 6")
 }
 
 func (b *fixture) equalStringsAreOneKey(t *testing.T) {

@@ -190,13 +190,7 @@ func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
 func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
 	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
-	b.Tx.noteBegunByCode()
 }
-
-// noteBegunByCode records that stored code has left a transaction open on its server. The
-// transaction is the session's, so the other shards must join it instead of committing each
-// statement.
-func (t *Txn) noteBegunByCode() { t.explicit = t.explicit || t.Autocommit && !t.needsBegin() }
 
 // Addr returns the server's address.
 func (p *ShardSession) Addr() string { return p.server.Addr() }
@@ -535,9 +529,6 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 	switch {
 	case status&wire.StatusInTrans != 0:
 		p.begun = true
-		if MayOpenTxn(pl) {
-			b.Tx.noteBegunByCode()
-		}
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all. A query without
 		// tables is not a transaction, so it leaves the characteristics for the next one.

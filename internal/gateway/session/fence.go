@@ -16,6 +16,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
+// lockHolderWait is how long a session that may hold metadata locks waits for the redefinition of a
+// table. It is shorter than the time for which journaled DDL waits for such a lock, so that the
+// DDL's current attempt can still succeed.
+const lockHolderWait = 3 * time.Second
+
 // enterFence makes fences wait for q until the statement ends or Backend.LeaveFence is called. It
 // fails with planfence.ErrStale if q must be planned again. planned is the snapshot from before
 // planning. q.snap can have a later catalog, with an index that the plan lacks. A write first waits
@@ -71,8 +76,18 @@ func (s *Session) awaitDefinitions(err error, planned *discovery.Snapshot, p *pl
 	if err != nil {
 		return err
 	}
+	// The DDL may be waiting for a metadata lock of this session. No server sees that deadlock, so
+	// the session gives way, as it would on one server.
+	givesWay := s.back.Tx.OnServers() && timeout > lockHolderWait
+	if givesWay {
+		timeout = lockHolderWait
+	}
 	if err := awaitFor(timeout - lowestTimeout); planIsStale(err) {
 		return err
+	}
+	// A rollback would not release the locks of LOCK TABLES.
+	if givesWay && !s.back.Tx.Locked() && s.back.Interrupted() == nil {
+		return s.back.Abort(errcode.New(errcode.TxnRolledBack, "it would write to a table that is being altered"))
 	}
 	return open.Timeout()
 }

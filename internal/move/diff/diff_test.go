@@ -177,6 +177,9 @@ func TestTypes(t *testing.T) {
 				if c.flavorKind != "" && c.flavorKind != flavorKind {
 					continue
 				}
+				if strings.HasPrefix(c.def, "VECTOR") && !servers.HasVectors(w.source.ServerVersion()) {
+					continue
+				}
 				name := fmt.Sprintf("t%d", i)
 				null := ""
 				if !strings.Contains(c.def, "NULL") {

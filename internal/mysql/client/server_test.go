@@ -381,6 +381,8 @@ func TestMalformedHandshake(t *testing.T) {
 // TestCommandLineClients logs in with the mysql and mariadb command-line clients.
 func TestCommandLineClients(t *testing.T) {
 	mysql := filepath.Join(filepath.Dir(servers.Binary(t, servers.MySQL)), "mysql")
+	// The client of 8.4 cannot always log in to an ed25519 account, as with a MariaDB server.
+	mysql9 := filepath.Join(filepath.Dir(servers.BinaryOf(t, "mysql-9")), "mysql")
 	maria, err := osexec.LookPath("mariadb")
 	if err != nil {
 		t.Fatal("the mariadb client is not installed: run `make setup`")
@@ -398,10 +400,13 @@ func TestCommandLineClients(t *testing.T) {
 			args      []string
 			users     string
 		}{
-			{"mysql tls", mysql, append(tcp, "--ssl-mode=REQUIRED"), "all native sha2 ed25519"},
-			{"mysql rsa", mysql, append(tcp, "--ssl-mode=DISABLED", "--get-server-public-key"),
+			{"mysql tls", mysql, append(tcp, "--ssl-mode=REQUIRED"), "all native sha2"},
+			{"mysql rsa", mysql, append(tcp, "--ssl-mode=DISABLED", "--get-server-public-key"), "all native sha2"},
+			{"mysql unix", mysql, unix, "all native sha2"},
+			{"mysql 9 tls", mysql9, append(tcp, "--ssl-mode=REQUIRED"), "all native sha2 ed25519"},
+			{"mysql 9 rsa", mysql9, append(tcp, "--ssl-mode=DISABLED", "--get-server-public-key"),
 				"all native sha2 ed25519"},
-			{"mysql unix", mysql, unix, "all native sha2 ed25519"},
+			{"mysql 9 unix", mysql9, unix, "all native sha2 ed25519"},
 			{"mariadb", maria, append(tcp, "--skip-ssl"), "all native sha2 ed25519 strict strict25"},
 			{"mariadb tls", maria, append(tcp, "--ssl"), "all native sha2 ed25519 strict strict25"},
 			{"mariadb unix", maria, unix, "all native sha2 ed25519 strict strict25"},

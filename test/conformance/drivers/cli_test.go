@@ -9,12 +9,16 @@ import (
 
 // testCLIClients checks the mysql and mariadb clients: batch mode, vertical output, errors, and the
 // queries that they send implicitly.
+// enableCommands turns on commands such as DELIMITER in MySQL 9's client. Older clients always have
+// them, and lack the option.
+const enableCommands = "--loose-commands"
+
 func testCLIClients(t *testing.T, c *cluster.Cluster) {
 	// Recent mysql clients accept client commands in batch input only with --commands.
-	t.Run("mysql", func(t *testing.T) { testCLIClient(t, c, mysqlTool(t, "mysql"), "--commands") })
+	t.Run("mysql", func(t *testing.T) { testCLIClient(t, c, mysqlTool(t, "mysql"), enableCommands) })
 	t.Run("mariadb", func(t *testing.T) { testCLIClient(t, c, tool(t, "mariadb")) })
 	t.Run("mysql compressed", func(t *testing.T) {
-		testCLIClient(t, c, mysqlTool(t, "mysql"), "--commands", "--compress")
+		testCLIClient(t, c, mysqlTool(t, "mysql"), enableCommands, "--compress")
 	})
 	t.Run("mariadb compressed", func(t *testing.T) { testCLIClient(t, c, tool(t, "mariadb"), "--compress") })
 }

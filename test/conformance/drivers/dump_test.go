@@ -22,13 +22,18 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 	fill(t, app)
 	want := checksums(t, app)
 	plain := servers.Start(t, c.Flavor)
+	// The mysqldump of 8.4 warns that MariaDB has no column statistics, also without a gateway.
+	var mysqldumpOptions []string
+	if c.Flavor == servers.MariaDB {
+		mysqldumpOptions = []string{"--column-statistics=0"}
+	}
 	for _, d := range []struct {
 		name, dump, load string
 		options          []string
 	}{
-		{"mysqldump", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"), nil},
+		{"mysqldump", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"), mysqldumpOptions},
 		{"mysqldump-snapshot", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"),
-			[]string{"--single-transaction", "--routines", "--events", "--hex-blob"}},
+			append([]string{"--single-transaction", "--routines", "--events", "--hex-blob"}, mysqldumpOptions...)},
 		{"mariadb-dump", tool(t, "mariadb-dump"), tool(t, "mariadb"), nil},
 		{"mariadb-dump-snapshot", tool(t, "mariadb-dump"), tool(t, "mariadb"),
 			[]string{"--single-transaction", "--complete-insert"}},

@@ -47,6 +47,9 @@ func BinaryOf(t testing.TB, version string) string {
 	return text
 }
 
+// HasVectors reports whether a MySQL server of this version has the type VECTOR. 8.x lacks it.
+func HasVectors(version string) bool { return !strings.HasPrefix(version, "8.") }
+
 // ForEachSource runs f as a subtest with the binary of each server that an import can read: the
 // Versions and the OlderBinaries.
 func ForEachSource(t *testing.T, f func(t *testing.T, binary string)) {

@@ -167,6 +167,9 @@ func (v *valueChecker) run() {
 		if c.flavor != "" && c.flavor != v.s.Flavor {
 			continue
 		}
+		if strings.HasPrefix(c.def, "VECTOR") && !servers.HasVectors(v.s.conn.ServerVersion()) {
+			continue
+		}
 		tb := &table{column: c, name: fmt.Sprintf("t%d", i), seen: map[event.Change]int{}}
 		v.tables[tb.name] = tb
 		v.s.exec("CREATE TABLE " + tb.name + " (id INT PRIMARY KEY, v " + c.def + ")")

@@ -53,14 +53,11 @@ SELECT * FROM fee ORDER BY member_id
 @mariadb ROLLBACK
 SELECT * FROM fee ORDER BY member_id
 
-# A transaction that a procedure begins covers every shard.
+# Autocommit resumes on every shard after procedures have begun and committed a transaction.
+CREATE PROCEDURE commits() COMMIT
 CALL begins()
-UPDATE fee SET amount = 0 WHERE member_id = 1
-UPDATE fee SET amount = 0 WHERE member_id = 4
-ROLLBACK
-SELECT * FROM fee ORDER BY member_id
-CALL begins()
+@loose SELECT COUNT(*) FROM fee
+CALL commits()
 UPDATE fee SET amount = amount + 1
-COMMIT
 @conn b
 SELECT * FROM fee ORDER BY member_id
