@@ -24,8 +24,16 @@ func TestKeysHold(t *testing.T) {
 		t.Run("equal strings", b.equalStringsAreOneKey)
 		t.Run("generated values", b.restartGeneratesNewValues)
 		t.Run("moving row", b.findsMovingRow)
+		t.Run("procedures end transactions", b.procedureCannotEndOtherShards)
 		t.Run("transaction gives way", b.transactionGivesWayToDDL)
 	})
+}
+
+func (b *fixture) procedureCannotEndOtherShards(t *testing.T) {
+	expectAll(t, b.dial(t, "app"), "CREATE TABLE entry (id INT PRIMARY KEY) SHARD BY (id)",
+		"CREATE PROCEDURE begins() START TRANSACTION", "CREATE PROCEDURE commits() COMMIT",
+		"CALL begins()", "INSERT INTO entry VALUES (1), (4)", "1235 CALL commits()", "COMMIT")
+	expectAll(t, b.dial(t, "app"), "SELECT COUNT(*) FROM entry => 2")
 }
 
 // transactionGivesWayToDDL lets a transaction write to a table whose ALTER TABLE, half done, waits

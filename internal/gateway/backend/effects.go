@@ -26,6 +26,9 @@ type State interface {
 // snapshot, and reserves the connection if stored code may leave named locks or temporary tables on
 // it. sh is nil if the plan has no single shard.
 func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
+	if err := b.Tx.admitCode(sh, p); err != nil {
+		return err
+	}
 	if err := b.extendSnapshot(p); err != nil {
 		return err
 	}

@@ -103,6 +103,7 @@ type Txn struct {
 	Autocommit    bool
 	Mode          txn.Mode // how multi-shard writes are committed
 	explicit      bool     // the client sent BEGIN, or called a procedure that did
+	begunByCode   bool     // it was such a procedure
 	implicit      int      // nesting depth of gateway-opened single-statement transactions
 	begin         beginOptions
 	next          characteristics
@@ -190,6 +191,37 @@ func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
 func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
 	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
+	b.Tx.noteBegunByCode()
+}
+
+// noteBegunByCode records that stored code has left a transaction open on its server. The
+// transaction is the session's, so the other shards must join it instead of committing each
+// statement.
+func (t *Txn) noteBegunByCode() {
+	if t.Autocommit && !t.needsBegin() {
+		t.explicit = true
+		t.begunByCode = true
+	}
+}
+
+// admitCode refuses stored code that may end a transaction which stored code has begun, if another
+// shard than sh has written. The server does not report whether the code has committed or rolled
+// back, so the other shards could not follow.
+func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
+	if !t.begunByCode || !MayOpenTxn(pl) || sh == nil {
+		return nil
+	}
+	if !t.wroteBesides(t.find(sh)) {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported,
+		"running stored code in a transaction that a procedure has begun and that has written to another shard",
+		"send COMMIT or ROLLBACK from the client first")
+}
+
+// wroteBesides reports whether a shard session other than p, which may be nil, has written.
+func (t *Txn) wroteBesides(p *ShardSession) bool {
+	return slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool { return other != p && other.wrote })
 }
 
 // Addr returns the server's address.
@@ -529,6 +561,14 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 	switch {
 	case status&wire.StatusInTrans != 0:
 		p.begun = true
+		if MayOpenTxn(pl) {
+			b.Tx.noteBegunByCode()
+		}
+	case b.Tx.begunByCode && p.mayBeInTxn() && !b.Tx.wroteBesides(p):
+		// The client has not begun this transaction, and will not end it. If the shards that have
+		// only read stayed in it, the client's next writes would never be committed.
+		p.clearTxn()
+		b.Rollback()
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all. A query without
 		// tables is not a transaction, so it leaves the characteristics for the next one.
@@ -602,6 +642,7 @@ func (b *Backend) Drop(p *ShardSession) {
 func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit = false
+	t.begunByCode = false
 	t.begin, t.next = beginOptions{}, characteristics{}
 	t.savepoints, t.snapshot = nil, nil
 	t.view = txnView{}

@@ -53,10 +53,20 @@ SELECT * FROM fee ORDER BY member_id
 @mariadb ROLLBACK
 SELECT * FROM fee ORDER BY member_id
 
+# A transaction that a procedure begins covers every shard.
+CALL begins()
+UPDATE fee SET amount = 0 WHERE member_id = 1
+UPDATE fee SET amount = 0 WHERE member_id = 4
+ROLLBACK
+SELECT * FROM fee ORDER BY member_id
+CALL begins()
+UPDATE fee SET amount = amount + 1
+COMMIT
+
 # Autocommit resumes on every shard after procedures have begun and committed a transaction.
 CREATE PROCEDURE commits() COMMIT
 CALL begins()
-@loose SELECT COUNT(*) FROM fee
+SELECT COUNT(*) FROM fee
 CALL commits()
 UPDATE fee SET amount = amount + 1
 @conn b
