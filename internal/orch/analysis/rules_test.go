@@ -589,7 +589,7 @@ func otherExamples() []example {
 		},
 		{
 			code: analysis.AgentVersionUnsupported, tablet: et.Near,
-			yes: agent("1.0.0"), no: agent("0.1.9"), unknown: func(s testShard) {
+			yes: agent("2.2.0"), no: agent("1.0.9"), unknown: func(s testShard) {
 				s.Status(et.Near).AgentVersion = nil
 			},
 		},
