@@ -447,7 +447,9 @@ func (d *Draft) addKeys(table *catalog.Table, elements []parse.TableElement) {
 	for _, e := range elements {
 		switch e := e.(type) {
 		case *parse.ColumnDef:
-			if e.References != nil {
+			// MySQL 8 accepts the clause and ignores it.
+			mayCreateKey := d.Flavor == nil || d.Flavor.HasImplicitForeignKeys()
+			if e.References != nil && mayCreateKey {
 				d.addForeignKey(table, e.References, []string{e.Name.Name})
 			}
 		case *parse.ForeignKeyDef:
