@@ -243,6 +243,10 @@ func (b *fixture) accountsLikeServer(t *testing.T) {
 		answer := func(f *fixture) string {
 			c, err := f.dialAs("main", user, password)
 			if err != nil {
+				// MySQL 8.4 imitates a random plugin for an unknown user, perhaps a disabled one.
+				if f == reference {
+					return "login " + strings.Replace(formatError(err), "1524 HY000", "1045 28000", 1)
+				}
 				return "login " + formatError(err)
 			}
 			defer c.Close()

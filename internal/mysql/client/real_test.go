@@ -147,8 +147,10 @@ func testLogins(t *testing.T, e *env) {
 	}
 	cfg := e.config()
 	cfg.User = "missing"
-	if _, err := client.Dial(t.Context(), cfg); !isErrno(err, 1045) {
-		t.Errorf("unknown user: %v, want 1045", err)
+	// The server imitates a random plugin for an unknown user. MySQL 8.4 answers 1524 if it has
+	// chosen mysql_native_password, which is disabled there.
+	if _, err := client.Dial(t.Context(), cfg); !isErrno(err, 1045) && !isErrno(err, 1524) {
+		t.Errorf("unknown user: %v, want 1045 or 1524", err)
 	}
 	cfg = e.config()
 	cfg.Database = "missing"
