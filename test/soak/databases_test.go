@@ -26,7 +26,7 @@ const (
 
 // furtherTables returns the sorted tables of each further database. The tenants are compact.
 func furtherTables() map[string][]string {
-	return map[string][]string{depot: {"crate", "folder", "page"}, "tenant1": {"item"}, "tenant2": {"item"}}
+	return map[string][]string{depot: {"crate", "folder", "page", "task"}, "tenant1": {"item"}, "tenant2": {"item"}}
 }
 
 // createFurtherDatabases creates the databases with their tables.
@@ -41,6 +41,8 @@ func (s *soak) createFurtherDatabases() {
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS folder (id bigint PRIMARY KEY) SHARD BY (id)")
 	s.execute(depot, "CREATE TABLE IF NOT EXISTS page (id bigint PRIMARY KEY, folder_id bigint NOT NULL, "+
 		"FOREIGN KEY (folder_id) REFERENCES folder (id) ON DELETE CASCADE) SHARD BY (id)")
+	s.execute(depot, "CREATE TABLE IF NOT EXISTS task (id int PRIMARY KEY, owner bigint NOT NULL, "+
+		"visits bigint NOT NULL) SHARD BY (owner)")
 }
 
 // databases returns the databases of the bank's keyspace, except for the first.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
@@ -19,8 +18,9 @@ func (operations) MoveTable() operation {
 				fmt.Sprintf("movetables create --wait %s --tables note --source %s %s", s.copyFromFlag(), source, id))
 			return id
 		}
-		finish := func(id string) {
+		finish := func(id, target string) {
 			s.switchTraffic("movetables", id)
+			s.noteDatabase.Store(target)
 			s.moment(func() { s.drive(id, isDone, "movetables complete --wait "+id) })
 		}
 		if s.rng.IntN(2) == 0 {
@@ -31,13 +31,9 @@ func (operations) MoveTable() operation {
 		if err := os.WriteFile(vschema, []byte(s.run("vschema show bank")), 0o600); err != nil {
 			s.t.Fatal(err)
 		}
-		finish(create(bank.Keyspace, sideKeyspace))
-		// The move has removed the table from the bank's vschema. With the entry restored, the name
-		// note alone leads to the side keyspace only once the next move has its routing rules.
-		routed := s.avoidRestoring(time.Now())
+		finish(create(bank.Keyspace, sideKeyspace), sideKeyspace)
+		// The move has removed the table's entry, without which it would come back unsharded.
 		s.run("vschema apply bank --file", vschema)
-		id := create(sideKeyspace, bank.Keyspace)
-		routed()
-		finish(id)
+		finish(create(sideKeyspace, bank.Keyspace), bank.Keyspace)
 	}}
 }

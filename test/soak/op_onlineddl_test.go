@@ -27,6 +27,29 @@ func (operations) OnlineChange() operation {
 	}}
 }
 
+// RevertConversion turns strings into numbers online, and reverts that. The strings must come back
+// with their leading zeros, which the numbers do not have.
+func (operations) RevertConversion() operation {
+	return operation{lane: "schema", run: func(s *soak) {
+		table := s.uniqueName(scratch)
+		s.moment(func() {
+			s.execute(depot, "CREATE TABLE IF NOT EXISTS "+table+" (id int PRIMARY KEY, n varchar(9)) SHARD BY (id)")
+		})
+		s.execute(depot, "REPLACE INTO "+table+" VALUES (1, '007'), (4, '0042')")
+		id := s.submitMigration(depot, "ALTER TABLE "+table+" MODIFY n int")
+		s.moment(func() { s.drive(id, idleIn(onlineddl.Switched), "migration cutover --wait "+id) })
+		s.wantRows(depot+"."+table, []string{"1\t7", "4\t42"})
+		if s.outside.dumping.TryLock() {
+			defer s.outside.dumping.Unlock()
+			s.moment(func() { s.drive(id, idleIn(onlineddl.Reverted), "migration revert --wait "+id) })
+			s.wantRows(depot+"."+table, []string{"1\t007", "4\t0042"})
+		}
+		s.drive(id, isDone, "migration complete --wait "+id)
+		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+table) })
+		s.wantNoTable(depot + "." + table)
+	}}
+}
+
 // CancelOnlineChange abandons an online change before its cutover.
 func (operations) CancelOnlineChange() operation {
 	return operation{lane: "schema", run: func(s *soak) {

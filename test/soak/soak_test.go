@@ -86,6 +86,8 @@ type shared struct {
 	clients              map[string]client
 	feed                 *consumer
 	outside              *outsideReplica
+	// noteDatabase is the name of the database in which Notes looks for its table.
+	noteDatabase atomic.Value
 	// clientsActive is read-locked during each request of a client.
 	clientsActive sync.RWMutex
 	// processes is locked to start, stop or kill processes. Otherwise the nemesis could restart an
