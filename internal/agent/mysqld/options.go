@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -35,6 +36,9 @@ const (
 	// halves too large to merge, and InnoDB retries that merge for every purged entry. That makes
 	// updates of an indexed column about a sixth more expensive on both flavors.
 	fillFactor = 93
+	// logWriterCPUs is the number of processors from which InnoDB's dedicated log writer threads pay
+	// for their context switches. It is the threshold of MySQL 9.5 for a server with a binlog.
+	logWriterCPUs = 32
 )
 
 // optionLines renders the option file. Version-specific options have the "loose" prefix so that
@@ -122,6 +126,10 @@ func (s *Server) optionLines(uid int) []string {
 		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates
 		// of an indexed column, even for cached pages.
 		l = append(l, "mysqlx = OFF", "loose-innodb-change-buffering = none")
+		// Earlier releases always start these threads, which took a tenth of a busy two-core host.
+		if runtime.NumCPU() < logWriterCPUs {
+			l = append(l, "loose-innodb-log-writer-threads = OFF")
+		}
 		if f.Option("innodb_redo_log_capacity") == "innodb_log_file_size" {
 			redo /= 2 // there are two files
 		}
