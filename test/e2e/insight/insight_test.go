@@ -95,14 +95,9 @@ func (f fixture) findAndBlock() {
 
 // failOver creates the series that exist only after a finding and a recovery.
 func (f fixture) failOver() {
-	for _, p := range f.Processes() {
-		if p.Role == devcluster.RoleMysqld && p.TabletType == "primary" {
-			f.Kill("tablet-" + p.Tablet)
-			f.Kill(p.Name)
-			return
-		}
-	}
-	f.t.Fatal("the cluster has no primary")
+	server := f.PrimaryServers()[0]
+	f.Kill("tablet-" + server.Tablet)
+	f.Kill(server.Name)
 }
 
 // scrape returns the metrics of all running processes.

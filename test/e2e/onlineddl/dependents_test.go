@@ -165,12 +165,9 @@ func waitForCopy(f *fixture) {
 		_, err := f.db.Exec("ALTER TABLE tag MODIFY label varchar(10)")
 		done <- err
 	}()
-	processes := f.Processes()
+	primaries := f.PrimaryServers()
 	f.WaitFor("the copy", func() error {
-		for _, p := range processes {
-			if p.Role != devcluster.RoleMysqld || p.TabletType != "primary" {
-				continue
-			}
+		for _, p := range primaries {
 			out, _ := f.QueryServer(p, "SELECT info FROM information_schema.processlist WHERE id <> CONNECTION_ID() "+
 				"AND info LIKE '%INSERT %INTO%SELECT%tag%'")
 			if strings.Contains(out, "INSERT") {

@@ -3,12 +3,10 @@ package placement
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -169,9 +167,7 @@ func (f *fixture) diesDuringView() {
 // killBetweenShards sends statements to the second gateway, and kills it at a moment when a query
 // has different results on the primaries. It returns once a control node has made them agree.
 func (f *fixture) killBetweenShards(query string, statement func(i int) string) {
-	primaries := slices.DeleteFunc(f.Processes(), func(p devcluster.Process) bool {
-		return p.Role != devcluster.RoleMysqld || p.TabletType != "primary"
-	})
+	primaries := f.PrimaryServers()
 	differ := func() (bool, error) {
 		first, err := f.QueryServer(primaries[0], query)
 		second, secondErr := f.QueryServer(primaries[1], query)

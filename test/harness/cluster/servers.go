@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -47,6 +48,22 @@ func (c *Cluster) QueryServer(server devcluster.Process, query string) (string, 
 		lines[i] = strings.Join(cells, "\t")
 	}
 	return strings.Join(lines, "\n"), nil
+}
+
+// PrimaryServers returns the servers of the primaries. `local ps` gives a busy control node only a
+// moment to name them, and otherwise lists the types with which the tablets were created.
+func (c *Cluster) PrimaryServers() (primaries []devcluster.Process) {
+	c.t.Helper()
+	c.WaitFor("the types of the tablets", func() error {
+		primaries = slices.DeleteFunc(c.Processes(), func(p devcluster.Process) bool {
+			return p.Role != devcluster.RoleMysqld || p.TabletType != "primary"
+		})
+		if len(primaries) == 0 {
+			return errors.New("no primary is listed")
+		}
+		return nil
+	})
+	return primaries
 }
 
 // Tally returns a meter for the servers that are running, which are named as in `local ps`.
