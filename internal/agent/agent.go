@@ -345,7 +345,8 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
 			PerformanceSchema: cfg.PerformanceSchema, MaxBinlogBytes: cfg.MaxBinlogBytes, Series: cfg.ServerSeries,
-			Extra: slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
+			OnlyInnoDB: !mysqld.AllowsOtherEngines(cfg.ServerOptions),
+			Extra:      slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
 		})
 		if err != nil {
 			return nil, err

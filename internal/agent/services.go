@@ -8,10 +8,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/binlogs"
 	"github.com/pelorusdb/pelorus/internal/agent/cascades"
 	"github.com/pelorusdb/pelorus/internal/agent/definitions"
+	"github.com/pelorusdb/pelorus/internal/agent/engines"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/peers"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -74,8 +76,18 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 			func(ctx context.Context) { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log) },
 			func(ctx context.Context) { a.serverTLS.Run(ctx, a.db, a.srv.Binary().Flavor.IsMariaDB(), a.log) })
 	}
+	if a.srv != nil && !mysqld.AllowsOtherEngines(a.cfg.ServerOptions) {
+		tasks = append(tasks, a.convertEngines)
+	}
 	if a.srv != nil && a.node.ListsPeers() {
 		tasks = append(tasks, a.evictLoop)
 	}
 	return tasks
+}
+
+// convertEngines keeps the tables of a managed server in InnoDB.
+func (a *Agent) convertEngines(ctx context.Context) {
+	engines.Run(ctx, engines.Config{
+		DB: a.db, Admin: a.newAdminPool, IsWritablePrimary: a.isWritablePrimary, Log: a.log,
+	})
 }

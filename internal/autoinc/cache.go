@@ -20,10 +20,13 @@ const (
 	// Cache names the table of the sidecar database that holds the counters' current values. It is
 	// not replicated, and exists only on servers that have run Procedure as primaries.
 	Cache = "counter_cache"
+	// CacheCreator names the procedure of the sidecar database that creates Cache.
+	CacheCreator = "create_counter_cache"
 
-	store      = flavor.Sidecar + ".meta"
-	isCounter  = "name LIKE 'counter %'"
-	cacheTable = flavor.Sidecar + "." + Cache
+	cacheCreator = flavor.Sidecar + "." + CacheCreator
+	store        = flavor.Sidecar + ".meta"
+	isCounter    = "name LIKE 'counter %'"
+	cacheTable   = flavor.Sidecar + "." + Cache
 
 	// cacheDefinition uses MyISAM, because it writes without a flush. A MEMORY table would too, but
 	// after a restart a server logs a statement that empties it, even on a read-only replica.
@@ -56,6 +59,16 @@ func SetupSQL(definer string, users ...string) []string {
 			"GRANT EXECUTE ON PROCEDURE "+Procedure+" TO "+user)
 	}
 	return statements
+}
+
+// CreatorSQL returns the statements that create CacheCreator. MariaDB lets its definer override
+// enforce_storage_engine only with SUPER, which Procedure thus does not need.
+func CreatorSQL(definer string) []string {
+	return []string{
+		"DROP PROCEDURE IF EXISTS " + cacheCreator,
+		"CREATE DEFINER = " + definer + " PROCEDURE " + cacheCreator + "() BEGIN " +
+			"/*M! SET STATEMENT enforce_storage_engine = NULL FOR */ " + cacheDefinition + "; END",
+	}
 }
 
 // procedureDefinition returns the parameters and the body of Procedure. See Table.call.
@@ -141,7 +154,11 @@ func validateCache() string {
 		readStamp,
 		"IF NOT (have <=> want) THEN",
 		"DROP TABLE IF EXISTS " + cacheTable + ";",
-		cacheDefinition + ";",
+		// If the creator lacks its privilege, a server that enforces InnoDB gets a slower cache.
+		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION",
+		"/*M! SET STATEMENT sql_mode = '', innodb_strict_mode = OFF FOR */ " + cacheDefinition + ";",
+		"CALL " + cacheCreator + "();",
+		"END;",
 		"REPLACE INTO " + cacheTable + " VALUES ('', want, 0, 0, 0);",
 		"END IF;",
 		"DO RELEASE_LOCK(" + lock + ");",

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -206,6 +207,7 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 	defer cancel()
 	primaries := f.CheckAccounts(keyspaces)
 	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
+	otherEngines := make([][]string, len(primaries))
 	var group errgroup.Group
 	group.SetLimit(maxParallelShards)
 	for i, t := range primaries {
@@ -219,6 +221,13 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
 				prepared[i] = len(xa.Msg.GetRows())
 			}
+			query := "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL + " LIMIT 100"
+			if tables, err := s.Agents.Agent(t).ExecuteSql(ctx,
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &query})); err == nil {
+				for _, row := range tables.Msg.GetRows() {
+					otherEngines[i] = append(otherEngines[i], string(row.GetValues()[0].GetText()))
+				}
+			}
 			return nil
 		})
 	}
@@ -226,5 +235,6 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 	for i, t := range primaries {
 		f.CheckDefiners(t, objects[i])
 		f.CheckPreparedXA(t, prepared[i])
+		f.CheckEngines(t, otherEngines[i])
 	}
 }

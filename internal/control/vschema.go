@@ -110,8 +110,10 @@ func (s keyspaceService) ApplyVSchema(
 		again.Revision = nil // the workflow has written the vschema
 		return s.ApplyVSchema(ctx, connect.NewRequest(again))
 	}
+	change := gatewayfence.CheckedVSchema{Database: m.GetKeyspace(), OldJSON: stored.GetJson(), NewJSON: text}
 	if !m.GetForce() && !spreads {
-		unchecked, err := s.schemas().CheckPlacement(ctx, m.GetKeyspace(), before, after)
+		var unchecked []string
+		change.Check, unchecked, err = s.schemas().CheckPlacement(ctx, m.GetKeyspace(), before, after)
 		if err != nil {
 			return nil, err
 		}
@@ -119,8 +121,13 @@ func (s keyspaceService) ApplyVSchema(
 	}
 	if !m.GetDryRun() {
 		rec := &topov1.VSchema{Json: new(doc.Encode()), UpdatedAt: timestamppb.New(time.Now())}
+		change.Put = func() (int64, error) { return s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev) }
+		if change.Check != nil {
+			change.Before, _ = vschema.NewCluster(before, "", 0) // the problems have been reported above
+			change.After, _ = vschema.NewCluster(after, "", 0)
+		}
 		put := func() (err error) {
-			rev, err = s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev)
+			rev, err = s.schemas().Fence().Store(ctx, change)
 			return err
 		}
 		pending, err := s.schemas().StoreVSchema(ctx, m.GetKeyspace(), before, after, put)

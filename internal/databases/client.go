@@ -192,9 +192,11 @@ func (c Client) register(ctx context.Context, r *request, home []byte, def Defin
 func (c Client) announce(ctx context.Context, r *request) Result {
 	report := r.last.GetReport()
 	result := Result{Tables: report.GetTables(), Keyspace: r.keyspace, Revision: r.revision}
-	if r.op.GetAction() == ActionCreate {
-		for _, warning := range report.GetWarnings() {
-			result.Warnings = append(result.Warnings, apierr.FromProto(warning))
+	for _, reported := range report.GetWarnings() {
+		// The drop of CREATE OR REPLACE checks the options too, but the creation reports on them.
+		warning := apierr.FromProto(reported)
+		if r.op.GetAction() == ActionCreate || errcode.Has(warning, errcode.NotKept) {
+			result.Warnings = append(result.Warnings, warning)
 		}
 	}
 	reload := &busv1.ReloadKeyspace{Keyspace: &r.keyspace, Revision: &r.revision}

@@ -224,7 +224,7 @@ func Awaits(d *topo.Database, shard *topov1.Shard) bool {
 
 // Outcome is what an agent reports about the current phase of an operation.
 type Outcome struct {
-	// IsRunning makes this a heartbeat, whose other fields are ignored.
+	// IsRunning makes this a heartbeat. Of the other fields, only Warnings counts then.
 	IsRunning bool
 	// Error is a refusal, or a failure that is due to the statement and not to the server's state.
 	Error    *errorv1.Error
@@ -299,6 +299,10 @@ func reported(d *topo.Database, shards []*topov1.Shard, shard string, outcome Ou
 	op, report := next.Operation, reportOf(next)
 	if outcome.IsRunning {
 		report.Heartbeats = new(report.GetHeartbeats() + 1)
+		// One shard's warnings are enough, and keep the record small.
+		if len(outcome.Warnings) > 0 {
+			report.Warnings = outcome.Warnings
+		}
 		return next
 	}
 	if outcome.Error != nil {

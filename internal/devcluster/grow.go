@@ -49,7 +49,11 @@ func withCluster(ctx context.Context, dir string, w Waiting, f func(context.Cont
 	if d.state.Stopped || d.state.Creating {
 		return nil
 	}
-	// The provider may have been killed, or the machine restarted, since the last `up`.
+	// The provider may have been killed, or the machine restarted, since the last `up`. After an
+	// upgrade by hand, it would also start new members with the previous binary.
+	if err := d.stopOtherProvider(ctx); err != nil {
+		return err
+	}
 	return d.startProvider()
 }
 

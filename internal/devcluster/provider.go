@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -40,6 +41,22 @@ func (d *directory) startProvider() error {
 		Name: providerName, Args: []string{"local", "provider", "--dir=" + d.path},
 	})
 	return err
+}
+
+// stopOtherProvider stops a provider that runs another binary than this process.
+func (d *directory) stopOtherProvider(ctx context.Context) error {
+	pids, err := d.group().PIDs(providerName)
+	if err != nil || !slices.ContainsFunc(pids, runsOtherBinary) {
+		return err
+	}
+	return d.group().StopAll(ctx, providerName, process.StallLimit)
+}
+
+// runsOtherBinary compares files and not paths, because an upgrade usually replaces the file.
+func runsOtherBinary(pid int) bool {
+	own, ownErr := os.Stat("/proc/self/exe")
+	other, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid))
+	return ownErr == nil && err == nil && !os.SameFile(own, other)
 }
 
 // RunProvider carries out the reconciler's assignments for the cluster in dir, and renews its

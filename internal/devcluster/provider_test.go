@@ -130,3 +130,9 @@ func TestOnlyExpiringCertificatesAreRenewed(t *testing.T) {
 		t.Error("want a new certificate for the tablets, and only for them")
 	}
 }
+
+func TestRunsOtherBinary(t *testing.T) {
+	if runsOtherBinary(os.Getpid()) || !runsOtherBinary(os.Getppid()) {
+		t.Error("this test must differ from its parent, and not from itself")
+	}
+}

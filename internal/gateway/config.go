@@ -107,6 +107,9 @@ type Config struct {
 	OTLPEndpoint string
 	// TraceSampleRate is the fraction of the statements without a traceparent that are traced.
 	TraceSampleRate float64
+	// KeepEngines lets DDL choose other storage engines than InnoDB. It has no flag. Tests use it
+	// to create the tables that an adopted server can have.
+	KeepEngines bool
 }
 
 // DefaultConfig returns the default gateway configuration.

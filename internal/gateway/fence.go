@@ -26,14 +26,35 @@ func (g *gateway) storedGeneration(ctx context.Context, database string) (uint64
 
 // isAbandoned implements planfence.Config.IsAbandoned.
 func (g *gateway) isAbandoned(ctx context.Context, db *discovery.Database, r *topov1.Redefinition) bool {
-	// A control node takes a journaled statement over and closes its redefinition. One is left open
-	// only if the topology has lost the workflow.
+	if gatewayfence.IsStop(r) {
+		return g.closeIfOwnerIsGone(ctx, db, r)
+	}
+	// A control node takes over a journaled statement, or a cutover that has checked the rows, and
+	// closes its redefinition. One is left open only if the topology has lost the workflow.
 	if r.GetSchemaChange() == "" {
 		w, _, err := g.topo.Workflow(ctx, r.GetWorkflow())
 		return errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState())
 	}
 	// The agents end a cutover whose control node has died. Writes must not depend on etcd or on
 	// another control node then, so the servers are asked.
+	return onNoPrimary(ctx, db, func(c *client.Conn) (bool, error) {
+		return shadow.IsCuttingOver(ctx, c, db.DBName, r.GetSchemaChange())
+	})
+}
+
+// closeIfOwnerIsGone is isAbandoned for the redefinition of a gatewayfence.Stop.
+func (g *gateway) closeIfOwnerIsGone(ctx context.Context, db *discovery.Database, r *topov1.Redefinition) bool {
+	if !onNoPrimary(ctx, db, func(c *client.Conn) (bool, error) { return gatewayfence.HasOwner(ctx, c, db.Name, r) }) {
+		return false
+	}
+	_ = g.topo.Redefine(ctx, db.Name, &topov1.Redefinition{Workflow: r.Workflow}) // the next check tries again
+	// An owner that was only paused can store its vschema for as long as the record is open. Those
+	// writes therefore wait until the watch delivers the closing.
+	return !topo.StopsAllWrites(r)
+}
+
+// onNoPrimary reports whether all primaries of a database answer a question with false.
+func onNoPrimary(ctx context.Context, db *discovery.Database, ask func(*client.Conn) (bool, error)) bool {
 	for _, shard := range db.Shards {
 		if shard.Primary == nil {
 			return false
@@ -42,9 +63,9 @@ func (g *gateway) isAbandoned(ctx context.Context, db *discovery.Database, r *to
 		if err != nil {
 			return false
 		}
-		isCuttingOver, err := shadow.IsCuttingOver(ctx, c, db.DBName, r.GetSchemaChange())
+		isSo, err := ask(c)
 		_ = c.Close() // it has no transaction
-		if isCuttingOver || err != nil {
+		if isSo || err != nil {
 			return false
 		}
 	}

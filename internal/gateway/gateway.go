@@ -413,6 +413,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 	committer := txn.NewCommitter(g.log, commitHooks())
 	committer.Clock = g.clock
 	g.shared = &session.Shared{
+		KeepsEngines: g.cfg.KeepEngines,
 		Backend: &backend.Config{
 			Targets: g.targets, Sequences: exec.NewSequences(), Committer: committer, Clock: g.clock,
 			Deadlocks: deadlock.New(deadlock.Config{Primary: g.primaryPool, Log: g.log, Registerer: g.reg}),

@@ -138,6 +138,7 @@ func newFixtureOn(t *testing.T, flavor string, l layout, change func(*Config)) *
 	}
 	cfg := DefaultConfig()
 	cfg.TCPOnly = true // tests redirect a tablet by changing its port
+	cfg.KeepEngines = true
 	change(&cfg)
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
 		"127.0.0.1:"+strconv.Itoa(servers.FreePort(t))

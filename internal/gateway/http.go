@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -212,11 +213,18 @@ func (g *gateway) AlterVSchema(
 		}
 		before := g.compileWith(database, rec.GetJson())
 		after := g.compileWith(database, text)
-		if err := g.checkVSchemaChange(ctx, database, before, after); err != nil {
+		checkRows, err := g.checkVSchemaChange(ctx, database, before, after)
+		if err != nil {
 			return err
 		}
 		put := func() error {
-			_, err := g.topo.PutVSchema(ctx, database, &topov1.VSchema{Json: &text}, rev)
+			_, err := g.shared.Fence.Store(ctx, gatewayfence.CheckedVSchema{
+				Database: database, Before: before, After: after, OldJSON: rec.GetJson(), NewJSON: text,
+				Check: checkRows,
+				Put: func() (int64, error) {
+					return g.topo.PutVSchema(ctx, database, &topov1.VSchema{Json: &text}, rev)
+				},
+			})
 			return err
 		}
 		err = store(session.VSchemaChange{Database: database, Before: before, After: after, Put: put})

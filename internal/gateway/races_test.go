@@ -2,7 +2,9 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -25,8 +28,122 @@ func TestKeysHold(t *testing.T) {
 		t.Run("generated values", b.restartGeneratesNewValues)
 		t.Run("moving row", b.findsMovingRow)
 		t.Run("procedures end transactions", b.procedureCannotEndOtherShards)
+		t.Run("unannounced column", b.moveKeepsUnannouncedColumn)
+		t.Run("direct DDL", b.directDDLStopsWrites)
+		t.Run("ALTER VSCHEMA", b.vschemaChangeWaitsForWriter)
+		t.Run("owner of a stop is gone", b.stopEndsWithItsOwner)
 		t.Run("transaction gives way", b.transactionGivesWayToDDL)
 	})
+}
+
+// moveKeepsUnannouncedColumn changes a table on the servers while a write that moves its row waits
+// for a lock in another table.
+func (b *fixture) moveKeepsUnannouncedColumn(t *testing.T) {
+	locker, mover := b.dial(t, "app"), b.dial(t, "app")
+	expectAll(t, locker, "CREATE TABLE team (id INT PRIMARY KEY)")
+	for _, test := range []struct{ clause, column, value string }{
+		{"ADD v INT DEFAULT 0", "v", "42"},
+		{"ADD v INT DEFAULT 0 INVISIBLE", "v", "42"},
+		{"MODIFY n VARCHAR(9)", "n", "007"},
+	} {
+		for _, inTransaction := range []bool{false, true} {
+			expectAll(t, locker, "DROP TABLE IF EXISTS member", "DELETE FROM team", "INSERT INTO team VALUES (1)",
+				"CREATE TABLE member (id INT PRIMARY KEY, team INT, n INT, `größe` ENUM('ä', '😀'), j JSON, "+
+					"g INT AS (id + 1), FOREIGN KEY (team) REFERENCES team (id) ON UPDATE CASCADE) SHARD BY (team)",
+				"INSERT INTO member (id, team) VALUES (1, 1)", "BEGIN", "SELECT * FROM team FOR UPDATE")
+			if inTransaction {
+				expectAll(t, mover, "BEGIN")
+			}
+			done := make(chan error, 1)
+			go func() { done <- requireRow(t.Context(), mover, "UPDATE team SET id = id + 3 WHERE id = 1") }()
+			b.awaitRowLockWait(t, 0)
+			for i := range b.servers {
+				run(t, b.direct(t, i, "app"), "ALTER TABLE member "+test.clause)
+			}
+			run(t, b.direct(t, 0, "app"), fmt.Sprintf("UPDATE member SET %s = '%s'", test.column, test.value))
+			expectAll(t, locker, "COMMIT")
+			if err := <-done; err != nil {
+				t.Errorf("%s: %v", test.clause, err)
+			}
+			expectAll(t, mover, "COMMIT", "SELECT "+test.column+" FROM member WHERE team = 4 => "+test.value,
+				"SELECT GROUP_CONCAT(id) FROM team => 4")
+		}
+	}
+}
+
+// directDDLStopsWrites sends an INSERT without a column list while only one shard has moved the
+// sharding key to another position.
+func (b *fixture) directDDLStopsWrites(t *testing.T) {
+	admin, writer := b.dial(t, "app"), b.dial(t, "app")
+	expectAll(t, admin, "CREATE TABLE pair (k INT, v INT) SHARD BY (k)", "SET ddl_strategy = 'direct'")
+	blocker, err := b.direct(t, 1, "app").BeginTx(t.Context(), nil)
+	if err == nil {
+		_, err = blocker.Exec("SELECT * FROM pair")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	altered := make(chan string)
+	go func() { altered <- runLine(admin, "ALTER TABLE pair MODIFY v INT FIRST") }()
+	first := b.direct(t, 0, "app")
+	awaitCatalog(t, "the new order on the first shard", func() bool {
+		return strings.HasPrefix(rows(t, first, "SHOW COLUMNS FROM pair"), "v")
+	})
+	expectAll(t, writer, "SET lock_wait_timeout = 2", "1205 INSERT INTO pair VALUES (1, 4)")
+	if err := blocker.Rollback(); err != nil {
+		t.Error(err)
+	}
+	if got := <-altered; !strings.HasPrefix(got, "ok") {
+		t.Errorf("ALTER TABLE: %s", got)
+	}
+	expectAll(t, writer, "INSERT INTO pair VALUES (1, 4)", "SELECT COUNT(*) FROM pair WHERE k = 4 => 1")
+}
+
+// vschemaChangeWaitsForWriter gives a table a lookup vindex while its first row is uncommitted.
+func (b *fixture) vschemaChangeWaitsForWriter(t *testing.T) {
+	admin, writer, other := b.dial(t, "app"), b.dial(t, "app"), b.dial(t, "app")
+	expectAll(t, admin, "CREATE TABLE person (id INT PRIMARY KEY, mail INT) SHARD BY (id)",
+		"CREATE TABLE by_mail (mail INT PRIMARY KEY, keyspace_id VARBINARY(16)) SHARD BY (mail)")
+	expectAll(t, writer, "BEGIN", "INSERT INTO person VALUES (1, 7)")
+	const addVindex = "ALTER VSCHEMA ON person ADD VINDEX by_mail (mail) USING consistent_lookup_unique " +
+		"WITH owner = person, table = `app.by_mail`, from = mail, to = keyspace_id"
+	altered := make(chan error)
+	go func() { altered <- requireRow(t.Context(), admin, addVindex) }()
+	expectAll(t, other, "SET lock_wait_timeout = 1")
+	awaitCatalog(t, "the writes to stop", func() bool {
+		return strings.Contains(runLine(other, "DELETE FROM person WHERE id = 4"), "1205")
+	})
+	expectAll(t, writer, "COMMIT")
+	if err := <-altered; !strings.Contains(fmt.Sprint(err), "may have no entries") {
+		t.Errorf("ALTER VSCHEMA: %v", err)
+	}
+	expectAll(t, admin, "DELETE FROM person", addVindex, "INSERT INTO person VALUES (1, 7)",
+		"SELECT id FROM person WHERE mail = 7 => 1")
+	expectAll(t, admin, "ALTER TABLE by_mail ENGINE = MyISAM", "0 INSERT INTO person VALUES (2, 8)",
+		"SELECT COUNT(*) FROM by_mail => 1")
+}
+
+// stopEndsWithItsOwner opens redefinitions whose owners have no lock on any server.
+func (b *fixture) stopEndsWithItsOwner(t *testing.T) {
+	c := b.dial(t, "app")
+	expectAll(t, c, "CREATE TABLE stopped (id INT) SHARD BY (id)")
+	for _, owner := range []string{topo.DirectDDLOwner + "gone", topo.VSchemaOwner + "gone"} {
+		r := &topov1.Redefinition{Workflow: &owner, Tables: []string{"stopped"}, Open: new(true)}
+		if err := b.topo.Redefine(t.Context(), "app", r); err != nil {
+			t.Fatal(err)
+		}
+		var d *topo.Database
+		isOpen := func(r *topov1.Redefinition) bool { return r.GetOpen() && r.GetWorkflow() == owner }
+		awaitCatalog(t, "the gateway to close the redefinition", func() bool {
+			expectAll(t, c, "INSERT INTO stopped VALUES (1)")
+			d, _ = b.topo.Database(t.Context(), "app")
+			return d != nil && !slices.ContainsFunc(d.Redefinitions.GetList(), isOpen)
+		})
+		_, err := b.topo.ReplaceVSchema(t.Context(), "app", owner, d.VSchema, d.VSchema)
+		if !errors.Is(err, topo.ErrConflict) {
+			t.Errorf("a late owner has stored its vschema: %v", err)
+		}
+	}
 }
 
 func (b *fixture) procedureCannotEndOtherShards(t *testing.T) {

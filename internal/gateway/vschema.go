@@ -30,22 +30,25 @@ func (g *gateway) compileWith(database, text string) *vschema.Cluster {
 	return c
 }
 
-// checkVSchemaChange refuses a vschema that would break a constraint or hide rows.
-func (g *gateway) checkVSchemaChange(ctx context.Context, database string, before, after *vschema.Cluster) error {
+// checkVSchemaChange refuses a vschema that would break a constraint or hide rows. It returns a
+// value for gatewayfence.CheckedVSchema.Check.
+func (g *gateway) checkVSchemaChange(
+	ctx context.Context, database string, before, after *vschema.Cluster,
+) (checkRows func(context.Context) error, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
 	defer cancel()
 	if !constraint.Applies(before.Database(database)) && !constraint.Applies(after.Database(database)) {
-		return nil
+		return nil, nil
 	}
 	movements, err := g.topo.Movements(ctx)
 	if err == nil {
 		err = move.CheckVSchemaChange(movements, before.Database(database), after.Database(database))
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := g.schemas.Load(ctx, database, true); err != nil {
-		return errcode.Wrap(errcode.SchemaUnavailable, err, database)
+		return nil, errcode.Wrap(errcode.SchemaUnavailable, err, database)
 	}
 	g.schemas.Check(ctx, database, shardschema.Changes{})
 	for _, name := range linkedDatabases(after, database) {
@@ -53,18 +56,27 @@ func (g *gateway) checkVSchemaChange(ctx context.Context, database string, befor
 	}
 	snap := g.targets.Current()
 	schema := constraint.Schema{VSchema: before, Catalog: snap.Catalog}
-	err = schema.CheckVSchema(after, func(database, sql string) (_ map[string][]string, err error) {
-		db, out := snap.Databases[database], map[string][]string{}
-		for i := 0; db != nil && err == nil && i < len(db.Shards); i++ {
-			out[db.Shards[i].Name], err = readColumn(ctx, db.Shards[i], sql)
-		}
-		return out, err
-	})
-	if err != nil {
-		return err
+	readsRows := false
+	check := func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
+		defer cancel()
+		return schema.CheckVSchema(after, func(database, sql string) (_ map[string][]string, err error) {
+			readsRows = true
+			db, out := g.targets.Current().Databases[database], map[string][]string{}
+			for i := 0; db != nil && err == nil && i < len(db.Shards); i++ {
+				out[db.Shards[i].Name], err = readColumn(ctx, db.Shards[i], sql)
+			}
+			return out, err
+		})
+	}
+	if err := check(ctx); err != nil {
+		return nil, err
+	}
+	if readsRows {
+		checkRows = check
 	}
 	next := constraint.Schema{VSchema: after, Catalog: snap.Catalog}
-	return schema.CheckEvents(next, database, func(shard string) ([]*catalog.Routine, error) {
+	return checkRows, schema.CheckEvents(next, database, func(shard string) ([]*catalog.Routine, error) {
 		return readEvents(ctx, snap, database, shard)
 	})
 }

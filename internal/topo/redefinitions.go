@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -91,4 +92,48 @@ func withRedefinition(old *topov1.Redefinitions, r *topov1.Redefinition, generat
 	}
 	next.List = append(next.List, r)
 	return next
+}
+
+// Redefinitions that belong to no workflow have an owner in place of its ID, which starts with one
+// of these. See gatewayfence.Stop.
+const (
+	// DirectDDLOwner runs a DDL statement without the journal.
+	DirectDDLOwner = "direct-ddl:"
+	// VSchemaOwner checks the rows of the tables for a new vschema. No server makes that check wait
+	// for a write, so the redefinition stops all writes, and not only those that use the catalog.
+	VSchemaOwner = "vschema-change:"
+)
+
+// StopsAllWrites reports whether r belongs to a VSchemaOwner.
+func StopsAllWrites(r *topov1.Redefinition) bool {
+	return strings.HasPrefix(r.GetWorkflow(), VSchemaOwner)
+}
+
+// ReplaceVSchema stores the document after and closes the open redefinition of owner, in one write.
+// It returns the record's new revision. It fails with ErrConflict if the document is no longer
+// before, or if the redefinition has been closed, so that writes may have run again.
+func (t *Topo) ReplaceVSchema(ctx context.Context, database, owner, before, after string) (int64, error) {
+	keyspace, err := t.keyspaceOf(ctx, database)
+	if err != nil {
+		return 0, err
+	}
+	what, key := "vschema of "+database, vschemaKey(keyspace, database)
+	for range maxRedefineAttempts {
+		stored := new(topov1.VSchema)
+		revision, err := t.read(ctx, what, key, stored)
+		if err != nil {
+			return 0, err
+		}
+		next := nextVSchema(after, stored.GetGeneration(), nil)
+		closing := &topov1.Redefinition{Workflow: &owner}
+		next.Redefinitions = withRedefinition(stored.GetRedefinitions(), closing, next.GetGeneration())
+		wasOpen := next.Redefinitions != nil
+		if !wasOpen || stored.GetJson() != before {
+			break
+		}
+		if revision, err = t.write(ctx, what, key, next, revision); !errors.Is(err, ErrConflict) {
+			return revision, err
+		}
+	}
+	return 0, fmt.Errorf("write %s: %w", what, ErrConflict)
 }

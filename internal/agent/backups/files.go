@@ -20,8 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// MySQL's clone plugin copies the rows of InnoDB tables only, and any user who may create a table
-// can choose another engine. A backup therefore copies the files of those tables itself, after the
+// MySQL's clone plugin copies the rows of InnoDB tables only, and stored code can create a table
+// of another engine. A backup therefore copies the files of those tables itself, after the
 // clone and under a read lock. A restore replays the binlog up to the position of that lock, and
 // then puts the files in place. See docs/design/backups.md.
 

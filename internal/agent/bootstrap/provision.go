@@ -230,7 +230,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				}
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
-			statements = append(statements, p.createCounterObjects()...)
+			statements = append(statements, p.createCounterObjects(fl)...)
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}

@@ -122,6 +122,8 @@ type record struct {
 	Discard bool `json:"discard,omitempty"`
 	// NewShard is described at Source.
 	NewShard bool `json:"new_shard,omitempty"`
+	// Restored is true if the data comes from Source.Restore.
+	Restored bool `json:"restored,omitempty"`
 	// Starts counts the failed attempts to start the server on the clone.
 	Starts int `json:"starts,omitempty"`
 	// NoOldData is set during a rollback if the server had no data before the clone.
@@ -343,6 +345,9 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 			return err
 		}
 	}
+	if err := c.checkDonorEngines(ctx, src); err != nil {
+		return fmt.Errorf("clone %s: %w", src.Alias, err)
+	}
 	total, err := c.sizeOf(ctx, src)
 	if err != nil {
 		return fmt.Errorf("query the data size of donor %s: %w", src.Alias, err)
@@ -365,6 +370,7 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 		ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"),
 		// Inherited carries over, because it describes the data that is still installed.
 		StartedAt: now, Total: total, Inherited: c.current().Inherited, NewShard: src.NewShard,
+		Restored: src.Restore != nil,
 	}
 	if err := c.writeRecord(next); err != nil {
 		return err

@@ -214,6 +214,9 @@ func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 	if c.currentPhase() != adopting {
 		return nil
 	}
+	if err := c.checkInstalledEngines(ctx, fl); err != nil {
+		return err
+	}
 	if fl.IsMariaDB() {
 		if err := c.correctPosition(ctx, fl); err != nil {
 			return fmt.Errorf("determine the clone's position: %w", err)

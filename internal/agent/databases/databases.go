@@ -47,8 +47,9 @@ type Config struct {
 	// IsGranted reports whether the server's accounts have their grants on the database of the
 	// operation with an ID.
 	IsGranted func(operation uint64) bool
-	// Keep moves a database into the trash. It can be repeated.
-	Keep func(context.Context, *tabletv1.TrashRecord) error
+	// Keep moves a database into the trash. It can be repeated. The warnings name what it has not
+	// kept.
+	Keep func(context.Context, *tabletv1.TrashRecord) (warnings []error, _ error)
 	// IsAdopted is set if an operator has created the DBA account, with privileges on only some
 	// databases.
 	IsAdopted bool

@@ -445,7 +445,18 @@ func (s *server) keep(ctx context.Context, d *topo.Database) error {
 	if !slices.Contains(record.GetShards(), s.shard.GetName()) {
 		return nil
 	}
-	return s.Keep(ctx, record)
+	warnings, err := s.Keep(ctx, record)
+	if err != nil || len(warnings) == 0 {
+		return err
+	}
+	// The last shard's report removes the operation, so the requester would not see these in it.
+	outcome := databases.Outcome{IsRunning: true}
+	for _, warning := range warnings[:min(len(warnings), maxWarnings)] {
+		outcome.Warnings = append(outcome.Warnings, apierr.ToProto(warning))
+	}
+	reporting, cancel := s.Topo.WithTimeout(ctx, etcdTimeout, etcdRequests)
+	defer cancel()
+	return databases.Report(reporting, s.Topo, d, s.shard.GetName(), outcome)
 }
 
 func (s *server) deleteCounters(ctx context.Context, d *topo.Database, tables map[string]string) error {

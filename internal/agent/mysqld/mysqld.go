@@ -74,6 +74,8 @@ type Config struct {
 	// CacheDir holds data directory templates. Empty means CacheDefault, and "off" disables the
 	// cache.
 	CacheDir string
+	// OnlyInnoDB has MariaDB create every table with InnoDB, whichever engine a statement names.
+	OnlyInnoDB bool
 }
 
 // Validate returns the first problem found in the configuration.

@@ -122,6 +122,12 @@ func (s *Server) optionLines(uid int) []string {
 			"plugin-load-add = metadata_lock_info",
 			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
+		if c.OnlyInnoDB {
+			// This is the default sql_mode without NO_ENGINE_SUBSTITUTION. With that, a routine
+			// could not name MEMORY even for a temporary table.
+			l = append(l, "enforce-storage-engine = InnoDB",
+				"sql-mode = STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER")
+		}
 	} else {
 		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates
 		// of an indexed column, even for cached pages.
@@ -174,6 +180,14 @@ func performanceSchemaOptions(f *flavor.Flavor, on bool) []string {
 	}
 	return l
 }
+
+// AllowsOtherEngines reports whether an operator's options turn off the rule that all tables use
+// InnoDB. MySQL ignores the option, which therefore needs the prefix "loose" there.
+func AllowsOtherEngines(options []string) bool {
+	return slices.ContainsFunc(options, enforcesNoEngine.MatchString)
+}
+
+var enforcesNoEngine = regexp.MustCompile(`(?i)^\s*(loose[-_])?enforce[-_]storage[-_]engine\s*=\s*(""|'')?\s*$`)
 
 // startsScheduler matches an option line that starts the event scheduler with the server.
 var startsScheduler = regexp.MustCompile(`(?i)^\s*(loose[-_])?event[-_]scheduler\s*(=\s*["']?(on|1|true)["']?)?\s*$`)

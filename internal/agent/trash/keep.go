@@ -310,9 +310,10 @@ func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tablet
 
 // KeepDatabase moves the tables of a database into the trash, and saves its other objects. wanted
 // needs no tables. After an error the call must be repeated, and the database must not be dropped.
-// What the server refuses to keep is logged, because the drop has been decided.
-func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord) error {
+// What the server refuses to keep is only a warning, because the drop has been decided.
+func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord) (warnings []error, _ error) {
 	name := wanted.GetDatabase().GetName()
+	var kept *tabletv1.TrashRecord
 	err := s.change(ctx, name, func(ctx context.Context, c server) error {
 		r, err := c.load(ctx, wanted.GetId(), name)
 		if err == nil && r == nil {
@@ -320,6 +321,7 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 				r, err = c.describeDatabase(ctx, wanted)
 			}
 		}
+		kept = r
 		if err != nil || r == nil || r.GetComplete() {
 			return err
 		}
@@ -343,9 +345,14 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 	})
 	if isRefusal(err) {
 		s.cfg.Log.Error("database_not_kept", "database", name, "error", err)
-		return nil
+		return []error{errcode.New(errcode.NotKept, err.Error())}, nil
 	}
-	return err
+	for _, t := range kept.GetTables() {
+		if t.Problem != nil {
+			warnings = append(warnings, errcode.New(errcode.NotKept, "of table "+t.GetName()+": "+t.GetProblem()))
+		}
+	}
+	return warnings, err
 }
 
 // describeDatabase completes and saves a new record. It returns nil if there is nothing to keep.

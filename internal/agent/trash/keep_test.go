@@ -124,7 +124,7 @@ func (w twins) keep(kind string, tables []string, checksKeys bool) {
 		Databases: []string{w.kept},
 	}
 	if kind == trash.DropDatabase {
-		if err := w.service.KeepDatabase(w.t.Context(), record); err != nil {
+		if _, err := w.service.KeepDatabase(w.t.Context(), record); err != nil {
 			w.t.Fatal(err)
 		}
 		return

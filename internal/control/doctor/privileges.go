@@ -65,6 +65,15 @@ func (f *Findings) CheckPreparedXA(primary *topov1.Tablet, count int) {
 	}
 }
 
+// CheckEngines reports the tables on a primary that do not use InnoDB.
+func (f *Findings) CheckEngines(primary *topov1.Tablet, tables []string) {
+	if len(tables) > 0 {
+		f.Add(Warning, "storage_engine", primary.GetKeyspace()+"/"+primary.GetShard(),
+			"tables that do not use InnoDB can stop replicas and prevent clones: "+firstFew(tables),
+			"convert them with ALTER TABLE ... ENGINE=InnoDB, or drop them")
+	}
+}
+
 func firstFew(names []string) string {
 	const shown = 5
 	if len(names) > shown {

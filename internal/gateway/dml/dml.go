@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -34,6 +35,10 @@ type Session interface {
 	// modes that run in the transaction can leave a lock. A trusted query may run without the
 	// user's SELECT privilege. It must fail on a view, and contain no expression that a user wrote.
 	Peek(ctx context.Context, sh exec.ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
+	// HasColumns reports whether a table has the columns of def on the shard's primary. The
+	// transaction must have used the table there, so that no DDL can change the answer. If the
+	// catalog was out of date, it instead returns an error that has the statement planned again.
+	HasColumns(ctx context.Context, sh exec.ShardRef, def *catalog.Table) (bool, error)
 	// NoteDuplicate records that the statement is about to fail because of a row on a shard. lock
 	// is a query that locks and returns that row.
 	NoteDuplicate(sh exec.ShardRef, lock []byte)
@@ -111,6 +116,8 @@ type run struct {
 	// cascadeMoves counts the rows that cascades have moved to another shard.
 	cascadeMoves int
 	moves        moveLog
+	// checkedColumns has the tables on shards for which Session.HasColumns has returned true.
+	checkedColumns map[tableOnShard]bool
 }
 
 func newRun(env *plan.Env, in exec.Input, s Session) *run {

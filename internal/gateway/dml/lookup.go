@@ -2,6 +2,7 @@ package dml
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -175,6 +176,11 @@ func (w *lookupWriter) write(
 	ctx context.Context, shard exec.ShardRef, sql func(*vindex.LookupTable) string, rows ...[]vindex.Value,
 ) error {
 	session := w.owner.session
+	// No rollback would undo the write, and a replay would repeat it.
+	def := w.owner.env.Catalog.Table(w.vindex.Lookup.Database.Name, w.vindex.Lookup.Name)
+	if def != nil && cmp.Or(def.Engine, "InnoDB") != "InnoDB" {
+		return errcode.New(errcode.LookupTable, w.vindex.Vindex.Name(), "its table must use InnoDB")
+	}
 	statement := exec.LookupStatement{Table: w.table, Template: sql, Params: slices.Concat(rows...)}
 	if mode := w.requiredMode(rows); mode != "" {
 		statement.Template = func(t *vindex.LookupTable) string {

@@ -102,10 +102,40 @@ func (t *storedTable) checkMovable() error {
 	return nil
 }
 
+type tableOnShard struct {
+	table string
+	shard exec.ShardRef
+}
+
+// checkColumns returns an error unless a copy by the catalog's columns has all values of a row that
+// was read on a shard. No fence can promise that, because DDL can also run in a procedure or
+// directly on a server.
+func (t *storedTable) checkColumns(ctx context.Context, shard exec.ShardRef) error {
+	key := tableOnShard{t.def.Name, shard}
+	if t.checkedColumns[key] {
+		return nil
+	}
+	hasColumns, err := t.session.HasColumns(ctx, shard, t.def)
+	if err != nil {
+		return err
+	}
+	if !hasColumns {
+		return t.cannotMove("the shards disagree about the table's definition")
+	}
+	if t.checkedColumns == nil {
+		t.checkedColumns = map[tableOnShard]bool{}
+	}
+	t.checkedColumns[key] = true
+	return nil
+}
+
 // reinsert deletes a row from its shard and inserts it on another, which checks its keys. The row
 // stays as it is, so a merged binlog needs only the UPDATE that has changed it in place.
 func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.ShardRef) error {
 	if err := t.checkMovable(); err != nil {
+		return err
+	}
+	if err := t.checkColumns(ctx, row.shard); err != nil {
 		return err
 	}
 	if err := t.holdParents(ctx, row); err != nil {

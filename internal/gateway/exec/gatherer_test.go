@@ -145,6 +145,10 @@ func (f *serverSession) HasRead(exec.ShardRef) bool { return false }
 
 func (f *serverSession) NoteRemovedParent() {}
 
+func (f *serverSession) HasColumns(context.Context, exec.ShardRef, *catalog.Table) (bool, error) {
+	return true, nil
+}
+
 func (f *serverSession) HasPrivilegeOn(string, string) bool { return true }
 
 func (f *serverSession) TablesLocked() bool { return false }

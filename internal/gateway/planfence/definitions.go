@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 // This file keeps a write from running with an old definition of a table.
@@ -42,6 +43,9 @@ func dependsOnDefinitions(p *plan.Plan) bool {
 	isOnItsOnlyShard := p.Fast != nil && (p.Fast.Kind == plan.Unsharded || p.Fast.Kind == plan.Pinned)
 	return p.Class == plan.Write && !isOnItsOnlyShard
 }
+
+// mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL.
+func mayChangeRows(p *plan.Plan) bool { return p.Writes() && p.Class != plan.DDL }
 
 // definitions records which redefinitions the gateway's catalog includes.
 type definitions struct {
@@ -110,7 +114,7 @@ func (e *RedefinitionError) Timeout() error {
 // *RedefinitionError, with ErrStale, or with errcode.SchemaUnavailable if no server can be read. It
 // reads the changed tables once after each redefinition, and otherwise sends nothing.
 func (f *Fence) CheckDefinitions(ctx context.Context, snap *discovery.Snapshot, p *plan.Plan) (err error) {
-	if f == nil || !dependsOnDefinitions(p) {
+	if f == nil || !mayChangeRows(p) {
 		return nil
 	}
 	findDatabase(p, func(database string) bool {
@@ -131,7 +135,7 @@ func (f *Fence) checkDatabase(
 	for _, r := range db.Redefinitions.GetList() {
 		if r.GetOpen() {
 			hasOpen = hasOpen || !slices.Contains(state.abandoned, r.GetGeneration())
-		} else {
+		} else if dependsOnDefinitions(p) {
 			lastClosed = r.GetGeneration()
 		}
 	}
@@ -142,7 +146,7 @@ func (f *Fence) checkDatabase(
 		}
 		state = f.definitions.of(db.Name)
 	}
-	if snap.Catalog.Version() < state.catalogVersion {
+	if dependsOnDefinitions(p) && snap.Catalog.Version() < state.catalogVersion {
 		return errcode.Wrap(errcode.VSchemaChanged, ErrStale, db.Name)
 	}
 	if !hasOpen {
@@ -165,7 +169,7 @@ func (f *Fence) openRedefinitions(
 	}
 	for _, r := range db.Redefinitions.GetList() {
 		if r.GetOpen() {
-			open = append(open, openRedefinition{r, writesTo(snap, db.Name, r.GetTables())})
+			open = append(open, openRedefinition{r, writesTo(snap, db.Name, r.GetTables(), topo.StopsAllWrites(r))})
 		}
 	}
 	f.definitions.update(f.current(), db.Name, func(state *loadedDefinitions) {
@@ -176,9 +180,10 @@ func (f *Fence) openRedefinitions(
 	return open
 }
 
-// writesTo selects the writes whose plans depend on the definitions of some tables.
-func writesTo(snap *discovery.Snapshot, database string, tables []string) selection {
-	return newSelection(snap, gatewayfence.Change{Database: database, Tables: tables, Redefined: true})
+// writesTo selects the writes whose plans depend on the definitions of some tables. With
+// all, it selects every statement that uses the tables.
+func writesTo(snap *discovery.Snapshot, database string, tables []string, all bool) selection {
+	return newSelection(snap, gatewayfence.Change{Database: database, Tables: tables, Redefined: !all})
 }
 
 // reloadClosed reads the tables of the closed redefinitions in db that the catalog may lack. It may
@@ -280,14 +285,30 @@ func (f *Fence) reloadIfAbandoned(db *discovery.Database, r *topov1.Redefinition
 // than a generation.
 func isRedefinedSince(snap *discovery.Snapshot, database string, generation uint64, p *plan.Plan) bool {
 	db := snap.Databases[database]
-	if db == nil || !dependsOnDefinitions(p) {
+	if db == nil || !mayChangeRows(p) {
 		return false
 	}
-	var tables []string
-	for _, r := range db.Redefinitions.GetList() {
-		if r.GetGeneration() > generation {
-			tables = append(tables, r.GetTables()...)
-		}
+	isInTheWay := func(r *topov1.Redefinition) bool {
+		// A closed stop can only have changed the table's entry, which the caller compares.
+		stopsAll := r.GetOpen() && topo.StopsAllWrites(r)
+		return r.GetGeneration() > generation && writesTo(snap, database, r.GetTables(), stopsAll).includesPlan(p)
 	}
-	return db.Redefinitions.GetForgotten() > generation || writesTo(snap, database, tables).includesPlan(p)
+	mayHaveMissedOne := db.Redefinitions.GetForgotten() > generation && dependsOnDefinitions(p)
+	return mayHaveMissedOne || slices.ContainsFunc(db.Redefinitions.GetList(), isInTheWay)
+}
+
+// Reread reads a table again that a server has shown to differ from def, as after DDL that no
+// gateway has run. It returns ErrStale if the catalog then has another definition, and otherwise
+// nil.
+func (f *Fence) Reread(ctx context.Context, database string, def *catalog.Table) error {
+	if f == nil {
+		return nil
+	}
+	if err := f.cfg.ReloadTables(ctx, database, []string{def.Name}); err != nil {
+		return errcode.Wrap(errcode.SchemaUnavailable, errors.New(err.Error()), database)
+	}
+	if now := f.current().Catalog.Table(database, def.Name); now != nil && now.SameDefinition(def) {
+		return nil
+	}
+	return errcode.Wrap(errcode.VSchemaChanged, ErrStale, database)
 }

@@ -48,6 +48,26 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	return nil, nil
 }
 
+// substituteEngine returns errRestart if it has replaced a storage engine in st with InnoDB. See
+// docs/design/storage-engines.md.
+func (s *Session) substituteEngine(st *statement) error {
+	x := ddl.Of(st.tree)
+	if x == nil || s.shared.KeepsEngines {
+		return nil
+	}
+	// A temporary table is not replicated. But MariaDB enforces InnoDB for those too.
+	if x.Temporary && !s.shared.MariaDB {
+		return nil
+	}
+	substitution, err := ddl.WithInnoDB(st.sql, x)
+	if substitution == nil {
+		return err
+	}
+	st.conditions = append(st.conditions, warningOf(substitution.Warning))
+	st.replaceSource(substitution.SQL)
+	return errRestart
+}
+
 // checkedDatabase returns the database of a DDL statement if the gateway's rules apply to the
 // statement, and otherwise nil. A session that targets one shard is not checked.
 func (s *Session) checkedDatabase(q *query) *vschema.Database {

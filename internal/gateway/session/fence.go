@@ -12,6 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -35,6 +37,10 @@ func (s *Session) enterFence(q *query, planned *discovery.Snapshot) error {
 		err = s.awaitDefinitions(err, planned, q.plan)
 	} else {
 		err = s.back.Fence.Begin(s.back.WaitContext(), planned, q.plan)
+	}
+	// The stop gives the vschema a new generation, so Begin would refuse the plan after it.
+	if err == nil && len(s.stmt.journal.redefined) > 0 {
+		err = s.stopForDirectDDL()
 	}
 	if err != nil {
 		return cmp.Or(s.back.Interrupted(), err)
@@ -92,7 +98,34 @@ func (s *Session) awaitDefinitions(err error, planned *discovery.Snapshot, p *pl
 	return open.Timeout()
 }
 
-// fenceDirectDDL follows DDL that has run without the journal, and so has not stopped the writes to
+// stopForDirectDDL stops the writes that depend on the tables of DDL which runs without the
+// journal. publishDDL lets them go on. Such DDL is the way to change a table while etcd or a shard
+// is down, so it also runs if the writes cannot be stopped for those reasons.
+func (s *Session) stopForDirectDDL() error {
+	ctx, state := s.back.WaitContext(), &s.stmt.journal
+	began := time.Now()
+	for attempt := 1; state.stop == nil; attempt++ {
+		var err error
+		if state.stop, err = s.shared.Fence.StopForDDL(ctx, state.redefined...); !errors.Is(err, gatewayfence.ErrBusy) {
+			return s.back.Interrupted()
+		}
+		// The write would run with its old plan after UNLOCK TABLES, and cannot end before that.
+		if s.back.Tx.Locked() {
+			return errcode.New(errcode.Unsupported, "changing a table while another session's write waits for it",
+				"run UNLOCK TABLES first")
+		}
+		timeout, err := s.back.ReadTimeout("lock_wait_timeout")
+		if err != nil {
+			return err
+		}
+		if time.Since(began) >= timeout || retry.Sleep(ctx, gatewayfence.BusyDelay(attempt)) != nil {
+			return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded; try restarting transaction")
+		}
+	}
+	return nil
+}
+
+// fenceDirectDDL follows DDL that has run without the journal, and has failed to stop the writes to
 // its tables. It returns when no gateway can run a write with the old definitions. Otherwise the
 // statement gets a warning.
 func (s *Session) fenceDirectDDL(changes []gatewayfence.Change) {

@@ -43,6 +43,8 @@ type journalState struct {
 	hasRun bool
 	// redefined is ddljournal.Result.Redefined for the statement that the session runs itself.
 	redefined []gatewayfence.Change
+	// stop keeps the writes away from those tables. It is nil if that has failed.
+	stop *gatewayfence.Stop
 }
 
 // ddlResult is the response to a statement that the journal has run.

@@ -445,8 +445,14 @@ func (s *Session) publishDDL(succeeded bool) {
 		err := s.shared.Schemas.Changed(s.ctx, *c)
 		s.stmt.indexes.lacksEtcd = err != nil && !errors.Is(err, bus.ErrUnconfirmed)
 	}
-	redefined := s.stmt.journal.redefined
+	redefined, stop := s.stmt.journal.redefined, s.stmt.journal.stop
 	s.stmt.journal.redefined = nil
+	s.stmt.journal.stop = nil
+	if stop != nil {
+		if err := stop.Resume(s.ctx); err == nil {
+			return
+		}
+	}
 	// Direct DDL is the way to change a table while etcd is down, so it must not wait for etcd.
 	if succeeded && len(redefined) > 0 && !s.stmt.indexes.lacksEtcd {
 		s.fenceDirectDDL(redefined)

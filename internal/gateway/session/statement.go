@@ -435,7 +435,7 @@ func (s *Session) parseSource(st *statement) error {
 		st.replaceSource(sql)
 		return errRestart
 	}
-	return nil
+	return s.substituteEngine(st)
 }
 
 // planUnparsed gives a statement that the parser does not support a plan that leaves it to a

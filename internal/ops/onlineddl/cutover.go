@@ -54,7 +54,17 @@ func (j *job) requestSteps(forward bool) []run.Step {
 	return []run.Step{{
 		Step: workflow.Step{Name: "request", Changes: "asks the agents to prepare the other table", Tries: maxAttempts},
 		Do:   func(ctx context.Context, w *run.Work) error { return j.request(ctx, w, forward) },
-		Undo: func(context.Context, *run.Work) error { return nil }, // a verification does no harm
+		// A verification does no harm. But a control node may have died during the cutover.
+		Undo: func(ctx context.Context, w *run.Work) error {
+			c, err := j.change(ctx)
+			if run.IsPermanent(err) || w.Dry() { // there is no record
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			return j.closeLeftover(ctx, w, c)
+		},
 	}, {
 		Step: workflow.Step{
 			Name: "verify", Changes: "waits until the other table is current and verified", ReadOnly: true,
@@ -185,6 +195,9 @@ func (j *job) cutOver(ctx context.Context, w *run.Work, forward bool) error {
 	// Each attempt does this, because a control node builds the indexes again between attempts.
 	// After the decision, the swap must not depend on anything else.
 	if !c.GetDecided() {
+		if err := j.closeLeftover(ctx, w, c); err != nil {
+			return err
+		}
 		if err := j.updateStaging(ctx, w, c); err != nil {
 			return err
 		}
@@ -234,6 +247,11 @@ type attempt struct {
 	stopsWrites, hasStoppedWrites bool
 	// rowChecks read the rows of all shards, for the constraints that no single shard can check.
 	rowChecks []func(context.Context) error
+	// targetCheck does the same with the tables that are about to serve. It may be nil.
+	targetCheck func(context.Context) error
+	// protectsCheck is true if the cutover has such a check. Only a control node may then let the
+	// writes go on.
+	protectsCheck bool
 }
 
 // phase returns the context for one phase of the attempt. Canceling a statement closes its
@@ -384,6 +402,9 @@ func (a *attempt) swap(ctx context.Context) (err error) {
 		return err
 	}
 	if err := a.filler.complete(ctx); err != nil {
+		return err
+	}
+	if err := a.checkTarget(ctx); err != nil {
 		return err
 	}
 	stopBuffering()

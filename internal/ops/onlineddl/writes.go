@@ -7,10 +7,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
+	"github.com/pelorusdb/pelorus/internal/move/shadow"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // This file keeps a write that was planned before a cutover from running after it. The write block
@@ -24,16 +26,22 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 		return err
 	}
 	a.stopsWrites = constraint.NeedsDefinitions(vschemas.Database(a.c.ClientDatabase()), a.c.GetTable())
-	// After the decision, some shards may have swapped, and the only way is forward.
-	if !a.stopsWrites || a.decided {
+	if !a.stopsWrites {
 		return nil
+	}
+	// After the decision, some shards may have swapped, and the only way is forward.
+	if a.decided {
+		a.protectsCheck, err = a.hasProtectedCheck(ctx)
+		return err
 	}
 	statements := []string{a.spec.GetSql()}
 	// A revert brings back the keys that the change has dropped or loosened.
 	if !a.c.Forward() {
 		statements = a.servers[0].RevertStatements()
 		if slices.ContainsFunc(statements, restoresColumns) {
-			return nil
+			a.targetCheck, err = a.deps.Schemas.PlanRevertCheck(ctx, a.c.SchemaChange, a.c.Target())
+			a.protectsCheck = a.targetCheck != nil
+			return err
 		}
 	}
 	for _, sql := range statements {
@@ -45,7 +53,24 @@ func (a *attempt) planWriteStop(ctx context.Context) error {
 			a.rowChecks = append(a.rowChecks, check)
 		}
 	}
+	a.protectsCheck = len(a.rowChecks) > 0
 	return nil
+}
+
+// hasProtectedCheck reports whether an earlier attempt has left its redefinition open for a check.
+func (a *attempt) hasProtectedCheck(ctx context.Context) (bool, error) {
+	d, err := a.Topo.Database(ctx, a.c.ClientDatabase())
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(d.Redefinitions.GetList(), func(r *topov1.Redefinition) bool {
+		return r.GetOpen() && r.GetWorkflow() == a.ID && r.GetSchemaChange() == ""
+	}), nil
+}
+
+// closeLeftover closes a redefinition that an attempt has left open before the decision.
+func (j *job) closeLeftover(ctx context.Context, w *run.Work, c shadow.Change) error {
+	return j.Topo.Redefine(ctx, c.ClientDatabase(), &topov1.Redefinition{Workflow: &j.ID}, w.Fence()...)
 }
 
 // restoresColumns reports whether a statement of a revert may add or rename a column. A check of
@@ -67,7 +92,12 @@ func restoresColumns(sql string) bool {
 func (a *attempt) redefinition(open bool) *topov1.Redefinition {
 	// The plan for a parent depends on the foreign keys of its children.
 	tables := append([]string{a.c.GetTable()}, a.c.GetParents()...)
-	return &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open, SchemaChange: new(a.c.GetId())}
+	r := &topov1.Redefinition{Workflow: &a.ID, Tables: tables, Open: &open}
+	// With the ID, gateways resume their writes as soon as no server has the write block.
+	if !a.protectsCheck {
+		r.SchemaChange = new(a.c.GetId())
+	}
+	return r
 }
 
 // stopWrites returns when no gateway can run a write with the old definition, and the rows satisfy
@@ -99,6 +129,15 @@ func (a *attempt) stopWrites(ctx context.Context) error {
 	return nil
 }
 
+// checkTarget runs targetCheck. The targets must have all rows.
+func (a *attempt) checkTarget(ctx context.Context) error {
+	if a.targetCheck == nil {
+		return nil
+	}
+	defer a.keepSessions(ctx)()
+	return permanentIfRefusal(a.targetCheck(ctx))
+}
+
 // keepSessions keeps the servers from closing the idle sessions of the attempt, and with them its
 // locks. The caller must not use the sessions until it has called stop.
 func (a *attempt) keepSessions(ctx context.Context) (stop func()) {
@@ -120,10 +159,18 @@ func (a *attempt) keepSessions(ctx context.Context) (stop func()) {
 }
 
 // resumeWrites has the gateways read the table again, and lets their writes go on. If it fails,
-// they find out from the servers that the cutover has ended.
+// they find out from the servers that the cutover has ended, or the next attempt does it.
 func (a *attempt) resumeWrites(ctx context.Context) error {
 	if !a.hasStoppedWrites {
 		return nil
+	}
+	// Gateways enforce a unique key only once all shards have it, and no attempt checks the rows
+	// after the decision. So the writes wait for the last shard, however long it is down.
+	if a.protectsCheck && len(a.pending()) > 0 {
+		// The decision may have been stored although its request has failed.
+		if c, err := a.change(ctx); err != nil || c.GetDecided() {
+			return err
+		}
 	}
 	return a.Topo.Redefine(ctx, a.c.ClientDatabase(), a.redefinition(false), a.w.Fence()...)
 }

@@ -39,29 +39,30 @@ func checkedShardNames(db *vschema.Database) []string {
 
 // CheckPlacement refuses a vschema that would break a constraint or hide rows. If the servers
 // cannot be read, a vschema that changes no table's placement is accepted with a warning.
+// checkRows is a value for gatewayfence.CheckedVSchema.Check.
 func (c Client) CheckPlacement(
 	ctx context.Context, keyspace string, from, to map[string]vschema.Input,
-) (warnings []string, _ error) {
+) (checkRows func(context.Context) error, warnings []string, _ error) {
 	before, _ := vschema.NewCluster(from, "", 0) // the caller has reported the problems
 	after, _ := vschema.NewCluster(to, "", 0)
 	old, next := before.Database(keyspace), after.Database(keyspace)
 	movements, err := c.Topo.Movements(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if err := move.CheckVSchemaChange(movements, old, next); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if old == nil || !constraint.Applies(old) && !constraint.Applies(next) {
-		return nil, nil
+		return nil, nil, nil
 	}
 	shards, err := c.Topo.Shards(ctx, cmp.Or(old.Keyspace, keyspace))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	// A keyspace that has never had a primary has no rows, and no server to ask.
 	if !slices.ContainsFunc(shards, func(shard *topov1.Shard) bool { return shard.GetTerm() > 0 }) {
-		return nil, nil
+		return nil, nil, nil
 	}
 
 	// The checks also need the keyspaces of reference sources and lookup tables.
@@ -94,14 +95,24 @@ func (c Client) CheckPlacement(
 			loaded = append(loaded, schema)
 		case db == next && changesPlacement:
 			// Existing rows would stay where the new vschema does not look for them.
-			return nil, errcode.Refused("cannot check that the tables whose vindexes change are empty: %v; "+
+			return nil, nil, errcode.Refused("cannot check that the tables whose vindexes change are empty: %v; "+
 				"repeat the command later, or use --force", err)
 		default:
 			warnings = append(warnings, fmt.Sprintf("the tables of %s were not checked: %v", db.Name, err))
 		}
 	}
 	schema := constraint.Schema{VSchema: before, Catalog: catalog.New(0, loaded...)}
-	return warnings, schema.CheckVSchema(after, c.shardQuery(ctx, after))
+	readsRows := false
+	check := func(ctx context.Context) error {
+		return schema.CheckVSchema(after, func(database, sql string) (map[string][]string, error) {
+			readsRows = true
+			return c.shardQuery(ctx, after)(database, sql)
+		})
+	}
+	if err := check(ctx); err != nil || !readsRows {
+		return nil, warnings, err
+	}
+	return check, warnings, nil
 }
 
 // checkDDL refuses statements that would break a constraint, hide rows or declare a useless global

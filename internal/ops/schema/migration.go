@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
@@ -69,6 +70,49 @@ func (c Client) PlanRowCheck(
 		return nil, err
 	}
 	return func(ctx context.Context) error { return p.Check(c.shardQuery(ctx, vschemas)) }, nil
+}
+
+// PlanRevertCheck returns a check of the unique keys that a revert brings back, or nil if it needs
+// none. The check reads the table named old, which must then have all rows.
+func (c Client) PlanRevertCheck(
+	ctx context.Context, m *migrationv1.SchemaChange, old string,
+) (func(context.Context) error, error) {
+	vschemas, err := c.Topo.CompileVSchemas(ctx)
+	if err != nil {
+		return nil, err
+	}
+	database := cmp.Or(m.GetDatabaseName(), m.GetKeyspace())
+	primaries, err := c.Primaries(ctx, database, nil)
+	if err != nil || len(primaries) == 1 { // a single server finds its own duplicates
+		return nil, err
+	}
+	current, err := c.ReadCatalog(ctx, database, primaries[0].Shard)
+	if err != nil {
+		return nil, err
+	}
+	schema := schemaOf(vschemas, current)
+	reader := infoschema.Reader{DBName: m.GetDatabase()}
+	reader.Query = func(sql string, row func([]string)) error { return c.QueryPages(ctx, primaries[0], sql, row) }
+	tables, err := reader.Definitions(schema.Mode.MariaDB, []string{old})
+	if err == nil && tables[old] == nil {
+		err = errcode.New(errcode.MissingTable, database, old)
+	}
+	if err != nil {
+		return nil, err
+	}
+	r := constraint.Replacement{
+		Database: database, Table: m.GetTable(), Definition: tables[old], Sources: map[string]string{},
+	}
+	for _, pair := range m.GetColumns() {
+		r.Sources[strings.ToLower(pair.GetOldName())] = pair.GetNewName()
+	}
+
+	errNeedsRows := errors.New("the check needs rows")
+	err = schema.CheckReplacement(r, func(string, string) (map[string][]string, error) { return nil, errNeedsRows })
+	if !errors.Is(err, errNeedsRows) {
+		return nil, err
+	}
+	return func(ctx context.Context) error { return schema.CheckReplacement(r, c.shardQuery(ctx, vschemas)) }, nil
 }
 
 // MigrationSQL returns what the servers get of the statement of an online schema change.

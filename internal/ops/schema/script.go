@@ -269,6 +269,9 @@ func (s *script) checkDatabase(x *parse.DDLStmt) error {
 // runStatement returns an error if the statement has changed no shard, or if that is unknown.
 func (s *script) runStatement(ctx context.Context) error {
 	b := s.batch
+	if err := s.substituteEngine(); err != nil {
+		return err
+	}
 	sql, tree := s.parse(b.statements[s.next])
 	if err := s.followTopology(ctx, tree); err != nil {
 		return err
@@ -321,7 +324,7 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	if result.Remaining != nil {
 		b.statements[s.next] = string(result.Remaining)
-		return s.runInBatch(ctx, tree)
+		return s.runDirect(ctx, tree, result.Redefined)
 	}
 
 	s.noteChange(x)
@@ -335,6 +338,47 @@ func (s *script) runStatement(ctx context.Context) error {
 	}
 	b.skipTo(s.next + 1)
 	return nil
+}
+
+// substituteEngine replaces a storage engine in the running statement with InnoDB.
+func (s *script) substituteEngine() error {
+	sql, tree := s.parse(s.batch.statements[s.next])
+	x := ddl.Of(tree)
+	if x == nil {
+		return nil
+	}
+	substitution, err := ddl.WithInnoDB(sql, x)
+	if substitution != nil {
+		s.batch.statements[s.next] = string(substitution.SQL)
+		s.warnings = append(s.warnings, substitution.Warning.Error())
+	}
+	return err
+}
+
+// runDirect is runInBatch for DDL. It stops the writes that depend on the redefined tables.
+func (s *script) runDirect(ctx context.Context, tree parse.Statement, redefined []gatewayfence.Change) error {
+	if len(redefined) == 0 {
+		return s.runInBatch(ctx, tree)
+	}
+	const maxAttempts = 8 // about half a minute
+	stop, err := s.c.Fence().StopForDDL(ctx, redefined...)
+	for attempt := 1; errors.Is(err, gatewayfence.ErrBusy); attempt++ {
+		if attempt == maxAttempts || retry.Sleep(ctx, gatewayfence.BusyDelay(attempt)) != nil {
+			return errcode.Refused("cannot change the table: %v; repeat the command when it has ended", err)
+		}
+		stop, err = s.c.Fence().StopForDDL(ctx, redefined...)
+	}
+	// A direct statement also runs while a shard is down.
+	if err != nil {
+		s.warnings = append(s.warnings, err.Error())
+		return s.runInBatch(ctx, tree)
+	}
+	defer func() {
+		if err := stop.Resume(ctx); err != nil {
+			s.warnings = append(s.warnings, "writes may have gone on during the statement: "+err.Error())
+		}
+	}()
+	return s.runInBatch(ctx, tree)
 }
 
 // followTopology adapts the script to a new vschema, new shards or new primaries. Its own

@@ -41,7 +41,12 @@ func TestLongCopy(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const one, two = "shards: 1, replicas: 0", "shards: 2, replicas: 0"
 	forEachFlavor(t, cluster.Options{Config: file(one)}, func(t *testing.T, f *fixture) {
-		f.exec("CREATE DATABASE blog", "CREATE TABLE blog.old (id INT PRIMARY KEY) ENGINE = MyISAM")
+		// No gateway sees this engine, MariaDB does not enforce that of a partition, and the agent
+		// cannot convert a table that numbers the rows of each group.
+		f.exec("CREATE DATABASE blog", "CREATE PROCEDURE blog.creates() "+
+			"CREATE TABLE old (g INT, id INT AUTO_INCREMENT, PRIMARY KEY (g, id)) /*!80000 ENGINE = MyISAM */ "+
+			"/*M! PARTITION BY HASH (g) (PARTITION p ENGINE = MyISAM) */",
+			"CALL blog.creates()", "DROP PROCEDURE blog.creates")
 		f.wantRejection(file(two), "line 3", "MyISAM")
 		f.wantRejection(file(one, "  - {name: blog, shards: 1}"), "line 4", "has a database named blog")
 		f.wantRejection(file(one, "server_options: [lower_case_table_names = 1]"), "only for a new cluster")

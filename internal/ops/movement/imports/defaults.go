@@ -51,6 +51,12 @@ func parseDefaults(rows [][]string) sessionDefaults {
 
 // differences describes each default of the source that the target lacks, with the fix.
 func differences(source, target sessionDefaults) (notes []string) {
+	// The managed servers of MariaDB lack this mode, so that they can substitute InnoDB.
+	isIgnored := func(mode string) bool { return mode == "NO_ENGINE_SUBSTITUTION" }
+	relevant := func(modes []string) []string { return slices.DeleteFunc(slices.Clone(modes), isIgnored) }
+	if slices.Equal(relevant(source.modes), relevant(target.modes)) {
+		target.modes = source.modes
+	}
 	for _, v := range []struct{ option, source, target string }{
 		{"sql_mode", strings.Join(source.modes, ","), strings.Join(target.modes, ",")},
 		{"default_time_zone", source.zone, target.zone},

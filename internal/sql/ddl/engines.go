@@ -1,0 +1,61 @@
+package ddl
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// OtherEnginesSQL is the FROM and WHERE clause of a query for the tables of applications that do
+// not use InnoDB. See docs/design/storage-engines.md.
+const OtherEnginesSQL = " FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB' AND " +
+	"TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED', 'SEQUENCE') AND " +
+	"TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', '_pelorus')"
+
+// Substitution is a statement in which InnoDB has replaced another storage engine.
+type Substitution struct {
+	SQL []byte
+	// Warning tells the client about it.
+	Warning error
+}
+
+// WithInnoDB replaces the storage engines that x, the tree of sql, names. It returns nil if x names
+// only InnoDB. It refuses an engine that does more than store rows, such as MERGE or BLACKHOLE,
+// because an InnoDB table would give other results.
+func WithInnoDB(sql []byte, x *parse.DDLStmt) (*Substitution, error) {
+	options := slices.Concat(x.TableOptions(), x.Options)
+	for _, partition := range x.Partitions() {
+		options = append(options, partition.Options...)
+	}
+	var edits parse.Edits
+	replaced := ""
+	for _, o := range options {
+		if o.Name != "ENGINE" {
+			continue
+		}
+		switch strings.ToUpper(o.Value) {
+		case "INNODB", "INNOBASE":
+		case "MYISAM", "ARIA", "MARIA", "MEMORY", "HEAP", "CSV", "ARCHIVE":
+			edits.Replace(o.ValueSpan, "InnoDB")
+			replaced = o.Value
+		default:
+			return nil, errcode.New(errcode.Unsupported, "storage engine "+o.Value, "use ENGINE=InnoDB")
+		}
+	}
+	if replaced == "" {
+		return nil, nil
+	}
+	// Dumps of MyISAM and Aria tables have these formats, which InnoDB refuses.
+	for _, o := range options {
+		isForeignFormat := strings.EqualFold(o.Value, "FIXED") || strings.EqualFold(o.Value, "PAGE")
+		if o.Name == "ROW_FORMAT" && isForeignFormat {
+			edits.Replace(o.ValueSpan, "DYNAMIC")
+		}
+	}
+	return &Substitution{
+		SQL:     edits.Apply(nil, sql),
+		Warning: errcode.New(errcode.Unsupported, "storage engine "+replaced, "InnoDB is used instead"),
+	}, nil
+}
