@@ -397,17 +397,15 @@ func (c *Cutover) describeRevert(ctx context.Context) (reversal, error) {
 	}
 	var schemas [2]schemadiff.Schema
 	for i, table := range []string{c.GetTable(), c.Target()} {
-		d, err := readDefinition(ctx, c.Conn, c.Change, table)
+		var renamed map[string]string
+		if i == 0 { // Diff would take a renamed column for a dropped and a new one
+			renamed = oldNames
+		}
+		o, err := c.objectToCompare(ctx, table, renamed)
 		if err != nil {
 			return reversal{}, err
 		}
-		text := d.Text
-		if i == 0 { // Diff would take a renamed column for a dropped and a new one
-			text = d.WithColumnsRenamed(oldNames)
-		}
-		schemas[i].Objects = []schemadiff.Object{{
-			Kind: schemadiff.Table, Name: c.GetTable(), Create: tabledef.StripConstraints(text),
-		}}
+		schemas[i].Objects = []schemadiff.Object{o}
 	}
 	begin := "ALTER TABLE " + value.Ident(c.GetTable())
 	if len(clauses) > 0 {
@@ -420,6 +418,30 @@ func (c *Cutover) describeRevert(ctx context.Context) (reversal, error) {
 		statements = append(statements, change.SQL)
 	}
 	return reversal{statements: statements, isComplete: err == nil}, nil
+}
+
+// objectToCompare returns a table without its constraints, under the name of the changed table.
+// renamed maps the names of columns to those that they have in the result.
+func (c *Cutover) objectToCompare(
+	ctx context.Context, table string, renamed map[string]string,
+) (schemadiff.Object, error) {
+	d, err := readDefinition(ctx, c.Conn, c.Change, table)
+	if err != nil {
+		return schemadiff.Object{}, err
+	}
+	loaded, err := loadTable(ctx, c.Conn, c.GetDatabase(), table)
+	if err != nil {
+		return schemadiff.Object{}, err
+	}
+	// Diff ignores the character sets and collations in the text, and compares these.
+	collations := map[string]string{}
+	for _, column := range loaded.Definition.Columns {
+		collations[cmp.Or(renamed[column.Name], column.Name)] = column.Type.Collation
+	}
+	return schemadiff.Object{
+		Kind: schemadiff.Table, Name: c.GetTable(), Collations: collations,
+		Create: tabledef.StripConstraints(d.WithColumnsRenamed(renamed)),
+	}, nil
 }
 
 // carryCounter raises the target's AUTO_INCREMENT counter to the table's. The table's is higher if

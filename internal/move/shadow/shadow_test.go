@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -149,6 +150,7 @@ func (a alteration) check(t *testing.T, s *servers.Server) {
 			must(t, f.alterPlain(a.clauses))
 		}
 		f.compare()
+		f.checkRevertStatements()
 		return
 	}
 	if !errcode.Has(err, errcode.RowDoesNotFit) || !strings.Contains(rowdata.Reveal(err), a.row) {
@@ -157,6 +159,25 @@ func (a alteration) check(t *testing.T, s *servers.Server) {
 	f.compare()
 	if err := f.alterPlain(a.clauses); (err == nil) != a.lenient {
 		t.Errorf("a plain ALTER TABLE returned %v", err)
+	}
+}
+
+// checkRevertStatements requires that the statements which describe a revert to the consumers of a
+// change feed or a merged binlog give a table its old definition.
+func (f *fixture) checkRevertStatements() {
+	f.t.Helper()
+	ctx := f.t.Context()
+	c := f.cutover()
+	reversal, err := c.describeRevert(ctx)
+	must(f.t, errors.Join(err, c.Conn.Close()))
+	revert := strings.Join(reversal.statements, "; ")
+	f.in("plain", "CREATE TABLE u LIKE online.t; "+strings.ReplaceAll(revert, "`t`", "u"))
+	got, err := tabledef.Normalized(ctx, f.conn, "plain", "u")
+	must(f.t, err)
+	want, err := tabledef.Normalized(ctx, f.conn, "online", f.Target())
+	must(f.t, err)
+	if tabledef.StripConstraints(got) != tabledef.StripConstraints(want) {
+		f.t.Errorf("%s gives\n%s\nwant\n%s", revert, got, want)
 	}
 }
 
@@ -204,14 +225,7 @@ func TestRevertKeepsLaterWritesAndDroppedValues(t *testing.T) {
 		}
 		f.in("online", "DELETE FROM t WHERE id > 9")
 		f.verify()
-		c := f.cutover()
-		reversal, err := c.describeRevert(t.Context())
-		revert := strings.Join(reversal.statements, "; ")
-		must(t, errors.Join(err, c.Conn.Close()))
-		f.in("plain", "CREATE TABLE u LIKE online.t; "+strings.ReplaceAll(revert, "`t`", "u"))
-		if got, want := f.query("DESCRIBE u"), f.query("DESCRIBE t"); got != want {
-			t.Errorf("the change feed's %s gives %s, want %s", revert, got, want)
-		}
+		f.checkRevertStatements()
 		f.swap()
 		f.compare()
 		f.in("online", "UPDATE t SET v = 8")
