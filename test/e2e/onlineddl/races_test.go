@@ -24,6 +24,16 @@ func TestChecksOutlastFailures(t *testing.T) {
 		f := start(t, flavor, "--replicas=0")
 		f.run("a revert restores a unique key", revertRestoresKey)
 		f.run("vschema apply", vschemaWaitsForWriter)
+		f.run("direct schema apply", func(f *fixture) {
+			out := f.Pelorus(apply("direct", "ALTER TABLE t ADD extra int FIRST")...)
+			if strings.Contains(out, "warning") {
+				f.t.Errorf("schema apply has printed %s", out)
+			}
+			f.exec("INSERT INTO t VALUES (1, 0, 0, '')")
+			if n, err := f.onShard(shards[1], "SELECT COUNT(*) FROM t WHERE id = 0"); err != nil || n != "1" {
+				f.t.Errorf("the shard of the new row has %s such rows (%v)", n, err)
+			}
+		})
 		c := newCrashingControl(f)
 		f.run("a primary dies after the decision", func(f *fixture) { primaryDiesBeforeSwap(f, c) })
 	})

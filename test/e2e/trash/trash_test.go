@@ -49,6 +49,7 @@ func TestTrash(t *testing.T) {
 		{"plain statements", (*fixture).plainStatements},
 		{"lookup table", (*fixture).lookupTable},
 		{"compact database", (*fixture).compactDatabase},
+		{"damaged table", (*fixture).damagedTable},
 		{"spread database", (*fixture).spreadDatabase},
 		{"gateway dies", (*fixture).gatewayDies},
 		{"agent is down", (*fixture).agentIsDown},
@@ -403,6 +404,21 @@ func (fx *fixture) gatewayDies() {
 	})
 	fx.run("trash restore " + fx.entries()[0].GetId())
 	fx.want("SELECT COUNT(*) FROM doomed", "20")
+}
+
+// damagedTable drops a database with a table that the server cannot read.
+func (fx *fixture) damagedTable() {
+	fx.exec("CREATE DATABASE damaged", "CREATE TABLE damaged.lost (id INT)", "CREATE TABLE damaged.kept (id INT)",
+		"INSERT INTO damaged.kept VALUES (1)")
+	for _, p := range fx.Processes() {
+		if p.Tablet != "" && p.Role != "tablet" {
+			_, _ = fx.QueryServer(p, "ALTER TABLE damaged.lost DISCARD TABLESPACE") // only one has it
+		}
+	}
+	fx.exec("DROP DATABASE damaged")
+	if warnings := fx.rows("SHOW WARNINGS"); !strings.Contains(warnings, "PLR2400") {
+		fx.t.Errorf("the warnings are %q", warnings)
+	}
 }
 
 func (fx *fixture) agentIsDown() {
