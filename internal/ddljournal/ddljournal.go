@@ -153,7 +153,8 @@ type Statement struct {
 	RequestDigest []byte
 	// Fill, if set, inserts and commits the rows of a new table. If it fails, or the caller dies
 	// first, the table is dropped.
-	Fill func() error
+	// Until it returns, the table has the mark of the workflow whose ID it gets.
+	Fill func(workflow string) error
 
 	// Interrupt ends when the client gives the statement up. That has no effect after the decision.
 	Interrupt context.Context

@@ -196,7 +196,8 @@ func (x *execution) decideOn(ctx context.Context, schema constraint.Schema) (*de
 	// Only the journal can keep writes away between a check of the rows and the last shard.
 	checksRows := changesShards && isDirect && change.ChecksRows()
 	needsAllOrNone := (changesShards || stopsWrites) && !isDirect
-	d.needsJournal = changesVSchemas || checksRows || needsAllOrNone
+	needsVSchemas := changesVSchemas || x.Fill != nil // for the mark of the new table
+	d.needsJournal = needsVSchemas || checksRows || needsAllOrNone
 	d.onlyKeeps = x.keeps && !d.needsJournal
 	d.needsJournal = d.needsJournal || x.keeps
 	return d, nil
@@ -321,7 +322,8 @@ func (d *decision) marksTargets() bool {
 	x := d.x.ddl
 	createsTable := x.Verb == "CREATE" && x.Object == "TABLE"
 	placesRows := createsTable || ddl.Renames(x) || d.Move != nil
-	return len(d.Documents) > 0 && placesRows
+	// No other session may use a table that is dropped again unless it gets its rows.
+	return len(d.Documents) > 0 && placesRows || d.x.Fill != nil
 }
 
 // marks returns the tables on which gateways may run no statement until the vschemas are stored.

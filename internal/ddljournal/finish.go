@@ -59,7 +59,25 @@ func (j *job) finish(ctx context.Context, w *run.Work) (err error) {
 	if err := w.Point("fenced"); err != nil {
 		return err
 	}
-	return j.confirm(ctx, w)
+	if err := j.confirm(ctx, w); err != nil || !j.plan.Fills {
+		return err
+	}
+	return j.openNewTable(ctx, w)
+}
+
+// openNewTable removes the mark of a table that has been filled, or has been dropped again.
+func (j *job) openNewTable(ctx context.Context, w *run.Work) error {
+	// Other sessions can write the table from now on, so no later owner may drop it, even if the
+	// query has returned no rows.
+	if j.isConfirmed {
+		if err := w.Set(factFilled, workflow.Number(1)); err != nil {
+			return err
+		}
+		if err := w.Save(ctx); err != nil {
+			return err
+		}
+	}
+	return j.store(ctx, w, nil, false)
 }
 
 // publish completes the shards, stores the vschemas and lets the gateways go on.
@@ -118,7 +136,7 @@ func (j *job) publish(ctx context.Context, w *run.Work) error {
 	if j.plan.main().Verb == "ALTER" && len(j.plan.main().SQL) > 0 {
 		j.announceTables(ctx, j.plan.Marked)
 	}
-	if err := j.store(ctx, w, edits); err != nil {
+	if err := j.store(ctx, w, edits, j.plan.Fills); err != nil {
 		return err
 	}
 	if err := w.Point("stored"); err != nil {
@@ -500,8 +518,11 @@ func (j *job) reject(w *run.Work, err error) error {
 
 // fill gives a new table its rows, and returns the client's error if it gets none.
 func (j *job) fill(ctx context.Context, w *run.Work) (rejection, err error) {
+	if _, isFilled := w.Facts().Number(factFilled); isFilled {
+		return nil, nil
+	}
 	if j.first != nil {
-		return j.first.Fill(), nil
+		return j.first.Fill(w.ID()), nil
 	}
 	// The rows are inserted in one transaction, so any row shows that all are there. The lock waits
 	// for that transaction, if it is still open.
@@ -539,7 +560,7 @@ func (j *job) dropNewTable(ctx context.Context, w *run.Work) error {
 	if err := j.dropIndexes(ctx, table.Database, []string{table.Name}); err != nil || len(j.plan.Reverts) == 0 {
 		return err
 	}
-	if err := j.store(ctx, w, j.plan.Reverts); err != nil {
+	if err := j.store(ctx, w, j.plan.Reverts, false); err != nil {
 		return err
 	}
 	return j.fence(ctx, j.plan.Fences)

@@ -232,19 +232,66 @@ func (j *job) tryAll(ctx context.Context, trial *ddl.Trial, candidates, filled [
 	if err != nil {
 		return nil, err
 	}
-	// A trial always copies the table, which checks all values again. The statement itself may work
-	// in place, and succeed where its trial has failed. So the likeliest failure comes first.
+	i, isProven := likeliestFailure(failures)
+	switch {
+	case i < 0:
+		return nil, nil
+	case !isProven:
+		return nil, errcode.New(errcode.DDLUnprovable, candidates[i].Objects[0].Name, rowdata.Sprintf(
+			"rows on several shards violate a CHECK constraint, or a generated column fails for them (%s); "+
+				"correct those rows first", rowdata.Message(failures[i])))
+	}
+	return candidates[i], nil
+}
+
+// copyFailure is the failure of a trial that the statement itself may not have. A trial always
+// copies the table, which checks all values and computes all generated columns again, whereas the
+// statement may work in place. The trial has stopped there, so a later row can have a real failure.
+type copyFailure struct{ error }
+
+func (f copyFailure) Unwrap() error { return f.error }
+
+// likeliestFailure returns the position of the trial whose shard must run the statement first, or
+// -1 if all have passed. isProven is false if the statement could succeed there and fail on
+// another.
+func likeliestFailure(failures []error) (position int, isProven bool) {
+	isDoubtful := func(err error) bool {
+		_, is := errors.AsType[copyFailure](err)
+		return is
+	}
 	isConstraint := func(err error) bool {
 		return errors.Is(err, errOrphan) || errno.InClass(err, errno.ClassConstraint)
 	}
 	isZeroDate := func(err error) bool { return errors.Is(err, errZeroDate) }
-	isAny := func(err error) bool { return err != nil }
-	for _, isRelevant := range []func(error) bool{isConstraint, isAboutRows, isZeroDate, isAny} {
-		if i := slices.IndexFunc(failures, isRelevant); i >= 0 {
-			return candidates[i], nil
+	isOther := func(err error) bool { return err != nil && !isZeroDate(err) }
+	for _, isRelevant := range []func(error) bool{isConstraint, isAboutRows, isOther} {
+		isCertain := func(err error) bool { return isRelevant(err) && !isDoubtful(err) }
+		if i := slices.IndexFunc(failures, isCertain); i >= 0 {
+			return i, true
 		}
 	}
-	return nil, nil
+	// If the statement works in place on the only such shard, it does so on the others too.
+	if i := slices.IndexFunc(failures, isDoubtful); i >= 0 {
+		return i, !slices.ContainsFunc(failures[i+1:], isDoubtful)
+	}
+	return slices.IndexFunc(failures, isZeroDate), true
+}
+
+// classify returns a failure of the trial's ALTER TABLE, as a copyFailure if it may be one.
+func classify(ctx context.Context, c *Conn, trial *ddl.Trial, failure error) (classified, err error) {
+	if errno.Is(failure, errno.DuplicateEntry) { // each algorithm checks a new key
+		return failure, nil
+	}
+	isAboutValues := isAboutRows(failure) || errno.InClass(failure, errno.ClassConstraint)
+	if isAboutValues && trial.MayHideFailure() {
+		return copyFailure{failure}, nil
+	}
+	// The rows may not even fit their current definition.
+	err = execWithZeroDates(ctx, c, "ALTER TABLE "+ddl.TrialTable+" FORCE")
+	if isRefusal(err) {
+		return copyFailure{failure}, nil
+	}
+	return failure, err
 }
 
 func isAboutRows(err error) bool {
@@ -295,7 +342,7 @@ func (t *target) try(ctx context.Context, trial *ddl.Trial, withRows bool) (fail
 			err = execWithZeroDates(ctx, c, sql)
 		}
 		if isRefusal(err) {
-			return err, nil
+			return classify(ctx, c, trial, err)
 		}
 		if err != nil {
 			return nil, err

@@ -31,6 +31,8 @@ const (
 	factPlan, factBaselines = "plan", "baselines"
 	// factError and factErrorNumber are the client's error for a statement that has had an effect.
 	factError, factErrorNumber = "error", "error number"
+	// factFilled is set once a new table has its rows.
+	factFilled = "filled"
 
 	// resumeWindow is how long after its planning a control node still starts a statement. Its
 	// client has given up by then, and nothing should drop a table hours later.
@@ -391,7 +393,7 @@ func (j *job) undo(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(j.closeRedefinitions(ctx, w, false), j.store(ctx, w, nil))
+	return cmp.Or(j.closeRedefinitions(ctx, w, false), j.store(ctx, w, nil, false))
 }
 
 // stop ends all that this owner has begun for a statement that no shard has run.

@@ -198,10 +198,11 @@ func (j *job) mark(ctx context.Context, w *run.Work) error {
 	return j.fence(ctx, changes)
 }
 
-// store applies edits, and removes the workflow's marks in the same transaction.
-func (j *job) store(ctx context.Context, w *run.Work, edits []edit) error {
+// store applies edits. Unless keepsMarks is set, it removes the workflow's marks in the same
+// transaction.
+func (j *job) store(ctx context.Context, w *run.Work, edits []edit, keepsMarks bool) error {
 	err := j.editVSchemas(ctx, w, func(database string, doc *vschema.Document) bool {
-		maps.DeleteFunc(doc.Changing, func(_, workflow string) bool { return workflow == w.ID() })
+		maps.DeleteFunc(doc.Changing, func(_, workflow string) bool { return workflow == w.ID() && !keepsMarks })
 		i := slices.IndexFunc(edits, func(e edit) bool { return e.Database == database })
 		if i >= 0 {
 			edits[i].apply(doc)

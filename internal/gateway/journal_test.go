@@ -38,6 +38,8 @@ func TestJournaledDDL(t *testing.T) {
 			{"rows that do not fit", journalTest.rowsDoNotFit}, {"a shard differs", journalTest.shardDiffers},
 			{"open transaction", journalTest.openTransaction}, {"placement", journalTest.placement},
 			{"renames", journalTest.renames}, {"create select", journalTest.createSelect},
+			{"create select hides the table", journalTest.createSelectHidesTable},
+			{"conversions", journalTest.conversions}, {"hidden failure", journalTest.hiddenFailure},
 			{"stored code", journalTest.storedCode}, {"concurrent", journalTest.concurrent},
 			{"dump", journalTest.dump}, {"direct", journalTest.directStrategy},
 			{"renames under a foreign key", journalTest.renamesUnderKey}, {"without etcd", journalTest.withoutEtcd},
@@ -291,6 +293,73 @@ func (x journalTest) createSelect(t *testing.T) {
 		x.expectRefusal(t, "CREATE TABLE v (k INT PRIMARY KEY) SHARD BY (k) SELECT id DIV 4 AS k FROM t",
 			errno.DuplicateEntry)
 	}
+}
+
+// createSelectHidesTable has another gateway insert a row while the query is running.
+func (x journalTest) createSelectHidesTable(t *testing.T) {
+	for _, test := range []struct{ create, outcome, insert, count string }{
+		{"CREATE TABLE u (k INT PRIMARY KEY) SHARD BY (k) SELECT id DIV 4 AS k FROM t", "error 1062", "error 1146", ""},
+		{"CREATE TABLE u (k INT PRIMARY KEY) SELECT id DIV 4 AS k FROM t", "error 1062", "error 1146", ""},
+		{"CREATE TABLE u (k INT PRIMARY KEY) SHARD BY (k) SELECT id AS k FROM t", "ok", "ok", "4"},
+		{"CREATE TABLE u (k INT PRIMARY KEY) SELECT id AS k FROM t", "ok", "ok", "4"},
+	} {
+		created := make(chan string, 1)
+		go func() { created <- runLine(x.c, test.create+" WHERE SLEEP(1) = 0") }()
+		first, second := x.direct(t, 0, "app"), x.direct(t, 1, "app")
+		awaitCatalog(t, "the query", func() bool {
+			const sleepers = "SELECT id FROM information_schema.processlist WHERE state = 'User sleep'"
+			return len(created) > 0 || rows(t, first, sleepers)+rows(t, second, sleepers) != ""
+		})
+		if len(created) > 0 {
+			t.Errorf("%s has ended too early", test.create)
+		}
+		inserted := runLine(x.peer, "INSERT INTO u VALUES (99)")
+		if got := <-created; !strings.HasPrefix(got, test.outcome) {
+			t.Errorf("%s: got %s, want %s", test.create, got, test.outcome)
+		}
+		if !strings.HasPrefix(inserted, test.insert) {
+			t.Errorf("INSERT during %s: got %s, want %s", test.create, inserted, test.insert)
+		}
+		if test.count != "" {
+			expectAll(t, x.peer, "SELECT COUNT(*) FROM u => "+test.count, "DROP TABLE u")
+		}
+	}
+}
+
+// conversions has statements that fail on one server, although their parts would succeed.
+func (x journalTest) conversions(t *testing.T) {
+	expectAll(t, x.c, "CREATE TABLE u (k INT PRIMARY KEY, d DOUBLE) SHARD BY (k)",
+		"1292 INSERT INTO u SELECT id + 1, s + 1 FROM t", "1292 INSERT INTO u SELECT id, s + 1 FROM t",
+		"1292 CREATE TABLE v SHARD BY (k) SELECT id + 1 AS k, s + 1 AS d FROM t",
+		"1292 CREATE TABLE v SELECT id, s + 1 AS d FROM t",
+		"1292 CREATE TABLE v (id INT PRIMARY KEY) SHARD BY (id) SELECT id, s + 1 AS d FROM t",
+		"1292 CREATE TABLE v (k INT AUTO_INCREMENT PRIMARY KEY, z INT) SHARD BY (k) SELECT s + 1 AS d FROM t",
+		"CREATE TABLE v (k INT AUTO_INCREMENT PRIMARY KEY, z INT) SHARD BY (k) SELECT id + 1 AS d FROM t",
+		"SELECT SUM(d) FROM v => 14", "INSERT INTO u SELECT id + 1, id / 4 FROM t", "SELECT SUM(d) FROM u => 2.75")
+	if x.flavor != servers.MySQL {
+		return
+	}
+	expectAll(t, x.c, "CREATE TABLE w (k INT PRIMARY KEY, mail INT UNIQUE, day DATE, y YEAR) SHARD BY (k)",
+		"INSERT INTO w VALUES (1, 1, '2020-03-04', NULL)",
+		"1264 INSERT INTO w (k, mail, day) VALUES (4, 1, '2020-03-04') "+
+			"ON DUPLICATE KEY UPDATE y = VALUES(day), mail = 2",
+		"1264 INSERT INTO w (k) SELECT o.k + 0 FROM w o ON DUPLICATE KEY UPDATE y = o.day",
+		"1265 UPDATE u, w SET w.y = (SELECT MAX(day) FROM (SELECT day FROM w LIMIT 9) d)")
+}
+
+// hiddenFailure has a duplicate on the second shard. On both shards, a trial first meets a row
+// whose virtual column fails, which the statement itself does not compute.
+func (x journalTest) hiddenFailure(t *testing.T) {
+	expectAll(t, x.c, "CREATE TABLE u (k INT, id INT, a INT, b INT, PRIMARY KEY (k, id)) SHARD BY (k)",
+		"INSERT INTO u VALUES (1, 1, 0, 1), (4, 1, 0, 1), (4, 2, 1, 1)", "ALTER TABLE u ADD g INT AS (1 / a)")
+	before := x.state(t)
+	if _, err := x.c.Exec(t.Context(), "ALTER TABLE u ADD UNIQUE (k, b)"); err == nil || x.state(t) != before {
+		t.Errorf("got %v, and\n%s\nwant an error and no change", err, x.state(t))
+	}
+	expectAll(t, x.c, "SET sql_mode = ''", "DELETE FROM u WHERE k = 1", "INSERT INTO u (k, id, a) VALUES (1, 1, 1)",
+		"SET sql_mode = DEFAULT", "1062 ALTER TABLE u ADD UNIQUE (k, b)",
+		"DELETE FROM u WHERE k = 4 AND id = 2", "ALTER TABLE u ADD UNIQUE (k, b)")
+	x.expectAlike(t)
 }
 
 func (x journalTest) storedCode(t *testing.T) {

@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -27,6 +30,8 @@ func TestKeysHold(t *testing.T) {
 		t.Run("equal strings", b.equalStringsAreOneKey)
 		t.Run("generated values", b.restartGeneratesNewValues)
 		t.Run("moving row", b.findsMovingRow)
+		t.Run("moving row without a unique index", b.scatterFindsMovingRow)
+		t.Run("rows that keep moving", b.writesCountEachRowOnce)
 		t.Run("procedures end transactions", b.procedureCannotEndOtherShards)
 		t.Run("unannounced column", b.moveKeepsUnannouncedColumn)
 		t.Run("direct DDL", b.directDDLStopsWrites)
@@ -257,6 +262,108 @@ func (b *fixture) findsMovingRow(t *testing.T) {
 			mustExec(t, c, "COMMIT")
 			expect(t, mover, "SELECT GROUP_CONCAT(id, ' ', n ORDER BY id SEPARATOR ' ') FROM task", test.rows)
 		}
+	}
+}
+
+// scatterFindsMovingRow moves a row to the first shard while a statement waits for it on the
+// second.
+func (b *fixture) scatterFindsMovingRow(t *testing.T) {
+	mover, c := b.dial(t, "app"), b.dial(t, "app")
+	mustExec(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	mustExec(t, c, "CREATE TABLE chore (id INT, owner INT, tag INT, label INT, n INT, PRIMARY KEY (id, owner), "+
+		"GLOBAL INDEX by_label (label)) SHARD BY (owner)")
+	mustExec(t, c, "CREATE TABLE errand (id INT PRIMARY KEY, owner INT, tag INT, label INT, n INT) SHARD BY (owner)")
+	const move = "UPDATE %s SET owner = 1 WHERE owner = 4 AND id = 1"
+	for _, test := range []struct{ table, sql, move, rows string }{
+		{"chore", "UPDATE chore SET n = n + 1 WHERE id = 1", move, "1 0"},
+		{"chore", "UPDATE chore SET n = n + 1 WHERE label = 7", move, "1 0"},
+		{"chore", "UPDATE chore SET n = n + 1", move, "1 1"},
+		{"chore", "UPDATE chore SET n = n + 1 WHERE tag = 7 ORDER BY id LIMIT 5", move, "1 0"},
+		{"chore", "UPDATE chore SET owner = 6, n = n + 1 WHERE tag = 7", move, "1 0"},
+		{"chore", "DELETE FROM chore WHERE tag = 7", move, "0"},
+		{"chore", "SELECT n FROM chore WHERE tag = 7 FOR UPDATE", move, "0 0"},
+		{"errand", "UPDATE errand SET n = n + 1 WHERE tag = 7 AND owner IN (1, 4)", move, "1 0"},
+		{"errand", "UPDATE errand SET n = n + 1 WHERE tag = 7", "REPLACE INTO %s VALUES (1, 1, 7, 7, 0)", "1 0"},
+	} {
+		for _, variant := range []string{"autocommit", "transaction", "moved before"} {
+			mustExec(t, mover, "DELETE FROM "+test.table)
+			mustExec(t, mover, "INSERT INTO "+test.table+" VALUES (1, 1, 7, 7, 0), (2, 1, 8, 8, 0)")
+			mustExec(t, mover, "UPDATE "+test.table+" SET owner = 4 WHERE id = 1")
+			mustExec(t, mover, "BEGIN")
+			mustExec(t, mover, "SELECT * FROM "+test.table+" WHERE owner = 4 AND id = 1 FOR UPDATE")
+			// Only an UPDATE that scans its table passes a row whose insert is not committed.
+			movesFirst := variant == "moved before" && test.sql == "UPDATE chore SET n = n + 1"
+			if movesFirst {
+				mustExec(t, mover, fmt.Sprintf(test.move, test.table))
+			} else if variant == "moved before" {
+				mustExec(t, mover, "ROLLBACK")
+				continue
+			}
+			if variant == "transaction" {
+				mustExec(t, c, "BEGIN")
+			}
+			done := make(chan error, 1)
+			go func() { done <- requireRow(t.Context(), c, test.sql) }()
+			b.awaitRowLockWait(t, 1)
+			if !movesFirst {
+				mustExec(t, mover, fmt.Sprintf(test.move, test.table))
+			}
+			mustExec(t, mover, "COMMIT")
+			if err := <-done; err != nil {
+				t.Errorf("%s (%s): %v", test.sql, variant, err)
+			}
+			mustExec(t, c, "COMMIT")
+			_, got, err := mover.QueryAll(t.Context(),
+				"SELECT GROUP_CONCAT(n ORDER BY id SEPARATOR ' ') FROM "+test.table)
+			if err != nil || got[0][0].String() != test.rows {
+				t.Errorf("%s (%s): got %q, %v, want %q", test.sql, variant, got, err, test.rows)
+			}
+		}
+	}
+}
+
+// writesCountEachRowOnce requires each successful UPDATE to change every row exactly once, while
+// other sessions move the rows back and forth.
+func (b *fixture) writesCountEachRowOnce(t *testing.T) {
+	const rowCount = 3
+	// Many updates deadlock with a move, which takes time to detect.
+	for level, updates := range map[string]int{"READ COMMITTED": 10, "REPEATABLE READ": 3} {
+		began := time.Now()
+		c := b.dial(t, "app")
+		expectAll(t, c, "DROP TABLE IF EXISTS nomad", "SET SESSION TRANSACTION ISOLATION LEVEL "+level,
+			"CREATE TABLE nomad (id INT, owner INT, n INT, PRIMARY KEY (id, owner)) SHARD BY (owner)",
+			"INSERT INTO nomad VALUES (0, 1, 0), (1, 1, 0), (2, 1, 0)")
+		var finished atomic.Bool
+		var movers sync.WaitGroup
+		for id := range rowCount {
+			mover := b.dial(t, "app")
+			mustExec(t, mover, "SET SESSION TRANSACTION ISOLATION LEVEL "+level)
+			movers.Go(func() {
+				for owner := 1; !finished.Load(); {
+					sql := fmt.Sprintf("UPDATE nomad SET owner = %d WHERE owner = %d AND id = %d", 5-owner, owner, id)
+					if _, err := mover.Exec(t.Context(), sql); err == nil {
+						owner = 5 - owner
+					} else if !errno.Is(err, errno.Deadlock) {
+						t.Errorf("%s: %v", sql, err)
+						return
+					}
+				}
+			})
+		}
+		succeeded := 0
+		for range updates {
+			ok, err := c.Exec(t.Context(), "UPDATE nomad SET n = n + 1")
+			if err == nil {
+				succeeded++
+			}
+			if err == nil && ok.Affected != rowCount || err != nil && !errno.Is(err, errno.Deadlock) {
+				t.Errorf("%s: changed %d rows: %v", level, ok.Affected, err)
+			}
+		}
+		t.Logf("%s: %d of %d updates have succeeded in %v", level, succeeded, updates, time.Since(began))
+		finished.Store(true)
+		movers.Wait()
+		expectAll(t, c, fmt.Sprintf("SELECT COUNT(*) FROM nomad WHERE n = %d AND n > 0 => %d", succeeded, rowCount))
 	}
 }
 

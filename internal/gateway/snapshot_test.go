@@ -238,18 +238,20 @@ func (b *fixture) snapshotBusyWriter(t *testing.T) {
 	for name, setup := range snapshotSessions() {
 		t.Run(name, func(t *testing.T) {
 			c := b.dialWith(t, setup)
-			writes := math.MaxInt
 			want := "1|-1"
-			// Only this session has no snapshot of the table, and must outlast the writer.
+			// Only this session has no snapshot of the table, and must make the writer wait.
 			if name == "after a write" {
-				writes = 200
 				want = "1|-2"
 			}
-			defer b.keepWriting(t, writes)()
+			defer b.keepWriting(t, math.MaxInt)()
 			for range 20 {
 				expect(t, c, "SELECT id, (SELECT MIN(v) FROM sbtest1) FROM sbtest1 "+
 					"WHERE v = (SELECT MAX(v) FROM sbtest1)", want)
 			}
+			// The writer commits many times during each query of this statement.
+			const slow = "MD5(REPEAT('x', 4000000 + v - v)) <> ''"
+			expect(t, c, "SELECT COUNT(*) FROM sbtest1 WHERE "+slow+
+				" AND v = (SELECT MAX(v) FROM sbtest1 WHERE "+slow+")", "1")
 			mustExec(t, c, "ROLLBACK")
 		})
 	}

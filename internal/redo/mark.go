@@ -1,13 +1,15 @@
 package redo
 
 // Mark is a suffix of a transaction's ID. It lets other transactions find the records that matter
-// to a remote foreign key. See "Lost locks" in docs/design/foreign-keys.md.
+// to a remote foreign key, or to a search for rows that move. See "Lost locks" in
+// docs/design/foreign-keys.md.
 type Mark string
 
-// The marks. An ID can have both.
+// The marks. An ID can have all of them.
 const (
 	AddsChildren   Mark = ".children" // the transaction has given a row a parent
 	RemovesParents Mark = ".parents"  // it has deleted a parent, or changed its key
+	MovesRows      Mark = ".moves"    // it has moved a row to another shard
 )
 
 // SelectMarked returns a query for the IDs of the records that have the mark.

@@ -36,7 +36,9 @@ func (clients) Tasks(s *soak) client {
 		}
 		defer tx.Rollback() //nolint:errcheck // it fails after a commit
 		id := rng.IntN(taskCount)
-		result, err := tx.ExecContext(ctx, "UPDATE task SET visits = visits + 1 WHERE id = ?", id)
+		// The second form uses no index, and so searches all shards.
+		key := []string{"id", "id + 0"}[rng.IntN(2)]
+		result, err := tx.ExecContext(ctx, "UPDATE task SET visits = visits + 1 WHERE "+key+" = ?", id)
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 2
+const SidecarVersion = 3
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -83,6 +83,10 @@ func SidecarTables() []Table {
 				{"participants", "longblob NOT NULL"}, {"created_at", created},
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
+		},
+		{ // counts of the rows that have moved to this shard; package redo defines the slots
+			Name: "arrival", Primary: []string{"slot"},
+			Columns: []Column{{"slot", "int unsigned NOT NULL"}, {"n", "bigint unsigned NOT NULL"}},
 		},
 		{ // progress of the streams into this shard; package move defines the contents
 			Name: "stream", Primary: []string{"id"},

@@ -87,6 +87,9 @@ func (b *Backend) commit() error {
 		return b.commitAtomic(writers)
 	}
 	// There is one writer, or the session has given up atomicity. The writers commit in turn.
+	if err := b.countArrivals(writers); err != nil {
+		return err
+	}
 	sortByLastWrite(writers)
 	for i, p := range writers {
 		// A server that is being fenced closes idle connections. Check for that first, because a
@@ -186,7 +189,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn}
+			Conn: p.Conn, BeforeDecision: b.Tx.countArrivalsSQL(p)}
 		// The coordinator is never replayed.
 		if i > 0 {
 			var err error

@@ -175,5 +175,8 @@ func (t *Txn) marks() (marks []redo.Mark) {
 	if t.removedParents {
 		marks = append(marks, redo.RemovesParents)
 	}
+	if len(t.arrivals) > 0 {
+		marks = append(marks, redo.MovesRows)
+	}
 	return marks
 }

@@ -191,7 +191,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 	// These effects belong to earlier steps of the statement, which are not repeated.
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
-		ok, err := r.runUndoable(ctx, p, in, sink)
+		ok, err := r.runWatched(ctx, p, in, sink)
 		err = r.lockDuplicate(ctx, err)
 		if errors.Is(err, errDuplicateGone) || errors.Is(err, exec.ErrRowMoved) {
 			err = &dml.ContendedError{Key: strings.Join(p.OwnTables(), ", ")}

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -40,18 +41,23 @@ const (
 //   - If the session's connection has nothing to lose, the view borrows it for such a transaction.
 //   - Otherwise the queries take their own snapshots, and verifyReads checks that they agree.
 //     If they do not, the view may hold a pooled connection after all; see readsDetached.
+//     Failing that, it locks their rows; see freeze.
 type readView struct {
 	chosenLevel string // see Backend.chosenLevel
 	depth       int    // of nested calls
 	detaches    bool   // see readsDetached
+	// locksRows is true once an attempt has also run a query that takes row locks.
+	locksRows atomic.Bool
 
 	// wanted has the shards whose connections the attempts so far have needed, by shardName.
 	// ordered has those that the next attempt takes in advance.
 	wanted  map[string]*discovery.Shard
 	ordered []*discovery.Shard
 	history readHistory
+	// freezers has the connections that hold the locks of freeze, by shardName.
+	freezers map[string]*pool.Conn
 
-	// mu guards wanted, history and the attempt's fields while queries are running.
+	// mu guards wanted, history, freezers and the attempt's fields while queries are running.
 	mu sync.Mutex
 	*viewAttempt
 }
@@ -91,6 +97,7 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 		return read()
 	}
 	v := &readView{chosenLevel: r.b.chosenLevel(), wanted: map[string]*discovery.Shard{}}
+	defer r.b.thaw(v)
 	began := time.Now()
 	for attempts := 1; ; attempts++ {
 		again, err := r.attemptView(ctx, v, read, discard)
@@ -105,6 +112,9 @@ func (r *Statement) ReadInSnapshot(ctx context.Context, read func() error, disca
 		}
 		if attempts == attemptsBeforeDetaching && len(v.records) > 0 {
 			v.detaches = true
+		}
+		if attempts >= attemptsBeforeDetaching && !v.poolBusy {
+			r.freeze(ctx, v)
 		}
 		if v.poolBusy {
 			// Statements that take their connections in one order cannot deadlock on the pools. The
@@ -206,8 +216,12 @@ func (v *readView) holdsConns() bool {
 
 // viewFor returns the read view to which a query belongs, or nil.
 func (r *Statement) viewFor(sh *discovery.Shard, q exec.Query) *readView {
+	if r.view == nil {
+		return nil
+	}
 	// Writes and locking reads use the latest rows, at any isolation level.
-	if r.view == nil || q.Write || q.Lock {
+	if q.Write || q.Lock {
+		r.view.locksRows.Store(true)
 		return nil
 	}
 	if r.levelOn(r.view, sh) == levelUncommitted { // it has no snapshots

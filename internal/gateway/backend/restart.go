@@ -142,6 +142,8 @@ type heldSink struct {
 	sink    exec.Sink
 	release func() // called before sink gets anything
 	flushed bool
+	// memory, unless it is nil, is charged for a result that exceeds maxHeldBytes.
+	memory *exec.Memory
 
 	cols  []wire.Column
 	rows  []heldRow
@@ -157,6 +159,15 @@ type heldRow struct {
 // heldRowBytes estimates what a row or a value needs besides its content.
 const heldRowBytes = 48
 
+// hasRoom counts a row of size bytes, and reports whether it may be kept.
+func (h *heldSink) hasRoom(size int) bool {
+	if h.flushed {
+		return false
+	}
+	h.bytes += size
+	return h.bytes <= maxHeldBytes || h.memory != nil && h.memory.Add(0, size) == nil
+}
+
 func (h *heldSink) Columns(cols []wire.Column) error {
 	if h.flushed {
 		return h.sink.Columns(cols)
@@ -166,10 +177,11 @@ func (h *heldSink) Columns(cols []wire.Column) error {
 }
 
 func (h *heldSink) Row(values [][]byte) error {
+	size := 0
 	for _, v := range values {
-		h.bytes += len(v) + heldRowBytes
+		size += len(v) + heldRowBytes
 	}
-	if h.bytes <= maxHeldBytes {
+	if h.hasRoom(size) {
 		h.rows = append(h.rows, heldRow{values: exec.CloneRow(values)})
 		return nil
 	}
@@ -180,8 +192,7 @@ func (h *heldSink) Row(values [][]byte) error {
 }
 
 func (h *heldSink) RawRow(raw []byte) error {
-	h.bytes += len(raw) + heldRowBytes
-	if h.bytes <= maxHeldBytes {
+	if h.hasRoom(len(raw) + heldRowBytes) {
 		h.rows = append(h.rows, heldRow{raw: slices.Clone(raw)})
 		return nil
 	}

@@ -120,6 +120,9 @@ type Txn struct {
 	view          txnView
 
 	removedParents bool // see redo.RemovesParents
+	// arrivals has the redo.ArrivalSlot of each row that has moved, by the shardName of its new
+	// shard.
+	arrivals map[string]map[int]bool
 }
 
 // Active reports whether statements must run on the transaction's connections.
@@ -657,6 +660,7 @@ func (t *Txn) forgetWrites() {
 	t.firstWriter = nil
 	t.lastWriter = nil
 	t.removedParents = false
+	t.arrivals = nil
 }
 
 // releaseConns releases all connections that are not reserved.

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -241,6 +242,12 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 		if err := ins.writeOtherCopies(ctx, sql); err != nil {
 			return err
 		}
+		// To a search by the key, the row has moved.
+		if c.shard != row.shard && ins.table.Primary() != nil {
+			if err := ins.noteArrival(c.storedRow, row.shard); err != nil {
+				return err
+			}
+		}
 		ins.affected++
 		ins.duplicates++
 	}
@@ -426,6 +433,16 @@ func (ins *inserter) warnIfViolated(ctx context.Context, sql []byte) (skipped bo
 	return false, err
 }
 
+// convertLikeColumn completes SQL that ends with the constant for a part, whose column has the type
+// typ. See plan.UpsertPart.StoredAsYear.
+func convertLikeColumn(sql []byte, part plan.UpsertPart, typ *catalog.Type) []byte {
+	isTemporal := typ.Kind == value.KindDate || typ.Kind == value.KindDateTime || typ.Kind == value.KindTime
+	if part.StoredAsYear && isTemporal {
+		return append(sql, " + 0"...)
+	}
+	return sql
+}
+
 // updateClauses returns what follows the verb in the UPDATE that stands for an upsert.
 func (ins *inserter) updateClauses(row *insertRow, existing conflict) (sql []byte, err error) {
 	sql = []byte(qualifiedName(ins.table) + " SET ")
@@ -446,6 +463,7 @@ func (ins *inserter) updateClauses(row *insertRow, existing conflict) (sql []byt
 		if err != nil {
 			return nil, err
 		}
+		sql = convertLikeColumn(sql, part, typ)
 	}
 	sql = append(sql, " WHERE "...)
 	sql = append(sql, existing.where...)

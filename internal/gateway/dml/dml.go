@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Session is what a write needs from the client's session, in addition to what a read needs.
@@ -52,6 +53,9 @@ type Session interface {
 	// NoteRemovedParent records that the transaction has deleted a parent of a remote foreign key,
 	// or changed its key.
 	NoteRemovedParent()
+	// NoteArrival records that the transaction has moved a row to a shard. identity has values that
+	// the row keeps when it moves.
+	NoteArrival(sh exec.ShardRef, table *vschema.Table, identity [][]byte) error
 	// HasPrivilegeOn reports whether the user has any privilege on a table.
 	HasPrivilegeOn(database, table string) bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.

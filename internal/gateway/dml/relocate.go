@@ -168,6 +168,9 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	if ok.Affected != 1 && !t.linked {
 		return t.cannotMove("its key does not identify it")
 	}
+	if err := t.noteArrival(row, to); err != nil {
+		return err
+	}
 	row.shard = to
 	insert := fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", stored.settings...),
 		t.sqlName(), strings.Join(stored.names, ","), strings.Join(stored.values, ","))
@@ -178,6 +181,20 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 		return nil
 	}
 	return t.undoEdits(ctx, row, stored, where)
+}
+
+// noteArrival tells the statements of other transactions that row is now on another shard.
+func (t *storedTable) noteArrival(row *storedRow, to exec.ShardRef) error {
+	// The row key may contain the sharding key, which changes with each move.
+	shardingKey := t.positions(t.table.Primary().Columns)
+	identity := slices.DeleteFunc(slices.Clone(t.rowKey), func(at int) bool { return slices.Contains(shardingKey, at) })
+	switch {
+	case !t.rowKeyUnique: // any of its values can change, so all such rows count as one
+		identity = nil
+	case len(identity) == 0:
+		identity = t.rowKey
+	}
+	return t.session.NoteArrival(to, t.table, pick(row.values, identity))
 }
 
 // explainSignal replaces the error of a trigger that the client's statement would not have fired.

@@ -249,6 +249,7 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 	if err != nil {
 		return err
 	}
+	omitsColumns := ins.op.OmitsColumns && s.rows == nil && hideOthers(table, columns)
 	if err := workspace.Create(ctx, table); err != nil {
 		return err
 	}
@@ -281,6 +282,9 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 	if ins.op.Ignore {
 		verb = "INSERT IGNORE INTO "
 	}
+	if omitsColumns {
+		columns = nil // an empty list stands for the visible columns
+	}
 	sql := appendNames([]byte(verb+stagingTable), columns)
 	result, err := finisher.Final(ctx, append(sql, source...), s.rename, nil)
 	if err != nil {
@@ -296,6 +300,32 @@ func (s *staging) fill(ctx context.Context, table *gather.Table) (err error) {
 		return err
 	}
 	return s.query(ctx, evaluateCalls, nil)
+}
+
+// hideOthers makes the named columns the only visible ones of a table, so that an INSERT need not
+// list them. It changes nothing and returns false if they have another order in the table.
+func hideOthers(table *gather.Table, names []string) bool {
+	columns := slices.Clone(table.Columns)
+	remaining := names
+	for i := range columns {
+		c := &columns[i]
+		if len(remaining) > 0 && strings.EqualFold(c.Name, remaining[0]) {
+			remaining = remaining[1:]
+			continue
+		}
+		// An invisible column needs a default. Without one, the INSERT fails or warns anyway.
+		isComputed := c.Generated != "" || c.AutoIncrement
+		hasDefault := c.Nullable || c.Default != "" || isComputed
+		if !hasDefault {
+			return false
+		}
+		c.Invisible = true
+	}
+	if len(remaining) > 0 {
+		return false
+	}
+	table.Columns = columns
+	return true
 }
 
 // applyStrictMode returns the error that a warning of the gathered tables would have been in the
@@ -479,6 +509,11 @@ func (s *staging) decode(row *insertRow, cols []wire.Column, values [][]byte) (e
 		row.sources[i], err = exact.AppendOperand(nil, values[next+i], &s.sources[i].Type)
 		if err != nil {
 			return errcode.Wrap(errcode.GatherValue, err)
+		}
+		// Each reference to a column of the query has a source of its own.
+		parts := ins.op.Upsert.Parts
+		if at := slices.IndexFunc(parts, func(part plan.UpsertPart) bool { return part.Source == i }); at >= 0 {
+			row.sources[i] = convertLikeColumn(row.sources[i], parts[at], &s.sources[i].Type)
 		}
 	}
 	row.ambiguous = string(values[next+len(s.sources)]) == "1"

@@ -76,6 +76,8 @@ func (f *fake) Query(_ context.Context, sh exec.ShardRef, q exec.Query) (exec.Ro
 func (f *fake) InTransaction() bool { return true }
 func (f *fake) TablesLocked() bool  { return false }
 
+func (f *fake) WatchMoves([]exec.ShardRef, bool) error { return nil }
+
 func (f *fake) EnterTxn(context.Context) (func(error) error, error) {
 	f.txns = append(f.txns, "begin")
 	return func(err error) error {

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // readCatalog reads the table definitions from the server.
@@ -152,7 +153,11 @@ func (f *serverSession) HasColumns(context.Context, exec.ShardRef, *catalog.Tabl
 func (f *serverSession) HasPrivilegeOn(string, string) bool { return true }
 
 func (f *serverSession) TablesLocked() bool { return false }
-func (f *serverSession) Regenerations() int { return 0 }
+
+func (f *serverSession) WatchMoves([]exec.ShardRef, bool) error { return nil }
+
+func (f *serverSession) NoteArrival(exec.ShardRef, *vschema.Table, [][]byte) error { return nil }
+func (f *serverSession) Regenerations() int                                        { return 0 }
 
 func (f *serverSession) Describers(databases []string) (list []exec.Describer) {
 	for _, name := range databases {

@@ -228,19 +228,31 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 		}
 		others = append(condition, and...)
 	}
-	targets, err := e.Targets(ctx, route, 0)
+	earlierSearches := len(e.unconfirmed)
+	targets, err := e.unwatchedTargets(ctx, route, 0)
 	if err != nil {
 		return nil, err
 	}
 
 	var sources []source
+	// Only the shards that get keys are queried, so the statement must depend on no others.
+	watchMoves := func(lead *keyList) error {
+		if !route.Lock {
+			return nil
+		}
+		var shards []ShardRef
+		for _, s := range sources {
+			shards = append(shards, s.shard)
+		}
+		return e.watchMoves(route, shards, e.unconfirmed[earlierSearches:], lead)
+	}
 	// Nothing is divided, so each shard gets one query.
 	if leadAt < 0 {
 		condition := bytes.TrimSuffix(others, []byte(and))
 		for _, target := range targets {
 			sources = append(sources, source{target.Shard, [][]byte{target.filtered(route, condition)}})
 		}
-		return sources, nil
+		return sources, watchMoves(nil)
 	}
 
 	// Without an index each batch would scan the table, so all keys go in one.
@@ -275,6 +287,9 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 			shard = AnyShard(route.Database)
 		}
 		sources = []source{{shard, [][]byte{targets[0].filtered(route, []byte("FALSE"))}}}
+	}
+	if err := watchMoves(lead); err != nil {
+		return nil, err
 	}
 	// Keys that go to every shard take memory once for each.
 	return sources, e.memory.Add(0, conditionBytes)

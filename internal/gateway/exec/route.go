@@ -30,6 +30,53 @@ type Target struct {
 // locks a list of keys. It always returns at least one: if no row can match, any healthy shard
 // produces the empty result. See plan.Bindings for numericKeys.
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
+	earlierSearches := len(e.unconfirmed)
+	targets, err := e.unwatchedTargets(ctx, route, numericKeys)
+	if err != nil || !route.Lock && !route.Write {
+		return targets, err
+	}
+	shards := make([]ShardRef, len(targets))
+	for i, target := range targets {
+		shards[i] = target.Shard
+	}
+	return targets, e.watchMoves(route, shards, e.unconfirmed[earlierSearches:], nil)
+}
+
+// watchMoves calls Locker.WatchMoves if a locking route can miss a row that moves between its
+// shards. searches are those of global indexes that have chosen the shards. filter is the key
+// filter that has divided its keys among them, or nil.
+func (e *Executor) watchMoves(route *plan.Route, shards []ShardRef, searches []*Located, filter *keyList) error {
+	dest := &route.Dest
+	chooser := dest.Vindex
+	if filter != nil && chooser == nil {
+		chooser = filter.Vindex
+	}
+	// A move replaces a row of such a lookup table, whose scan can miss it too. The row's shard is
+	// then not among the chosen ones.
+	if chooser != nil && chooser.NeedsLookup() && !chooser.Unique() {
+		all, err := e.session.Shards(route.Database)
+		if err != nil {
+			return err
+		}
+		shards = nil
+		for _, shard := range all {
+			shards = append(shards, ShardRef{route.Database, shard.Name})
+		}
+	}
+	// The entries of a unique index show each move; see hasSameEntries. A route can have one search
+	// for each alternative of its condition.
+	hidesMoves := func(l *Located) bool { return l.places == nil || !l.mayMissMoves() }
+	hasAllSearches := len(searches) > len(dest.Or)
+	isWatchedByIndex := hasAllSearches && !slices.ContainsFunc(searches, hidesMoves)
+	if len(shards) < 2 || isWatchedByIndex {
+		return nil
+	}
+	listsKeys := dest.Kind == plan.DestIn || filter != nil
+	return e.session.WatchMoves(shards, listsKeys && chooser != nil && !chooser.NeedsLookup())
+}
+
+// unwatchedTargets is Targets without watchMoves.
+func (e *Executor) unwatchedTargets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	bindings := plan.Bindings{Src: e.input.Src, Slots: e.input.Slots, NumericKeys: numericKeys}
 	bindings.Limit = e.rowLimit
 	bindings.Located = e.located

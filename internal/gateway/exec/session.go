@@ -97,6 +97,11 @@ type Locker interface {
 	// TablesLocked reports whether LOCK TABLES is in effect. Only the session's own connections can
 	// then read its tables.
 	TablesLocked() bool
+	// WatchMoves must precede the queries that lock rows on several shards, unless a global index
+	// shows whether they have missed a row that moves between those. byShardingKey is true if the
+	// statement lists the rows' sharding keys. After an error, the caller must undo the statement,
+	// which the session may then run again.
+	WatchMoves(shards []ShardRef, byShardingKey bool) error
 }
 
 // Indexer is the part of a Session that global indexes need. It is safe for concurrent use.

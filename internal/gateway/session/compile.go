@@ -139,6 +139,7 @@ func (s *Session) plan(q *query) error {
 func (s *Session) planWithVariables(q *query) (err error) {
 	env := s.env(q.snap)
 	env.Replayable = q.replayable
+	env.FillsNewTable = s.stmt.journal.insertsRows
 	q.plan, err = s.buildPlan(q.text, env)
 	if err != nil || len(q.uses.Replaced) == 0 {
 		return err

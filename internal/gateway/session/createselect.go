@@ -31,8 +31,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	}
 	var ok wire.OK
 	var filled *backend.Statement
-	fill := func() (err error) {
-		s.stmt.journal.fill = nil
+	fill := func(workflow string) (err error) {
+		s.stmt.journal.fill, s.stmt.journal.filling = nil, workflow
+		defer func() { s.stmt.journal.filling = "" }()
 		ok, filled, err = s.fillNewTable(q, op)
 		return err
 	}
@@ -52,7 +53,7 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 	}
 	// The journal has filled its table, or has dropped it again.
 	if !s.stmt.journal.hasRun {
-		err = fill()
+		err = fill("")
 	}
 	if err != nil {
 		// On a single server, a failed statement leaves no table behind.
@@ -75,7 +76,9 @@ func (s *Session) createSelect(q *query, op *plan.CreateSelect) error {
 
 // fillNewTable runs and commits the steps of CREATE TABLE ... SELECT that follow the first.
 func (s *Session) fillNewTable(q *query, op *plan.CreateSelect) (wire.OK, *backend.Statement, error) {
+	s.stmt.journal.insertsRows = true
 	ok, r, err := s.runStep([]byte(op.Insert))
+	s.stmt.journal.insertsRows = false
 	if err == nil && op.Copy != "" {
 		ok, r, err = s.runStep([]byte(op.Copy))
 	}

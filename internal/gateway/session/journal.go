@@ -38,7 +38,12 @@ type journalState struct {
 	progress     ddljournal.Progress
 	hasRestarted bool
 	// fill is ddljournal.Statement.Fill for the next step of CREATE TABLE ... SELECT, or nil.
-	fill func() error
+	fill func(workflow string) error
+	// filling is the workflow whose new table the session is filling, or "". Its mark keeps only
+	// the other sessions away.
+	filling string
+	// insertsRows is plan.Env.FillsNewTable.
+	insertsRows bool
 	// hasRun is true once the journal has run a statement.
 	hasRun bool
 	// redefined is ddljournal.Result.Redefined for the statement that the session runs itself.
@@ -185,6 +190,10 @@ func (s *Session) awaitMarks(env plan.Env, needs []plan.Need, p *plan.Plan) erro
 	if env.ForcedShard != "" {
 		return nil
 	}
+	// Another session that found this plan in the cache would not look at the mark.
+	if s.stmt.journal.insertsRows && p != nil {
+		p.NoCache = true
+	}
 	for _, n := range needs {
 		if err := s.awaitMark(env.VSchema, n.Database, n.Table); err != nil {
 			return err
@@ -204,7 +213,7 @@ func (s *Session) awaitMarks(env plan.Env, needs []plan.Need, p *plan.Plan) erro
 
 func (s *Session) awaitMark(planned *vschema.Cluster, database, table string) error {
 	workflow := markOf(planned, database, table)
-	if workflow == "" {
+	if workflow == "" || workflow == s.stmt.journal.filling {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(s.back.WaitContext(), markTimeout)

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -53,6 +54,9 @@ type Participant struct {
 	// Reserve then becomes redo.Manifest.Reserve.
 	Stream  io.Reader
 	Reserve []redo.Statement
+	// BeforeDecision is a statement for the gateway's own account, or "". It is committed on the
+	// shard's server when all redo records exist, and before any shard commits.
+	BeforeDecision string
 	// Primary waits until the shard has a primary and returns its pool. It is called only after the
 	// shard has failed to confirm its commit. If it is nil, the commit stays in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
@@ -181,6 +185,9 @@ func (c *Committer) Commit(
 	if err := c.prepare(ctx, id, parts); err != nil {
 		return c.abort(ctx, id, parts), err
 	}
+	if err := runBeforeDecision(ctx, parts); err != nil {
+		return c.abort(ctx, id, parts), err
+	}
 	c.failpoint("prepared")
 	// The decision must have time to finish before the timer closes the connections.
 	if time.Since(start) > decisionTimeout/2 {
@@ -278,6 +285,24 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 		}
 		if ok.Status&wire.StatusInTrans == 0 {
 			return errcode.New(errcode.TxnRolledBack, "the server of "+p.name()+" rolled it back")
+		}
+		return nil
+	})
+}
+
+// runBeforeDecision runs each Participant.BeforeDecision.
+func runBeforeDecision(ctx context.Context, parts []Participant) error {
+	if !slices.ContainsFunc(parts, func(p Participant) bool { return p.BeforeDecision != "" }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, decisionTimeout/2)
+	defer cancel()
+	return forEachParticipant(parts, func(p *Participant) error {
+		if p.BeforeDecision == "" {
+			return nil
+		}
+		if _, err := p.Conn.Pool().ExecOverflow(ctx, []byte(p.BeforeDecision)); err != nil {
+			return prepareError(p, err)
 		}
 		return nil
 	})

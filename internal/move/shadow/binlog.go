@@ -24,6 +24,12 @@ type entry struct {
 	key     move.Key
 	parent  *parent
 	updated bool
+	// departs is true if the row, or the parent row, lives on under another key or on another
+	// shard. newKey is that key, if the row is the table's own and has stayed on the shard.
+	departs bool
+	newKey  move.Key
+	// exists is true if the table has a row with the key after the change.
+	exists bool
 	// bookkeeping is true for a row of move.StreamTable. drain is its epoch if it was inserted.
 	bookkeeping bool
 	drain       uint64
@@ -37,13 +43,18 @@ type decoder struct {
 	source  *move.Table
 	key     []int
 	parents []*parent
+	// hasOtherShards is true if a row can move to another shard.
+	hasOtherShards bool
 }
 
 func (s *stream) newDecoder() *decoder {
 	if s.plan == nil {
 		return &decoder{}
 	}
-	return &decoder{source: s.plan.scan, key: positions(s.plan.scan, s.plan.scan.KeyColumns()), parents: s.parents}
+	return &decoder{
+		source: s.plan.scan, key: positions(s.plan.scan, s.plan.scan.KeyColumns()), parents: s.parents,
+		hasOtherShards: len(s.GetShards()) > 1,
+	}
 }
 
 func positions(t *move.Table, names []string) (out []int) {
@@ -80,10 +91,13 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 			}
 			// An update of the key removes one row from the target and adds another.
 			if before != nil && !slices.Equal(before, after) {
-				all = append(all, entry{key: before})
+				// A gateway deletes a row that moves without foreign key checks, so that nothing
+				// cascades. The rare client that does the same is taken for one.
+				mayMove := d.hasOtherShards && rows.NoForeignKeyChecks
+				all = append(all, entry{key: before, departs: after != nil || mayMove, newKey: after})
 			}
 			if after != nil {
-				all = append(all, entry{key: after})
+				all = append(all, entry{key: after, exists: true})
 			}
 		}
 	// A new parent row has no children yet, so an insert cannot cascade.
@@ -93,7 +107,7 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 		}
 	}
 	for _, e := range all[len(decoded):] {
-		size += entryBytes + len(e.key.String())
+		size += entryBytes + len(e.key.String()) + len(e.newKey.String())
 	}
 	return all, size, rows.Err()
 }
@@ -133,6 +147,10 @@ type batch struct {
 	keys   []move.Key
 	seen   map[string]bool
 	drains []uint64
+	// departed is filled only if the target has values of its own.
+	departed departures
+	// exists has entry.exists of each key's last change.
+	exists map[string]bool
 }
 
 func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
@@ -145,16 +163,24 @@ func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
 	case e.key != nil:
 		keys = []move.Key{e.key}
 	}
+	departs := e.departs && s.plan.keep
+	if departs && e.parent != nil {
+		departs = e.parent.changesKey(s.plan.key)
+	}
 	for _, k := range keys {
+		if departs {
+			b.departed.add(k, e.newKey)
+		}
 		id := k.String()
 		// A row that has changed since it was compared is expected to differ.
 		delete(s.suspects, id)
 		if !b.seen[id] {
 			if b.seen == nil {
-				b.seen = map[string]bool{}
+				b.seen, b.exists = map[string]bool{}, map[string]bool{}
 			}
 			b.seen[id], b.keys = true, append(b.keys, k)
 		}
+		b.exists[id] = e.exists
 	}
 	return err
 }

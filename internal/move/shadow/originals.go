@@ -162,22 +162,32 @@ func (p *plan) stashSQL(keys []move.Key) []string {
 		return nil
 	}
 	columns := p.stashedColumns()
-	addDefaults := "INSERT IGNORE INTO " + p.temporary(stashTable) + " (" + p.keyAliases() + ") VALUES " +
-		join(keys, ", ", func(_ int, k move.Key) string { return "(" + k.String() + ")" })
-	// MariaDB has given the stash the CHECK constraints of its columns, such as that of JSON.
-	// IGNORE would skip a row whose defaults violate one, and the row would then never reach the
-	// target.
-	if p.mariaDB {
-		addDefaults = "SET STATEMENT check_constraint_checks = 0 FOR " + addDefaults
-	}
 	statements := []string{
 		p.fillTemporary("INSERT IGNORE", stashTable, columns) +
 			join(columns, ", ", func(_ int, c *column) string { return c.in("t") }) + p.fromSource() +
 			" STRAIGHT_JOIN " + p.aliasedTarget() + " ON " + p.findTarget(sourceRef) + " WHERE " + p.inSource(keys),
-		addDefaults,
+		p.addDefaultsSQL(stashTable, keys),
 	}
 	if len(p.lossy) > 0 {
 		statements = append(statements, p.fillAtSwapSQL(p.inSource(keys)))
 	}
 	return statements
+}
+
+// addDefaultsSQL returns the statement that gives a temporary table a row of defaults for each key
+// that it lacks.
+func (p *plan) addDefaultsSQL(table string, keys []move.Key) string {
+	// MariaDB has given the table the CHECK constraints of its columns, such as that of JSON.
+	// IGNORE would skip a row whose defaults violate one, and the row would then never reach the
+	// target.
+	return p.withoutChecks("INSERT IGNORE INTO " + p.temporary(table) + " (" + p.keyAliases() + ") VALUES " +
+		join(keys, ", ", func(_ int, k move.Key) string { return "(" + k.String() + ")" }))
+}
+
+// withoutChecks returns a statement on temporary tables that ignores their CHECK constraints.
+func (p *plan) withoutChecks(sql string) string {
+	if p.mariaDB {
+		return "SET STATEMENT check_constraint_checks = 0 FOR " + sql
+	}
+	return sql
 }

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -68,11 +70,20 @@ func TestRevertRestoresOriginals(t *testing.T) {
 				t.Errorf("got %s, want %s", got, want)
 			}
 		})
+		t.Run("the table is ahead of the binlog", func(t *testing.T) { departAheadOfBinlog(t, s) })
+		t.Run("a row leaves its shard and returns", func(t *testing.T) { leaveAndReturn(t, s) })
 		for name, c := range map[string]struct{ columns, rows, clauses, later, refusal string }{
 			"a later value would be rounded": {id + "v int", "(1, 1)", "MODIFY v double", "UPDATE t SET v = 1.5",
 				"column v would be rounded"},
 			"a new row has no valid value for a dropped column": {id + "v varchar(9) NOT NULL CHECK (v <> '')",
 				"(1, 'a')", "DROP v", "INSERT INTO t VALUES (2)", "(id = 2)"},
+			"a new key would lose a converted value": {id + "v varchar(9), w varchar(9)", "(1, '007', '7')",
+				"MODIFY v int, MODIFY w int", "UPDATE t SET id = 2", "original values of v;"},
+			"a new key would lose a dropped value": {id + "v int", "(1, 7)", "DROP v", "UPDATE t SET id = 2",
+				"original values of v;"},
+			"rows swap their keys": {id + "v int", "(1, 7), (2, 8)", "DROP v",
+				"BEGIN; UPDATE t SET id = 3 WHERE id = 1; UPDATE t SET id = 1 WHERE id = 2; " +
+					"UPDATE t SET id = 2 WHERE id = 3; COMMIT", "original values of v;"},
 			"a key cannot be converted back": {"k varchar(9) CHARSET cp932 PRIMARY KEY", "(_cp932 x'8790')",
 				"MODIFY k varchar(9) CHARSET utf8mb4", "", "cannot give back"},
 			"a column becomes generated": {id + "v int", "(1, 7)", "MODIFY v int AS (id) STORED", "",
@@ -95,6 +106,50 @@ func TestRevertRestoresOriginals(t *testing.T) {
 			})
 		}
 	})
+}
+
+// departAheadOfBinlog changes the key of a row while the stream is about to copy an earlier change.
+func departAheadOfBinlog(t *testing.T, s *servers.Server) {
+	f := newFixture(t, s, "CREATE TABLE t ("+id+"zip varchar(9), n int); INSERT INTO t VALUES (1, '007', 0)")
+	must(t, f.begin("MODIFY zip int"))
+	f.swap()
+	must(t, f.settle())
+	locker, admin := f.dial("root"), f.admin()
+	must(t, locker.ExecAll(t.Context(), "BEGIN", "SELECT * FROM "+f.qualified(f.Target())+" FOR UPDATE"))
+	f.in("online", "UPDATE t SET n = 1")
+	must(t, retry.Poll(t.Context(), 10*time.Millisecond, func() (bool, error) {
+		waiting, err := admin(t.Context(), "SELECT id FROM information_schema.processlist WHERE info LIKE 'DELETE%"+
+			f.Target()+"%' AND time >= 1")
+		return len(waiting) > 0, err
+	}))
+	f.in("online", "UPDATE t SET id = 2")
+	must(t, locker.ExecAll(t.Context(), "COMMIT"))
+	if err := f.settle(); err == nil || !strings.Contains(rowdata.Reveal(err), "original values of zip;") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+// leaveAndReturn deletes a row as a gateway does that moves it.
+func leaveAndReturn(t *testing.T, s *servers.Server) {
+	f := newFixture(t, s, "CREATE TABLE t ("+id+"zip varchar(9), note int DEFAULT 5); "+
+		"INSERT INTO t VALUES (1, '007', 5), (2, '8', 5), (3, '009', 1)")
+	f.settings.Shards = []string{"own", "other"}
+	must(t, f.begin("MODIFY zip int, DROP note"))
+	f.swap()
+	// Row 2 has nothing to lose, and row 3 is really deleted.
+	f.in("online", "UPDATE t SET id = 4 WHERE id = 2; DELETE FROM t WHERE id = 3")
+	must(t, f.settle())
+	f.in("online", "SET foreign_key_checks = 0; DELETE FROM t WHERE id = 1; SET foreign_key_checks = 1")
+	if err := f.settle(); err == nil || !strings.Contains(rowdata.Reveal(err), "original values of zip;") {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+	f.in("online", "INSERT INTO t VALUES (1, 7)")
+	f.run()
+	f.verify()
+	f.swap()
+	if got, want := f.query("SELECT * FROM online.t ORDER BY id"), `[["1" "007" "5"] ["4" "8" "5"]]`; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
 }
 
 // revertConversions compares a reverted table with one that got the same writes and was never

@@ -154,7 +154,7 @@ func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry
 			if slices.Equal(before, after) {
 				continue
 			}
-			all = append(all, entry{key: before, parent: x})
+			all = append(all, entry{key: before, parent: x, departs: after != nil})
 			if after != nil && x.cascades {
 				all = append(all, entry{key: after, parent: x, updated: true})
 			}

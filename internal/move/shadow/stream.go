@@ -301,10 +301,13 @@ func (s *stream) applyNext(ctx context.Context) (int, error) {
 		// forever.
 		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
 	}
+	if err := s.checkDepartures(ctx, &b.departed); err != nil {
+		return 0, err
+	}
 	// The binlog only tells which rows have changed. Their current values come from the table, so
 	// that the server converts them.
 	if len(b.keys) > 0 {
-		if err := s.recopy(ctx, b.keys, s.copied()); err != nil {
+		if err := s.recopyBatch(ctx, &b); err != nil {
 			return 0, err
 		}
 	}

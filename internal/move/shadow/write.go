@@ -44,10 +44,12 @@ func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() erro
 	return err
 }
 
+// keysPerTransaction limits the rows that one transaction copies again.
+const keysPerTransaction = 10 * maxKeys
+
 // recopy replaces the target's rows with the given keys by the source's current rows. It inserts
 // only rows that satisfy the condition copied, because the copy phase has yet to reach the others.
 func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) error {
-	const keysPerTransaction = 10 * maxKeys
 	// Each further round has the next level of the subtrees that were removed. A row can be its own
 	// ancestor, so done ends the search.
 	done := map[string]bool{}

@@ -73,6 +73,7 @@ func (f *Flavor) Grants(a Account, database string) []string {
 			"GRANT " + appPrivileges + " ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`decision`" + to,
+			"GRANT SELECT, INSERT, UPDATE ON " + sidecar + ".`arrival`" + to,
 			"GRANT PROCESS ON *.*" + to,
 		}
 		return out

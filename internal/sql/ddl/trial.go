@@ -220,6 +220,14 @@ func fitsTemporaryTable(e parse.TableElement) bool {
 // AltersCopy reports whether the trial has a statement to run. If not, it needs no copy.
 func (t *Trial) AltersCopy() bool { return len(t.clauses) > 0 || t.rebuilds }
 
+// MayHideFailure reports whether the trial can fail on a new virtual column, which the statement
+// itself need not compute, before it reaches a row on which another clause fails.
+func (t *Trial) MayHideFailure() bool {
+	isVirtual := func(c *parse.ColumnDef) bool { return c.Generated != nil && !c.Stored }
+	addsVirtual := slices.ContainsFunc(parse.ElementsOf[*parse.ColumnDef](t.x.Elements()), isVirtual)
+	return addsVirtual && len(t.clauses)+len(t.keys) > 1
+}
+
 // ReadsRows reports whether the trial, or its Obstacle, is about rows at all.
 func (t *Trial) ReadsRows() bool {
 	// ALTER IGNORE discards or adjusts what does not fit.

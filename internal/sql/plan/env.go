@@ -46,6 +46,8 @@ type Env struct {
 	// Replayable asks that the shards get a write as keys and constants, even if one could run it
 	// as it is. A replay then has the same effect; see docs/design/atomic-commit.md.
 	Replayable bool
+	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
+	FillsNewTable bool
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string

@@ -39,6 +39,9 @@ type Insert struct {
 	// takes no locks. It has the same Final, and may be nil.
 	UnlockedSource *Gather
 	Select         bool
+	// OmitsColumns is true if a server must get the query without a column list. Only then does
+	// MariaDB's strict mode reject a string such as 'one' in the arithmetic of the select list.
+	OmitsColumns bool
 	// Staged is true if one server must evaluate the rows before the shards can store them.
 	Staged bool
 
@@ -119,4 +122,7 @@ type UpsertPart struct {
 	Source   int // Text reads this one of the Upsert.Sources and Upsert.Calls; or -1
 	// AsNumber is true if the context of Text is numeric, so that an ENUM or SET is not its label.
 	AsNumber bool
+	// StoredAsYear is true if MySQL assigns Text to a YEAR column. It converts a column that has a
+	// date or time as a number, unlike a constant.
+	StoredAsYear bool
 }

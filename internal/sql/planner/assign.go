@@ -226,10 +226,49 @@ func (p *assignmentPlanner) shardExpr(e parse.Expr, column *semantics.Column) *p
 		storedAsText := !usedAsNumber && column != nil && part == semantics.Unparen(e)
 		padded := storedAsText && p.isQuotient(part)
 		precise := padded || usedAsNumber && place.inexact
-		ed.substitute(part.Range(), p.selectValue(part, precise, padded))
+		selected := p.selectValue(part, precise, padded)
+		if column != nil && part == semantics.Unparen(e) {
+			selected = p.asAssigned(selected, part, column.Type)
+		}
+		ed.substitute(part.Range(), selected)
 		return false
 	})
 	return ed.compile(e.Range())
+}
+
+// asAssigned adapts the literal for e, so that a column of type target converts it as it would e.
+// MySQL takes the year of a date or time literal. But it stores a column of such a type in a YEAR
+// as a number, and a subquery or a choice between such values as a string. Both usually fail.
+func (p *assignmentPlanner) asAssigned(literal *plan.Text, e parse.Expr, target *catalog.Type) *plan.Text {
+	isYear := target != nil && target.Kind == value.KindYear
+	if p.b.env.Mode.MariaDB || !isYear || !p.mayBeTemporal(e) {
+		return literal
+	}
+	switch x := e.(type) {
+	case *parse.ColumnRef:
+		return plan.Wrap("(", literal, " + 0)")
+	case *parse.Subquery, *parse.CaseExpr:
+		return plan.Wrap("COALESCE(", literal, ")")
+	case *parse.FuncCall:
+		if slices.Contains([]string{"COALESCE", "IF", "IFNULL"}, x.Name) {
+			return plan.Wrap("COALESCE(", literal, ")")
+		}
+	}
+	return literal
+}
+
+// mayBeTemporal reports whether e is a date or time, or is computed from a column that is one.
+func (p *assignmentPlanner) mayBeTemporal(e parse.Expr) (found bool) {
+	if class := p.TypeOf(e).Class; class != semantics.Unknown {
+		return class == semantics.Temporal
+	}
+	p.Walk(e, func(u *semantics.Unit, n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			found = found || u.TypeOf(ref).Class == semantics.Temporal
+		}
+		return !found
+	})
+	return found
 }
 
 func isFloat(c *semantics.Column) bool {

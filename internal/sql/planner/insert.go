@@ -62,6 +62,11 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	// Staging turns the rows into constants. It needs the definition, which a temporary table
 	// lacks.
 	mustStage := b.env.Replayable && target.Def != nil
+	hasClientList := len(x.Columns) > 0 && !b.env.FillsNewTable
+	omitsColumns := b.env.Mode.MariaDB && x.Query != nil && !hasClientList
+	// CREATE TABLE ... SELECT has added the column list, which only a staging table can do without.
+	hasAddedList := omitsColumns && len(x.Columns) > 0 && target.Def != nil
+	mustStage = mustStage || hasAddedList && a.insertsExpressions()
 	if shardSuffices && !mustStage {
 		if shard := a.route(); shard.singleShard() {
 			return b.push(plan.Write, shard, a.qualify().rewrite(b.statementSpan())), nil
@@ -69,7 +74,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	}
 
 	ins := &insertPlanner{analysis: a, stmt: x, target: target, ed: a.qualify(), mustStage: mustStage, op: &plan.Insert{
-		Replace: x.Replace, Ignore: x.Ignore, Bulk: x.Bulk, Select: x.Query != nil,
+		Replace: x.Replace, Ignore: x.Ignore, Bulk: x.Bulk, Select: x.Query != nil, OmitsColumns: omitsColumns,
 	}}
 	// Each step needs the ones before it. Whether a shard can run the statement as it is follows
 	// only from the keys and the ON DUPLICATE KEY UPDATE clause.
@@ -116,6 +121,12 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 		Class: plan.Write, Root: ins.op, NoCache: !reusable || len(b.slots) > maxCachedValues,
 		Reason: "each row goes to its shard",
 	}, nil
+}
+
+// insertsExpressions reports whether the query of an INSERT may select more than plain columns.
+func (a *analysis) insertsExpressions() bool {
+	block := a.Root.Block.Nested[0].Unparen().Block
+	return block == nil || slices.ContainsFunc(block.Outputs, func(o *semantics.Output) bool { return o.Column == nil })
 }
 
 // readsTriggerVariable returns plan.Insert.ReadsTriggerVariable.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -33,6 +34,7 @@ func (ins *insertPlanner) planUpsert() (err error) {
 		numbers := ins.numericOperands(set)
 		ins.b.walk(set.Value, func(n parse.Node) bool {
 			part := plan.UpsertPart{Inserted: ins.insertedColumn(n), Source: -1, AsNumber: numbers[n]}
+			part.StoredAsYear = n == parse.Node(semantics.Unparen(set.Value)) && ins.assignsYear(set)
 			if ref, ok := n.(*parse.ColumnRef); ok && part.Inserted < 0 && err == nil {
 				part.Source, err = ins.sourceColumn(ref)
 			}
@@ -101,6 +103,12 @@ func (ins *insertPlanner) numericOperands(set parse.Assignment) map[parse.Node]b
 		return true
 	})
 	return numbers
+}
+
+// assignsYear reports whether an assignment is to a YEAR column of MySQL.
+func (ins *insertPlanner) assignsYear(set parse.Assignment) bool {
+	c := ins.def.Column(ins.tableColumn(set.Column.Name.Name))
+	return c != nil && c.Kind == value.KindYear && !ins.b.env.Mode.MariaDB
 }
 
 // valuesArgument returns the column of VALUES(column), or nil for any other node.
