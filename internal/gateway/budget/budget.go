@@ -17,14 +17,18 @@ import (
 
 // Budget is a number of bytes shared by accounts. It is safe for concurrent use.
 //
-// An account's first reservation must fit within three quarters of the budget. The last quarter is
-// for accounts that already hold memory, so that they can finish instead of waiting for each other.
+// The last eighth of the budget is for users who hold little, so that no user's statements can keep
+// out those of another. Connection pools and gathers divide their limits in the same way. A further
+// quarter is for accounts that already hold memory, so that they can finish instead of waiting for
+// each other.
 type Budget struct {
-	limit, admissionLimit int64
-	timeout               time.Duration
+	limit   int64
+	timeout time.Duration
 
-	mu      sync.Mutex
-	used    int64
+	mu   sync.Mutex
+	used int64
+	// held has the bytes of the users who hold any.
+	held    map[string]int64
 	waiters []*waiter // accounts that hold memory first, then FIFO
 	stats   Stats
 }
@@ -45,7 +49,7 @@ type waiter struct {
 
 // New creates a budget of limit bytes. A reservation waits for at most timeout.
 func New(limit int64, timeout time.Duration) *Budget {
-	return &Budget{limit: limit, admissionLimit: limit / 4 * 3, timeout: timeout}
+	return &Budget{limit: limit, timeout: timeout, held: map[string]int64{}}
 }
 
 // Stats returns the current counters.
@@ -60,8 +64,49 @@ func (b *Budget) Stats() Stats {
 // Account tracks the reservations of one session. It is safe for concurrent use. The zero Account
 // is unlimited.
 type Account struct {
-	b        *Budget
-	reserved int64 // guarded by the budget's lock
+	b *Budget
+	// The budget's lock guards these fields. user is empty until SetUser is called.
+	reserved int64
+	user     string
+}
+
+// SetUser charges the account's present and future reservations to a user.
+func (a *Account) SetUser(user string) {
+	if a.b == nil {
+		return
+	}
+	a.b.mu.Lock()
+	defer a.b.mu.Unlock()
+	reserved := a.reserved
+	a.add(-reserved)
+	a.user = user
+	a.add(reserved)
+}
+
+// add counts n more bytes, or fewer if n is negative. The caller must hold the budget's lock.
+func (a *Account) add(n int64) {
+	b := a.b
+	a.reserved += n
+	b.used += n
+	b.held[a.user] += n
+	if b.held[a.user] == 0 {
+		delete(b.held, a.user)
+	}
+}
+
+// holdsLittle reports whether the account's user may take n more bytes from the last eighth of the
+// budget. The caller must hold the budget's lock.
+func (a *Account) holdsLittle(n int64) bool {
+	return a.user != "" && a.b.held[a.user]+n <= a.b.limit/16
+}
+
+// ceiling returns the use of the budget up to which the account may take n more bytes. The caller
+// must hold the budget's lock.
+func (a *Account) ceiling(n int64) int64 {
+	if a.user == "" || a.holdsLittle(n) {
+		return a.b.limit
+	}
+	return a.b.limit - a.b.limit/8
 }
 
 // Account returns a new, empty account. If b is nil, the account is unlimited.
@@ -85,9 +130,15 @@ func (a *Account) Reserve(n int) error {
 	}
 	b, w := a.b, &waiter{a: a, n: int64(n), ready: make(chan struct{})}
 	b.mu.Lock()
-	if a.reserved+w.n > b.limit {
+	if a.reserved+w.n > a.ceiling(w.n) {
 		defer b.mu.Unlock()
 		return b.refuse()
+	}
+	// The queue may consist of another user's statements.
+	if a.holdsLittle(w.n) && b.used+w.n <= b.limit {
+		defer b.mu.Unlock()
+		a.add(w.n)
+		return nil
 	}
 	b.enqueue(w)
 	b.grant()
@@ -124,11 +175,10 @@ func (a *Account) TryReserve(n int) error {
 	b := a.b
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.used+int64(n) > b.limit {
+	if b.used+int64(n) > a.ceiling(int64(n)) {
 		return b.refuse()
 	}
-	b.used += int64(n)
-	a.reserved += int64(n)
+	a.add(int64(n))
 	return nil
 }
 
@@ -143,8 +193,7 @@ func (a *Account) Release(n int) {
 	if int64(n) > a.reserved {
 		panic(fmt.Sprintf("budget: released %d bytes but only %d are reserved", n, a.reserved))
 	}
-	a.reserved -= int64(n)
-	b.used -= int64(n)
+	a.add(-int64(n))
 	b.grant()
 }
 
@@ -176,21 +225,26 @@ func (b *Budget) enqueue(w *waiter) {
 }
 
 // grant grants reservations in queue order until one does not fit. That one is not overtaken, so
-// large reservations do not starve. It blocks later waiters for at most the timeout. The caller
-// must hold b.mu.
+// large reservations do not starve, except by users who hold little. It blocks later waiters for at
+// most the timeout. The caller must hold b.mu.
 func (b *Budget) grant() {
-	for len(b.waiters) > 0 {
-		w := b.waiters[0]
-		limit := b.limit
-		if w.a.reserved == 0 && b.used > 0 { // if the budget is unused, one account may take all of it
-			limit = b.admissionLimit
+	isBlocked := false
+	b.waiters = slices.DeleteFunc(b.waiters, func(w *waiter) bool {
+		holdsLittle := w.a.holdsLittle(w.n)
+		if isBlocked && !holdsLittle {
+			return false
 		}
-		if b.used+w.n > limit {
-			return
+		ceiling := w.a.ceiling(w.n)
+		// If the budget is unused, one account may take all of it.
+		if isNewcomer := w.a.reserved == 0 && b.used > 0; isNewcomer && !holdsLittle {
+			ceiling -= b.limit / 4
 		}
-		b.used += w.n
-		w.a.reserved += w.n
-		b.waiters = slices.Delete(b.waiters, 0, 1)
+		if b.used+w.n > ceiling {
+			isBlocked = true
+			return false
+		}
+		w.a.add(w.n)
 		close(w.ready)
-	}
+		return true
+	})
 }

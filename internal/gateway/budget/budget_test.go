@@ -172,3 +172,33 @@ func TestTurnsAreByUser(t *testing.T) {
 		t.Errorf("%d users are left", len(turns.byUser))
 	}
 }
+
+func TestOneUserCannotKeepOutAnother(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		b := New(1600, testTimeout)
+		accounts := make([]Account, 3)
+		for i, user := range []string{"greedy", "greedy", "modest"} {
+			accounts[i] = b.Account()
+			accounts[i].SetUser(user)
+		}
+		holder, waiter, modest := &accounts[0], &accounts[1], &accounts[2]
+		for holder.TryReserve(10) == nil {
+		}
+		waiting := reserveAsync(waiter, 10)
+		if !isBlocked(waiting) {
+			t.Fatal("a further session got memory beyond its user's share")
+		}
+		mustReserve(t, modest, 100)
+		wantRefused(t, modest.TryReserve(1)) // it no longer holds little
+		modest.SetUser("greedy")
+		modest.Close()
+		holder.Close()
+		if err := <-waiting; err != nil {
+			t.Error(err)
+		}
+		waiter.Close()
+		if st := b.Stats(); st.Used != 0 || len(b.held) != 0 {
+			t.Errorf("left %+v and %v", st, b.held)
+		}
+	})
+}

@@ -10,18 +10,21 @@ import (
 )
 
 const (
-	// largeText is the size from which a statement reserves memory for parsing and for its copies.
-	// What planning needs beyond an amount in proportion to the text is left to planningAccount.
+	// minChargedText is the size from which a statement reserves memory for parsing. A shorter one
+	// needs at most 350 KiB, so the connection limit bounds those. What planning needs beyond an
+	// amount in proportion to the text is left to planningAccount.
+	minChargedText = 1 << 10
+	// largeText is the size from which a statement reserves memory for its copies.
 	largeText = 256 << 10
 	// textCopies is the number of copies of a statement's SQL that the executor creates: one for
 	// the per-shard statements and one for the transaction's redo log.
 	textCopies = 2
 )
 
-// reserveForParse reserves the memory needed to parse and plan a large statement, until the command
-// ends.
+// reserveForParse reserves the memory needed to parse and plan a statement, until the command ends.
+// A statement with a cached plan is not parsed, and reserves nothing.
 func (s *Session) reserveForParse(t *text) error {
-	if len(t.sql) < largeText || t.tree != nil { // with a tree, an earlier attempt has reserved it
+	if len(t.sql) < minChargedText || t.tree != nil { // with a tree, an earlier attempt has reserved it
 		return nil
 	}
 	return s.back.ReserveMemory(parse.EstimateMemory(t.sql, s.back.Mode))

@@ -294,6 +294,7 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	s.user.login = login
 	s.user.payer.Store(new(login.User))
 	s.back.User = login.User
+	s.back.Memory.SetUser(login.User)
 	s.resp.Caps = login.Caps
 	// Responses are forwarded unchanged, so a pooled connection must have negotiated the same
 	// capabilities as the client wherever they change the format or the counts.
