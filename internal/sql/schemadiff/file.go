@@ -21,7 +21,7 @@ type Statement struct {
 	// creates an event as disabled.
 	SQL string
 	// Kind and Name are set if the statement creates a view or stored code. Source is then the
-	// value for Object.Source.
+	// value for Object.Source, and keeps the DEFINER.
 	Kind, Name, Source string
 }
 
@@ -42,6 +42,9 @@ func ParseFile(text string, mode parse.Mode, databases ...string) (out []Stateme
 	for _, p := range pieces {
 		s, err := prepare(p.withoutDefiner().unqualified(databases, func(name string) bool { return declared[name] }))
 		s.Line = p.line
+		if s.Source != "" {
+			s.Source = withDefiner(s.Source, p.definer(), mode)
+		}
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("line %d: %w", p.line, err)

@@ -3,7 +3,8 @@
 // It compares definitions as SHOW CREATE prints them, so both schemas must come from servers of one
 // flavor. A schema file is first loaded into a scratch database (see ParseFile), which removes all
 // differences in spelling. A rename cannot be told from a drop and a creation. The order of indexes
-// and constraints, AUTO_INCREMENT counters and definers are not compared.
+// and constraints, AUTO_INCREMENT counters and definers are not compared. A statement that creates
+// an object does name its definer, because the object would otherwise get other privileges.
 package schemadiff
 
 import (
@@ -12,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -39,7 +41,7 @@ type Object struct {
 	Create     string // from SHOW CREATE, in the default sql_mode
 	// Collations has the collation of each string column of a table, by its name.
 	Collations map[string]string
-	// Source is the file's own statement for a view or event, or "" if there is no file.
+	// Source is the file's own statement for a view or stored code, or "" if there is no file.
 	Source string
 }
 
@@ -54,6 +56,8 @@ type Change struct {
 type object struct {
 	Object
 	create, source statement
+	// definer is the DEFINER clause for a statement that creates the object, or "".
+	definer string
 }
 
 // objects holds the objects of a schema by kind.
@@ -67,9 +71,16 @@ func read(s Schema, mode parse.Mode) objects {
 	isObject := func(name string) bool { return names[name] }
 	out := objects{}
 	for _, o := range s.Objects {
-		create := newStatement(o.Create, mode).withoutDefiner().unqualified([]string{s.Database}, isObject)
-		create = create.withRealParents()
-		out[o.Kind] = append(out[o.Kind], &object{o, create, newStatement(o.Source, mode)})
+		shown, source := newStatement(o.Create, mode), newStatement(o.Source, mode)
+		create := shown.withoutDefiner().unqualified([]string{s.Database}, isObject).withRealParents()
+		definer := source.definer()
+		// A server names the account that has loaded a file, so its clause counts only without one.
+		// "schema apply" accepts no other accounts than those of users.
+		isUsers := shown.tree.Definer != nil && strings.HasPrefix(shown.tree.Definer.User, flavor.UserAccountPrefix)
+		if o.Source == "" && isUsers {
+			definer = shown.definer()
+		}
+		out[o.Kind] = append(out[o.Kind], &object{o, create, source.withoutDefiner(), definer})
 	}
 	return out
 }
@@ -87,6 +98,11 @@ func (all objects) get(kind, name string) *object {
 
 func (o *object) change(sql string, destructive ...string) Change {
 	return Change{o.Kind, o.Name, sql, destructive}
+}
+
+// creation is like change for a CREATE statement of a view or of stored code.
+func (o *object) creation(sql string) Change {
+	return o.change(withDefiner(sql, o.definer, o.create.mode))
 }
 
 func (o *object) dropSQL() string {
@@ -180,7 +196,7 @@ func diffViews(old, next objects) (out []Change) {
 		if old.get(View, o.Name) != nil {
 			verb = "CREATE OR REPLACE "
 		}
-		out = append(out, o.change(verb+cmp.Or(o.source.afterVerb(), o.create.afterVerb())))
+		out = append(out, o.creation(verb+cmp.Or(o.source.afterVerb(), o.create.afterVerb())))
 	}
 	return out
 }
@@ -190,7 +206,7 @@ func replace(was, o *object, sql string) (out []Change) {
 	if was != nil {
 		out = append(out, was.change(was.dropSQL()))
 	}
-	return append(out, o.change(sql))
+	return append(out, o.creation(sql))
 }
 
 func diffRoutines(old, next objects, kind string) (out []Change) {
@@ -235,7 +251,7 @@ func diffTriggers(old, next objects) []Change {
 			continue
 		}
 		remaining[when] = nil
-		creates = append(creates, o.change(definition.text))
+		creates = append(creates, o.creation(definition.text))
 	}
 	for _, o := range old[Trigger] {
 		if !kept[o] && next.get(Trigger, o.Name) != nil {

@@ -114,3 +114,32 @@ func FuzzDiff(f *testing.F) {
 		}
 	})
 }
+
+// TestDiffKeepsDefiners requires the file's definer. Without it, an object would get the privileges
+// of the user who applies the statement.
+func TestDiffKeepsDefiners(t *testing.T) {
+	mode := parse.Mode{Version: 80000}
+	for _, create := range []string{
+		"CREATE ALGORITHM=MERGE DEFINER=ann@'%' VIEW v AS SELECT 1",
+		"CREATE DEFINER=ann@'%' PROCEDURE p() DO 1",
+		"CREATE DEFINER=ann@'%' FUNCTION f() RETURNS INT RETURN 1",
+		"CREATE DEFINER=ann@'%' TRIGGER g BEFORE INSERT ON t FOR EACH ROW DO 1",
+		"CREATE DEFINER=ann@'%' EVENT e ON SCHEDULE EVERY 1 DAY DO DO 1",
+	} {
+		file, err := ParseFile(create, mode)
+		if err != nil || strings.Contains(file[0].SQL, "DEFINER") {
+			t.Fatalf("%s: got %+v, %v", create, file, err)
+		}
+		loaded := Object{
+			Kind: file[0].Kind, Name: file[0].Name, Source: file[0].Source,
+			Create: strings.Replace(create, "ann", "loader", 1),
+		}
+		onShard := Object{Kind: loaded.Kind, Name: loaded.Name, Create: strings.Replace(create, "ann", "plr_u_ann", 1)}
+		for want, o := range map[string]Object{create: loaded, onShard.Create: onShard} {
+			changes, err := Diff(Schema{}, Schema{Objects: []Object{o}}, mode)
+			if err != nil || len(changes) != 1 || changes[0].SQL != want {
+				t.Errorf("got %q, %v; want %s", changes, err, want)
+			}
+		}
+	}
+}

@@ -99,6 +99,29 @@ func (s statement) withoutDefiner() statement {
 	return s.without(s.tree.Definer.Span)
 }
 
+// definer returns the DEFINER clause, or "" if the statement has none or names CURRENT_USER.
+func (s statement) definer() string {
+	if d := s.tree.Definer; d != nil && !d.CurrentUser {
+		return s.textOf(d.Span)
+	}
+	return ""
+}
+
+// withDefiner adds a clause, which may be empty, to a CREATE statement that has no DEFINER.
+func withDefiner(create, clause string, mode parse.Mode) string {
+	if clause == "" {
+		return create
+	}
+	tokens := parse.Lexemes([]byte(create), mode)
+	tokens.Next()
+	tokens.Accept("OR", "REPLACE")
+	if tokens.Accept("ALGORITHM", "=") {
+		tokens.Next()
+	}
+	at := tokens.At(0).Start
+	return create[:at] + clause + " " + create[at:]
+}
+
 // unqualified removes the given databases from qualified names. isObject tells a name such as
 // shop.orders from a column of a table that is named like its database.
 func (s statement) unqualified(databases []string, isObject func(string) bool) statement {
