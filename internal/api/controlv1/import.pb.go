@@ -99,14 +99,17 @@ type CreateImportRequest struct {
 	Vschemas map[string]string `protobuf:"bytes,3,rep,name=vschemas" json:"vschemas,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	DryRun   *bool             `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	By       *string           `protobuf:"bytes,5,opt,name=by" json:"by,omitempty"`
-	// The remaining fields are described in ImportSpec.
+	// The fields up to priority are described in ImportSpec.
 	SkipUsers       *bool  `protobuf:"varint,6,opt,name=skip_users,json=skipUsers" json:"skip_users,omitempty"`
 	ReplaceDefiners *bool  `protobuf:"varint,7,opt,name=replace_definers,json=replaceDefiners" json:"replace_definers,omitempty"`
 	EarlyIndexes    *bool  `protobuf:"varint,8,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
 	NoThrottle      *bool  `protobuf:"varint,9,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	Priority        *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// trust_source_accounts accepts that accounts of the source can change views or routines there,
+	// and so obtain the privileges of the import's account while gateways forward.
+	TrustSourceAccounts *bool `protobuf:"varint,11,opt,name=trust_source_accounts,json=trustSourceAccounts" json:"trust_source_accounts,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *CreateImportRequest) Reset() {
@@ -207,6 +210,13 @@ func (x *CreateImportRequest) GetPriority() int32 {
 		return *x.Priority
 	}
 	return 0
+}
+
+func (x *CreateImportRequest) GetTrustSourceAccounts() bool {
+	if x != nil && x.TrustSourceAccounts != nil {
+		return *x.TrustSourceAccounts
+	}
+	return false
 }
 
 type CreateImportResponse struct {
@@ -527,7 +537,7 @@ const file_pelorus_control_v1_import_proto_rawDesc = "" +
 	"\vSourceLogin\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12\x0e\n" +
-	"\x02ca\x18\x03 \x01(\fR\x02ca\"\xc3\x03\n" +
+	"\x02ca\x18\x03 \x01(\fR\x02ca\"\xf7\x03\n" +
 	"\x13CreateImportRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x127\n" +
 	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.control.v1.SourceLoginR\x06source\x12Q\n" +
@@ -541,7 +551,8 @@ const file_pelorus_control_v1_import_proto_rawDesc = "" +
 	"\vno_throttle\x18\t \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
 	"\bpriority\x18\n" +
-	" \x01(\x05R\bpriority\x1a;\n" +
+	" \x01(\x05R\bpriority\x122\n" +
+	"\x15trust_source_accounts\x18\v \x01(\bR\x13trustSourceAccounts\x1a;\n" +
 	"\rVschemasEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +

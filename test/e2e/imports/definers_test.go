@@ -31,9 +31,13 @@ func TestDefiners(t *testing.T) {
 			// A grant on le_g that is not escaped would cover this database.
 			exec(t, root, "CREATE DATABASE lexg", "CREATE TABLE lexg.card (id int PRIMARY KEY)",
 				"CREATE TABLE main.card (id int PRIMARY KEY)")
-			fx.Pelorus(append([]string{
+			create := append([]string{
 				"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--wait",
-			}, s.loginFlags("le_g")...)...)
+			}, s.loginFlags("le_g")...)
+			if out, err := fx.Try(create...); err == nil || !strings.Contains(fmt.Sprint(out, err), "FROM `leg`@`%`") {
+				t.Fatalf("import while leg may change routines on the source: %s, %v", out, err)
+			}
+			fx.Pelorus(append(create, "--trust-source-accounts")...)
 			fx.do("switch-traffic")
 			fx.do("complete")
 

@@ -161,7 +161,7 @@ func (fx *fixture) sub(t *testing.T) *fixture { return &fixture{Cluster: fx.For(
 // createArgs returns the command that imports shop, sharded, and wiki as `legacy`.
 func createArgs(s *source, more ...string) []string {
 	return slices.Concat([]string{
-		"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers",
+		"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--trust-source-accounts",
 		"--vschema", "shop=" + writeFile(s.t, "vschema.json", shopVSchema),
 	}, s.loginFlags("wiki,shop"), more)
 }

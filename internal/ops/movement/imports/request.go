@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -76,6 +77,11 @@ func (r Requests) Create(
 	result, err := r.inspect(ctx, server, sourcecheck.Options{
 		Databases: names, ReplaceDefiners: req.GetReplaceDefiners(), CopiesUsers: !req.GetSkipUsers(),
 	})
+	if err == nil && !req.GetTrustSourceAccounts() {
+		if err := r.checkAuthors(ctx, server, names); err != nil {
+			return run.Request{}, nil, err
+		}
+	}
 	// The workflow lists these together with the obstacles of the tables.
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
 		err = nil
@@ -123,6 +129,16 @@ func (r Requests) inspect(
 		server.ServerVersion = &result.ServerVersion
 	}
 	return result, preflight.Report(err)
+}
+
+// checkAuthors reports the obstacles of sourceusers.CheckAuthors.
+func (r Requests) checkAuthors(ctx context.Context, server *topov1.ExternalServer, databases []string) error {
+	conn, err := external.Dial(ctx, server, r.Stream, client.Config{InitSQL: move.SessionSQL()})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return preflight.Report(sourceusers.CheckAuthors(ctx, conn, databases))
 }
 
 // place completes a spec with its databases, their home and their shards.
