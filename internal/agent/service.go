@@ -24,6 +24,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
@@ -653,13 +655,19 @@ func (a *Agent) execute(
 		if err := c.Exec(ctx, before...); err != nil {
 			return err
 		}
+		sql := req.GetSql()
+		if req.Account != nil {
+			if sql, err = routineddl.Call(ctx, c.Client(), redo.Key(a.creds.App.Secret()), sql, nil); err != nil {
+				return err
+			}
+		}
 		sent = true
 		if req.GetHidden() {
 			ddlnote.Hide(c.Client())
 			r = new(dba.Result)
-			return c.Exec(ctx, req.GetSql())
+			return c.Exec(ctx, sql)
 		}
-		r, err = c.Query(ctx, req.GetSql(), min(limit, dba.MaxRows))
+		r, err = c.Query(ctx, sql, min(limit, dba.MaxRows))
 		return err
 	})
 	return r, sent, err

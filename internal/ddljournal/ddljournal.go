@@ -62,6 +62,8 @@ type Conn struct {
 	*client.Conn
 	// Key signs the notes on the client's statement. It is that of the gateways' account.
 	Key *marker.Key
+	// ProofKey is the redo.Key of that account, for routineddl.Call.
+	ProofKey []byte
 	// Release gives the connection up. It must be closed unless it is reusable.
 	Release func(reusable bool)
 	// Watch, if set, lets a KILL of the client's statement reach the connection until stop is

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -444,8 +445,17 @@ func (j *job) disconnect() {
 
 // exec runs the statement. After an error, t.progress says what has become of it.
 func (j *job) exec(ctx context.Context, t *target) error {
+	sql := cmp.Or(t.sealed, string(t.SQL))
+	// The account of schema apply has the privileges on routines itself.
+	if j.plan.Session.User != nil {
+		var err error
+		if sql, err = routineddl.Call(ctx, t.conn.Conn, t.conn.ProofKey, sql, &j.plan.Mode); err != nil {
+			t.disconnect(false)
+			return err
+		}
+	}
 	t.progress = unknown
-	ok, err := t.conn.Exec(j.statementContext(ctx), cmp.Or(t.sealed, string(t.SQL)))
+	ok, err := t.conn.Exec(j.statementContext(ctx), sql)
 	if err == nil {
 		t.progress = done
 		t.ok = ok

@@ -54,7 +54,8 @@ const shopVSchema = `{"sharded": true,
   "currency": {"type": "reference", "source": "main.currency"},
   "country": {"type": "reference"}}}`
 
-const mainVSchema = `{"sharded": false, "tables": {"customer_seq": {"type": "sequence"}, "currency": {}}}`
+const mainVSchema = `{"sharded": false, "shard_local_routines": ["PROCEDURE dyn"],
+ "tables": {"customer_seq": {"type": "sequence"}, "currency": {}}}`
 
 func ptr[T any](v T) *T { return &v }
 

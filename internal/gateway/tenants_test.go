@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -25,6 +27,8 @@ func TestTenants(t *testing.T) {
 		}
 		t.Run("errors", b.errorsHideDatabases)
 		t.Run("stored code", b.codeOfTenants)
+		t.Run("routines", b.routinesOfTenants)
+		t.Run("memory", b.memoryOfTenants)
 	})
 }
 
@@ -118,10 +122,98 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 		CALL wrapper() => sharded database wide
 		CREATE PROCEDURE again() `+dynamic+` => sharded database wide
 		CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO `+dynamic+` => sharded database wide`)
+	for user, c := range map[string]struct{ grant, want string }{
+		"narrow": {"INSERT ON wide.t", "sharded database wide"},
+		"keeper": {"UPDATE ON main.currency", "reference table main.currency"},
+	} {
+		b.newUser(t, user, "ALL ON mine.*", c.grant)
+		runOrRefuse(t, b.login(t, user, "mine"), "CALL dyn() => "+c.want)
+	}
+	// The database has the source of a reference table.
+	runOrRefuse(t, b.dial(t, "main"), `CREATE PROCEDURE any_text() `+dynamic+` => copies of a reference table`)
 	if small.IsMariaDB() {
 		runOrRefuse(t, small, `CREATE FUNCTION f() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER
 			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1
 			CREATE FUNCTION g() RETURNS INT DETERMINISTIC RETURN 1
 			ALTER FUNCTION g SQL SECURITY INVOKER => INVOKER`)
+	}
+}
+
+// routinesOfTenants checks that on MariaDB a routine changes only through a gateway's own
+// statement, and that such statements behave as on a server.
+func (b *fixture) routinesOfTenants(t *testing.T) {
+	b.newUser(t, "coder", "ALL ON mine.*", "ALL ON wide.*", "SELECT, EXECUTE ON near.*", "SHARD_ADMIN ON *.*")
+	c := b.login(t, "coder", "mine")
+	if !c.IsMariaDB() {
+		t.Skip("MySQL cannot prepare a statement on a routine")
+	}
+	mustExec(t, b.dial(t, "near"), "CREATE PROCEDURE theirs() DO 1")
+	forged := fmt.Sprintf("CALL %s('DROP', ' FUNCTION plain', 'mine', '', 'utf8mb4', 'utf8mb4_bin', 'proof')",
+		routineddl.Procedure)
+	runOrRefuse(t, c, `CREATE PROCEDURE run(q TEXT) EXECUTE IMMEDIATE q
+		CREATE FUNCTION plain() RETURNS INT DETERMINISTIC RETURN 1
+		CALL run('ALTER TABLE t ADD added INT')
+		CALL run('CREATE FUNCTION bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1') => 1044
+		CALL run('ALTER FUNCTION plain SQL SECURITY INVOKER') => 1370
+		CALL run(x'`+fmt.Sprintf("%x", forged)+`') => proof
+		CREATE FUNCTION bait() RETURNS INT /*M!100000 DETERMINISTIC */ SQL SECURITY INVOKER RETURN 1 => INVOKER
+		CREATE PROCEDURE near.p() DO 1 => denied
+		CREATE OR REPLACE PROCEDURE near.theirs() DO 2 => denied
+		ALTER PROCEDURE near.theirs COMMENT 'x' => denied
+		DROP PROCEDURE near.theirs => denied
+		DROP PROCEDURE /*M!100000 near. */ theirs => denied
+		DROP PROCEDURE missing => 1305
+		DROP PROCEDURE IF EXISTS missing`)
+	runOrRefuse(t, b.dial(t, "mine"),
+		`CREATE FUNCTION bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER`)
+
+	const definer = "SELECT DISTINCT definer LIKE 'plr_u_coder%', routine_comment FROM information_schema.routines " +
+		"WHERE routine_name = 'again' AND routine_schema = "
+	for _, setting := range []string{
+		"autocommit = 1", "autocommit = 0", "ddl_strategy = 'direct'", "sql_mode = 'ANSI'", "NAMES latin1",
+	} {
+		for _, database := range []string{"mine", "wide"} {
+			c := b.login(t, "coder", "near")
+			name := database + ".again"
+			runOrRefuse(t, c, `SET `+setting+`
+				/*!50003 CREATE*/ /*!50020 DEFINER=coder*/ /*!50003 PROCEDURE `+name+`() DO 1 */
+				CREATE OR REPLACE PROCEDURE `+name+`() BEGIN DO 1; DO 2; END`)
+			expect(t, c, "@exec ALTER PROCEDURE "+name+" COMMENT 'new'", "")
+			expect(t, c, definer+"'"+database+"'", "1|new")
+			runOrRefuse(t, c, "CALL "+name+"()\nDROP PROCEDURE "+name)
+			expect(t, c, definer+"'"+database+"'", "")
+		}
+	}
+
+	b.newUser(t, "author", "CREATE ROUTINE ON mine.*")
+	runOrRefuse(t, b.login(t, "author", "mine"), `CREATE PROCEDURE authored() DO 1
+		CREATE OR REPLACE PROCEDURE run() DO 1 => 1370
+		DROP PROCEDURE run => 1370`)
+}
+
+// memoryOfTenants checks that a statement far below the size of a large one is charged for parsing.
+func (b *fixture) memoryOfTenants(t *testing.T) {
+	b.newUser(t, "parser", "ALL ON mine.*")
+	c := b.login(t, "parser", "mine")
+	other := b.gw.memory.Account()
+	defer other.Close()
+	if err := other.TryReserve(int(b.gw.memory.Stats().Limit - b.gw.memory.Stats().Used)); err != nil {
+		t.Fatal(err)
+	}
+	done := make(chan error, 1)
+	go func() {
+		_, err := c.Exec(t.Context(), "DO 1"+strings.Repeat(", 1", 2000))
+		done <- err
+	}()
+	for b.gw.memory.Stats().Waiting == 0 {
+		select {
+		case err := <-done:
+			t.Fatalf("the statement has ended without waiting for memory: %v", err)
+		case <-time.After(time.Millisecond):
+		}
+	}
+	other.Close()
+	if err := <-done; err != nil {
+		t.Error(err)
 	}
 }

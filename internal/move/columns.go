@@ -165,13 +165,13 @@ func (s ColumnSet) WithoutParent(referenced ColumnSet, parent *Table) string {
 		terms[i] = "_pelorus_parent." + value.Ident(parent.Columns[referenced.columns[i]].Name) + " = " +
 			value.Ident(s.table.Name) + "." + value.Ident(s.table.Columns[at].Name)
 	}
-	return "NOT EXISTS (SELECT 1 FROM " + parent.String() + " _pelorus_parent WHERE " + strings.Join(terms, " AND ") +
-		")"
+	return "NOT EXISTS (SELECT 1 FROM " + parent.String() + " _pelorus_parent" + NoView + " WHERE " +
+		strings.Join(terms, " AND ") + ")"
 }
 
 // SelectWhereSQL is like SelectAllSQL for the rows that satisfy a condition.
 func (t *Table) SelectWhereSQL(p *Placement, condition string) string {
-	return strings.TrimSuffix(t.SelectAllSQL(p), t.from()) + " FROM " + t.String() + " WHERE " + condition
+	return strings.TrimSuffix(t.SelectAllSQL(p), t.from()) + " FROM " + t.String() + NoView + " WHERE " + condition
 }
 
 // Corresponding returns the columns of other whose counterparts in s are in part.

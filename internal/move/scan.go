@@ -226,9 +226,8 @@ func (t *Table) integerKey(p Key) (int64, bool) {
 }
 
 func (t *Table) from() string {
-	out := " FROM " + t.String()
-	if t.index != "" {
-		out += " FORCE INDEX (" + value.Ident(t.index) + ")"
+	if t.index == "" {
+		return " FROM " + t.String() + NoView
 	}
-	return out
+	return " FROM " + t.String() + " FORCE INDEX (" + value.Ident(t.index) + ")"
 }

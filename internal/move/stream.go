@@ -121,9 +121,10 @@ func RetireTableSQL(database, table string) string {
 		value.Ident(RetiredName(table))
 }
 
-// CheckTableExistsSQL returns a no-op statement that fails if the table does not exist.
+// CheckTableExistsSQL returns a no-op statement that fails if the table does not exist. For a view,
+// it fails with errno.NoSuchIndex.
 func CheckTableExistsSQL(database, table string) string {
-	return "DO (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(table) + " LIMIT 0)"
+	return "DO (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(table) + NoView + " LIMIT 0)"
 }
 
 // Values of StreamStatus.Remedy, which tells what can resolve a permanent stream error.

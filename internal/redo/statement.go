@@ -36,7 +36,7 @@ func CallStatement(key []byte, connID uint32, sql []byte, locks bool) []byte {
 		step = writeStep
 	}
 	return fmt.Appendf(nil, "CALL %s(x'%x', x'%x', x'%x', @@SESSION.sql_mode)",
-		StatementProcedure, step, sql, proof(key, connID, step, "", string(sql)))
+		StatementProcedure, step, sql, Proof(key, connID, step, "", string(sql)))
 }
 
 // StatementDefinition returns the parameter list and body of StatementProcedure.

@@ -68,11 +68,12 @@ func (s Steps) call(step, txnID, participants string, settings ...string) string
 		prefix = "/*M!100300 SET STATEMENT " + strings.Join(settings, ", ") + " FOR */ "
 	}
 	return fmt.Sprintf("%sCALL %s(x'%x', x'%x', x'%x', x'%x')", prefix, s.Procedure, step, txnID, participants,
-		proof(s.Key, s.ConnID, step, txnID, participants))
+		Proof(s.Key, s.ConnID, step, txnID, participants))
 }
 
-// proof is a nested hash, because the servers have no HMAC function.
-func proof(key []byte, connID uint32, step, txnID, argument string) [sha256.Size]byte {
+// Proof returns the value that ProofProcedure requires on the connection connID for its other three
+// arguments. It is a nested hash, because the servers have no HMAC function.
+func Proof(key []byte, connID uint32, step, txnID, argument string) [sha256.Size]byte {
 	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", key, connID, step, txnID, argument))
 	return sha256.Sum256(slices.Concat(key, inner[:]))
 }
@@ -109,8 +110,18 @@ func ProofDefinition(mariaDB bool) string {
 		body += requireGenuine(meta, "name") + "IF step = 'commit' THEN " + requireGenuine(decisionTable, "txn_id") +
 			"ELSE " + requireGenuine(redoTable, "txn_id") + "END IF; "
 	}
-	return stepParameters + body + readKeys + "; " + requireProof() + " END"
+	read := readKeys
+	if mariaDB {
+		// MariaDB adds the row of a SELECT ... INTO to the affected rows of the CALL, which the
+		// client of that step sees. The subquery locks the row, so the other steps avoid it.
+		read = "IF step = '" + RoutineStep + "' THEN SET k = (SELECT MAX(value) FROM " + meta + " WHERE name = '" +
+			KeysRow + "'); ELSE " + readKeys + "; END IF"
+	}
+	return stepParameters + body + read + "; " + requireProof() + " END"
 }
+
+// RoutineStep is the first argument of ProofProcedure for a statement that changes a routine.
+const RoutineStep = "routine"
 
 const proofDeclarations = "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
 	"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "

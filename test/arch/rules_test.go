@@ -24,7 +24,7 @@ var layers = [][]string{
 	{
 		"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight", "support",
 		"databases", "ddljournal", "indexbuild", "indexddl", "gatewayfence", "spec", "undo", "trash", "external",
-		"rehearsal", "mergedlog", "marker",
+		"rehearsal", "mergedlog", "marker", "routineddl",
 	},
 	{"gateway", "agent", "orch", "ops", "provider"},
 	{"control", "cli", "web", "devcluster", "host"},

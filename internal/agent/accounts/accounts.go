@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -61,7 +62,9 @@ type Config struct {
 	Exclusive func(ctx context.Context, f func(locked bool) error) error
 	// Applied is called when the server accepts the given DBA password. It may be nil.
 	Applied func(password string) error
-	Log     *slog.Logger
+	// InheritedKeys returns further keys of the binlog's markers to store. It may be nil.
+	InheritedKeys func() marker.Keys
+	Log           *slog.Logger
 }
 
 // Manager reconciles the accounts of one server. It is not safe for concurrent use.

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -191,10 +192,46 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	lookup.grants.execute(redo.StatementProcedure)
 	lookup.grants.execute(redo.StatementProofProcedure)
 	commit.grants.execute(redo.StatementProofProcedure)
-	return []*account{
+	list := []*account{
 		admin, app, internal(c.Repl, flavor.RoleRepl), internal(c.Stream, flavor.RoleStream),
 		commit, owner, recovery, sequence, lookup,
 	}
+	if fl.IsMariaDB() {
+		list = append(list, routineAccount(fl, c, d))
+	}
+	return list
+}
+
+// routineAccount returns the definer of routineddl.Procedure.
+func routineAccount(fl *flavor.Flavor, c credentials.Credentials, d *Desired) *account {
+	a := newAccount(fl, c.DBA.Derive(flavor.RoutineAccount, ""))
+	// It calls no routine, but automatic_sp_privileges would grant it EXECUTE on each new one.
+	const privileges = routineddl.Withheld | grant.Execute
+	a.in = everywhere(privileges)
+	for _, db := range d.Databases {
+		a.grants.on(db, "", privileges)
+	}
+	a.grants.add("SET USER", "*.*") // the user's account becomes the definer
+	a.grants.execute(routineddl.Procedure)
+	a.grants.execute(redo.ProofProcedure)
+	return a
+}
+
+// onServer returns the part of a user's grants in one database that its server account gets.
+func onServer(fl *flavor.Flavor, wanted grant.Set) grant.Set {
+	if !fl.IsMariaDB() {
+		return wanted
+	}
+	given := make(grant.Set, len(wanted))
+	for o, p := range wanted {
+		if p != 0 && p&^routineddl.Withheld == 0 {
+			// Without any privilege there, the account could not make the database its default.
+			given[grant.Object{Database: o.Database, Table: privilege.DescribeTable}] |= grant.References
+			continue
+		}
+		given[o] |= p &^ routineddl.Withheld
+	}
+	return given
 }
 
 // userAccounts returns the accounts that follow from a user's record.
@@ -204,19 +241,22 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 			want := d.accountOf(user, keyspace)
 			a := newAccount(fl, app.Derive(want.Name, want.Version()))
 			a.passwords, a.gateway = a.passwords[:1], true
-			for o, p := range want.Grants {
+			for o, p := range onServer(fl, want.Grants) {
 				a.grants.on(db, o.Table, p)
 			}
 			a.in = func(other *topo.Database) grant.Set {
 				if other.Keyspace != keyspace {
 					return nil
 				}
-				return want.In(other.Name)
+				return onServer(fl, want.In(other.Name))
 			}
 			a.grants.execute(redo.CommitProcedure)
 			a.grants.execute(gatewayfence.ReadProcedure)
 			if want.Guarded != "" {
 				a.grants.execute(redo.StatementProcedure)
+			}
+			if fl.IsMariaDB() {
+				a.grants.execute(routineddl.Procedure)
 			}
 			if want.SeesRoutines {
 				a.grants.add(fl.RoutineReader())

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -47,7 +48,12 @@ func TestForgedUser(t *testing.T) {
 			t.Fatal(err)
 		}
 		allowed := grants{}
-		allowed.on("shop", "", grant.DatabaseLevel)
+		if fl.IsMariaDB() {
+			allowed.on("shop", "", grant.DatabaseLevel&^routineddl.Withheld)
+			allowed.execute(routineddl.Procedure)
+		} else {
+			allowed.on("shop", "", grant.DatabaseLevel)
+		}
 		allowed.execute(redo.CommitProcedure)
 		allowed.execute(gatewayfence.ReadProcedure)
 		allowed.add(fl.RoutineReader())

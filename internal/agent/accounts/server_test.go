@@ -1,13 +1,17 @@
 package accounts_test
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -67,6 +71,29 @@ func TestThousandUsers(t *testing.T) {
 		}
 		if after := query("SHOW BINARY LOGS"); after != binlog {
 			t.Errorf("the binlog grew from %s to %s", binlog, after)
+		}
+	})
+}
+
+func TestInheritedMarkerKeys(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+		db := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})
+		defer db.Close()
+		sidecar := bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)
+		if err := db.Exec(t.Context(), sidecar...); err != nil {
+			t.Fatal(err)
+		}
+		missed := marker.KeyOf("a password that this agent has never seen")
+		m := accounts.New(accounts.Config{
+			DB: db, Credentials: credentials.Generate(), Log: slog.New(slog.DiscardHandler),
+			Exclusive:     func(_ context.Context, f func(bool) error) error { return f(false) },
+			InheritedKeys: func() marker.Keys { return marker.Keys{missed} },
+		})
+		_, syncErr := m.Sync(t.Context(), srv.Binary().Flavor, &accounts.Desired{})
+		stored, err := db.Query(t.Context(), marker.ReadSQL)
+		if err != nil || stored.Pairs()[missed.RowName()] == "" {
+			t.Errorf("the key is not stored: %v, %v", syncErr, err)
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
@@ -37,6 +38,10 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
 		{redo.StatementProofProcedure, flavor.CommitAccount, redo.StatementProofDefinition(m.fl.IsMariaDB())},
 		{redo.StatementProcedure, flavor.LookupAccount, redo.StatementDefinition(m.fl.IsMariaDB())},
+	}
+	if m.fl.IsMariaDB() {
+		definers = append(definers, flavor.RoutineAccount)
+		procedures = append(procedures, procedure{routineddl.Procedure, flavor.RoutineAccount, routineddl.Definition()})
 	}
 	var statements []string
 	for _, definer := range definers {
@@ -89,9 +94,16 @@ func (m *Manager) missingMarkerKeys(ctx context.Context) (statements []string, _
 	owner := m.creds.DBA.Derive(flavor.OwnerAccount, "")
 	passwords := slices.Concat(m.creds.App.Accepted(), m.creds.DBA.Accepted(), m.creds.Stream.Accepted(),
 		owner.Accepted())
-	names := stored.Pairs()
+	var keys marker.Keys
 	for _, password := range passwords {
-		if key := marker.KeyOf(password); names[key.RowName()] == "" {
+		keys = append(keys, marker.KeyOf(password))
+	}
+	if m.cfg.InheritedKeys != nil {
+		keys = append(keys, m.cfg.InheritedKeys()...)
+	}
+	names := stored.Pairs()
+	for _, key := range keys {
+		if names[key.RowName()] == "" {
 			statements = append(statements, key.StoreSQL()...)
 		}
 	}

@@ -117,7 +117,7 @@ func childrenSQL(l *link, parents []tuple) []byte {
 		sql = append(append(sql, separator...), rowimage.Selected(c)...)
 		separator = ", "
 	}
-	sql = append(sql, " FROM "+l.to.String()+" WHERE "...)
+	sql = append(sql, " FROM "+l.to.String()+move.NoView+" WHERE "...)
 	if len(l.referring) == 1 {
 		c := columns[l.referring[0]]
 		separator = value.Ident(c.GetName()) + " IN ("

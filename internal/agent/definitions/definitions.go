@@ -25,6 +25,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
@@ -128,6 +129,12 @@ func (s *Service) normalize(
 	statements, err := schemadiff.ParseFile(file, mode, names...)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errFile, err)
+	}
+	for _, st := range statements {
+		// The server would call such a function when admin describes the file's views.
+		if err := routineddl.Check([]byte(st.SQL), mode); err != nil {
+			return nil, fmt.Errorf("%w: line %d: %w", errFile, st.Line, err)
+		}
 	}
 	select {
 	case s.scratch <- struct{}{}:

@@ -20,6 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 )
 
 const (
@@ -217,6 +219,10 @@ func (w *writer) asDefiner(o *stored.Object, write func(*stored.Object) error) e
 // run runs a statement under the settings of an object. It leaves out a collation that only the
 // other flavor has.
 func (w *writer) run(ctx context.Context, o *stored.Object, sql string) error {
+	// The source of an import gets back only triggers and events, which pass this check.
+	if err := routineddl.Check([]byte(sql), ddl.ModeOf(o.GetSqlMode(), w.conn.Version())); err != nil {
+		return fmt.Errorf("create %s: %w", stored.Describe(o), err)
+	}
 	settings := "SET sql_mode = " + value.String(o.GetSqlMode())
 	if zone := o.GetTimeZone(); zone != "" {
 		settings += ", time_zone = " + value.String(zone)

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -29,6 +30,11 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard,
 	if p.err == nil {
 		p.err = r.b.PushState(c, r.plan)
 	}
+	if p.err == nil && r.mayChangeRoutine(sh) {
+		var call string
+		call, p.err = routineddl.Call(ctx, c.Conn, c.Pool().RecordKey(), string(q.SQL), &r.b.Mode)
+		q.SQL = []byte(call)
+	}
 	// A binary read prepares the query first, so it cannot be sent ahead.
 	if p.err == nil && !r.preparesQuery(q) {
 		// If a procedure runs the statement, the server logs this text and not the call.
@@ -37,6 +43,13 @@ func (r *Statement) send(ctx context.Context, c *pool.Conn, sh *discovery.Shard,
 		p.Pending = c.Send(ctx, r.b.textFor(c, sh, q))
 	}
 	return p
+}
+
+// mayChangeRoutine reports whether the statement may need routineddl.Call on sh. The session has
+// checked the privileges of all DDL. The source of an import lacks the procedure.
+func (r *Statement) mayChangeRoutine(sh *discovery.Shard) bool {
+	isDDL := r.plan != nil && r.plan.Class == plan.DDL
+	return isDDL && r.b.cfg.MariaDB && !sh.Keyspace.IsSource()
 }
 
 // receive reads the start of the response.

@@ -36,7 +36,7 @@ func (b *Backend) ConnectForDDL(
 	if err != nil {
 		return nil, err
 	}
-	conn := &ddljournal.Conn{Conn: c.Conn, Key: b.cfg.MarkerKey(), Release: release}
+	conn := &ddljournal.Conn{Conn: c.Conn, Key: b.cfg.MarkerKey(), ProofKey: c.Pool().RecordKey(), Release: release}
 	if !isClient {
 		return conn, nil
 	}

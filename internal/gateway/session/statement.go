@@ -66,6 +66,8 @@ type statement struct {
 	wantsReplayable bool // the following attempts set query.replayable
 	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
 
+	changesRoutine bool // see checkRoutineDDL
+
 	// The state of forwarding.
 	shard      *discovery.Shard
 	choice     plan.Choice // of the shards that can replace shard
@@ -256,7 +258,7 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.avoidReplayConflict(st); err != nil {
 		return s.fail(err)
 	}
-	if st.guarded && st.prepared != nil {
+	if needsExecutor := st.guarded || st.changesRoutine; needsExecutor && st.prepared != nil {
 		return s.restartAsText(st)
 	}
 	// A forwarded response would bypass the filter of errors and warnings.
@@ -582,6 +584,8 @@ func (st *statement) canForward() bool {
 	p := st.plan
 	switch {
 	case p.Fast == nil, p.Class == plan.Show: // the rows of SHOW may need filtering
+		return false
+	case st.changesRoutine: // the executor sends it through routineddl.Call
 		return false
 	case st.guarded: // the response must wait until the write is accepted
 		return false

@@ -11,6 +11,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -175,6 +177,9 @@ func TableExists(ctx context.Context, conn *client.Conn, database, table string)
 	_, err := conn.Exec(ctx, move.CheckTableExistsSQL(database, table))
 	if errno.IsMissingTable(err) {
 		return false, nil
+	}
+	if errno.Is(err, errno.NoSuchIndex) { // a view refuses the index hint
+		return true, nil
 	}
 	return err == nil, err
 }
@@ -350,6 +355,9 @@ func (w *Writer) applyBatches(
 	if ok, err := checkOwner(); err != nil || !ok {
 		return cmp.Or(err, ErrSuperseded)
 	}
+	if err := holdTables(ctx, conn, batches); err != nil {
+		return err
+	}
 	var conflicts []move.ConflictKey
 	for _, b := range batches {
 		if task := b.Task(); task != nil {
@@ -385,6 +393,21 @@ func (w *Writer) applyBatches(
 	if !partial {
 		_, err = conn.Exec(ctx, "COMMIT")
 	}
+	return err
+}
+
+// holdTables keeps a view from taking the place of the batches' tables until the transaction ends.
+func holdTables(ctx context.Context, conn *client.Conn, batches []*move.Batch) error {
+	tables := map[string]bool{}
+	for _, b := range batches {
+		if b.HasChanges() || b.CopiedRows() > 0 || b.Task() != nil {
+			tables[b.Table().String()] = true
+		}
+	}
+	if len(tables) == 0 {
+		return nil
+	}
+	_, err := conn.Exec(ctx, move.HoldTablesSQL(slices.Sorted(maps.Keys(tables))...))
 	return err
 }
 

@@ -281,6 +281,16 @@ func TestSuperseded(t *testing.T) {
 			if err := write(newOwner, 3); err != nil {
 				t.Errorf("write by the current owner: %v", err)
 			}
+			// Through this view, the row would reach a table that the view's creator may only read.
+			run(t, b.to, "RENAME TABLE shop.item TO shop.other",
+				"CREATE SQL SECURITY INVOKER VIEW shop.item AS SELECT * FROM shop.other")
+			if err := write(newOwner, 5); err == nil {
+				t.Error("wrote through a view in the place of the table")
+			}
+			if exists, err := applier.TableExists(t.Context(), b.to, "shop", "item"); !exists || err != nil {
+				t.Errorf("the view exists: %v, %v", exists, err)
+			}
+			run(t, b.to, "DROP VIEW shop.item", "RENAME TABLE shop.other TO shop.item")
 			run(t, b.to, move.DropStreamSQL("s"))
 			if err := write(newOwner, 4); !errors.Is(err, applier.ErrSuperseded) {
 				t.Errorf("write to a removed stream: %v", err)

@@ -144,7 +144,7 @@ func (s Search) mariaDBMetadataLock(ctx context.Context, waiter process) heldLoc
 // table or view. Such a request makes every new reader wait, which this read refuses to do.
 func (s Search) hasExclusiveRequest(ctx context.Context, database, table string) bool {
 	_, err := s.Query(ctx, "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM "+
-		value.Ident(database)+"."+value.Ident(table)+" LIMIT 0")
+		value.Ident(database)+"."+value.Ident(table)+move.NoView+" LIMIT 0")
 	return errno.Is(err, errno.LockWaitTimeout)
 }
 

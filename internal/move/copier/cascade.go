@@ -348,6 +348,9 @@ func (x cascade) applyWhere(s move.Session, where string, depth int) error {
 	if x.foreign {
 		return nil
 	}
+	if _, err := s.Exec(move.HoldTablesSQL(x.target.String())); err != nil {
+		return err
+	}
 	_, err := s.Exec(sql + " WHERE " + where)
 	return err
 }
@@ -386,7 +389,7 @@ func (x cascade) descend(s move.Session, t *move.Table, where string, visit func
 func eachPage(s move.Session, columns move.ColumnSet, t *move.Table, where string, visit func([]move.Key) error) error {
 	for offset := 0; ; offset += cascadePageRows {
 		var page []move.Key
-		err := s.Query("SELECT DISTINCT "+columns.Select()+" FROM "+t.String()+" WHERE "+where+" ORDER BY "+
+		err := s.Query("SELECT DISTINCT "+columns.Select()+" FROM "+t.String()+move.NoView+" WHERE "+where+" ORDER BY "+
 			columns.Select()+" LIMIT "+strconv.Itoa(offset)+", "+strconv.Itoa(cascadePageRows),
 			func(row [][]byte) error {
 				page = append(page, columns.FromText(row))

@@ -210,7 +210,8 @@ func (c *copier) removeOrphansOf(
 		if err := eachPage(s, l.columns, l.target, where, func(keys []move.Key) (err error) {
 			for i := 0; err == nil && i < len(keys) && len(x.old) < maxOwnedValues; i++ {
 				found := false
-				err = source.Query("SELECT 1 FROM "+l.child.String()+" WHERE "+l.columns.In(keys[i])+" LIMIT 1",
+				err = source.Query("SELECT 1 FROM "+l.child.String()+move.NoView+
+					" WHERE "+l.columns.In(keys[i])+" LIMIT 1",
 					func([][]byte) error { found = true; return nil })
 				if !found {
 					x.old = append(x.old, keys[i])

@@ -35,7 +35,8 @@ func (o *Owner) conditions(s move.Session, t *move.Table, where string) (out []s
 		return []string{where}, false, nil
 	}
 	var values []move.Key
-	err = s.Query("SELECT "+columns.Select()+", "+o.Placement.Select()+" FROM "+t.String()+" WHERE "+where,
+	err = s.Query("SELECT "+columns.Select()+", "+o.Placement.Select()+" FROM "+t.String()+move.NoView+
+		" WHERE "+where,
 		func(row [][]byte) error {
 			id, ok, err := o.Placement.KeyspaceIDFromText(row, scratch)
 			if err != nil || !ok || !o.Range.Contains(id) {

@@ -236,7 +236,7 @@ func lockEmptyPartitions(
 		return err
 	}
 	_, rows, err := conn.QueryAll(ctx,
-		"SELECT 1 FROM "+t.String()+" PARTITION ("+move.IdentList(partitions)+") LIMIT 1")
+		"SELECT 1 FROM "+t.String()+" PARTITION ("+move.IdentList(partitions)+")"+move.NoView+" LIMIT 1")
 	if len(rows) > 0 {
 		return errOtherPartitions
 	}

@@ -76,7 +76,7 @@ func (s *scan) withoutIdenticalParent(ctx context.Context, shard int, rows []row
 		}
 		// The parent's columns need not be unique.
 		_, parents, err := conn.QueryAll(ctx, "SELECT DISTINCT "+s.parentColumns.Select()+" FROM "+
-			value.Ident(s.parent.Name)+" WHERE "+s.parentColumns.In(values...))
+			value.Ident(s.parent.Name)+move.NoView+" WHERE "+s.parentColumns.In(values...))
 		if err != nil {
 			return nil, err
 		}
@@ -126,7 +126,8 @@ func (s *scan) confirmOnce(ctx context.Context, suspects []row) (orphans []Orpha
 			return nil, err
 		}
 	}
-	sql := "SELECT DISTINCT " + s.columns.Select() + " FROM " + s.child.String() + " WHERE " + s.columns.In(missing...)
+	sql := "SELECT DISTINCT " + s.columns.Select() + " FROM " + s.child.String() + move.NoView +
+		" WHERE " + s.columns.In(missing...)
 	if s.child.HasKey() {
 		identity, err := s.child.ColumnSet(s.child.KeyColumns()...)
 		if err != nil {
@@ -156,7 +157,7 @@ func (s *scan) lockParents(ctx context.Context, shard int, values []move.Key) (m
 	queries := make([]string, len(values))
 	for i, v := range values {
 		queries[i] = fmt.Sprintf("(SELECT %d FROM %s WHERE %s LIMIT 1%s)",
-			i, value.Ident(s.parent.Name), s.parentColumns.In(v), shareLock)
+			i, value.Ident(s.parent.Name)+move.NoView, s.parentColumns.In(v), shareLock)
 	}
 	rows, err := conn.lock(ctx, strings.Join(queries, " UNION ALL "))
 	if err != nil {

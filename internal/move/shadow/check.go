@@ -257,7 +257,7 @@ func checkNumbering(ctx context.Context, conn *client.Conn, c Change, p *plan) e
 		return nil
 	}
 	// A new value must exceed those of all other rows, including the ones that are written later.
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+p.source.String()+" s WHERE "+p.needsNumber()+" LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+aliased(p.source, "s")+" WHERE "+p.needsNumber()+" LIMIT 1")
 	if len(rows) > 0 {
 		return needsBlock("rows with NULL or 0 in column " + column.Name + " need new values")
 	}

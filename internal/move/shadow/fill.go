@@ -51,7 +51,7 @@ func (c *Cutover) TakeCensus(ctx context.Context, swapped bool) (out Census, _ e
 		}
 	}
 	out.Highest = max(out.Highest, first-1)
-	out.Unnumbered, err = c.queryNumber(ctx, "SELECT COUNT(*) FROM "+p.source.String()+" s WHERE "+unnumbered)
+	out.Unnumbered, err = c.queryNumber(ctx, "SELECT COUNT(*) FROM "+aliased(p.source, "s")+" WHERE "+unnumbered)
 	return out, err
 }
 
@@ -68,7 +68,7 @@ func (c *Cutover) firstValue() (uint64, error) {
 // highest returns the largest positive number in a column, which need not have an integer type.
 func (c *Cutover) highest(ctx context.Context, t *table, column string) (uint64, error) {
 	return c.queryNumber(ctx, "SELECT CAST(GREATEST(COALESCE(MAX(CAST("+value.Ident(column)+
-		" AS DECIMAL(20))), 0), 0) AS UNSIGNED) FROM "+t.String())
+		" AS DECIMAL(20))), 0), 0) AS UNSIGNED) FROM "+t.String()+move.NoView)
 }
 
 func (c *Cutover) queryNumber(ctx context.Context, sql string) (uint64, error) {
@@ -144,7 +144,7 @@ func (c *Cutover) copyAll(ctx context.Context, p *plan) (err error) {
 		// The session goes on to run other statements, which expect its usual settings.
 		err = cmp.Or(err, c.Conn.ExecAll(ctx, move.SessionSQL()...))
 	}()
-	_, err = c.Conn.Exec(ctx, p.insertSQL("TRUE", false)+p.numberingOrder(c.GetNumbering()))
+	err = c.insertAll(ctx, p)
 	if isRejection(err) {
 		return p.asPlain(ctx, c.Conn, c.Change, p.explain(ctx, c.Conn, c.Change, "TRUE", err))
 	}
@@ -154,7 +154,7 @@ func (c *Cutover) copyAll(ctx context.Context, p *plan) (err error) {
 	for _, k := range p.gained {
 		parentJoin, isOrphan := p.orphans(k, p.target)
 		_, rows, err := c.Conn.QueryAll(ctx,
-			"SELECT 1 FROM "+p.target.String()+" t"+parentJoin+" WHERE "+isOrphan+" LIMIT 1")
+			"SELECT 1 FROM "+aliased(p.target, "t")+parentJoin+" WHERE "+isOrphan+" LIMIT 1")
 		if err != nil {
 			return err
 		}
@@ -209,4 +209,18 @@ func (c *Cutover) setCounter(ctx context.Context, next uint64) error {
 func (c *Cutover) Filled(ctx context.Context) (bool, error) {
 	d, err := c.loadDependents(ctx)
 	return d != nil && d.Filled, err
+}
+
+// insertAll copies all rows with one statement, in a transaction that holds the target.
+func (c *Cutover) insertAll(ctx context.Context, p *plan) error {
+	if err := c.Conn.ExecAll(ctx, "BEGIN", move.HoldTablesSQL(p.target.String())); err != nil {
+		_, _ = c.Conn.Exec(ctx, "ROLLBACK") // closing the connection has the same effect
+		return err
+	}
+	if _, err := c.Conn.Exec(ctx, p.insertSQL("TRUE", false)+p.numberingOrder(c.GetNumbering())); err != nil {
+		_, _ = c.Conn.Exec(ctx, "ROLLBACK")
+		return err
+	}
+	_, err := c.Conn.Exec(ctx, "COMMIT")
+	return err
 }

@@ -85,7 +85,7 @@ func (p *plan) createKeptSQL() (statements []string) {
 	}
 	return append(statements, p.createTemporarySQL(atSwapTable, "s", sourceColumns(p.lossy)),
 		"CREATE TEMPORARY TABLE "+p.temporary(snapshotTable)+" ENGINE = InnoDB SELECT "+p.copiedFromSource()+
-			" FROM "+p.source.String()+" s LIMIT 0")
+			" FROM "+aliased(p.source, "s")+" LIMIT 0")
 }
 
 func (p *plan) copiedFromSource() string {

@@ -167,10 +167,10 @@ func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry
 // target still has the old values, and the source has the new ones.
 func (x *parent) childrenSQL(p *plan, e entry) string {
 	if e.updated {
-		return "SELECT " + p.sourceKey() + " FROM " + p.source.String() + " s WHERE " +
+		return "SELECT " + p.sourceKey() + " FROM " + aliased(p.source, "s") + " WHERE " +
 			join(x.columns, " AND ", func(i int, c pair) string { return c.from.lookup("s", e.key[i]) })
 	}
-	return "SELECT " + p.targetKey() + " FROM " + p.target.String() + " t WHERE " +
+	return "SELECT " + p.targetKey() + " FROM " + aliased(p.target, "t") + " WHERE " +
 		join(x.columns, " AND ", func(i int, c pair) string { return c.to.lookup("t", e.key[i]) })
 }
 
@@ -213,7 +213,7 @@ func (s *stream) childrenOfRemoved(ctx context.Context, keys []move.Key) (childr
 				})
 			})
 			found, err := s.queryKeys(ctx, s.conn,
-				"SELECT "+p.targetKey()+" FROM "+p.target.String()+" t WHERE "+refersToRemoved)
+				"SELECT "+p.targetKey()+" FROM "+aliased(p.target, "t")+" WHERE "+refersToRemoved)
 			if err != nil {
 				return nil, err
 			}
@@ -243,7 +243,8 @@ func (p *plan) orphans(k foreignKey, self *table) (parentJoin, condition string)
 		return "p." + value.Ident(referenced[i]) + " = " + child(name)
 	})
 	hasValues := join(k.Columns, " AND ", func(_ int, name string) string { return child(name) + " IS NOT NULL" })
-	return " LEFT JOIN " + parent + " p ON " + on, hasValues + " AND p." + value.Ident(referenced[0]) + " IS NULL"
+	return " LEFT JOIN " + parent + " p" + move.NoView + " ON " + on,
+		hasValues + " AND p." + value.Ident(referenced[0]) + " IS NULL"
 }
 
 // checkParents returns the error for a row that violates a gained key, among the source's rows

@@ -79,7 +79,8 @@ func HasRows(ctx context.Context, conn *client.Conn, c Change) (bool, error) {
 
 // HasMoreRows reports whether the table has more than n rows on this server.
 func HasMoreRows(ctx context.Context, conn *client.Conn, c Change, n int) (bool, error) {
-	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM %s LIMIT 1 OFFSET %d", c.qualified(c.GetTable()), n))
+	_, rows, err := conn.QueryAll(ctx,
+		fmt.Sprintf("SELECT 1 FROM %s LIMIT 1 OFFSET %d", c.qualified(c.GetTable())+move.NoView, n))
 	return len(rows) > 0, err
 }
 

@@ -289,9 +289,12 @@ func join[T any](items []T, separator string, format func(int, T) string) string
 	return strings.Join(parts, separator)
 }
 
+// aliased returns a table for a FROM clause that forces no index.
+func aliased(t *table, alias string) string { return t.String() + " " + alias + move.NoView }
+
 func (p *plan) fromSource() string {
 	if p.sourceIndex == "" {
-		return " FROM " + p.source.String() + " s"
+		return " FROM " + aliased(p.source, "s")
 	}
 	return " FROM " + p.source.String() + " s FORCE INDEX (" + value.Ident(p.sourceIndex) + ")"
 }
@@ -459,8 +462,8 @@ func (p *plan) createTemporarySQL(name, side string, columns []*column) string {
 	return "CREATE TEMPORARY TABLE " + p.temporary(name) + " (PRIMARY KEY (" + p.keyAliases() +
 		")) ENGINE = InnoDB SELECT " +
 		join(p.key, ", ", func(i int, k pair) string { return k.from.in("s") + " AS " + keyAlias(i) }) + ", " +
-		join(columns, ", ", func(_ int, c *column) string { return c.in(side) }) + " FROM " + p.source.String() +
-		" s, " + p.target.String() + " t LIMIT 0"
+		join(columns, ", ", func(_ int, c *column) string { return c.in(side) }) + " FROM " +
+		aliased(p.source, "s") + ", " + aliased(p.target, "t") + " LIMIT 0"
 }
 
 // fillTemporary returns the start of a statement that inserts keys and columns, up to the key's

@@ -179,8 +179,8 @@ func (s *stream) differing(ctx context.Context, conn *client.Conn, condition str
 // extra returns the keys of the selected target rows that the source lacks.
 func (s *stream) extra(ctx context.Context, conn *client.Conn, condition string) ([]move.Key, error) {
 	p := s.plan
-	return s.queryKeys(ctx, conn, "SELECT "+p.targetKey()+" FROM "+p.target.String()+" t LEFT JOIN "+
-		p.source.String()+" s ON "+p.findSource()+" WHERE "+condition+" AND "+p.key[0].from.in("s")+" IS NULL")
+	return s.queryKeys(ctx, conn, "SELECT "+p.targetKey()+" FROM "+aliased(p.target, "t")+" LEFT JOIN "+
+		aliased(p.source, "s")+" ON "+p.findSource()+" WHERE "+condition+" AND "+p.key[0].from.in("s")+" IS NULL")
 }
 
 // verifyChunks compares the next chunks. Rows differ if their changes are still pending, or if a

@@ -34,7 +34,9 @@ func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() erro
 	case len(owner) == 0:
 		err = applier.ErrSuperseded
 	default:
-		err = fn()
+		if _, err = conn.Exec(ctx, s.holdTablesSQL()); err == nil {
+			err = fn()
+		}
 	}
 	if err != nil {
 		_, _ = conn.Exec(ctx, "ROLLBACK") // closing the connection has the same effect
@@ -46,6 +48,15 @@ func (s *stream) transact(ctx context.Context, conn *client.Conn, fn func() erro
 
 // keysPerTransaction limits the rows that one transaction copies again.
 const keysPerTransaction = 10 * maxKeys
+
+// holdTablesSQL returns move.HoldTablesSQL for the tables that the stream writes. Dynamic SQL can
+// replace even those.
+func (s *stream) holdTablesSQL() string {
+	if s.logsStagedRows() {
+		return move.HoldTablesSQL(s.qualified(s.Target()), s.qualified(s.StagingTable()))
+	}
+	return move.HoldTablesSQL(s.qualified(s.Target()))
+}
 
 // recopy replaces the target's rows with the given keys by the source's current rows. It inserts
 // only rows that satisfy the condition copied, because the copy phase has yet to reach the others.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -151,11 +152,11 @@ func literalByTrial(
 ) (literal string, err error) {
 	create := "CREATE TEMPORARY TABLE " + temporary + " (" + trialKey + " INT PRIMARY KEY) SELECT 0 AS " +
 		trialKey + ", "
-	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+" LIMIT 0")
+	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+move.NoView+" LIMIT 0")
 	if errno.Is(err, errno.BadField) {
 		var all string
 		if all, err = allColumns(ctx, conn, table); err == nil {
-			_, err = conn.Exec(ctx, create+all+" FROM "+table+" LIMIT 0")
+			_, err = conn.Exec(ctx, create+all+" FROM "+table+move.NoView+" LIMIT 0")
 		}
 	}
 	if err != nil {
@@ -195,7 +196,7 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 func floatDefaultByTrial(
 	ctx context.Context, conn *client.Conn, table, column, printed string,
 ) (literal string, err error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+" LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+move.NoView+" LIMIT 1")
 	if err != nil || len(rows) == 0 || rows[0][0].IsNull() {
 		return printed, err
 	}

@@ -78,6 +78,9 @@ func RequiredSettings() []Setting {
 		{"binlog_annotate_row_events", "ON", labels, MergedBinlog, AtLogin, mariaDB},
 		// A promoted replica's binlog must have the labels of what it has applied.
 		{"replicate_annotate_row_events", "ON", labels, 0, AtRestart, mariaDB},
+		// A replica would give ALTER ROUTINE to the definer of each new routine. No user's account
+		// may have that privilege on MariaDB; see package routineddl.
+		{"automatic_sp_privileges", "OFF", "the isolation of users", 0, AtOnce, mariaDB},
 		// When the SQL layer enforces foreign keys, a REPLACE of a parent keeps the children on the
 		// primary. MySQL 9.7 replicas delete them, or stop if the key has no cascade.
 		{"innodb_native_foreign_keys", "ON", "keeping replicas equal after a REPLACE", 0, AtRestart, hasKeysInSQL},

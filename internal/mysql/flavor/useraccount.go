@@ -19,6 +19,7 @@ const (
 	OwnerAccount      = AccountPrefix + "owner"
 	CommitAccount     = AccountPrefix + "commit"
 	LookupAccount     = AccountPrefix + "lookup"
+	RoutineAccount    = AccountPrefix + "routine"
 	// RecoveryAccount lacks the prefix, because its sessions must survive a fence.
 	RecoveryAccount = "pelorus_recovery"
 	// ProxyAccountPrefix starts the names of the accounts for replays that call routines. It lacks

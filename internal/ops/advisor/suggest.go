@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -281,7 +282,7 @@ func (a Advisor) addSizes(
 		}
 		// The prefix of the alias keeps this statement out of later proposals.
 		sql := fmt.Sprintf("SELECT CONCAT_WS(' ', %s) FROM (SELECT %s FROM %s LIMIT %d) _plr_sample", counts, items,
-			value.Ident(def.Name), sampledRows)
+			value.Ident(def.Name)+move.NoView, sampledRows)
 		row, err := a.ReadColumn(ctx, p, db.DBName, sql, true)
 		fields := strings.Fields(strings.Join(row, ""))
 		if err != nil || len(fields) != len(columns)+1 {

@@ -674,7 +674,7 @@ func (p *pass) checkAndCount(ctx context.Context, cuts []*backupv1.Cut) error {
 	var found atomic.Uint64
 	if err := p.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
 		for i, t := range p.contents.GetTables() {
-			_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM "+value.Ident(p.staging(i)))
+			_, rows, err := conn.QueryAll(ctx, "SELECT COUNT(*) FROM "+value.Ident(p.staging(i))+move.NoView)
 			if err != nil {
 				return err
 			}

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/indexbuild"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -261,7 +262,7 @@ func (r *partRestore) advanceOwnSequences(
 		var highest int64
 		if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
 			_, rows, err := conn.QueryAll(ctx,
-				"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.GetName()))
+				"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.GetName())+move.NoView)
 			if err != nil {
 				return err
 			}
@@ -275,7 +276,7 @@ func (r *partRestore) advanceOwnSequences(
 		}
 		if err := r.onTargets(ctx, func(ctx context.Context, _ schema.Primary, conn *client.Conn) error {
 			return conn.ExecAll(ctx, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) WHERE id = 0",
-				value.Ident(sequence), highest+1))
+				value.Ident(sequence)+move.NoView, highest+1))
 		}); err != nil {
 			return err
 		}

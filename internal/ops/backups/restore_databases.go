@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
@@ -226,7 +227,7 @@ func (s *restoredServers) hasRowsElsewhere(ctx context.Context, d *topo.Database
 		isTable, err := s.hasTable(ctx, shard, d, "TABLE_TYPE <> 'VIEW' AND TABLE_NAME = "+value.String(table))
 		if err == nil && isTable {
 			err = s.query(ctx, shard, "SELECT 1 FROM (SELECT 1 FROM "+value.Ident(d.DBName)+"."+value.Ident(table)+
-				" LIMIT 1) first_row", func([]string) { found = true })
+				move.NoView+" LIMIT 1) first_row", func([]string) { found = true })
 		}
 		if err != nil {
 			return false, err

@@ -57,7 +57,8 @@ func (s *servers) hasValue(ctx context.Context, t target, shard int, r row) (boo
 	if err != nil {
 		return false, err
 	}
-	rows, err := s.query(ctx, shard, "SELECT 1 FROM "+value.Ident(t.Def.Name)+" WHERE "+condition+" LIMIT 1")
+	rows, err := s.query(ctx, shard,
+		"SELECT 1 FROM "+value.Ident(t.Def.Name)+move.NoView+" WHERE "+condition+" LIMIT 1")
 	return len(rows) > 0, err
 }
 

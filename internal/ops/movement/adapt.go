@@ -451,7 +451,7 @@ func (a TableAdapter) checkUnclaimed(ctx context.Context, s *Sessions, t *reshar
 		if taken && movesWholeDatabases(m) {
 			var rows [][]client.Value
 			_, rows, err = s.Targets[at].QueryAll(ctx,
-				"SELECT 1 FROM "+value.Ident(e.GetDatabase())+"."+value.Ident(t.GetName())+" LIMIT 1")
+				"SELECT 1 FROM "+value.Ident(e.GetDatabase())+"."+value.Ident(t.GetName())+move.NoView+" LIMIT 1")
 			taken = len(rows) > 0
 		}
 		if err != nil {

@@ -425,7 +425,7 @@ func checkReusableTable(ctx context.Context, conn *client.Conn, where string, on
 			"%s has a table %s whose definition differs from the sources; drop it there",
 			where, want.Name)
 	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+onTarget.String()+" LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+onTarget.String()+move.NoView+" LIMIT 1")
 	if err != nil {
 		return err
 	}

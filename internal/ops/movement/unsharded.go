@@ -29,7 +29,7 @@ func TablesWithRows(ctx context.Context, conn *client.Conn, database string, nam
 	for batch := range slices.Chunk(names, tablesPerProbe) {
 		probes := make([]string, len(batch))
 		for i, name := range batch {
-			probes[i] = "EXISTS (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(name) + ")"
+			probes[i] = "EXISTS (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(name) + move.NoView + ")"
 		}
 		_, rows, err := conn.QueryAll(ctx, "SELECT "+strings.Join(probes, ", "))
 		if !errno.IsMissingTable(err) && err != nil {

@@ -380,7 +380,7 @@ func (j *job) runTrial(
 	out.needsBlock = shadow.NeedsBlock(out.noCopy) && !s.ForbidsBlocking()
 	if c.GetPlain() && c.Numbering != nil {
 		_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM %s.%s LIMIT 1 OFFSET %d",
-			value.Ident(c.GetDatabase()), value.Ident(c.GetTable()), maxSmallRows))
+			value.Ident(c.GetDatabase()), value.Ident(c.GetTable())+move.NoView, maxSmallRows))
 		out.small = len(rows) == 0
 		return out, err
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -112,8 +113,10 @@ func (k cluster) Connect(
 		conn.Close()
 		return nil, err
 	}
-	key := marker.KeyOf(k.c.App.Secret())
-	return &ddljournal.Conn{Conn: conn, Key: key, Release: func(bool) { conn.Close() }}, nil
+	password := k.c.App.Secret()
+	return &ddljournal.Conn{
+		Conn: conn, Key: marker.KeyOf(password), ProofKey: redo.Key(password), Release: func(bool) { conn.Close() },
+	}, nil
 }
 
 // loginOf returns the server account of a SQL user, or that of schema apply if user is nil.

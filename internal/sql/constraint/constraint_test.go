@@ -131,7 +131,8 @@ func TestCheckDDL(t *testing.T) {
 		script, _, _ := strings.Cut(line, " => ")
 		checkCase(t, lax, "shop", script)
 	}
-	checkCase(t, strict, "main", "CREATE PROCEDURE p() BEGIN EXECUTE s; DELETE FROM a; SELECT * FROM dup; END")
+	checkCase(t, strict, "main", "CREATE PROCEDURE p() BEGIN FLUSH STATUS; DELETE FROM a; SELECT * FROM dup; END")
+	checkCase(t, strict, "main", "CREATE PROCEDURE p() EXECUTE s => copies")
 	checkCase(t, strict, "main", "CREATE PROCEDURE p() DELETE FROM dup => copies")
 	checkCase(t, testSchema(t, `"foreign_key_mode": 1,`), "shop",
 		"CREATE TABLE t (id INT REFERENCES a (id)) => disallow")

@@ -222,13 +222,21 @@ func (x *code) isOwnDatabase(qualifier string) bool {
 // or a routine.
 func (x *code) opaque(text string) {
 	x.mayWrite(text)
+	what := describeStatement(text)
+	words := parse.Lexemes([]byte(text), x.mode)
+	isDynamic := words.Has("EXECUTE", "PREPARE")
 	if !x.database.Sharded {
+		// It could write the source of a reference table, which would leave the copies behind.
+		if isDynamic && x.database.HasCopies {
+			x.fail(nil, &Fault{
+				Reason: what + " may change only some copies of a reference table",
+				Fix:    "run that code in the application",
+			})
+		}
 		return
 	}
-	what := describeStatement(text)
 	x.requireHome(needsOtherShards(what))
-	words := parse.Lexemes([]byte(text), x.mode)
-	if words.Has("EXECUTE", "PREPARE") {
+	if isDynamic {
 		x.unknownTables(what)
 	}
 	for i, word := range words {

@@ -133,7 +133,7 @@ func (j *job) checkTarget(ctx context.Context, db *movement.Database, m *reshard
 			var rows [][]client.Value
 			if exists {
 				_, rows, err = conn.QueryAll(ctx,
-					"SELECT 1 FROM "+value.Ident(db.DBName)+"."+value.Ident(name)+" LIMIT 1")
+					"SELECT 1 FROM "+value.Ident(db.DBName)+"."+value.Ident(name)+move.NoView+" LIMIT 1")
 			}
 			if err != nil {
 				return err

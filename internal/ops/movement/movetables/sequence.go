@@ -69,10 +69,10 @@ func (j *job) advanceSequences(
 			if execute {
 				// GREATEST never moves the sequence back, so repeating the statement is harmless.
 				_, err = conn.Exec(ctx, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) WHERE id = 0",
-					table, maxIDs[i]+1))
+					table+move.NoView, maxIDs[i]+1))
 				return err
 			}
-			_, rows, err := conn.QueryAll(ctx, "SELECT next_id FROM "+table+" WHERE id = 0")
+			_, rows, err := conn.QueryAll(ctx, "SELECT next_id FROM "+table+move.NoView+" WHERE id = 0")
 			if err == nil && len(rows) != 1 {
 				err = run.Refused("no row with id 0; run INSERT INTO %s (id, next_id, cache) VALUES (0, 1, 1000)",
 					c.autoInc.Sequence)
@@ -155,7 +155,7 @@ func (j *job) readMaxIDs(
 			}
 			for i, c := range list {
 				_, rows, err := conn.QueryAll(ctx, "SELECT GREATEST(COALESCE(MAX("+value.Ident(c.autoInc.Column)+
-					"), 0), 0) FROM "+value.Ident(database)+"."+value.Ident(c.name))
+					"), 0), 0) FROM "+value.Ident(database)+"."+value.Ident(c.name)+move.NoView)
 				if err != nil {
 					return err
 				}

@@ -77,7 +77,8 @@ func (c *checkpoint) describe(d diff.Difference) string {
 
 // checkEmpty reports the rows of an unsharded table that belongs on another shard, as one finding.
 func (v *shardCheck) checkEmpty(ctx context.Context, t *move.Table) error {
-	_, rows, err := v.primary.QueryAll(ctx, "SELECT 1 FROM "+value.Ident(t.Database)+"."+value.Ident(t.Name)+" LIMIT 1")
+	_, rows, err := v.primary.QueryAll(ctx,
+		"SELECT 1 FROM "+value.Ident(t.Database)+"."+value.Ident(t.Name)+move.NoView+" LIMIT 1")
 	if err != nil || len(rows) == 0 {
 		return err
 	}
