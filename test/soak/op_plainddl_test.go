@@ -18,8 +18,8 @@ func (operations) PlainDDL() operation {
 		table, renamed := s.uniqueName(scratch), s.uniqueName(scratch)
 		placement := pick(s.rng, "(id)", "(id)", "(n)", "REFERENCE", "NONE")
 		s.moment(func() {
-			// If the merged binlog believed this imitation of a marker, it would omit the statement,
-			// and the table's rows would stop the outside replica.
+			// If the merged binlog believed this imitation of a marker, it would omit the
+			// statement, and the table's rows would stop the outside replica.
 			const imitation = "/* pelorus:related x */ "
 			s.execute(depot, fmt.Sprintf("%sCREATE TABLE IF NOT EXISTS %s (id int PRIMARY KEY, n int) SHARD BY %s",
 				imitation, table, placement))

@@ -36,8 +36,8 @@ const (
 	// halves too large to merge, and InnoDB retries that merge for every purged entry. That makes
 	// updates of an indexed column about a sixth more expensive on both flavors.
 	fillFactor = 93
-	// logWriterCPUs is the number of processors from which InnoDB's dedicated log writer threads pay
-	// for their context switches. It is the threshold of MySQL 9.5 for a server with a binlog.
+	// logWriterCPUs is the number of processors from which InnoDB's dedicated log writer threads
+	// pay for their context switches. It is the threshold of MySQL 9.5 for a server with a binlog.
 	logWriterCPUs = 32
 )
 

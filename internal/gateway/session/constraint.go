@@ -59,7 +59,7 @@ func (s *Session) substituteEngine(st *statement) error {
 	if x.Temporary && !s.shared.MariaDB {
 		return nil
 	}
-	substitution, err := ddl.WithInnoDB(st.sql, x)
+	substitution, err := ddl.WithInnoDB(st.sql, x, s.back.Mode)
 	if substitution == nil {
 		return err
 	}

@@ -347,7 +347,7 @@ func (s *script) substituteEngine() error {
 	if x == nil {
 		return nil
 	}
-	substitution, err := ddl.WithInnoDB(sql, x)
+	substitution, err := ddl.WithInnoDB(sql, x, s.mode)
 	if substitution != nil {
 		s.batch.statements[s.next] = string(substitution.SQL)
 		s.warnings = append(s.warnings, substitution.Warning.Error())

@@ -24,7 +24,14 @@ type Substitution struct {
 // WithInnoDB replaces the storage engines that x, the tree of sql, names. It returns nil if x names
 // only InnoDB. It refuses an engine that does more than store rows, such as MERGE or BLACKHOLE,
 // because an InnoDB table would give other results.
-func WithInnoDB(sql []byte, x *parse.DDLStmt) (*Substitution, error) {
+//
+// On MariaDB it also replaces the engines in the body of stored code. The server enforces InnoDB
+// even for temporary tables there, and code that was created under NO_ENGINE_SUBSTITUTION, as that
+// of a dump usually was, would fail when it is called.
+func WithInnoDB(sql []byte, x *parse.DDLStmt, mode parse.Mode) (*Substitution, error) {
+	if x.Stored != nil && mode.MariaDB {
+		return bodyWithInnoDB(sql, x.Stored.Body, mode)
+	}
 	options := slices.Concat(x.TableOptions(), x.Options)
 	for _, partition := range x.Partitions() {
 		options = append(options, partition.Options...)
@@ -58,4 +65,37 @@ func WithInnoDB(sql []byte, x *parse.DDLStmt) (*Substitution, error) {
 		SQL:     edits.Apply(nil, sql),
 		Warning: errcode.New(errcode.Unsupported, "storage engine "+replaced, "InnoDB is used instead"),
 	}, nil
+}
+
+// bodyWithInnoDB is WithInnoDB for the statements on tables in the body of stored code. It leaves
+// those alone that it cannot parse.
+func bodyWithInnoDB(sql []byte, body parse.Span, mode parse.Mode) (*Substitution, error) {
+	var edits parse.Edits
+	var warning error
+	for rest := parse.Lexemes(sql, mode).Within(body); !rest.Empty(); {
+		if !rest.Is("CREATE", "ALTER") {
+			rest.Next()
+			continue
+		}
+		tokens := rest.Until(";")
+		span := parse.Span{Start: tokens[0].Start, End: tokens[len(tokens)-1].End}
+		statement := sql[span.Start:span.End]
+		tree, err := parse.Parse(statement, mode)
+		x := Of(tree)
+		if err != nil || x == nil || x.Stored != nil {
+			continue
+		}
+		inner, err := WithInnoDB(statement, x, mode)
+		if err != nil {
+			return nil, err
+		}
+		if inner != nil {
+			edits.Replace(span, string(inner.SQL))
+			warning = inner.Warning
+		}
+	}
+	if warning == nil {
+		return nil, nil
+	}
+	return &Substitution{SQL: edits.Apply(nil, sql), Warning: warning}, nil
 }

@@ -18,6 +18,10 @@ func TestWithInnoDB(t *testing.T) {
 		"CREATE TABLE t (a INT) PARTITION BY HASH (a) (PARTITION p STORAGE ENGINE = {Aria|InnoDB})",
 		"ALTER TABLE t ADD b INT, ENGINE = {MyISAM|InnoDB}",
 		"SET STATEMENT sql_mode = '' FOR CREATE SEQUENCE s ENGINE = {MyISAM|InnoDB}",
+		"CREATE PROCEDURE p(n INT) BEGIN SELECT engine = memory FROM cars; " +
+			"IF n THEN CREATE TEMPORARY TABLE u ENGINE={MEMORY|InnoDB} SELECT n; END IF; " +
+			"ALTER TABLE u ENGINE = {MyISAM|InnoDB}; END",
+		"CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO CREATE TABLE u (a INT) ENGINE {Aria|InnoDB}",
 		"CREATE TABLE t (a INT) ENGINE = MERGE UNION = (u) refused",
 		"ALTER TABLE t ENGINE = BLACKHOLE refused",
 	} {
@@ -31,11 +35,12 @@ func TestWithInnoDB(t *testing.T) {
 			sent += before
 			want += after
 		}
-		tree, err := parse.Parse([]byte(sent), ModeOf("", "10.11.6-MariaDB"))
+		mode := ModeOf("", "10.11.6-MariaDB")
+		tree, err := parse.Parse([]byte(sent), mode)
 		if err != nil {
 			t.Fatalf("%s: %v", sent, err)
 		}
-		s, err := WithInnoDB([]byte(sent), Of(tree))
+		s, err := WithInnoDB([]byte(sent), Of(tree), mode)
 		got := sent
 		if s != nil {
 			got = string(s.SQL)

@@ -230,11 +230,17 @@ func instantUsedUp(f *fixture) {
 	statements := []string{"ALTER TABLE t ADD FULLTEXT x (note)", "ALTER TABLE t DROP INDEX x"}
 	if f.Flavor == servers.MySQL {
 		statements = nil
-		for i := range 255 {
+		// MySQL 9.1 has raised the limit of row versions.
+		versions := 255
+		if strings.HasPrefix(f.text("SELECT VERSION()"), "8.") {
+			versions = 64
+		}
+		for i := range versions {
 			statements = append(statements,
 				fmt.Sprintf("ALTER TABLE t ADD x%d int, DROP x%d, ALGORITHM = INSTANT", i+1, i))
 		}
-		statements[0], statements[254] = "ALTER TABLE t ADD x1 int", "ALTER TABLE t DROP x254"
+		statements[0] = "ALTER TABLE t ADD x1 int"
+		statements[versions-1] = fmt.Sprint("ALTER TABLE t DROP x", versions-1)
 	}
 	for _, s := range statements {
 		if _, err := conn.ExecContext(f.t.Context(), s); err != nil {

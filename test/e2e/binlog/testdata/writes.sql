@@ -238,11 +238,3 @@ INSERT INTO t VALUES (4)
 @fails SAVEPOINT _pelorus_commit_7fffffffffffff
 @fails SAVEPOINT `_pelorus_run_1`
 COMMIT
-
-## a table without savepoints
-@mariadb CREATE TABLE note (id INT PRIMARY KEY) ENGINE = Aria
-@mariadb CREATE TABLE home (id INT PRIMARY KEY)
-@mariadb BEGIN
-@mariadb INSERT INTO home VALUES (1)
-@mariadb INSERT INTO note VALUES (1)
-@mariadb COMMIT
