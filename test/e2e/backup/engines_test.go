@@ -140,6 +140,11 @@ func TestOnlyInnoDB(t *testing.T) {
 			"WHERE table_schema = 'shop'"
 		f.expect("shop", engines, "InnoDB")
 
+		// A dump creates its routines under this mode, with which MariaDB would not substitute.
+		f.exec(db, "SET sql_mode = 'NO_ENGINE_SUBSTITUTION'",
+			"CREATE PROCEDURE dumped() CREATE TEMPORARY TABLE heap (n INT) ENGINE = MEMORY", "CALL dumped()",
+			"DROP PROCEDURE dumped", "SET sql_mode = DEFAULT")
+
 		// MariaDB does not enforce the engine of a partition.
 		const partitioned = "/*M! PARTITION BY HASH (n) (PARTITION p ENGINE = MyISAM) */"
 		f.exec(db, "CREATE PROCEDURE creates() BEGIN CREATE TEMPORARY TABLE scratch (n INT) ENGINE = MEMORY; "+

@@ -232,7 +232,10 @@ func instantUsedUp(f *fixture) {
 		statements = nil
 		// MySQL 9.1 has raised the limit of row versions.
 		versions := 255
-		if strings.HasPrefix(f.text("SELECT VERSION()"), "8.") {
+		switch version, err := f.onShard("80-", "SELECT VERSION()"); {
+		case err != nil:
+			f.t.Fatal(err)
+		case strings.HasPrefix(version, "8."):
 			versions = 64
 		}
 		for i := range versions {
