@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 )
@@ -130,11 +131,12 @@ func (s *Service) normalize(
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errFile, err)
 	}
-	for _, st := range statements {
+	for i, st := range statements {
 		// The server would call such a function when admin describes the file's views.
 		if err := routineddl.Check([]byte(st.SQL), mode); err != nil {
 			return nil, fmt.Errorf("%w: line %d: %w", errFile, st.Line, err)
 		}
+		statements[i].SQL = asApplied(st.SQL, mode)
 	}
 	select {
 	case s.scratch <- struct{}{}:
@@ -169,6 +171,21 @@ func (s *Service) normalize(
 		}
 	}
 	return out, nil
+}
+
+// asApplied returns a statement with the storage engine that "schema apply" would give it. A file
+// that names MyISAM would otherwise never equal the database.
+func asApplied(sql string, mode parse.Mode) string {
+	tree, err := parse.Parse([]byte(sql), mode)
+	x := ddl.Of(tree)
+	if err != nil || x == nil { // the server reports it
+		return sql
+	}
+	// An engine that is refused remains in the result, as a difference that cannot be applied.
+	if substitution, _ := ddl.WithInnoDB([]byte(sql), x, mode); substitution != nil {
+		return string(substitution.SQL)
+	}
+	return sql
 }
 
 func createScratch(ctx context.Context, admin *dba.Conn, fl *flavor.Flavor, account flavor.Account) error {

@@ -161,7 +161,7 @@ func (r *review) checkObjects(ctx context.Context, part *reshardv1.Movement, pla
 			"run GRANT SYSTEM_USER ON *.* TO the dba account of the credentials file on the source server"))
 	}
 	find := r.Finder(shardCount(part))
-	errs = append(errs, checkFunctions(ctx, find, part, plan))
+	errs = append(errs, checkStoredCode(ctx, find, part, plan, move.Imports(r.whole)))
 	existing := map[stored.ID]bool{}
 	// The workflow has created everything that a further database has on the targets.
 	concernsObjects := len(plan.Objects) > 0 || plan.sourceHasSequences() || move.Reshards(part)
