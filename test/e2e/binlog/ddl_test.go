@@ -185,6 +185,7 @@ func (l ddlLog) databases() {
 	_, err := l.DB("").ExecContext(l.t.Context(), "CREATE DATABASE shop")
 	l.must(err)
 	l.expect("CREATE DATABASE `shop`")
+	l.exec("USE shop") // as on one server, the session has lost its default database
 }
 
 // backlog lets the merge find all statements at once, when the topology no longer describes them.
