@@ -133,7 +133,7 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 	runOrRefuse(t, b.dial(t, "main"), `CREATE PROCEDURE any_text() `+dynamic+` => copies of a reference table`)
 	if small.IsMariaDB() {
 		runOrRefuse(t, small, `CREATE FUNCTION f() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER
-			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1
+			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1 => INVOKER
 			CREATE FUNCTION g() RETURNS INT DETERMINISTIC RETURN 1
 			ALTER FUNCTION g SQL SECURITY INVOKER => INVOKER`)
 	}
@@ -166,6 +166,17 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		DROP PROCEDURE IF EXISTS missing`)
 	runOrRefuse(t, b.dial(t, "mine"),
 		`CREATE FUNCTION bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER`)
+
+	// The server evaluates the interval while it parses the routine, if the session has used the
+	// function before. The account that parses must not be able to call it.
+	parser := b.login(t, "coder", "mine")
+	runOrRefuse(t, parser, `CREATE TEMPORARY TABLE keeps_connection (a INT)
+		CREATE FUNCTION days() RETURNS INT RETURN 1
+		SELECT days()
+		CREATE PROCEDURE parsed() CREATE TABLE x (a INT) WITH SYSTEM VERSIONING `+
+		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => 1370
+		CALL run(CONCAT('set na', 'mes gbk'))
+		DROP FUNCTION days => 1370`)
 
 	const definer = "SELECT DISTINCT definer LIKE 'plr_u_coder%', routine_comment FROM information_schema.routines " +
 		"WHERE routine_name = 'again' AND routine_schema = "

@@ -1,7 +1,7 @@
 // Package routineddl creates, alters and drops the routines of users on MariaDB.
 //
-// MariaDB calls a DETERMINISTIC function while it creates or describes a view that uses it. With
-// SQL SECURITY INVOKER, the function then has the privileges of a gateway, an agent or a replica's
+// MariaDB calls functions while it parses some DDL, and while it creates or describes a view. With
+// SQL SECURITY INVOKER, a function then has the privileges of a gateway, an agent or a replica's
 // applier, so no such function may exist. Dynamic SQL could create one without a gateway seeing it.
 // The server accounts of users therefore lack CREATE ROUTINE and ALTER ROUTINE. Their statements go
 // through Procedure instead, which requires a proof that Call has checked them. MySQL needs none of
@@ -17,6 +17,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -76,36 +77,23 @@ func Needs(x *parse.DDLStmt) grant.Privilege {
 	return grant.CreateRoutine
 }
 
-// Check refuses a statement that may give a DETERMINISTIC function SQL SECURITY INVOKER on MariaDB.
+// Check refuses a statement that may give a function SQL SECURITY INVOKER on MariaDB.
+//
+// It searches the bytes for the two keywords, and so also refuses a function that has both only in
+// its comments, strings or names. The text can come from an import, in a character set or an
+// sql_mode in which the lexer would take the keywords for a part of a string. No such setting can
+// hide them from this search.
 func Check(sql []byte, mode parse.Mode) error {
 	x := Header(sql, mode)
 	if x == nil || x.Object == "PROCEDURE" {
 		return nil
 	}
-	// The tree has neither the functions of a package nor the syntax of sql_mode ORACLE.
-	tokens := parse.Lexemes(sql, mode)
-	var isInvoker, isDeterministic bool
-	for i := range tokens {
-		isInvoker = isInvoker || tokens[i:].Starts("SECURITY", "INVOKER")
-		isDeterministic = isDeterministic || tokens[i].Word == "DETERMINISTIC" && !isNegated(tokens, i)
-	}
-	// ALTER FUNCTION does not show whether the function is deterministic.
-	mayBeDeterministic := isDeterministic || x.Verb == "ALTER"
-	if isInvoker && mayBeDeterministic {
-		return errcode.New(errcode.Unsupported, "a DETERMINISTIC function with SQL SECURITY INVOKER on MariaDB",
-			"create it with SQL SECURITY DEFINER or as NOT DETERMINISTIC")
-	}
-	// The lexer stops at a text that it does not know, and a server may read on.
-	if !parse.Tokenizes(sql, mode) {
-		return errcode.New(errcode.Unsupported, "a function with an unclosed quote or comment, or an invalid character",
-			"correct its text")
+	upper := bytes.ToUpper(sql)
+	if bytes.Contains(upper, []byte("SECURITY")) && bytes.Contains(upper, []byte("INVOKER")) {
+		return errcode.New(errcode.Unsupported, "a function with SQL SECURITY INVOKER on MariaDB",
+			"use SQL SECURITY DEFINER, and remove the word INVOKER from the function's text")
 	}
 	return nil
-}
-
-// isNegated reports whether the keyword NOT precedes a token. After a dot, that word is a name.
-func isNegated(tokens parse.Cursor, i int) bool {
-	return tokens.At(i-1).Word == "NOT" && tokens.At(i-2).Word != "."
 }
 
 // session has the settings that decide what a text means.
@@ -164,6 +152,11 @@ func mayChangeRoutine(sql []byte, mode parse.Mode) bool {
 func (s session) divide(sql []byte, checkedIn *parse.Mode) (verb string, rest []byte, _ error) {
 	x := Header(sql, s.mode)
 	if x == nil || s.database == "" {
+		return "", nil, nil
+	}
+	// Gateways refuse these settings, but dynamic SQL can make them. The server could then find
+	// another name in the text than the lexer does.
+	if clientcharset.Check(s.charset) != nil || slices.Contains(strings.Split(s.sqlMode, ","), "MSSQL") {
 		return "", nil, nil
 	}
 	// The caller's check of the privileges covers only the default database.

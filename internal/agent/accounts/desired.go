@@ -205,8 +205,8 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 // routineAccount returns the definer of routineddl.Procedure.
 func routineAccount(fl *flavor.Flavor, c credentials.Credentials, d *Desired) *account {
 	a := newAccount(fl, c.DBA.Derive(flavor.RoutineAccount, ""))
-	// It calls no routine, but automatic_sp_privileges would grant it EXECUTE on each new one.
-	const privileges = routineddl.Withheld | grant.Execute
+	// It must not have EXECUTE, because MariaDB calls some functions while it parses a routine.
+	const privileges = routineddl.Withheld
 	a.in = everywhere(privileges)
 	for _, db := range d.Databases {
 		a.grants.on(db, "", privileges)

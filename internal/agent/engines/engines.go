@@ -71,7 +71,7 @@ func Run(ctx context.Context, cfg Config) {
 			switch err := convert(ctx, cfg, t); {
 			case err == nil:
 				cfg.Log.Warn("table_converted", "database", t.database, "table", t.name, "engine", "InnoDB")
-			case errors.Is(err, errTooLarge), errno.Of(err) != 0 && !errno.IsTransient(err):
+			case errors.Is(err, errUnsafe), errno.Of(err) != 0 && !errno.IsTransient(err):
 				refusedAt[t] = time.Now()
 				cfg.Log.Warn("table_not_converted", "database", t.database, "table", t.name, "error", err,
 					"next", "run ALTER TABLE ... ENGINE=InnoDB, or drop the table")
@@ -89,9 +89,41 @@ func search(ctx context.Context, db *dba.DB) (tables []table, _ error) {
 }
 
 var (
-	errTooLarge   = fmt.Errorf("the table has more than %d MiB", maxBytes>>20)
+	// errUnsafe marks a table that only its owner or an operator should convert.
+	errUnsafe     = errors.New("the agent does not convert the table")
+	errGone       = errors.New("the table has been dropped or converted")
 	errNotPrimary = errors.New("the server is no longer the writable primary")
 )
+
+// checkConvertible returns errUnsafe if a conversion would take long, or could change what a query
+// returns.
+func checkConvertible(ctx context.Context, c *dba.Conn, t table) error {
+	inDatabase := " TABLE_SCHEMA = " + value.String(t.database)
+	isTable := inDatabase + " AND TABLE_NAME = " + value.String(t.name)
+	found, err := c.Query(ctx, fmt.Sprint("SELECT ENGINE, DATA_LENGTH + INDEX_LENGTH > ", maxBytes, ", ",
+		"EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE", isTable, " AND EXTRA LIKE '%STORED%'), ",
+		"EXISTS (SELECT 1 FROM information_schema.TABLES WHERE", inDatabase, " AND ENGINE = 'MRG_MYISAM')",
+		ddl.OtherEnginesSQL, " AND", isTable), 1)
+	if err != nil {
+		return err
+	}
+	if len(found.Rows) == 0 {
+		return errGone
+	}
+	engine := found.Text(0, 0)
+	isLarge, hasStoredColumn, mayBeMerged := found.Text(0, 1) == "1", found.Text(0, 2) == "1", found.Text(0, 3) == "1"
+	switch {
+	case !ddl.OnlyStoresRows(engine):
+		return fmt.Errorf("%w: the engine %s does more than store rows", errUnsafe, engine)
+	case isLarge:
+		return fmt.Errorf("%w: it has more than %d MiB", errUnsafe, maxBytes>>20)
+	case hasStoredColumn:
+		return fmt.Errorf("%w: its stored generated column would be computed again, in another session", errUnsafe)
+	case mayBeMerged:
+		return fmt.Errorf("%w: a MERGE table of its database may depend on it", errUnsafe)
+	}
+	return nil
+}
 
 func convert(ctx context.Context, cfg Config, t table) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -102,15 +134,10 @@ func convert(ctx context.Context, cfg Config, t table) error {
 		if err := c.Exec(ctx, sessionSQL); err != nil {
 			return err
 		}
-		large, err := c.Query(ctx, fmt.Sprint("SELECT 1", ddl.OtherEnginesSQL,
-			" AND TABLE_SCHEMA = ", value.String(t.database), " AND TABLE_NAME = ", value.String(t.name),
-			" AND DATA_LENGTH + INDEX_LENGTH > ", maxBytes), 1)
-		switch {
-		case err != nil:
+		if err := checkConvertible(ctx, c, t); err != nil {
 			return err
-		case len(large.Rows) > 0:
-			return errTooLarge
-		case !cfg.IsWritablePrimary(): // on MariaDB, the account ignores read_only
+		}
+		if !cfg.IsWritablePrimary() { // on MariaDB, the account ignores read_only
 			return errNotPrimary
 		}
 		// InnoDB refuses the row formats of MyISAM and Aria.

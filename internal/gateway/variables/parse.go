@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -27,7 +28,7 @@ func HandshakeNames(id uint16, mariaDB bool) string {
 		flavor = gtid.MariaDB
 	}
 	c, ok := value.CollationByID(flavor, id)
-	if !ok || CheckClientCharset(c.Charset) != nil {
+	if !ok || clientcharset.Check(c.Charset) != nil {
 		return ""
 	}
 	if id == newestUTF8MB4 { // unknown to MySQL 5.7, and the default in later versions
@@ -44,30 +45,9 @@ func CheckHandshakeCharset(id uint16, mariaDB bool) error {
 		flavor = gtid.MariaDB
 	}
 	if c, ok := value.CollationByID(flavor, id); ok {
-		return CheckClientCharset(c.Charset)
+		return clientcharset.Check(c.Charset)
 	}
 	return nil
-}
-
-// CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the
-// default. It rejects character sets in which a multibyte character can contain a quote or
-// backslash byte, because the gateway and the server would disagree on where a string ends. It also
-// rejects anything that is not a known name, because servers accept numbers and other spellings of
-// the unsafe names.
-func CheckClientCharset(charset string) error {
-	switch name := strings.ToLower(strings.Trim(charset, "'\"")); name {
-	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7",
-		"cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
-		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman",
-		"tis620", "eucjpms", "euckr", "gb2312", "ujis":
-		return nil
-	case "big5", "cp932", "gb18030", "gbk", "sjis", "swe7", "ucs2", "utf16", "utf16le", "utf32":
-		return wire.Errorf(errno.WrongVariableValue,
-			"Variable 'character_set_client' can't be set to the value of '%s': "+
-				"the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set", name)
-	default:
-		return wire.Errorf(errno.UnknownCharset, "Unknown character set: '%.64s'", name)
-	}
 }
 
 // NamesClause converts SET NAMES or SET CHARACTER SET into a clause for SetNames.

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -30,7 +31,7 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 	case "NAMES", "CHARACTER SET":
 		next := v.system
 		if len(st.Args) > 0 {
-			if err := CheckClientCharset(st.Args[0]); err != nil {
+			if err := clientcharset.Check(st.Args[0]); err != nil {
 				return err
 			}
 		}
@@ -174,7 +175,7 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		if strings.HasSuffix(value, "'") {
 			value = "'" + rewrite.Unquote(value, v.back.Mode) + "'" // an evaluated value may be a hex literal
 		}
-		if err := CheckClientCharset(value); err != nil {
+		if err := clientcharset.Check(value); err != nil {
 			return err
 		}
 		ch.next.Set(name, value)

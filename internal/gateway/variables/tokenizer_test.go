@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/clientcharset"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -47,7 +48,7 @@ func newTokenOracle(t testing.TB, flavor string) *tokenOracle {
 		t.Fatal(err)
 	}
 	for _, name := range names {
-		if CheckClientCharset(name) == nil {
+		if clientcharset.Check(name) == nil {
 			o.charsets = append(o.charsets, name)
 		}
 	}

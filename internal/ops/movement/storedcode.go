@@ -24,8 +24,8 @@ func checkStoredCode(
 		mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
 		if routineddl.Check(o.GetSql(), mode) != nil {
 			obstacles = append(obstacles, preflight.Obstacle(stored.Describe(o),
-				"it is DETERMINISTIC and has SQL SECURITY INVOKER, so MariaDB would call it for Pelorus' own accounts",
-				"run ALTER FUNCTION with SQL SECURITY DEFINER, or create it again as NOT DETERMINISTIC"))
+				"it has SQL SECURITY INVOKER, so MariaDB could call it with the privileges of Pelorus' own accounts",
+				"create it again with SQL SECURITY DEFINER, and without the word INVOKER"))
 		}
 		if isImport && insistsOnOtherEngine(o, mode) {
 			obstacles = append(obstacles, preflight.Obstacle(stored.Describe(o),

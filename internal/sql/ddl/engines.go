@@ -14,6 +14,12 @@ const OtherEnginesSQL = " FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB
 	"TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED', 'SEQUENCE') AND " +
 	"TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', '_pelorus')"
 
+// OnlyStoresRows reports whether a table of the named engine gives the same results with InnoDB.
+func OnlyStoresRows(engine string) bool {
+	return slices.Contains([]string{"MYISAM", "ARIA", "MARIA", "MEMORY", "HEAP", "CSV", "ARCHIVE"},
+		strings.ToUpper(engine))
+}
+
 // Substitution is a statement in which InnoDB has replaced another storage engine.
 type Substitution struct {
 	SQL []byte
@@ -42,9 +48,9 @@ func WithInnoDB(sql []byte, x *parse.DDLStmt, mode parse.Mode) (*Substitution, e
 		if o.Name != "ENGINE" {
 			continue
 		}
-		switch strings.ToUpper(o.Value) {
-		case "INNODB", "INNOBASE":
-		case "MYISAM", "ARIA", "MARIA", "MEMORY", "HEAP", "CSV", "ARCHIVE":
+		switch engine := strings.ToUpper(o.Value); {
+		case engine == "INNODB", engine == "INNOBASE":
+		case OnlyStoresRows(engine):
 			edits.Replace(o.ValueSpan, "InnoDB")
 			replaced = o.Value
 		default:

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -160,6 +161,18 @@ func TestOnlyInnoDB(t *testing.T) {
 			await(primary, "SELECT engine FROM information_schema.tables WHERE table_name = 'counter_cache'", "MyISAM")
 			return
 		}
+
+		// A conversion would compute the column again in the agent's time zone.
+		f.exec(db, "CREATE PROCEDURE stamps() CREATE TABLE stamped (at TIMESTAMP, "+
+			"shown CHAR(19) AS (CAST(at AS CHAR)) STORED) ENGINE = MyISAM", "CALL stamps()")
+		f.WaitFor("the agent's refusal", func() error {
+			log, err := os.ReadFile(filepath.Join(f.Dir, "logs", "tablet-"+primary.Tablet+".log"))
+			if err == nil && !strings.Contains(string(log), "stored generated column") {
+				return errors.New("it is not in the log")
+			}
+			return err
+		})
+		f.exec(db, "DROP TABLE stamped")
 
 		// InnoDB cannot number the rows of each group, so the agent cannot convert this table.
 		for _, sql := range []string{

@@ -184,8 +184,13 @@ func (c *accountsCluster) definers() {
 		"SET NAMES latin1, sql_mode = 'ANSI_QUOTES'", "CREATE FUNCTION mark() RETURNS TEXT DETERMINISTIC RETURN '\xe9'",
 		`CREATE TRIGGER one BEFORE INSERT ON "n" FOR EACH ROW SET NEW.v = CONCAT(NEW."v", mark())`)
 	c.as("writer", "bank:-80", "CREATE TRIGGER two BEFORE INSERT ON n FOR EACH ROW SET NEW.v = CONCAT(NEW.v, 2)",
-		"DROP FUNCTION tax", "CREATE FUNCTION tax() RETURNS INT READS SQL DATA SQL SECURITY INVOKER "+
-			"RETURN (SELECT COUNT(*) FROM mysql.db)", "SELECT * FROM old")
+		"DROP FUNCTION tax")
+	const tax = "CREATE FUNCTION tax() RETURNS INT READS SQL DATA SQL SECURITY %s RETURN (SELECT COUNT(*) FROM mysql.db)"
+	if c.Flavor == servers.MySQL {
+		c.as("writer", "bank:-80", fmt.Sprintf(tax, "INVOKER"), "SELECT * FROM old")
+	} else { // MariaDB can have no such function
+		c.as("writer", "bank:-80", fmt.Sprintf(tax, "DEFINER"))
+	}
 	c.as("root", "", "CREATE USER leaver", "GRANT ALL ON bank.* TO leaver", "GRANT SHARD_ADMIN ON *.* TO leaver")
 	c.as("leaver", "bank:-80", "CREATE VIEW orphan AS SELECT v FROM n")
 	c.as("root", "", "DROP USER leaver")
