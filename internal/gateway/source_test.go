@@ -54,6 +54,14 @@ func newImportFixture(t *testing.T, flavor, sourceAddr string) *importFixture {
 		INSERT INTO app.note VALUES (1, 'source')
 		CREATE DATABASE private
 		CREATE TABLE private.secret (v INT)`)
+	// In the usual vschema, shop has copies of a table of main. An imported database has none.
+	_, revision, err := b.topo.VSchema(t.Context(), "shop")
+	if err == nil {
+		_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: new(`{"sharded": true}`)}, revision)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	b.addDatabase(t, "side", "main", 0, "")
 	b.addDatabase(t, "app", "shop", homeOnSecondServer, `{"sharded": true, "vindexes": {"hash": {"type": "hash"}},
 		"tables": {"note": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`)

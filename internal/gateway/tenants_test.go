@@ -175,7 +175,7 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		SELECT days()
 		CREATE PROCEDURE parsed() CREATE TABLE x (a INT) WITH SYSTEM VERSIONING `+
 		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => 1370
-		CALL run(CONCAT('set na', 'mes gbk'))
+		BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('set na', 'mes gbk'); END
 		DROP FUNCTION days => 1370`)
 
 	const definer = "SELECT DISTINCT definer LIKE 'plr_u_coder%', routine_comment FROM information_schema.routines " +
