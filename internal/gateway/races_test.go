@@ -31,6 +31,8 @@ func TestKeysHold(t *testing.T) {
 		t.Run("generated values", b.restartGeneratesNewValues)
 		t.Run("moving row", b.findsMovingRow)
 		t.Run("moving row without a unique index", b.scatterFindsMovingRow)
+		t.Run("moving row behind a lookup vindex", b.lookupFindsMovingRow)
+		t.Run("moving row needs an atomic commit", b.moveNeedsAtomicCommit)
 		t.Run("rows that keep moving", b.writesCountEachRowOnce)
 		t.Run("procedures end transactions", b.procedureCannotEndOtherShards)
 		t.Run("unannounced column", b.moveKeepsUnannouncedColumn)
@@ -319,6 +321,70 @@ func (b *fixture) scatterFindsMovingRow(t *testing.T) {
 				t.Errorf("%s (%s): got %q, %v, want %q", test.sql, variant, got, err, test.rows)
 			}
 		}
+	}
+}
+
+// lookupFindsMovingRow moves a row while a statement waits for its row in a non-unique lookup
+// table. The new lookup row sorts before the old one, so that scan misses it.
+func (b *fixture) lookupFindsMovingRow(t *testing.T) {
+	mover, c := b.dial(t, "app"), b.dial(t, "app")
+	mustExec(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	mustExec(t, mover, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+	for _, vindex := range []string{"lookup", "consistent_lookup"} {
+		fill := strings.NewReplacer("#", "duty_"+vindex, "$", vindex).Replace
+		for _, sql := range []string{
+			"CREATE TABLE # (id INT, owner INT, label INT, n INT, PRIMARY KEY (id, owner)) SHARD BY (owner)",
+			"CREATE TABLE #_label (label INT, ksid VARBINARY(16), PRIMARY KEY (label, ksid)) SHARD BY (label)",
+			"ALTER VSCHEMA ON # ADD VINDEX #_idx (label) USING $ WITH owner=#, table=`app.#_label`, from=label, to=ksid",
+		} {
+			mustExec(t, c, fill(sql))
+		}
+		for sql, check := range map[string]string{
+			"UPDATE # SET n = 1 WHERE label = 7":         "SELECT COUNT(*) FROM # WHERE n = 1 => 1",
+			"DELETE FROM # WHERE label = 7":              "SELECT COUNT(*) FROM # => 0",
+			"SELECT n FROM # WHERE label = 7 FOR UPDATE": "SELECT owner FROM # => 1",
+		} {
+			for _, begin := range []string{"DO 0", "BEGIN"} {
+				expectAll(t, mover, fill("DELETE FROM #"), fill("INSERT INTO # VALUES (1, 4, 7, 0)"), "BEGIN",
+					fill("SELECT * FROM #_label WHERE label = 7 FOR UPDATE"))
+				mustExec(t, c, begin)
+				done := make(chan error, 1)
+				go func() { done <- requireRow(t.Context(), c, fill(sql)) }()
+				b.awaitRowLockWait(t, 1)
+				expectAll(t, mover, fill("UPDATE # SET owner = 1 WHERE owner = 4 AND id = 1"), "COMMIT")
+				if err := <-done; err != nil {
+					t.Errorf("%s; %s: %v", begin, fill(sql), err)
+				}
+				expectAll(t, c, "COMMIT", fill(check))
+			}
+		}
+	}
+}
+
+// moveNeedsAtomicCommit tries each kind of move in the sessions whose shards commit in turn.
+func (b *fixture) moveNeedsAtomicCommit(t *testing.T) {
+	expectAll(t, b.dial(t, "app"), "CREATE TABLE guest (id INT PRIMARY KEY, owner INT, n INT) SHARD BY (owner)",
+		"INSERT INTO guest VALUES (1, 1, 0), (2, 4, 0)")
+	for _, setup := range [][]string{
+		{"SET transaction_mode = 'multi'"}, {"SET transaction_mode = 'multi'", "BEGIN"},
+		{"LOCK TABLES guest WRITE"}, {"SET autocommit = 0", "LOCK TABLES guest WRITE"},
+	} {
+		c := b.dial(t, "app")
+		expectAll(t, c, setup...)
+		// Neither a write to both shards nor a new sharding key on the same shard is a move.
+		expectAll(t, c, "UPDATE guest SET n = 1", "UPDATE guest SET owner = 2 WHERE id = 1")
+		for _, sql := range []string{
+			"UPDATE guest SET owner = 4, n = 9 WHERE id = 1", "UPDATE IGNORE guest SET owner = 6, n = 9",
+			"REPLACE INTO guest VALUES (1, 4, 9)",
+			"INSERT INTO guest VALUES (1, 2, 0) ON DUPLICATE KEY UPDATE owner = 4, n = 9",
+		} {
+			if _, err := c.Exec(t.Context(), sql); err == nil || !strings.Contains(err.Error(), "commit atomically") {
+				t.Errorf("%s: %s: got %v, want a refusal", setup, sql, err)
+			}
+		}
+		expectAll(t, c, "COMMIT", "UNLOCK TABLES", "SET autocommit = 1",
+			"SELECT GROUP_CONCAT(id, owner, n ORDER BY id) FROM guest => 121,241",
+			"UPDATE guest SET n = 0", "UPDATE guest SET owner = 1 WHERE id = 1")
 	}
 }
 

@@ -87,9 +87,6 @@ func (b *Backend) commit() error {
 		return b.commitAtomic(writers)
 	}
 	// There is one writer, or the session has given up atomicity. The writers commit in turn.
-	if err := b.countArrivals(writers); err != nil {
-		return err
-	}
 	sortByLastWrite(writers)
 	for i, p := range writers {
 		// A server that is being fenced closes idle connections. Check for that first, because a

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -59,6 +60,16 @@ func (c arrivalCounts) changedSlots(later arrivalCounts) map[string]bool {
 
 // NoteArrival implements dml.Session.
 func (r *Statement) NoteArrival(ref exec.ShardRef, table *vschema.Table, identity [][]byte) error {
+	// If the two shards committed in turn, a crash between the commits would lose or duplicate the
+	// row. It is too late to make the commit atomic, because the earlier writes were not recorded
+	// for a replay. With txn.Single, the write to the second shard fails by itself.
+	switch {
+	case r.b.Tx.locked:
+		return errcode.New(errcode.RowMove, table.String(), "shards do not commit atomically under LOCK TABLES")
+	case r.b.Tx.Mode == txn.Multi:
+		return errcode.New(errcode.RowMove, table.String(),
+			"shards do not commit atomically with transaction_mode = 'multi'")
+	}
 	sh, err := r.shard(ref)
 	if err != nil {
 		return err
@@ -81,22 +92,6 @@ func (t *Txn) countArrivalsSQL(p *ShardSession) string {
 		return ""
 	}
 	return redo.CountArrivals(slices.Collect(maps.Keys(t.arrivals[shardName(p.shard)])))
-}
-
-// countArrivals counts the moved rows of a transaction whose writers commit in turn. It rolls the
-// transaction back if that fails.
-func (b *Backend) countArrivals(writers []*ShardSession) error {
-	for _, p := range writers {
-		sql := b.Tx.countArrivalsSQL(p)
-		if sql == "" {
-			continue
-		}
-		if _, err := p.server.ExecOverflow(b.ctx, []byte(sql)); err != nil {
-			b.Rollback()
-			return errcode.Wrap(errcode.PrepareFailed, err, p.name())
-		}
-	}
-	return nil
 }
 
 // newMoveWatch returns nil unless p locks rows of a sharded table without locking their gaps.

@@ -54,7 +54,8 @@ type Session interface {
 	// or changed its key.
 	NoteRemovedParent()
 	// NoteArrival records that the transaction has moved a row to a shard. identity has values that
-	// the row keeps when it moves.
+	// the row keeps when it moves. It fails with errcode.RowMove if the transaction will not commit
+	// atomically, and the caller must then undo the statement.
 	NoteArrival(sh exec.ShardRef, table *vschema.Table, identity [][]byte) error
 	// HasPrivilegeOn reports whether the user has any privilege on a table.
 	HasPrivilegeOn(database, table string) bool

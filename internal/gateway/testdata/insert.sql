@@ -236,8 +236,11 @@ INSERT INTO t VALUES (1, 1, 1), (2, 4, 2)
 SELECT COUNT(*) FROM s WHERE k = 1
 INSERT INTO t (k, u) VALUES (1 + 1, 3), (6, 4)
 INSERT INTO t VALUES (5, 1, 5), (6, 4, 1)
-REPLACE INTO t VALUES (7, 4, 1)
-UPDATE t SET k = k + 1 ORDER BY id LIMIT 3
+# The shards commit in turn, so no row may move between them.
+@gateway 1235 REPLACE INTO t VALUES (7, 4, 1)
+@gateway 1235 UPDATE t SET k = k + 1 ORDER BY id LIMIT 3
+REPLACE INTO t VALUES (7, 2, 1)
+UPDATE t SET k = IF(k IN (4, 6), 7, 3) ORDER BY id LIMIT 3
 DELETE FROM t ORDER BY id LIMIT 1
 INSERT INTO owner (k, u, v) VALUES (901, 'lk1', 1), (902, 'lk2', 2), (903, 'lk3', 3)
 @find owner u
