@@ -331,22 +331,23 @@ func (b *fixture) lookupFindsMovingRow(t *testing.T) {
 	mustExec(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 	mustExec(t, mover, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 	for _, vindex := range []string{"lookup", "consistent_lookup"} {
-		fill := strings.NewReplacer("#", "duty_"+vindex, "$", vindex).Replace
+		fill := strings.NewReplacer("#", "task_"+vindex, "$", vindex).Replace
 		for _, sql := range []string{
 			"CREATE TABLE # (id INT, owner INT, label INT, n INT, PRIMARY KEY (id, owner)) SHARD BY (owner)",
 			"CREATE TABLE #_label (label INT, ksid VARBINARY(16), PRIMARY KEY (label, ksid)) SHARD BY (label)",
-			"ALTER VSCHEMA ON # ADD VINDEX #_idx (label) USING $ WITH owner=#, table=`app.#_label`, from=label, to=ksid",
+			"ALTER VSCHEMA ON # ADD VINDEX #_idx (label) USING $ " +
+				"WITH owner=#, table=`app.#_label`, from=label, to=ksid",
 		} {
 			mustExec(t, c, fill(sql))
 		}
 		for sql, check := range map[string]string{
-			"UPDATE # SET n = 1 WHERE label = 7":         "SELECT COUNT(*) FROM # WHERE n = 1 => 1",
-			"DELETE FROM # WHERE label = 7":              "SELECT COUNT(*) FROM # => 0",
-			"SELECT n FROM # WHERE label = 7 FOR UPDATE": "SELECT owner FROM # => 1",
+			"UPDATE # SET n = 1 WHERE label = 4":         "SELECT COUNT(*) FROM # WHERE n = 1 => 1",
+			"DELETE FROM # WHERE label = 4":              "SELECT COUNT(*) FROM # => 0",
+			"SELECT n FROM # WHERE label = 4 FOR UPDATE": "SELECT owner FROM # => 1",
 		} {
 			for _, begin := range []string{"DO 0", "BEGIN"} {
-				expectAll(t, mover, fill("DELETE FROM #"), fill("INSERT INTO # VALUES (1, 4, 7, 0)"), "BEGIN",
-					fill("SELECT * FROM #_label WHERE label = 7 FOR UPDATE"))
+				expectAll(t, mover, fill("DELETE FROM #"), fill("INSERT INTO # VALUES (1, 4, 4, 0)"), "BEGIN",
+					fill("SELECT * FROM #_label WHERE label = 4 FOR UPDATE"))
 				mustExec(t, c, begin)
 				done := make(chan error, 1)
 				go func() { done <- requireRow(t.Context(), c, fill(sql)) }()

@@ -195,6 +195,7 @@ func (s *shadowStream) copyTable(ctx context.Context) error {
 			return s.cfg.DialCleanup(ctx, move.SessionSQL())
 		},
 		DialBinlog: s.dialSource, ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
+		ScoutServerID: s.nextReaderID(),
 		Throttle: func(ctx context.Context) error {
 			if s.change.GetNoThrottle() {
 				return nil

@@ -1,17 +1,22 @@
 package shadow
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
+	"hash/fnv"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -19,42 +24,88 @@ import (
 
 // entry is what a stream needs to know about one changed row.
 type entry struct {
-	// key identifies a changed row of the table. If parent is set, it holds the referenced values
-	// of a changed parent row instead: the old ones, or the new ones if updated is true.
-	key     move.Key
-	parent  *parent
-	updated bool
-	// departs is true if the row, or the parent row, lives on under another key or on another
-	// shard. newKey is that key, if the row is the table's own and has stayed on the shard.
-	departs bool
-	newKey  move.Key
-	// exists is true if the table has a row with the key after the change.
-	exists bool
+	// row is set for a row of the table itself.
+	row rowChange
+	// parent is set for a row of a parent. key then holds the referenced values: the old ones, or
+	// the new ones if updated is true. cascadesUpdate is true if the children may have got the new
+	// values.
+	parent         *parent
+	key            move.Key
+	updated        bool
+	cascadesUpdate bool
 	// bookkeeping is true for a row of move.StreamTable. drain is its epoch if it was inserted.
 	bookkeeping bool
 	drain       uint64
 }
 
 // entryBytes is the approximate memory of an entry without its literals.
-const entryBytes = 128
+const entryBytes = 192
 
 // decoder implements tailer.Config.Decode.
 type decoder struct {
 	source  *move.Table
 	key     []int
 	parents []*parent
-	// hasOtherShards is true if a row can move to another shard.
+	// hasOtherShards is true if a row with original values can move to another shard.
 	hasOtherShards bool
+	// mode is that of the server. hasSelfCascade is true if a change of one row of the table can
+	// cascade to another.
+	mode           parse.Mode
+	hasSelfCascade bool
+	// inReplace is true during the events of a REPLACE into the table.
+	inReplace bool
 }
 
-func (s *stream) newDecoder() *decoder {
-	if s.plan == nil {
-		return &decoder{}
+// openTailer starts a reader of the binlog that decodes the entries.
+func (s *stream) openTailer(ctx context.Context, from gtid.Position, id uint32) (*tailer.Tailer[[]entry], error) {
+	d := &decoder{}
+	cfg := tailer.Config[[]entry]{
+		Dial: s.DialBinlog, From: from, ServerID: id, Hub: s.Hub, RolledBack: s.RolledBack,
+		PendingXA: s.progress.PendingXA, Decode: d.decode,
 	}
-	return &decoder{
-		source: s.plan.scan, key: positions(s.plan.scan, s.plan.scan.KeyColumns()), parents: s.parents,
-		hasOtherShards: len(s.GetShards()) > 1,
+	if p := s.plan; p != nil {
+		*d = decoder{
+			source: p.scan, key: positions(p.scan, p.scan.KeyColumns()), parents: s.parents,
+			hasOtherShards: p.keep && len(s.GetShards()) > 1, mode: ddl.ModeOf("", s.conn.ServerVersion()),
+			hasSelfCascade: slices.ContainsFunc(p.selfLinks, func(x link) bool { return x.cascades }),
+		}
+		if p.keep {
+			cfg.Annotate = d.annotate
+		}
 	}
+	return tailer.Open(ctx, cfg)
+}
+
+// annotate implements tailer.Config.Annotate.
+func (d *decoder) annotate(decoded []entry, statement []byte, _ marker.Keyring) []entry {
+	d.inReplace = replacesRowsOf(statement, d.mode, d.source.Name)
+	return decoded
+}
+
+// replacesRowsOf reports whether a statement is a REPLACE or a LOAD DATA ... REPLACE into a table.
+func replacesRowsOf(statement []byte, mode parse.Mode, table string) bool {
+	// This only saves the parsing of most statements.
+	if !bytes.Contains(bytes.ToUpper(statement), []byte("REPLACE")) {
+		return false
+	}
+	// The binlog does not have the sql_mode of a statement that is logged as rows.
+	for _, sqlMode := range []string{"", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"} {
+		stmt, err := parse.Parse(statement, mode.WithSQLMode(sqlMode))
+		if err != nil {
+			continue
+		}
+		if set, ok := stmt.(*parse.SetStmt); ok { // SET STATEMENT ... FOR
+			stmt = set.Body
+		}
+		switch x := stmt.(type) {
+		case *parse.InsertStmt:
+			return x.Replace && strings.EqualFold(x.Table.Name.Name, table)
+		case *parse.LoadDataStmt:
+			return x.Duplicate == "REPLACE" && strings.EqualFold(x.Table.Name.Name, table)
+		}
+		return false
+	}
+	return false
 }
 
 func positions(t *move.Table, names []string) (out []int) {
@@ -85,20 +136,11 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 			return nil, 0, fmt.Errorf("%w: %w", ErrAltered, err)
 		}
 		for rows.Next() {
-			before, after, err := keysOf(rows, d.key)
+			change, err := d.decodeRow(rows)
 			if err != nil {
 				return nil, 0, err
 			}
-			// An update of the key removes one row from the target and adds another.
-			if before != nil && !slices.Equal(before, after) {
-				// A gateway deletes a row that moves without foreign key checks, so that nothing
-				// cascades. The rare client that does the same is taken for one.
-				mayMove := d.hasOtherShards && rows.NoForeignKeyChecks
-				all = append(all, entry{key: before, departs: after != nil || mayMove, newKey: after})
-			}
-			if after != nil {
-				all = append(all, entry{key: after, exists: true})
-			}
+			all = append(all, entry{row: change})
 		}
 	// A new parent row has no children yet, so an insert cannot cascade.
 	case rows.Change != event.Insert:
@@ -107,9 +149,40 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 		}
 	}
 	for _, e := range all[len(decoded):] {
-		size += entryBytes + len(e.key.String()) + len(e.newKey.String())
+		size += entryBytes + len(e.key.String()) + len(e.row.before.String()) + len(e.row.after.String())
 	}
+	// The next statement may come from a session that logs no text.
+	d.inReplace = d.inReplace && !rows.Last
 	return all, size, rows.Err()
+}
+
+// decodeRow returns the current change of an event of the table.
+func (d *decoder) decodeRow(rows *event.Rows) (c rowChange, err error) {
+	if c.before, c.after, err = keysOf(rows, d.key); err != nil {
+		return c, err
+	}
+	// In a table that a key refers to, a REPLACE logs a delete and an insert. Its updates are
+	// cascades.
+	c.replaces = d.inReplace && !d.hasSelfCascade
+	if !d.hasOtherShards {
+		return c, nil
+	}
+	// A gateway deletes a row that moves without foreign key checks, so that nothing cascades. The
+	// rare client that does the same is taken for one.
+	c.leaves = c.after == nil && rows.NoForeignKeyChecks && !d.inReplace
+	c.image = hashImage(cmp.Or(rows.Before(), rows.After()))
+	return c, nil
+}
+
+// hashImage returns a hash of all values of a row, which is not 0.
+func hashImage(r *event.Row) uint64 {
+	h := fnv.New64a()
+	for i := range r.Len() {
+		// The length separates the values. The hash never fails to write.
+		_, _ = h.Write(binary.AppendUvarint(nil, uint64(len(r.Raw(i)))))
+		_, _ = h.Write(r.Raw(i))
+	}
+	return h.Sum64() | 1
 }
 
 // keysOf returns the literals of some columns before and after the current change. A column that
@@ -147,42 +220,76 @@ type batch struct {
 	keys   []move.Key
 	seen   map[string]bool
 	drains []uint64
-	// departed is filled only if the target has values of its own.
-	departed departures
-	// exists has entry.exists of each key's last change.
-	exists map[string]bool
+	// lineage tells which of the keys now belong to other rows.
+	lineage *lineage
 }
 
-func (s *stream) collect(ctx context.Context, b *batch, e entry) (err error) {
+func newBatch() *batch { return &batch{seen: map[string]bool{}, lineage: newLineage()} }
+
+// collectNext adds the available transactions to a batch, and returns them. It applies their
+// statements at once.
+func (s *stream) collectNext(ctx context.Context, b *batch) ([]tailer.Txn[[]entry], error) {
+	txns, err := s.tailer.Next(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, txn := range txns {
+		for _, q := range txn.Statements {
+			if err := s.applyStatement(ctx, q, b); err != nil {
+				return nil, err
+			}
+		}
+		for _, e := range txn.Rows {
+			if err := s.collect(ctx, b, e); err != nil {
+				return nil, err
+			}
+		}
+		if !txn.More {
+			b.lineage.endTransaction()
+		}
+		// Saving the position writes to the binlog. If that counted, an idle stream would save
+		// forever.
+		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
+	}
+	return txns, nil
+}
+
+func (s *stream) collect(ctx context.Context, b *batch, e entry) error {
 	var keys []move.Key
 	switch {
 	case e.drain != 0:
 		b.drains = append(b.drains, e.drain)
+	case e.bookkeeping:
 	case e.parent != nil:
-		keys, err = s.queryKeys(ctx, s.conn, e.parent.childrenSQL(s.plan, e))
-	case e.key != nil:
-		keys = []move.Key{e.key}
-	}
-	departs := e.departs && s.plan.keep
-	if departs && e.parent != nil {
-		departs = e.parent.changesKey(s.plan.key)
+		children, err := s.queryKeys(ctx, s.conn, e.parent.childrenSQL(s.plan, e))
+		if err != nil {
+			return err
+		}
+		rekeyed, isCascade, err := s.rekeyedBy(ctx, e)
+		if err != nil {
+			return err
+		}
+		if isCascade {
+			b.lineage.applyCascade(rekeyed)
+		}
+		keys = append(children, rekeyed...)
+	default:
+		b.lineage.apply(e.row)
+		// An update of the key removes one row from the target and adds another.
+		keys = []move.Key{e.row.before, e.row.after}
 	}
 	for _, k := range keys {
-		if departs {
-			b.departed.add(k, e.newKey)
+		if k == nil {
+			continue
 		}
 		id := k.String()
 		// A row that has changed since it was compared is expected to differ.
 		delete(s.suspects, id)
 		if !b.seen[id] {
-			if b.seen == nil {
-				b.seen, b.exists = map[string]bool{}, map[string]bool{}
-			}
 			b.seen[id], b.keys = true, append(b.keys, k)
 		}
-		b.exists[id] = e.exists
 	}
-	return err
+	return nil
 }
 
 // rotates reports whether a statement adds or removes partitions or their rows.
@@ -193,7 +300,8 @@ func rotates(x *parse.DDLStmt) bool {
 
 // applyStatement handles a statement from the binlog. It repeats TRUNCATE and partition rotation on
 // the target. Any other change of the definition is an error, because a cutover would undo it.
-func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
+// b has the earlier changes that are yet to be copied.
+func (s *stream) applyStatement(ctx context.Context, q tailer.Statement, b *batch) error {
 	if s.isOwnStatement(q.Text) {
 		return nil
 	}
@@ -224,6 +332,12 @@ func (s *stream) applyStatement(ctx context.Context, q tailer.Statement) error {
 	case x.Verb == "TRUNCATE":
 		return s.restart(ctx)
 	case rotates(x) && s.keepsPartitions():
+		// A row may have left a partition that the target is about to lose.
+		if s.plan != nil {
+			if err := s.checkDepartures(ctx, b.lineage); err != nil {
+				return err
+			}
+		}
 		// The staging table has no partitions, so it loses their rows only in another pass.
 		s.progress.Staged = false
 		if s.progress.Phase == Stage {

@@ -200,12 +200,18 @@ func CreateShadow(
 
 	begin := c.tag() + "ALTER TABLE " + c.qualified(shadow) + " "
 	clauses := s.Clauses(shadow, renamed)
-	instant = algorithm != "" && runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", clauses) == nil
+	avoidsInstant := !conn.IsMariaDB() && damagesChildKey(s, keys.children)
+	triesInstant := algorithm != "" && !avoidsInstant
+	instant = triesInstant && runStatement(ctx, conn, c, begin+"ALGORITHM = "+algorithm+", ", clauses) == nil
 	if !instant {
 		// The server also judges the ALGORITHM and LOCK of a plain statement. Applications use them
 		// to avoid a costly change.
 		if c.GetPlain() {
 			begin += s.Methods()
+		}
+		// The server would choose INSTANT by itself. It never renames such a column with COPY.
+		if avoidsInstant {
+			begin += "ALGORITHM = INPLACE, "
 		}
 		if err := runStatement(ctx, conn, c, begin, clauses); err != nil {
 			return l, false, c.rejection(err, keys.realNames()...)
@@ -235,6 +241,20 @@ func CreateShadow(
 		return l, false, errParentIsMoving
 	}
 	return l, instant, err
+}
+
+// damagesChildKey reports whether a statement meets a bug in the instant ALTER TABLE of MySQL 8.4:
+// it adds or drops a column, and renames one that another table refers to. InnoDB then keeps the
+// old name in that table's key, and rejects valid rows. The statement takes effect, but with
+// foreign key checks it reports that the table does not exist.
+func damagesChildKey(s *ddl.Alter, children []childKey) bool {
+	isRenamed := func(column string) bool {
+		to, isNamed := s.Renamed[strings.ToLower(column)]
+		return isNamed && to != column
+	}
+	refersToRenamed := func(k childKey) bool { return slices.ContainsFunc(k.Key.ParentColumns, isRenamed) }
+	addsOrDrops := len(s.Stmt.AddedColumns())+len(s.Dropped) > 0
+	return addsOrDrops && slices.ContainsFunc(children, refersToRenamed)
 }
 
 // Start creates the first stream. For an instant change, it replaces the shadow table with an empty

@@ -53,6 +53,8 @@ func TestDependents(t *testing.T) {
 		t.Run("cutover and revert", func(t *testing.T) { moveAndRevert(newFixture(t, s, related)) })
 		t.Run("the cutover is interrupted", func(t *testing.T) { interruptCutover(newFixture(t, s, related)) })
 		t.Run("a subtree is deleted", func(t *testing.T) { deleteSubtree(newFixture(t, s, related)) })
+		t.Run("the root of a deleted subtree is reused", func(t *testing.T) { reuseRoot(newFixture(t, s, related)) })
+		t.Run("an instant rename", func(t *testing.T) { renameInstantly(newFixture(t, s, related)) })
 		t.Run("a key is added and one dropped", func(t *testing.T) { exchangeKeys(newFixture(t, s, related)) })
 		t.Run("a child in another database", func(t *testing.T) {
 			f := newFixture(t, s, "CREATE TABLE t ("+id+"v int)")
@@ -132,6 +134,31 @@ func deleteSubtree(f *fixture) {
 	f.swap()
 	must(f.t, f.alterPlain(clauses))
 	f.compareRelated()
+}
+
+// reuseRoot inserts a row with the key of one whose deletion has cascaded.
+func reuseRoot(f *fixture) {
+	const clauses = "MODIFY v bigint"
+	must(f.t, f.begin(clauses))
+	must(f.t, f.settle())
+	f.stop()
+	f.both("DELETE FROM t WHERE id = 2; INSERT INTO t (id, v) VALUES (2, 0)")
+	f.run()
+	f.swap()
+	must(f.t, f.alterPlain(clauses))
+	f.compareRelated()
+}
+
+// renameInstantly tries a statement that would damage the child's key if MySQL ran it instantly.
+func renameInstantly(f *fixture) {
+	must(f.t, f.create("RENAME COLUMN code TO serial_no, ADD extra int"))
+	for _, skipsChecks := range []bool{false, true} {
+		f.SkipForeignKeyChecks = &skipsChecks
+		_, instant, err := CreateShadow(f.t.Context(), f.dial("root"), f.Change, "INSTANT")
+		if err != nil || instant && !f.conn.IsMariaDB() {
+			f.t.Errorf("without checks %v: got instant %v, %v", skipsChecks, instant, err)
+		}
+	}
 }
 
 func exchangeKeys(f *fixture) {

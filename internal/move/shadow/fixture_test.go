@@ -43,6 +43,9 @@ func forServers(t *testing.T, fn func(t *testing.T, s *servers.Server)) {
 				"CREATE USER app@'127.0.0.1'", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO app@'127.0.0.1'",
 				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0)",
 				"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024))"))
+			if flavor == servers.MySQL { // as on a managed server; MariaDB logs the text by default
+				must(t, f.dial("root").ExecAll(t.Context(), "SET GLOBAL binlog_rows_query_log_events = ON"))
+			}
 			must(t, f.dial("root").ExecAll(t.Context(), marker.KeyOf("").StoreSQL()...))
 			fn(t, s)
 		})
@@ -157,7 +160,7 @@ func (f *fixture) run() {
 	dial := func(ctx context.Context) (*client.Conn, error) { return f.connect(ctx, "root") }
 	cfg := Config{
 		Change: Change{proto.CloneOf(f.SchemaChange)}, Dial: dial, DialBinlog: dial, Sessions: 2, ServerID: 99,
-		Shard:        "own",
+		Shard: "own", ScoutServerID: 98,
 		CheckAllowed: func(context.Context) error { return nil }, Throttle: f.throttle, OnProgress: func(Progress) {},
 	}
 	failed := make(chan error, 1)

@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
-	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -71,6 +69,7 @@ func TestRevertRestoresOriginals(t *testing.T) {
 			}
 		})
 		t.Run("the table is ahead of the binlog", func(t *testing.T) { departAheadOfBinlog(t, s) })
+		t.Run("a cascade changes a key", func(t *testing.T) { cascadeIntoKey(t, s) })
 		t.Run("a row leaves its shard and returns", func(t *testing.T) { leaveAndReturn(t, s) })
 		for name, c := range map[string]struct{ columns, rows, clauses, later, refusal string }{
 			"a later value would be rounded": {id + "v int", "(1, 1)", "MODIFY v double", "UPDATE t SET v = 1.5",
@@ -114,18 +113,30 @@ func departAheadOfBinlog(t *testing.T, s *servers.Server) {
 	must(t, f.begin("MODIFY zip int"))
 	f.swap()
 	must(t, f.settle())
-	locker, admin := f.dial("root"), f.admin()
-	must(t, locker.ExecAll(t.Context(), "BEGIN", "SELECT * FROM "+f.qualified(f.Target())+" FOR UPDATE"))
-	f.in("online", "UPDATE t SET n = 1")
-	must(t, retry.Poll(t.Context(), 10*time.Millisecond, func() (bool, error) {
-		waiting, err := admin(t.Context(), "SELECT id FROM information_schema.processlist WHERE info LIKE 'DELETE%"+
-			f.Target()+"%' AND time >= 1")
-		return len(waiting) > 0, err
-	}))
+	release := f.holdCopy("UPDATE t SET n = 1")
 	f.in("online", "UPDATE t SET id = 2")
-	must(t, locker.ExecAll(t.Context(), "COMMIT"))
+	release()
 	if err := f.settle(); err == nil || !strings.Contains(rowdata.Reveal(err), "original values of zip;") {
 		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+// cascadeIntoKey updates a parent whose key is a part of the table's key.
+func cascadeIntoKey(t *testing.T, s *servers.Server) {
+	f := newFixture(t, s, "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1), (2); "+
+		"CREATE TABLE t (p int, k int, zip varchar(9), PRIMARY KEY (p, k), "+
+		"FOREIGN KEY (p) REFERENCES p (id) ON UPDATE CASCADE); INSERT INTO t VALUES (1, 1, '007'), (2, 1, '8')")
+	must(t, f.begin("MODIFY zip int"))
+	f.swap()
+	f.in("online", "UPDATE p SET id = 4 WHERE id = 2") // its child has nothing to lose
+	must(t, f.settle())
+	f.in("online", "UPDATE p SET id = 3 WHERE id = 1")
+	if err := f.settle(); err == nil || !strings.Contains(rowdata.Reveal(err), "original values of zip;") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+	const want = `[["1" "1" "007"] ["4" "1" "8"]]`
+	if got := f.query("SELECT * FROM " + f.qualified(f.Target()) + " ORDER BY p"); got != want {
+		t.Errorf("the previous table has %s, want %s", got, want)
 	}
 }
 

@@ -154,9 +154,10 @@ func decodeParentRows(all []entry, parents []*parent, rows *event.Rows) ([]entry
 			if slices.Equal(before, after) {
 				continue
 			}
-			all = append(all, entry{key: before, parent: x, departs: after != nil})
+			cascadesUpdate := after != nil && !rows.NoForeignKeyChecks && catalog.ChangesChildren(x.OnUpdate)
+			all = append(all, entry{key: before, parent: x, cascadesUpdate: cascadesUpdate})
 			if after != nil && x.cascades {
-				all = append(all, entry{key: after, parent: x, updated: true})
+				all = append(all, entry{key: after, parent: x, updated: true, cascadesUpdate: cascadesUpdate})
 			}
 		}
 	}
@@ -188,8 +189,11 @@ func (x link) keyPositions(key []pair) (out []int) {
 
 // childrenOfRemoved returns the target's rows that refer to those of the given rows which the
 // source no longer has. It asks the source and not the binlog, because a cascade can remove a whole
-// subtree, including rows that the target has never had.
-func (s *stream) childrenOfRemoved(ctx context.Context, keys []move.Key) (children []move.Key, _ error) {
+// subtree, including rows that the target has never had. A key in vacated counts as removed, even
+// if the source has a new row with it.
+func (s *stream) childrenOfRemoved(
+	ctx context.Context, keys []move.Key, vacated map[string]bool,
+) (children []move.Key, _ error) {
 	p := s.plan
 	if len(p.selfLinks) == 0 {
 		return nil, nil
@@ -200,7 +204,8 @@ func (s *stream) childrenOfRemoved(ctx context.Context, keys []move.Key) (childr
 			return nil, err
 		}
 		removed := slices.DeleteFunc(slices.Clone(batch), func(key move.Key) bool {
-			return slices.ContainsFunc(present, func(k move.Key) bool { return slices.Equal(k, key) })
+			isPresent := slices.ContainsFunc(present, func(k move.Key) bool { return slices.Equal(k, key) })
+			return isPresent && !vacated[key.String()]
 		})
 		if len(removed) == 0 {
 			continue

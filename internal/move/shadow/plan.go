@@ -477,7 +477,11 @@ func (p *plan) fillTemporary(verb, name string, columns []*column) string {
 // removeSQL returns the statements that delete rows from the target. They first stash the values to
 // keep, or defaults for rows that the target lacks.
 func (p *plan) removeSQL(keys []move.Key) []string {
-	return append(p.stashSQL(keys), "DELETE FROM "+p.target.String()+" WHERE "+p.inTarget(p.target.String(), keys))
+	return append(p.stashSQL(keys), p.deleteSQL(keys))
+}
+
+func (p *plan) deleteSQL(keys []move.Key) string {
+	return "DELETE FROM " + p.target.String() + " WHERE " + p.inTarget(p.target.String(), keys)
 }
 
 // findConflictSQL returns the statements that find a target row with which a source row conflicts.

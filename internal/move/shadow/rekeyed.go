@@ -4,56 +4,38 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// The stream finds a row's original values by its key, on its own shard. To it, a row that gets
-// another key or moves to another shard is one deleted row and one new one, so the originals would
-// be lost. This file stops the stream before it deletes them, which refuses the revert.
+// The stream finds a row's original values by its key, on its own shard. A row departs if it gets
+// another key or moves to another shard, and its originals cannot follow it. This file stops the
+// stream before it destroys them, which refuses the revert.
+//
+// A copy reads the table, which is ahead of the stream's position in the binlog. So a second
+// reader, the scout, reads the binlog to its end before any copy commits. It has then seen each
+// departure that the copy can have seen, whatever made the stream copy that key.
 
-// departures has the rows of a batch that still exist, but not under their earlier key on this
-// shard. The zero value is empty.
-type departures struct {
-	// origins has the key that each such row had before the batch, by its current key. A row that
-	// is no longer on the shard, or whose key is unknown, has a name that no key has.
-	origins map[string]move.Key
+// scout looks for the departures of rows that have original values.
+type scout struct {
+	tailer *tailer.Tailer[[]entry]
+	// conn sees the target as it was before the stream's open transaction.
+	conn *client.Conn
 }
 
-// add records that the row with one key now has another. to is nil if that one is unknown.
-func (d *departures) add(from, to move.Key) {
-	if d.origins == nil {
-		d.origins = map[string]move.Key{}
-	}
-	origin, hasLeftBefore := d.origins[from.String()]
-	if !hasLeftBefore {
-		origin = from
-	}
-	delete(d.origins, from.String())
-	switch {
-	case to == nil:
-		d.origins["\x00"+origin.String()] = origin
-	case !slices.Equal(to, origin): // otherwise the row is back
-		d.origins[to.String()] = origin
-	}
-}
+// errDeparture rolls a copy back and ends the run. The next run finds the same departure, and calls
+// applyBacklog.
+var errDeparture = errors.New("a row with original values has got another key or shard; the stream starts again")
 
-// keys returns the earlier keys of the rows. The taken ones now belong to another of the rows.
-func (d *departures) keys() (vacated, taken []move.Key) {
-	for _, current := range slices.Sorted(maps.Keys(d.origins)) {
-		origin := d.origins[current]
-		if _, isTaken := d.origins[origin.String()]; isTaken {
-			taken = append(taken, origin)
-		} else {
-			vacated = append(vacated, origin)
-		}
-	}
-	return vacated, taken
-}
+// maxBacklogKeys limits the memory of applyBacklog.
+const maxBacklogKeys = 500_000
 
 // changesKey reports whether a cascade along the link can give a row another key.
 func (x link) changesKey(key []pair) bool {
@@ -61,133 +43,150 @@ func (x link) changesKey(key []pair) bool {
 	return x.cascades && slices.ContainsFunc(x.columns, isPartOfKey)
 }
 
-// errVanished rolls back a copy that has removed a row whose removal the stream has yet to read.
-var errVanished = errors.New("a row has left the table since its last change")
-
-// recopyBatch is recopy for the keys of a batch. The table is ahead of the binlog, so a row may
-// have departed since. Copying it would delete its original values before checkDepartures has seen
-// that change. Such a row is therefore left to the later change.
-func (s *stream) recopyBatch(ctx context.Context, b *batch) error {
-	// A cascade removes a row without a change of its own, and finds it by its current values.
-	hasCascades := len(s.plan.links)+len(s.plan.selfLinks) > 0
-	if !s.plan.keep || hasCascades {
-		return s.recopy(ctx, b.keys, s.copied())
+// rekeyedBy returns the keys of the target's rows that a parent's update may have given to other
+// rows or taken from them. isCascade is false if the entry cannot have changed a key.
+func (s *stream) rekeyedBy(ctx context.Context, e entry) (keys []move.Key, isCascade bool, err error) {
+	if !s.plan.keep || !e.cascadesUpdate || !e.parent.changesKey(s.plan.key) {
+		return nil, false, nil
 	}
-	for group := range slices.Chunk(b.keys, keysPerTransaction) {
-		copyGroup := func() error {
-			if err := s.replace(ctx, group, s.copied()); err != nil {
-				return err
-			}
-			remaining, err := s.withoutVanished(ctx, group, b.exists)
-			if err == nil && len(remaining) < len(group) {
-				group, err = remaining, errVanished
-			}
+	keys, err = s.queryKeys(ctx, s.scout.conn, e.parent.childrenSQL(s.plan, entry{key: e.key}))
+	return keys, true, err
+}
+
+// lookAhead reads the binlog up to its current end. It returns errDeparture if a row with original
+// values has departed since the last call. It does nothing unless the target has such values.
+func (s *stream) lookAhead(ctx context.Context) error {
+	if s.scout == nil {
+		return nil
+	}
+	var found *endangeredRow
+	err := s.scout.tailer.CatchUp(ctx, func(ctx context.Context) error {
+		txns, err := s.scout.tailer.Next(ctx)
+		if err != nil || found != nil {
 			return err
 		}
-		// Each further attempt has fewer keys.
-		err := errVanished
-		for errors.Is(err, errVanished) {
-			err = s.transact(ctx, s.conn, copyGroup)
+		keys, err := s.departuresIn(ctx, txns)
+		if err == nil {
+			found, err = s.findOriginals(ctx, keys)
 		}
+		return err
+	})
+	if err == nil && found != nil {
+		return errDeparture
+	}
+	return err
+}
+
+// departuresIn returns the keys from which a row may have departed.
+func (s *stream) departuresIn(ctx context.Context, txns []tailer.Txn[[]entry]) (keys []move.Key, _ error) {
+	for _, txn := range txns {
+		for _, e := range txn.Rows {
+			if e.row.departs() {
+				keys = append(keys, e.row.before)
+			}
+			children, _, err := s.rekeyedBy(ctx, e)
+			if err != nil {
+				return nil, err
+			}
+			keys = append(keys, children...)
+		}
+	}
+	return keys, nil
+}
+
+// applyBacklog applies all changes from the saved position to the end of the binlog as one batch.
+// The scout has found a departure among them. That is harmless if the row has returned or has been
+// deleted since, or if it was a new row that had only reused the key.
+func (s *stream) applyBacklog(ctx context.Context, from gtid.Position) error {
+	b := newBatch()
+	// No position between a departure and the row's return may be saved.
+	tracker, pendingXA := tailer.NewTracker(from), s.progress.PendingXA
+	err := s.tailer.CatchUp(ctx, func(ctx context.Context) error {
+		txns, err := s.collectNext(ctx, b)
 		if err != nil {
 			return err
 		}
+		pendingXA = advance(tracker, pendingXA, txns)
+		if len(b.keys) <= maxBacklogKeys {
+			return nil
+		}
+		if err := s.checkDepartures(ctx, b.lineage); err != nil {
+			return err
+		}
+		return errcode.New(errcode.NotOnline, fmt.Sprintf("a row of table %s may have lost its original values, "+
+			"and more than %d rows have changed since; submit the opposite change instead",
+			s.GetTable(), maxBacklogKeys))
+	})
+	if err != nil {
+		return err
 	}
-	return nil
+	if err := s.checkDepartures(ctx, b.lineage); err != nil {
+		return err
+	}
+	if err := s.recopy(ctx, b.keys, s.copied(), b.lineage.vacated); err != nil {
+		return err
+	}
+	s.tracker, s.progress.PendingXA = tracker, pendingXA
+	return s.answerDrains(ctx, b.drains)
 }
 
-// withoutVanished returns the keys without those that are in expected, but not in the source.
-func (s *stream) withoutVanished(ctx context.Context, keys []move.Key, expected map[string]bool) ([]move.Key, error) {
-	var remaining, unconfirmed []move.Key
-	for _, k := range keys {
-		if expected[k.String()] {
-			unconfirmed = append(unconfirmed, k)
-		} else {
-			remaining = append(remaining, k)
-		}
+// checkDepartures fails if the target has an original value of a row that has departed and has not
+// returned.
+func (s *stream) checkDepartures(ctx context.Context, l *lineage) error {
+	if !s.plan.keep {
+		return nil
 	}
-	for batch := range slices.Chunk(unconfirmed, maxKeys) {
-		present, err := s.presentKeys(ctx, batch)
+	row, err := s.findOriginals(ctx, l.untraced)
+	cause, remedy := "a cascade may have given it another key", "submit the opposite change instead"
+	if err == nil && row == nil {
+		row, err = s.findOriginals(ctx, l.displaced())
+		cause = "it has got another key or shard"
+		remedy = "give it this key back first, and if it has moved, the values that it had before"
+	}
+	if err != nil || row == nil {
+		return err
+	}
+	return s.rowError(row.key, fmt.Errorf("%s since the cutover, so it would lose its original values of %s; %s",
+		cause, strings.Join(row.columns, ", "), remedy))
+}
+
+// endangeredRow is a row of the target with the names of its columns that have original values.
+type endangeredRow struct {
+	key     move.Key
+	columns []string
+}
+
+// findOriginals returns a committed row of the target that has one of the keys, and differs from
+// what a new copy of the same row would be. It returns nil if there is none.
+func (s *stream) findOriginals(ctx context.Context, keys []move.Key) (*endangeredRow, error) {
+	for batch := range slices.Chunk(keys, maxKeys) {
+		statements, query := s.plan.findOriginalsSQL(batch)
+		if err := s.scout.conn.ExecAll(ctx, statements...); err != nil {
+			return nil, err
+		}
+		_, rows, err := s.scout.conn.QueryAll(ctx, query)
 		if err != nil {
 			return nil, err
 		}
-		remaining = append(remaining, present...)
-	}
-	return remaining, nil
-}
-
-// presentKeys returns those of up to maxKeys keys that the source has. It lets the server compare
-// them, and asks only once if all or none are there.
-func (s *stream) presentKeys(ctx context.Context, keys []move.Key) ([]move.Key, error) {
-	_, rows, err := s.conn.QueryAll(ctx, "SELECT 1"+s.plan.fromSource()+" WHERE "+s.plan.inSource(keys))
-	switch {
-	case err != nil || len(rows) == 0:
-		return nil, err
-	case len(rows) >= len(keys):
-		return keys, nil
-	}
-	first, err := s.presentKeys(ctx, keys[:len(keys)/2])
-	if err != nil {
-		return nil, err
-	}
-	second, err := s.presentKeys(ctx, keys[len(keys)/2:])
-	return slices.Concat(first, second), err
-}
-
-// checkDepartures fails if the target has an original value of one of the rows.
-func (s *stream) checkDepartures(ctx context.Context, d *departures) error {
-	vacated, taken := d.keys()
-	for batch := range slices.Chunk(vacated, maxKeys) {
-		// A client can lift the refusal by giving the row its key and its shard back.
-		present, err := s.presentKeys(ctx, batch)
-		if err != nil {
-			return err
+		if len(rows) == 0 {
+			continue
 		}
-		isBack := func(k move.Key) bool {
-			return slices.ContainsFunc(present, func(other move.Key) bool { return slices.Equal(k, other) })
+		row := &endangeredRow{key: s.plan.scan.KeyOf(client.Raw(rows[0]))}
+		isIntact := rows[0][len(s.plan.key):]
+		for i, c := range s.plan.stashedColumns() {
+			if isIntact[i].String() != "1" {
+				row.columns = append(row.columns, c.Name)
+			}
 		}
-		if err := s.checkNoOriginals(ctx, slices.DeleteFunc(slices.Clone(batch), isBack)); err != nil {
-			return err
-		}
+		return row, nil
 	}
-	for batch := range slices.Chunk(taken, maxKeys) {
-		if err := s.checkNoOriginals(ctx, batch); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// checkNoOriginals fails if a target row with one of the keys differs from what a new copy of the
-// same row would be.
-func (s *stream) checkNoOriginals(ctx context.Context, keys []move.Key) error {
-	if len(keys) == 0 {
-		return nil
-	}
-	statements, query := s.plan.findOriginalsSQL(keys)
-	if err := s.conn.ExecAll(ctx, statements...); err != nil {
-		return err
-	}
-	_, rows, err := s.conn.QueryAll(ctx, query)
-	if err != nil || len(rows) == 0 {
-		return err
-	}
-	var names []string
-	isIntact := rows[0][len(s.plan.key):]
-	for i, c := range s.plan.stashedColumns() {
-		if isIntact[i].String() != "1" {
-			names = append(names, c.Name)
-		}
-	}
-	return s.rowError(s.plan.scan.KeyOf(client.Raw(rows[0])), fmt.Errorf(
-		"it has got another key or shard since the cutover, and would lose its original values of %s; "+
-			"give it this key and its sharding key back first", strings.Join(names, ", ")))
+	return nil, nil
 }
 
 // findOriginalsSQL returns the statements that put into the stash what a new copy of each target
 // row would have: defaults, and values that were converted to the source's types and back. The
 // query then returns the key of a row that differs, and for each stashed column whether it is
-// equal.
+// equal. None of them locks a row of the target, which the stream's open transaction may hold.
 func (p *plan) findOriginalsSQL(keys []move.Key) (statements []string, query string) {
 	stash, atSwap := p.temporary(stashTable), p.temporary(atSwapTable)
 	joinTarget := func(alias string) string {
@@ -196,12 +195,14 @@ func (p *plan) findOriginalsSQL(keys []move.Key) (statements []string, query str
 	}
 	statements = []string{"DELETE FROM " + stash, p.addDefaultsSQL(stashTable, keys)}
 	if len(p.lossy) > 0 {
-		asAtCutover := join(p.lossy, ", ", func(_ int, x pair) string {
-			return x.from.in("b") + " = " + pair{from: x.to, to: x.from}.value("t")
-		})
+		// Unlike an UPDATE with a join, INSERT ... SELECT reads without locks in READ COMMITTED.
+		asAtCutover := "INSERT IGNORE INTO " + atSwap + " (" + p.keyAliases() + ", " +
+			join(p.lossy, ", ", func(_ int, x pair) string { return value.Ident(x.from.Name) }) + ") SELECT " +
+			p.keyAliases() + ", " +
+			join(p.lossy, ", ", func(_ int, x pair) string { return pair{from: x.to, to: x.from}.value("t") }) +
+			" FROM " + stash + " z" + joinTarget("z")
 		andBack := join(p.lossy, ", ", func(_ int, x pair) string { return x.to.in("z") + " = " + x.value("b") })
-		statements = append(statements, "DELETE FROM "+atSwap, p.addDefaultsSQL(atSwapTable, keys),
-			p.withoutChecks("UPDATE IGNORE "+atSwap+" b"+joinTarget("b")+" SET "+asAtCutover),
+		statements = append(statements, "DELETE FROM "+atSwap, p.withoutChecks(asAtCutover),
 			p.withoutChecks("UPDATE IGNORE "+stash+" z JOIN "+atSwap+" b USING ("+p.keyAliases()+") SET "+andBack))
 	}
 	isEqual := func(_ int, c *column) string { return "(" + c.equal(c.in("t"), c.in("z")) + ")" }

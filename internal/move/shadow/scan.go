@@ -115,7 +115,7 @@ func (s *stream) copyChunks(ctx context.Context) error {
 				"SELECT "+s.plan.sourceKey()+s.plan.fromSource()+" WHERE "+scan.RangeCondition("s", ch.Range))
 			if err == nil {
 				ch.rows, err = uint64(len(keys)), s.recopy(ctx, keys,
-					scan.RangeCondition("s", move.Range{Upto: ch.Upto}))
+					scan.RangeCondition("s", move.Range{Upto: ch.Upto}), nil)
 			}
 			if err != nil {
 				return err
@@ -228,7 +228,7 @@ func (s *stream) verifyChunks(ctx context.Context) error {
 func (s *stream) compareAgain(
 	ctx context.Context, keys []move.Key, find func([]move.Key) ([]move.Key, error),
 ) (left []move.Key, _ error) {
-	if err := s.recopy(ctx, keys, "TRUE"); err != nil {
+	if err := s.recopy(ctx, keys, "TRUE", nil); err != nil {
 		return nil, err
 	}
 	for batch := range slices.Chunk(keys, maxKeys) {

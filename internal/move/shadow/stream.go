@@ -71,6 +71,8 @@ type Config struct {
 	ServerID   uint32
 	Hub        *dump.Hub
 	RolledBack []tailer.RolledBackRange
+	// ScoutServerID is the ServerID of a second reader, which some streams need.
+	ScoutServerID uint32
 	// CheckAllowed is called after the stream is acquired and before its first write.
 	CheckAllowed func(ctx context.Context) error
 	// Throttle is called between chunks and may block. OnProgress is called after each advance.
@@ -92,6 +94,8 @@ type stream struct {
 	tailer  *tailer.Tailer[[]entry]
 	tracker *tailer.Tracker
 	sizer   *chunk.Sizer
+	// scout is nil unless the target has values of its own.
+	scout *scout
 	// hasStagingTable is true once the generation's staging table exists.
 	hasStagingTable bool
 	// suspects holds differing rows by key. A change to a row removes it.
@@ -106,7 +110,7 @@ type stream struct {
 func Run(ctx context.Context, cfg Config) error {
 	s := &stream{Config: cfg}
 	defer func() {
-		for _, conn := range s.conns {
+		for _, conn := range s.allConns() {
 			_ = conn.Close() // uncommitted work is redone
 		}
 	}()
@@ -126,6 +130,14 @@ func Run(ctx context.Context, cfg Config) error {
 		return s.plan.asPlain(ctx, s.conn, s.Change, err)
 	}
 	return err
+}
+
+// allConns returns the sessions of the stream and of its scout.
+func (s *stream) allConns() []*client.Conn {
+	if s.scout == nil {
+		return s.conns
+	}
+	return append(slices.Clone(s.conns), s.scout.conn)
 }
 
 // acquire fences earlier runs and reads the saved state.
@@ -191,7 +203,14 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 		statements = append(statements, fmt.Sprintf("SET auto_increment_increment = %d, auto_increment_offset = %d",
 			len(s.GetShards()), slices.Index(s.GetShards(), s.Shard)+1))
 	}
-	for _, conn := range s.conns {
+	if s.plan.keep {
+		conn, err := s.Dial(ctx)
+		if err != nil {
+			return err
+		}
+		s.scout = &scout{conn: conn}
+	}
+	for _, conn := range s.allConns() {
 		if err := conn.ExecAll(ctx, append(statements, s.plan.sessionSQL(s.Change)...)...); err != nil {
 			return fmt.Errorf("initialize a session: %w", err)
 		}
@@ -201,13 +220,22 @@ func (s *stream) prepare(ctx context.Context) (err error) {
 
 // follow alternates between chunks and the changes in the binlog.
 func (s *stream) follow(ctx context.Context, from gtid.Position) (err error) {
-	if s.tailer, err = tailer.Open(ctx, tailer.Config[[]entry]{
-		Dial: s.DialBinlog, From: from, ServerID: s.ServerID, Hub: s.Hub, RolledBack: s.RolledBack,
-		PendingXA: s.progress.PendingXA, Decode: s.newDecoder().decode,
-	}); err != nil {
+	if s.tailer, err = s.openTailer(ctx, from, s.ServerID); err != nil {
 		return err
 	}
 	defer s.tailer.Close()
+	if s.scout != nil {
+		if s.scout.tailer, err = s.openTailer(ctx, from, s.ScoutServerID); err != nil {
+			return err
+		}
+		defer s.scout.tailer.Close()
+	}
+	if err = s.lookAhead(ctx); errors.Is(err, errDeparture) {
+		err = s.applyBacklog(ctx, from)
+	}
+	if err != nil {
+		return err
+	}
 	if err := s.tailer.CatchUp(ctx, s.applyAndSave); err != nil {
 		return err
 	}
@@ -259,7 +287,7 @@ func (s *stream) awaitChanges(ctx context.Context) error {
 	}
 	if time.Since(s.savedAt) >= idleInterval {
 		s.savedAt = time.Now()
-		for _, conn := range s.conns {
+		for _, conn := range s.allConns() {
 			if err := conn.Ping(ctx); err != nil {
 				return err
 			}
@@ -281,44 +309,35 @@ func (s *stream) applyAndSave(ctx context.Context) error {
 
 // applyNext applies the available transactions and returns their number.
 func (s *stream) applyNext(ctx context.Context) (int, error) {
-	txns, err := s.tailer.Next(ctx)
+	b := newBatch()
+	txns, err := s.collectNext(ctx, b)
+	switch {
+	case err != nil:
+	// The binlog only tells which rows have changed. Their current values come from the table, so
+	// that the server converts them.
+	case len(b.keys) > 0:
+		err = s.recopy(ctx, b.keys, s.copied(), b.lineage.vacated)
+	// Otherwise the scout would fall behind while only other tables change.
+	case len(txns) > 0:
+		err = s.lookAhead(ctx)
+	}
 	if err != nil {
 		return 0, err
 	}
-	var b batch
-	for _, txn := range txns {
-		for _, q := range txn.Statements {
-			if err := s.applyStatement(ctx, q); err != nil {
-				return 0, err
-			}
-		}
-		for _, e := range txn.Rows {
-			if err := s.collect(ctx, &b, e); err != nil {
-				return 0, err
-			}
-		}
-		// Saving the position writes to the binlog. If that counted, an idle stream would save
-		// forever.
-		s.unsaved = s.unsaved || !slices.ContainsFunc(txn.Rows, func(e entry) bool { return e.bookkeeping })
-	}
-	if err := s.checkDepartures(ctx, &b.departed); err != nil {
-		return 0, err
-	}
-	// The binlog only tells which rows have changed. Their current values come from the table, so
-	// that the server converts them.
-	if len(b.keys) > 0 {
-		if err := s.recopyBatch(ctx, &b); err != nil {
-			return 0, err
-		}
-	}
+	s.progress.PendingXA = advance(s.tracker, s.progress.PendingXA, txns)
+	return len(txns), s.answerDrains(ctx, b.drains)
+}
+
+// advance adds transactions to a position, and returns the pending XA transactions after them.
+func advance(position *tailer.Tracker, pending tailer.PendingXA, txns []tailer.Txn[[]entry]) tailer.PendingXA {
 	for _, txn := range txns {
 		// The position must not include a transaction whose last part is still to come.
 		if !txn.More {
-			s.tracker.Add(txn.ID)
-			s.progress.PendingXA = txn.PendingXA
+			position.Add(txn.ID)
+			pending = txn.PendingXA
 		}
 	}
-	return len(txns), s.answerDrains(ctx, b.drains)
+	return pending
 }
 
 // answerDrains gives the next generation's stream row its starting position. See Cutover.Drain.

@@ -58,13 +58,25 @@ func addTrialKeys(ctx context.Context, conn *client.Conn, c Change, original []f
 			ParentTable: shadow, ParentColumns: k.Key.ParentColumns,
 		}})
 	}
-	if len(children) > 0 {
-		sql := c.tag() + "CREATE TABLE " + c.qualified(child) + " LIKE " + c.qualified(c.GetTable())
-		if _, err := conn.Exec(ctx, sql); err != nil {
-			return nil, fmt.Errorf("create table %s: %w", child, err)
-		}
+	if err := t.createChild(ctx, conn); err != nil {
+		return nil, err
 	}
 	return t, t.add(ctx, conn, t.own, t.incoming)
+}
+
+// createChild creates the table that stands in for the children, without keys. It replaces an
+// earlier one.
+func (t *trialKeys) createChild(ctx context.Context, conn *client.Conn) error {
+	if len(t.children) == 0 {
+		return nil
+	}
+	child := t.qualified(t.helper(oldSide))
+	err := conn.ExecAll(ctx, "DROP TABLE IF EXISTS "+child,
+		t.tag()+"CREATE TABLE "+child+" LIKE "+t.qualified(t.GetTable()))
+	if err != nil {
+		return fmt.Errorf("create table %s: %w", t.helper(oldSide), err)
+	}
+	return nil
 }
 
 // add adds keys in the way in which the cutover will. If that fails here, it would fail there.
@@ -108,8 +120,9 @@ func (t *trialKeys) remove(ctx context.Context, conn *client.Conn) (keys []forei
 	}
 	// Without the checks, a server lets a statement break a key that it would refuse to add.
 	if t.GetSkipForeignKeyChecks() && len(own)+len(incoming) > 0 {
+		// The child is replaced, because MySQL cannot drop its keys after some renames.
 		if err := errors.Join(pinIndexes(ctx, conn, t.Change, shadow), alterKeys(ctx, conn, t.Change, shadow, own, nil),
-			alterKeys(ctx, conn, t.Change, child, incoming, nil)); err != nil {
+			t.createChild(ctx, conn)); err != nil {
 			return nil, err
 		}
 		if err := t.add(ctx, conn, own, incoming); err != nil {

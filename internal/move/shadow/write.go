@@ -60,17 +60,25 @@ func (s *stream) holdTablesSQL() string {
 
 // recopy replaces the target's rows with the given keys by the source's current rows. It inserts
 // only rows that satisfy the condition copied, because the copy phase has yet to reach the others.
-func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) error {
+// The keys in vacated belong to other rows than those of the target, and so keep no values.
+func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string, vacated map[string]bool) error {
 	// Each further round has the next level of the subtrees that were removed. A row can be its own
 	// ancestor, so done ends the search.
 	done := map[string]bool{}
 	for len(keys) > 0 {
 		for group := range slices.Chunk(keys, keysPerTransaction) {
-			if err := s.transact(ctx, s.conn, func() error { return s.replace(ctx, group, copied) }); err != nil {
+			copyGroup := func() error {
+				err := s.replace(ctx, group, copied, vacated)
+				if err != nil {
+					return err
+				}
+				return s.lookAhead(ctx)
+			}
+			if err := s.transact(ctx, s.conn, copyGroup); err != nil {
 				return err
 			}
 		}
-		children, err := s.childrenOfRemoved(ctx, keys)
+		children, err := s.childrenOfRemoved(ctx, keys, vacated)
 		if err != nil {
 			return err
 		}
@@ -87,10 +95,15 @@ func (s *stream) recopy(ctx context.Context, keys []move.Key, copied string) err
 }
 
 // replace removes all rows before it inserts any, so that unique values can move between them.
-func (s *stream) replace(ctx context.Context, keys []move.Key, copied string) error {
+func (s *stream) replace(ctx context.Context, keys []move.Key, copied string, vacated map[string]bool) error {
 	var statements []string
 	if s.plan.keep {
 		statements = append(statements, "DELETE FROM "+s.plan.temporary(stashTable))
+		// These rows are deleted before their values can be stashed.
+		ended := slices.DeleteFunc(slices.Clone(keys), func(k move.Key) bool { return !vacated[k.String()] })
+		for batch := range slices.Chunk(ended, maxKeys) {
+			statements = append(statements, s.plan.deleteSQL(batch))
+		}
 	}
 	if len(s.plan.lossy) > 0 {
 		statements = append(statements, "DELETE FROM "+s.plan.temporary(atSwapTable))
