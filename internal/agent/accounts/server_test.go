@@ -65,8 +65,10 @@ func TestThousandUsers(t *testing.T) {
 		}
 		delete(records, "user0")
 		sync("drop one", s)
-		if got := query(
-			"SELECT COUNT(*), SUM(Insert_priv = 'Y') FROM mysql.db WHERE User LIKE 'plr_u_%'"); got != "749 249" {
+		// On MariaDB, an administrator also has the grant of Flavor.TableFunctionReader.
+		const onDatabase = "SELECT COUNT(*), SUM(Insert_priv = 'Y') FROM mysql.db " +
+			"WHERE User LIKE 'plr_u_%' AND Db <> '*any*'"
+		if got := query(onDatabase); got != "749 249" {
 			t.Errorf("grants on the database: %s", got)
 		}
 		if after := query("SHOW BINARY LOGS"); after != binlog {
