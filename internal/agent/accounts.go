@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -46,8 +45,6 @@ type accountState struct {
 	problem, fingerprint atomic.Pointer[string]
 	// granted is the last result of accounts.Manager.GrantedOperations.
 	granted atomic.Pointer[[]uint64]
-	// inheritedKeys has the keys that markerKeysLoop has last read from the primary.
-	inheritedKeys atomic.Pointer[marker.Keys]
 }
 
 // rootDB logs in as root, who has the DBA password on a managed MySQL server. It is nil for other
@@ -65,7 +62,7 @@ func (a *Agent) rootDB() *dba.DB {
 func (a *Agent) newAccountManager(lock func(context.Context) (func(), error)) *accounts.Manager {
 	return accounts.New(accounts.Config{
 		DB: a.db, Root: a.rootDB(), Credentials: a.creds, Adopted: a.srv == nil, Log: a.log,
-		Applied: a.accounts.password.Save, InheritedKeys: a.inheritedMarkerKeys,
+		Applied: a.accounts.password.Save, IsPrimary: a.isWritablePrimary,
 		Exclusive: func(ctx context.Context, f func(bool) error) error {
 			end, err := lock(ctx)
 			if err != nil {
@@ -100,7 +97,6 @@ type accountInputs struct {
 	credentials credentials.Credentials
 	changes     uint64
 	pid         uint32
-	markerKeys  *marker.Keys
 }
 
 // accountsLoop reconciles the accounts after each change of the users, databases, vschemas or
@@ -147,6 +143,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 				}
 				d.Users = global.Users
 				d.Links = *links
+				d.VSchemas = linker.Cluster()
 				d.Others = furtherDatabases(databases, a.cfg.Shard)
 				a.accounts.desired.Store(d)
 			}
@@ -154,9 +151,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 		last, _ := a.hub.Last()
 		blocked := last.GetReplication().GetLastSqlErrno() != 0
 		settler.Settle = m.AuditCycle()
-		inputs := accountInputs{
-			d, rp, a.creds.Current(), a.reader.Changes(), last.GetServer().GetPid(), a.accounts.inheritedKeys.Load(),
-		}
+		inputs := accountInputs{d, rp, a.creds.Current(), a.reader.Changes(), last.GetServer().GetPid()}
 		isOtherServer := inputs.repl != previous.repl || inputs.pid != previous.pid
 		if isOtherServer && len(d.Others) > 0 {
 			m.Reexamine()

@@ -65,7 +65,7 @@ func (a *Agent) backgroundTasks() []func(context.Context) {
 		// These work on the server's data.
 		a.manageDatabases, a.events.Run, a.redo.Run, a.streamer.Run, a.definitions.Run, a.backups.Run,
 		a.binlogs.Run, a.userLocksLoop, a.countersLoop, a.sizes.Run, a.cascades.Run, a.trash.Run,
-		a.followImports, a.markerKeysLoop,
+		a.followImports,
 	}
 	if a.archiver != nil {
 		tasks = append(tasks, a.archiver.Run)

@@ -208,6 +208,7 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 	primaries := f.CheckAccounts(keyspaces)
 	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
 	otherEngines := make([][]string, len(primaries))
+	functions, reserved := make([][]string, len(primaries)), make([][]string, len(primaries))
 	var group errgroup.Group
 	group.SetLimit(maxParallelShards)
 	for i, t := range primaries {
@@ -221,13 +222,20 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
 				prepared[i] = len(xa.Msg.GetRows())
 			}
-			query := "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL + " LIMIT 100"
-			if tables, err := s.Agents.Agent(t).ExecuteSql(ctx,
-				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &query})); err == nil {
-				for _, row := range tables.Msg.GetRows() {
-					otherEngines[i] = append(otherEngines[i], string(row.GetValues()[0].GetText()))
+			listNames := func(query string) (names []string) {
+				list, err := s.Agents.Agent(t).ExecuteSql(ctx,
+					connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new(query + " LIMIT 100")}))
+				if err != nil {
+					return nil
 				}
+				for _, row := range list.Msg.GetRows() {
+					names = append(names, string(row.GetValues()[0].GetText()))
+				}
+				return names
 			}
+			otherEngines[i] = listNames("SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)" + ddl.OtherEnginesSQL)
+			functions[i] = listNames(doctor.InvokerFunctionsSQL)
+			reserved[i] = listNames(doctor.ReservedTablesSQL)
 			return nil
 		})
 	}
@@ -236,5 +244,7 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 		f.CheckDefiners(t, objects[i])
 		f.CheckPreparedXA(t, prepared[i])
 		f.CheckEngines(t, otherEngines[i])
+		f.CheckInvokerFunctions(t, functions[i])
+		f.CheckReservedTables(t, reserved[i])
 	}
 }

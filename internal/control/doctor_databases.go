@@ -146,7 +146,7 @@ func (s *Server) checkRowsOffHome(
 			probes := make([]string, len(batch))
 			for at, t := range batch {
 				probes[at] = fmt.Sprintf("(SELECT %d AS n FROM %s.%s LIMIT 1)", at, value.Ident(d.DBName),
-					value.Ident(t.Name))
+					value.Ident(t.Name)+move.NoView)
 			}
 			query := "SELECT n FROM (" + strings.Join(probes, " UNION ALL ") + ") AS probes ORDER BY n"
 			err := s.schemas().QueryPages(ctx, primaries[i], query, func(row []string) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
@@ -27,6 +28,7 @@ func TestTenants(t *testing.T) {
 		}
 		t.Run("errors", b.errorsHideDatabases)
 		t.Run("stored code", b.codeOfTenants)
+		t.Run("older code", b.olderCodeOfTenants)
 		t.Run("routines", b.routinesOfTenants)
 		t.Run("memory", b.memoryOfTenants)
 	})
@@ -136,6 +138,50 @@ func (b *fixture) codeOfTenants(t *testing.T) {
 			CREATE FUNCTION f() RETURNS INT NOT DETERMINISTIC NO SQL SQL SECURITY INVOKER RETURN 1 => INVOKER
 			CREATE FUNCTION g() RETURNS INT DETERMINISTIC RETURN 1
 			ALTER FUNCTION g SQL SECURITY INVOKER => INVOKER`)
+	}
+}
+
+// olderCodeOfTenants checks that the servers stop dynamic SQL whose account gets grants on a
+// sharded database later.
+func (b *fixture) olderCodeOfTenants(t *testing.T) {
+	const dynamic = "BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END"
+	b.newUser(t, "early", "ALL ON near.*")
+	b.newUser(t, "caller", "ALL ON near.*")
+	runOrRefuse(t, b.login(t, "early", "near"), `CREATE PROCEDURE as_definer() `+dynamic+`
+		CREATE PROCEDURE as_invoker() SQL SECURITY INVOKER `+dynamic+`
+		CREATE PROCEDURE wraps() CALL as_invoker()
+		CREATE PROCEDURE Harmless() DO 'it''s no EXECUTE'
+		CREATE FUNCTION answer() RETURNS INT NO SQL RETURN 42
+		CREATE EVENT later ON SCHEDULE EVERY 1 DAY DISABLE DO `+dynamic)
+	admin := b.dial(t, "near")
+	// change returns when the user's account has its new grants.
+	change := func(sql string) {
+		mustExec(t, admin, sql)
+		runOrRefuse(t, b.login(t, "early", "near"), "SELECT * FROM t")
+	}
+	const allowed = "CALL as_definer()\nCALL wraps()\nSHOW CREATE EVENT later"
+	runOrRefuse(t, b.login(t, "caller", "near"), allowed)
+
+	change("GRANT INSERT ON vast.* TO early")
+	runOrRefuse(t, b.login(t, "caller", "near"), `CALL as_definer() => 1370
+		CALL wraps() => 1370
+		CALL as_invoker()
+		CALL Harmless()`)
+	// A server runs an event only if its definer has the privilege that this statement needs.
+	runOrRefuse(t, b.login(t, "early", "near"), `SHOW CREATE EVENT later => denied
+		CALL Harmless()
+		SELECT answer()`)
+
+	change("REVOKE INSERT ON vast.* FROM early")
+	runOrRefuse(t, b.login(t, "early", "near"), allowed)
+
+	// An undo sends this hint through a gateway.
+	runOrRefuse(t, admin, `CREATE VIEW in_place AS SELECT * FROM t
+		SELECT id FROM vast.t`+move.NoView+` WHERE id IN (1, 2, 3, 4) FOR UPDATE
+		SELECT SUM(id) FROM vast.t`+move.NoView+`
+		SELECT id FROM near.t`+move.NoView+` WHERE id = 1 FOR UPDATE`)
+	if _, err := admin.Exec(t.Context(), "SELECT id FROM near.in_place"+move.NoView); err == nil {
+		t.Error("a view has accepted move.NoView")
 	}
 }
 

@@ -35,6 +35,9 @@ func NewLinks(vschemas map[string]vschema.Input, rules string) Links {
 // since its last call. The zero value is ready to use.
 type Linker struct{ cluster *vschema.Cluster }
 
+// Cluster returns the vschemas of the last call of Links. They have no shards.
+func (l *Linker) Cluster() *vschema.Cluster { return l.cluster }
+
 // Links is like NewLinks.
 func (l *Linker) Links(vschemas map[string]vschema.Input, rules string) Links {
 	inputs := make(map[string]vschema.Input, len(vschemas))

@@ -1,7 +1,7 @@
 // Package accounts keeps a server's accounts in line with the credentials file and the users in the
 // topology. It also installs the procedures through which those accounts reach the sidecar
-// database, and reassigns the definers of stored objects. Only the latter is written to the binlog.
-// See docs/design/privileges.md.
+// database, and reassigns the definers of stored objects. Only the latter and the keys of markers
+// are written to the binlog. See docs/design/privileges.md.
 package accounts
 
 import (
@@ -17,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
-	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
@@ -62,9 +61,9 @@ type Config struct {
 	Exclusive func(ctx context.Context, f func(locked bool) error) error
 	// Applied is called when the server accepts the given DBA password. It may be nil.
 	Applied func(password string) error
-	// InheritedKeys returns further keys of the binlog's markers to store. It may be nil.
-	InheritedKeys func() marker.Keys
-	Log           *slog.Logger
+	// IsPrimary reports whether the server is a writable primary. It may be nil if it never is.
+	IsPrimary func() bool
+	Log       *slog.Logger
 }
 
 // Manager reconciles the accounts of one server. It is not safe for concurrent use.
@@ -85,6 +84,13 @@ type Manager struct {
 	isClean     bool
 	postponedAt time.Time
 
+	// restricted has the restrictions of the accounts in exposed, by name. Both were found for the
+	// Desired in restrictedFor. isDynamic caches the results of hasDynamicSQL.
+	restricted    map[string]restrictions
+	exposed       []exposure
+	restrictedFor *Desired
+	isDynamic     map[program]bool
+
 	records   map[flavor.Account]*record
 	auditedAt time.Time
 	// These say whether package bootstrap has installed infoschema.BodiesProcedure and the objects
@@ -103,7 +109,9 @@ type record struct {
 }
 
 // New returns a Manager.
-func New(cfg Config) *Manager { return &Manager{cfg: cfg, records: map[flavor.Account]*record{}} }
+func New(cfg Config) *Manager {
+	return &Manager{cfg: cfg, records: map[flavor.Account]*record{}, isDynamic: map[program]bool{}}
+}
 
 // Fingerprint identifies the credentials that the last Sync used.
 func (m *Manager) Fingerprint() string { return m.creds.Fingerprint() }
@@ -170,6 +178,7 @@ func (m *Manager) deriveAccounts(creds credentials.Credentials, d *Desired) {
 		reusable = m.derived
 	}
 	m.creds = creds
+	m.restrictedFor = nil
 	m.users = make(map[string]*account, len(d.Users))
 	m.derived = make(map[*topov1.User][]*account, len(d.Users))
 	for _, rec := range d.Users {
@@ -197,7 +206,8 @@ func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if time.Since(m.auditedAt) >= auditInterval {
+	isAudit := time.Since(m.auditedAt) >= auditInterval
+	if isAudit {
 		if err := m.syncSidecar(ctx, found); err != nil {
 			return false, err
 		}
@@ -228,6 +238,14 @@ func (m *Manager) syncAccounts(ctx context.Context) (more bool, err error) {
 	}
 	if d.Users == nil {
 		return more, err
+	}
+	// An account must lose the right to run dynamic SQL before it gets the grants that make that
+	// unsafe.
+	if isAudit || m.restrictedFor != d {
+		if err := m.syncRestrictions(ctx); err != nil {
+			m.restrictedFor = nil
+			return more, err
+		}
 	}
 	moreUsers, usersErr := m.reconcile(ctx, m.withRetired(found), found)
 	return more || moreUsers, cmp.Or(err, usersErr)

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -31,10 +32,12 @@ type Desired struct {
 	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
 	Links privilege.Links
+	// VSchemas says where dynamic SQL is unsafe. It is nil while it is unknown.
+	VSchemas *vschema.Cluster
 }
 
-// sameAccounts reports whether d and other, which may be nil, differ at most in Others and
-// NonServing.
+// sameAccounts reports whether d and other, which may be nil, differ at most in Others,
+// NonServing and VSchemas.
 func (d *Desired) sameAccounts(other *Desired) bool {
 	if other == nil || (d.Users == nil) != (other.Users == nil) {
 		return false
@@ -89,6 +92,9 @@ type account struct {
 	retired bool
 	// initial holds grants that are given once, when the account is created.
 	initial []string
+	// keyspace and userGrants are set for a user's account. userGrants come from the record.
+	keyspace   string
+	userGrants grant.Set
 }
 
 // grantsIn returns what the account needs in some databases of Desired.Others.
@@ -241,6 +247,7 @@ func userAccounts(fl *flavor.Flavor, app credentials.Login, d *Desired, rec *top
 			want := d.accountOf(user, keyspace)
 			a := newAccount(fl, app.Derive(want.Name, want.Version()))
 			a.passwords, a.gateway = a.passwords[:1], true
+			a.keyspace, a.userGrants = keyspace, user.Grants
 			for o, p := range onServer(fl, want.Grants) {
 				a.grants.on(db, o.Table, p)
 			}

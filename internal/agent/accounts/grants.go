@@ -30,12 +30,14 @@ func (g grants) on(database, table string, p grant.Privilege) {
 	}
 	object := value.Ident(database) + "." + value.Ident(table)
 	if table == "" {
-		object = "`" + flavor.GrantPattern(database) + "`.*"
+		object = wholeDatabase(database)
 	}
 	for _, name := range p.Names() {
 		g.add(name, object)
 	}
 }
+
+func wholeDatabase(name string) string { return "`" + flavor.GrantPattern(name) + "`.*" }
 
 func (g grants) execute(procedure string) {
 	g.add("EXECUTE", "PROCEDURE `"+strings.Replace(procedure, ".", "`.`", 1)+"`")

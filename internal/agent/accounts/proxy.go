@@ -64,6 +64,11 @@ func (p Proxy) grants(user grants) grants {
 	g := grants{}
 	for object, names := range user {
 		database, _, isInDatabase := strings.Cut(object, "`.")
+		// An account has grants on single routines if others in their database are blocked.
+		isRoutine := isInDatabase && !strings.HasPrefix(object, "`")
+		if isRoutine && !strings.HasSuffix(database, " `"+flavor.Sidecar) && slices.Contains(names, "EXECUTE") {
+			g.add("EXECUTE", object)
+		}
 		// This leaves out global privileges and those on the sidecar's procedures.
 		if !isInDatabase || !strings.HasPrefix(object, "`") {
 			continue

@@ -47,6 +47,8 @@ type change struct {
 	err                                   error
 	// incomplete is set if statements has only the first of those that the account needs.
 	incomplete bool
+	// stopsCode is set if the account loses the right to run code that may be running.
+	stopsCode bool
 }
 
 // repair examines accounts of one host, changes those that differ, and verifies their logins. more
@@ -128,6 +130,8 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	complete := *a
 	complete.grants = a.grantsIn(m.desired.Others...)
 	maps.Copy(complete.grants, a.grants)
+	restricted := m.restricted[a.User]
+	restricted.apply(complete.grants)
 	a = &complete
 	if found == (authentication{}) {
 		return &change{account: a, create: true, setPassword: true,
@@ -141,7 +145,8 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	for i := range rows {
 		rows[i] = res.Text(i, 0)
 	}
-	ch := &change{account: a, statements: a.grantChanges(parseGrants(rows))}
+	has := parseGrants(rows)
+	ch := &change{account: a, statements: a.grantChanges(has), stopsCode: restricted.areNew(has)}
 	r := m.records[a.Account]
 	verified := r != nil && r.err == nil
 	// The login is tested again only if the stored or the desired password has changed.
@@ -203,7 +208,22 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	if err := c.Exec(ctx, block...); err != nil {
 		return err
 	}
-	if err := ch.run(ctx, c, ch.statements); err != nil {
+	statements := ch.statements
+	if ch.stopsCode {
+		// The revocations come first. Running code must end before the account gets new grants.
+		grantsAt := slices.IndexFunc(statements, func(s string) bool { return strings.HasPrefix(s, "GRANT ") })
+		if grantsAt < 0 {
+			grantsAt = len(statements)
+		}
+		if err := ch.run(ctx, c, statements[:grantsAt]); err != nil {
+			return err
+		}
+		if err := m.disconnect(ctx, c, ch.User); err != nil {
+			return err
+		}
+		statements = statements[grantsAt:]
+	}
+	if err := ch.run(ctx, c, statements); err != nil {
 		return err
 	}
 	// The next pass may no longer see the reason to end the connections.

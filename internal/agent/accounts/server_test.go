@@ -77,7 +77,8 @@ func TestThousandUsers(t *testing.T) {
 	})
 }
 
-func TestInheritedMarkerKeys(t *testing.T) {
+// TestMarkerKeysAreReplicated checks that a primary logs each key once, and a replica none.
+func TestMarkerKeysAreReplicated(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		db := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})
@@ -86,16 +87,50 @@ func TestInheritedMarkerKeys(t *testing.T) {
 		if err := db.Exec(t.Context(), sidecar...); err != nil {
 			t.Fatal(err)
 		}
-		missed := marker.KeyOf("a password that this agent has never seen")
-		m := accounts.New(accounts.Config{
-			DB: db, Credentials: credentials.Generate(), Log: slog.New(slog.DiscardHandler),
-			Exclusive:     func(_ context.Context, f func(bool) error) error { return f(false) },
-			InheritedKeys: func() marker.Keys { return marker.Keys{missed} },
-		})
-		_, syncErr := m.Sync(t.Context(), srv.Binary().Flavor, &accounts.Desired{})
-		stored, err := db.Query(t.Context(), marker.ReadSQL)
-		if err != nil || stored.Pairs()[missed.RowName()] == "" {
-			t.Errorf("the key is not stored: %v, %v", syncErr, err)
+		binlogSize := func() string {
+			r, err := db.Query(t.Context(), "SHOW BINARY LOGS")
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r.Text(len(r.Rows)-1, 1)
+		}
+		first, second := credentials.Generate(), credentials.Generate()
+		for _, step := range []struct {
+			name            string
+			creds           credentials.Credentials
+			isPrimary, logs bool
+		}{
+			{"a replica", first, false, false},
+			{"a primary", first, true, true},
+			{"the same passwords", first, true, false},
+			{"a rotation", second, true, true},
+		} {
+			before := binlogSize()
+			m := accounts.New(accounts.Config{
+				DB: db, Credentials: step.creds, Log: slog.New(slog.DiscardHandler),
+				Exclusive: func(_ context.Context, f func(bool) error) error { return f(false) },
+				IsPrimary: func() bool { return step.isPrimary },
+			})
+			d := &accounts.Desired{Databases: map[string]string{"shop": "shop"}}
+			if _, err := m.Sync(t.Context(), srv.Binary().Flavor, d); err != nil {
+				t.Fatalf("%s: %v", step.name, err)
+			}
+			if logs := binlogSize() != before; logs != step.logs {
+				t.Errorf("%s: the binlog has grown: %t, want %t", step.name, logs, step.logs)
+			}
+		}
+		// A replica that has missed the first passwords gets only the copies.
+		r, err := db.Query(t.Context(), marker.ReadSQL+" AND name LIKE '%@%'")
+		if err != nil {
+			t.Fatal(err)
+		}
+		var copies marker.Keys
+		for _, secret := range r.Pairs() {
+			copies = append(copies, marker.FromRow([]byte(secret)))
+		}
+		digest := marker.Sum("test")
+		if !marker.Verify(copies, digest, marker.KeyOf(first.App.Secret()).Sign(digest).Append(nil)) {
+			t.Error("no replicated key verifies a marker of the first passwords")
 		}
 	})
 }

@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -76,10 +77,41 @@ func (m *Manager) syncSidecar(ctx context.Context, found map[string]authenticati
 		return err
 	}
 	statements = append(statements, markerKeys...)
+	if len(statements) > 0 {
+		err := m.write(ctx, func(ctx context.Context, c *dba.Conn, _ bool) error { return c.Exec(ctx, statements...) })
+		if err != nil {
+			return err
+		}
+	}
+	return m.logMarkerKeys(ctx)
+}
+
+// logMarkerKeys replicates the keys that a primary has got since its promotion, which has
+// replicated the others.
+func (m *Manager) logMarkerKeys(ctx context.Context) error {
+	if m.cfg.IsPrimary == nil || !m.cfg.IsPrimary() {
+		return nil
+	}
+	stored, err := m.cfg.DB.Query(ctx, marker.ReadSQL)
+	if err != nil {
+		return fmt.Errorf("read the keys of the binlog's markers: %w", err)
+	}
+	statements := marker.LogSQL(stored.Pairs(), rand.Text())
 	if len(statements) == 0 {
 		return nil
 	}
-	return m.write(ctx, func(ctx context.Context, c *dba.Conn, _ bool) error { return c.Exec(ctx, statements...) })
+	err = m.cfg.Exclusive(ctx, func(bool) error {
+		if !m.cfg.IsPrimary() {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+		defer cancel()
+		return m.session(ctx, m.cfg.DB, func(c *dba.Conn) error { return c.Exec(ctx, statements...) })
+	})
+	if err != nil {
+		return fmt.Errorf("replicate the keys of the binlog's markers: %w", err)
+	}
+	return nil
 }
 
 // missingMarkerKeys returns the statements that store the keys which the server lacks, for the
@@ -94,15 +126,9 @@ func (m *Manager) missingMarkerKeys(ctx context.Context) (statements []string, _
 	owner := m.creds.DBA.Derive(flavor.OwnerAccount, "")
 	passwords := slices.Concat(m.creds.App.Accepted(), m.creds.DBA.Accepted(), m.creds.Stream.Accepted(),
 		owner.Accepted())
-	var keys marker.Keys
-	for _, password := range passwords {
-		keys = append(keys, marker.KeyOf(password))
-	}
-	if m.cfg.InheritedKeys != nil {
-		keys = append(keys, m.cfg.InheritedKeys()...)
-	}
 	names := stored.Pairs()
-	for _, key := range keys {
+	for _, password := range passwords {
+		key := marker.KeyOf(password)
 		if names[key.RowName()] == "" {
 			statements = append(statements, key.StoreSQL()...)
 		}

@@ -151,8 +151,6 @@ func (l *loader) copyTable(
 			_ = rows.Close()
 		}
 	}()
-	// REPLACE would hide that two of the old shards had the same key, and lose one of the rows.
-	insert := to.InsertPrefix("INSERT")
 	encoder := from.NewRowEncoder()
 	scratch := make([]byte, 64)
 	buffered := 0
@@ -180,7 +178,7 @@ func (l *loader) copyTable(
 			continue
 		}
 		buffered = 0
-		if err := l.flush(ctx, insert); err != nil {
+		if err := l.flush(ctx, to); err != nil {
 			return err
 		}
 		if err := l.yield(ctx); err != nil {
@@ -190,12 +188,12 @@ func (l *loader) copyTable(
 	if err := rows.Close(); err != nil {
 		return err
 	}
-	return l.flush(ctx, insert)
+	return l.flush(ctx, to)
 }
 
 // flush writes the current batch, in one transaction on each shard. It first waits while the
 // control node holds the copy.
-func (l *loader) flush(ctx context.Context, insert string) error {
+func (l *loader) flush(ctx context.Context, to *move.Table) error {
 	err := retry.Poll(ctx, holdInterval, func() (bool, error) { return !l.job.extraction.hold.Load(), nil })
 	if err != nil {
 		return err
@@ -209,7 +207,7 @@ func (l *loader) flush(ctx context.Context, insert string) error {
 			continue
 		}
 		group.Go(func() error {
-			if err := l.write(ctx, t, insert); err != nil {
+			if err := l.write(ctx, t, to); err != nil {
 				return fmt.Errorf("write to shard %s/%s: %w", l.keyspace, t.name, err)
 			}
 			return nil
@@ -218,7 +216,7 @@ func (l *loader) flush(ctx context.Context, insert string) error {
 	return group.Wait()
 }
 
-func (l *loader) write(ctx context.Context, t *target, insert string) error {
+func (l *loader) write(ctx context.Context, t *target, to *move.Table) error {
 	// Between two batches, the server may have closed an idle connection or lost its role.
 	if t.conn != nil && t.exec(ctx, "START TRANSACTION") != nil {
 		_ = t.conn.Close()
@@ -235,6 +233,9 @@ func (l *loader) write(ctx context.Context, t *target, insert string) error {
 			return err
 		}
 	}
+	if err := t.exec(ctx, move.HoldTablesSQL(to.String())); err != nil {
+		return err
+	}
 	if t.getsCopies {
 		for _, statement := range move.HideWithoutStreamSQL() {
 			if err := t.exec(ctx, statement); err != nil {
@@ -242,7 +243,8 @@ func (l *loader) write(ctx context.Context, t *target, insert string) error {
 			}
 		}
 	}
-	for statement := range move.Inserts(insert, t.rows, statementBytes) {
+	// REPLACE would hide that two of the old shards had the same key, and lose one of the rows.
+	for statement := range move.Inserts(to.InsertPrefix("INSERT"), t.rows, statementBytes) {
 		if err := t.exec(ctx, statement); err != nil {
 			return err
 		}

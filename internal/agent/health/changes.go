@@ -6,13 +6,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/shardschema"
 )
 
-// adminCounters are the status variables that count the statements which change accounts, scheduled
-// events or the objects of the sidecar database. Replicated statements count too. A server reports
-// only those that its flavor has.
+// adminCounters are the status variables that count the statements which change accounts, routines,
+// scheduled events or the objects of the sidecar database. Replicated statements count too. A
+// server reports only those that its flavor has.
 var adminCounters = []string{
 	"Com_create_user", "Com_alter_user", "Com_drop_user", "Com_rename_user", "Com_set_password",
 	"Com_grant", "Com_revoke", "Com_revoke_all", "Com_grant_role", "Com_grant_roles", "Com_flush",
 	"Com_create_event", "Com_alter_event", "Com_drop_event",
+	"Com_create_procedure", "Com_alter_procedure", "Com_create_function", "Com_create_package_body",
 	"Com_drop_db", "Com_drop_table", "Com_rename_table", "Com_drop_view", "Com_drop_procedure",
 }
 

@@ -2,12 +2,14 @@ package repl
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strconv"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -256,10 +258,18 @@ func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
 		statements = append(statements,
 			"CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4")
 	}
+	// With the marker, the keys precede their first use in this term in every binlog.
+	keys, err := r.db.Query(ctx, marker.ReadSQL)
+	if err != nil {
+		return fmt.Errorf("read the keys of the binlog's markers: %w", err)
+	}
+	statements = append(statements, "BEGIN")
+	statements = append(statements, marker.LogSQL(keys.Pairs(), rand.Text())...)
 	statements = append(statements,
 		fmt.Sprintf("REPLACE INTO %s.term_marker (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
-			flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
-	if err := r.db.Exec(ctx, statements...); err != nil {
+			flavor.Sidecar, promotion.Term, value.String(promotion.Alias)),
+		"COMMIT")
+	if err := r.db.Session(ctx, func(c *dba.Conn) error { return c.Exec(ctx, statements...) }); err != nil {
 		return fmt.Errorf("write the term marker: %w", err)
 	}
 	return nil

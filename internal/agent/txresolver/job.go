@@ -406,6 +406,13 @@ func transientErrnos() []uint16 {
 func (j *job) replay(
 	ctx context.Context, c *client.Conn, recordDatabase string, statements iter.Seq2[redo.Statement, error],
 ) (changed string, _ error) {
+	var used *mentions // nil under a proxy, which may use any view
+	if j.proxy == nil {
+		var err error
+		if used, err = newMentions(ctx, c); err != nil {
+			return "", err
+		}
+	}
 	database := "" // the last one selected here
 	for st, err := range statements {
 		if errors.Is(err, redo.ErrInvalidEncoding) {
@@ -424,6 +431,12 @@ func (j *job) replay(
 		}
 		database = st.Database
 		changed = cmp.Or(changed, difference)
+		if used != nil {
+			used.add(&st)
+		}
+	}
+	if used != nil {
+		return changed, used.check(ctx, c)
 	}
 	return changed, nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -52,8 +53,10 @@ func (j *job) withProxyIfNeeded(ctx context.Context, replay func() error) error 
 }
 
 // needsProxy reports whether the server has refused to call a routine. A view with SQL SECURITY
-// INVOKER hides that cause behind its own error.
-func needsProxy(err error) bool { return errno.Is(err, errno.RoutineAccessDenied, errno.InvalidView) }
+// INVOKER hides that cause behind its own error, and needs a proxy itself.
+func needsProxy(err error) bool {
+	return errno.Is(err, errno.RoutineAccessDenied, errno.InvalidView) || errors.Is(err, errInvokerView)
+}
 
 // describeProxy returns the account for the job's record, or nil if the record is gone.
 func (j *job) describeProxy(ctx context.Context) (*accounts.Proxy, error) {

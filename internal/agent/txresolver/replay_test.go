@@ -38,5 +38,37 @@ func TestReplayChangesDatabases(t *testing.T) {
 		if err != nil || rows[0][0] != "é,é" || rows[0][1] != "é" {
 			t.Errorf("the tables have %q: %v", rows, err)
 		}
+
+		// A view that would get the privileges of the replay's account needs a proxy.
+		if err := c.ExecAll(ctx, "CREATE SQL SECURITY INVOKER VIEW `é`.bait AS SELECT * FROM a.t",
+			"CREATE VIEW `é`.plain AS SELECT * FROM a.t", "CREATE USER replayer",
+			"GRANT SELECT, INSERT ON a.* TO replayer", "GRANT SELECT, INSERT ON `é`.* TO replayer"); err != nil {
+			t.Fatal(err)
+		}
+		replayer, err := client.Dial(ctx, client.Config{Addr: srv.Addr, User: "replayer"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer replayer.Close()
+		for _, test := range []struct {
+			charset, database, table string
+			needsProxy               bool
+		}{
+			{"utf8mb4", "é", "bait", true},
+			{"utf8mb4", "a", "`é`.bait", true},
+			{"latin1", "a", "`\xe9`.bait", true},
+			{"latin1", "é", "bait", true},
+			{"utf8mb4", "é", "plain", false},
+			{"utf8mb4", "é", "t", false},
+		} {
+			if err := replayer.ExecAll(ctx, "ROLLBACK", "SET NAMES "+test.charset, "BEGIN"); err != nil {
+				t.Fatal(err)
+			}
+			insert := redo.Statement{SQL: []byte("INSERT INTO " + test.table + " VALUES ('x')"), Affected: 1}
+			_, err := new(job).replay(ctx, replayer, test.database, listed([]redo.Statement{insert}))
+			if needsProxy(err) != test.needsProxy || err != nil && !test.needsProxy {
+				t.Errorf("%+v: %v", test, err)
+			}
+		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
 )
 
 // CheckAccounts reports tablets with different credentials. It returns the responding primaries.
@@ -71,6 +72,39 @@ func (f *Findings) CheckEngines(primary *topov1.Tablet, tables []string) {
 		f.Add(Warning, "storage_engine", primary.GetKeyspace()+"/"+primary.GetShard(),
 			"tables that do not use InnoDB can stop replicas and prevent clones: "+firstFew(tables),
 			"convert them with ALTER TABLE ... ENGINE=InnoDB, or drop them")
+	}
+}
+
+// InvokerFunctionsSQL selects the names for CheckInvokerFunctions. It finds none on MySQL.
+const InvokerFunctionsSQL = "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME) FROM information_schema.ROUTINES " +
+	"WHERE VERSION() LIKE '%MariaDB%' AND ROUTINE_TYPE = 'FUNCTION' AND " +
+	"SECURITY_TYPE = 'INVOKER' AND ROUTINE_SCHEMA <> 'sys'"
+
+// CheckInvokerFunctions reports the functions that MariaDB may run for any account that opens a
+// view. Pelorus creates none, but an adopted server can have them.
+func (f *Findings) CheckInvokerFunctions(primary *topov1.Tablet, functions []string) {
+	if len(functions) > 0 {
+		f.Add(Warning, "invoker_function", primary.GetKeyspace()+"/"+primary.GetShard(),
+			"functions with SQL SECURITY INVOKER can run with the privileges of agents and replicas: "+
+				firstFew(functions),
+			"review them, then drop them, or create them again with SQL SECURITY DEFINER")
+	}
+}
+
+// ReservedTablesSQL selects the names for CheckReservedTables. The name of each real helper table
+// has a hexadecimal ID.
+const ReservedTablesSQL = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE " +
+	"BINARY TABLE_NAME LIKE BINARY CONCAT(REPLACE('" + move.HelperTablePrefix + "', '_', '!_'), '%') ESCAPE '!' " +
+	"AND TABLE_NAME NOT REGEXP '_[0-9a-f]{8}'"
+
+// CheckReservedTables reports tables that dynamic SQL or a direct client has named like the helper
+// tables of workflows.
+func (f *Findings) CheckReservedTables(primary *topov1.Tablet, tables []string) {
+	if len(tables) > 0 {
+		f.Add(Warning, "reserved_table_name", primary.GetKeyspace()+"/"+primary.GetShard(),
+			"moves, restores and change feeds leave out tables whose names start with "+move.HelperTablePrefix+": "+
+				firstFew(tables),
+			"select the shard, copy their rows into tables with other names, and drop them")
 	}
 }
 

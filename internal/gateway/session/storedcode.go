@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -55,53 +56,25 @@ func (s *Session) checkRoutineDDL(q *query) error {
 	return routineddl.Check(q.sql, s.back.Mode)
 }
 
-// checkDynamicSQL refuses dynamic SQL in a compact database, if the user may write in a spread one
-// on the same servers, or a reference table. No gateway sees that SQL, so it would change one shard
-// or one copy only. Package constraint refuses it in the spread database itself.
+// checkDynamicSQL refuses dynamic SQL in a database, if the user may write in another one on the
+// same servers that is spread, or a reference table. No gateway sees that SQL, so it would change
+// one shard or one copy only. Package constraint refuses it in a database that has sharded tables
+// itself, unless the vschema opts out.
 func (s *Session) checkDynamicSQL(database string) error {
 	vschemas := s.shared.Targets.Current().VSchema
 	own := vschemas.Database(database)
-	if own == nil || own.Sharded || own.ShardLocal(vschema.Routines) {
-		return nil
-	}
-	// Such a user may write on a selected shard anyway.
-	if s.user.global.Has(grant.ShardAdmin) {
+	if own == nil || !own.AllAtHome() || own.ShardLocal(vschema.Routines) {
 		return nil
 	}
 	for _, other := range vschemas.Databases() {
-		isBeside := other != own && other.Keyspace == own.Keyspace
-		if !isBeside || other.ShardLocal(vschema.Routines) {
+		if other == own || other.Keyspace != own.Keyspace {
 			continue
 		}
-		if what := unsafeTarget(s.user.account.Grants, other); what != "" {
+		if what := privilege.UnsafeTarget(s.user.account.Grants, other); what != "" {
 			return errcode.New(errcode.Unsupported, "dynamic SQL for a user who may write "+what,
 				"use a user without those grants, grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+
 					own.Name)
 		}
 	}
 	return nil
-}
-
-// unsafeTarget describes something in db that the user's server account may write, and that only
-// gateways can keep consistent. It returns "" if there is nothing.
-func unsafeTarget(grants grant.Set, db *vschema.Database) string {
-	const changesRows = grant.Insert | grant.Update | grant.Delete | grant.Drop | grant.Alter
-	if db.Sharded {
-		for _, privileges := range grants.Within(db.Name) {
-			if privileges&changesRows != 0 {
-				return "the sharded database " + db.Name
-			}
-		}
-	}
-	if !db.HasCopies {
-		return ""
-	}
-	for _, t := range db.Tables() {
-		// The account has the same privileges on a copy as on its source.
-		source := cmp.Or(t.Source, t)
-		if len(source.ReferencedBy) > 0 && grants.On(source.Database.Name, source.Name)&changesRows != 0 {
-			return "the reference table " + source.String()
-		}
-	}
-	return ""
 }

@@ -1,6 +1,7 @@
 package statement
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -47,6 +48,9 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 	e := &entry{
 		ID: l.note.ID, Digest: l.digest(src), IsUnknown: scope == ddlnote.Unknown, Received: in.Received,
 	}
+	if scope == ddlnote.Alone && l.note.Client != nil && e.ID != "" {
+		e.Run = fmt.Sprint(e.ID, " on ", in.GetThread())
+	}
 	if l.note.Subject != nil {
 		return e, scope, l.describeNote(e, scope)
 	}
@@ -55,7 +59,22 @@ func describe(state State, in Input) (*entry, ddlnote.Scope, error) {
 		return l.describeOther(e, src), ddlnote.Alone, nil
 	}
 	e.Tables, e.Objects = objectsOf(x, in.GetDatabase())
+	visible, isMixed := l.mixesReservedNames(x)
+	isMixed = isMixed && scope == ddlnote.Unknown
 	switch own, replaced := l.ownership(x); {
+	case isMixed && x.Verb == "DROP":
+		// A replica lacks the tables with reserved names.
+		if !x.IfExists {
+			afterTable := parse.Lexemes(src, l.mode).At(1).End
+			src = slices.Concat(src[:afterTable], []byte(" IF EXISTS"), src[afterTable:])
+			x = cmp.Or(parseDDL(src, l.mode), x)
+		}
+	case isMixed && own:
+		e.Tables = nil
+		e.IsReady = true
+		e.Output = []Output{stop(in.Committed, state.Keyspace.ClientName(visible.Database),
+			"DDL on "+visible.Name+" has used a table with a reserved name")}
+		return e, scope, nil
 	case own:
 		return nil, scope, nil
 	case replaced != nil:
@@ -189,6 +208,26 @@ func (l logged) ownership(x *parse.DDLStmt) (own bool, replaced *Table) {
 	// DROP TABLE IF EXISTS does no harm where some of its tables are missing.
 	dropsTablesOfClients := dropsTables && x.IfExists && len(clients) > 0
 	return own && !dropsTablesOfClients, nil
+}
+
+// mixesReservedNames reports whether a statement changes visible, which is a table in the log, and
+// also names a table that the log omits because of its name. Gateways refuse that, but dynamic SQL
+// can do it. If the log omitted such a statement too, a replica would differ without an error.
+func (l logged) mixesReservedNames(x *parse.DDLStmt) (visible Table, _ bool) {
+	if x.Object != "TABLE" || x.Temporary {
+		return visible, false
+	}
+	hasReserved := false
+	for _, o := range ddl.Objects(x, l.GetDatabase()) {
+		switch {
+		case o.Database == "" || !mergedlog.IsUserDatabase(o.Database):
+		case !mergedlog.IsUserTable(o.Database, o.Name):
+			hasReserved = true
+		case o.IsTarget && visible.Name == "":
+			visible = Table{o.Database, o.Name}
+		}
+	}
+	return visible, hasReserved && visible.Name != ""
 }
 
 // guessScope returns the scope of a statement that does not give it, from the keyspace as it is

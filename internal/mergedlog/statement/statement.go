@@ -31,7 +31,7 @@ const (
 	// maxEntries is how many statements a shard can be ahead of another. maxUnknown limits the
 	// written ones of unknown scope among them, and maxFinished the IDs of those that all shards
 	// have passed.
-	maxEntries, maxUnknown, maxFinished = 1024, 256, 64
+	maxEntries, maxUnknown, maxFinished = 1024, 256, 128
 )
 
 // Table names a table by the name of its database on the servers. The zero value stands for a
@@ -74,6 +74,8 @@ type State struct {
 type entry struct {
 	// ID is that of the statement's note. Without one, Key finds the statement on other shards.
 	ID, Key string `json:",omitempty"`
+	// Run identifies a client's statement on a single shard by its ID and its connection.
+	Run string `json:",omitempty"`
 	// Digest is of the logged text. It matches a repetition by hand on a shard that had failed.
 	Digest string
 	// IsUnknown is true if the statement had neither a note nor a mark.
@@ -138,8 +140,8 @@ func (e *entry) isRelated(other *entry) bool {
 type Tracker struct {
 	// entries has related statements in the order in which they ran.
 	entries []*entry
-	// finished has the IDs of the last entries that were removed. A step that is repeated after a
-	// failure can log its note again.
+	// finished has the fields ID and Run of the last entries that were removed. A step that is
+	// repeated after a failure can log its note again.
 	finished []string
 }
 
@@ -175,6 +177,12 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 	if seen == nil || err != nil {
 		return nil, err
 	}
+	// A step that has failed is repeated on another connection. On the same one, stored code has
+	// repeated the statement with its seal, so it is no copy, and a replica must run it again.
+	if t.hasSeenRun(seen.Run) {
+		seen.ID = ""
+		seen.Key = seen.Digest
+	}
 	if seen.ID != "" && slices.Contains(t.finished, seen.ID) {
 		return nil, nil
 	}
@@ -207,6 +215,11 @@ func (t *Tracker) Pass(state State, in Input) ([]Output, error) {
 	}
 	t.forgetOld(in.Received)
 	return t.release(state), nil
+}
+
+func (t *Tracker) hasSeenRun(run string) bool {
+	isPending := slices.ContainsFunc(t.entries, func(e *entry) bool { return e.Run == run })
+	return run != "" && (isPending || slices.Contains(t.finished, run))
 }
 
 // isCopy reports whether seen, which a shard has just logged, is e's statement.
@@ -272,7 +285,11 @@ func (t *Tracker) release(state State) (due []Output) {
 		case !e.IsWritten || !isEverywhere:
 			kept = append(kept, e)
 		case e.ID != "":
-			t.finished = append(t.finished[max(0, len(t.finished)-maxFinished+1):], e.ID)
+			t.finished = append(t.finished, e.ID)
+			if e.Run != "" {
+				t.finished = append(t.finished, e.Run) // last, so that it is forgotten after the ID
+			}
+			t.finished = t.finished[max(0, len(t.finished)-maxFinished):]
 		}
 	}
 	clear(t.entries[len(kept):])

@@ -25,6 +25,7 @@ type script struct {
 	tracker *Tracker
 	state   State
 	now     time.Time
+	thread  uint32
 }
 
 func newScript(t testing.TB) *script {
@@ -85,6 +86,7 @@ func (s *script) passIn(shard, database, text string, variables []byte) []Output
 		Shard: shard, Received: s.now,
 		Statement: &changev1.Statement{
 			Database: &database, Text: []byte(text), StatusVariables: variables, Note: []byte(note),
+			Thread: new(s.thread),
 		},
 	})
 	if err != nil {
@@ -154,6 +156,33 @@ func TestTracker(t *testing.T) {
 			s.wantHeld(right, "t", false)
 			s.pass(left, shared(alter, "1")) // a repeated step
 			s.wantEmpty()
+		},
+		"stored code repeats a sealed statement": func(s *script) {
+			sealed := withNote(create, ddlnote.Note{Scope: ddlnote.Alone, ID: "1", Client: new(ddlnote.Client)})
+			s.pass(left, sealed, create)
+			s.marked(left, ddlnote.Alone, drop, drop)
+			s.pass(left, sealed, create)
+			s.wantEmpty()
+			s.thread++ // the journal repeats a step
+			s.pass(left, sealed)
+		},
+		"stored code uses reserved names": func(s *script) {
+			for text, want := range map[string][]string{
+				"CREATE TABLE _plr_x LIKE t":                           nil,
+				"RENAME TABLE _plr_x TO _rows_of_x":                    nil,
+				"DROP TABLE `t`,`_plr_x`":                              {"DROP TABLE IF EXISTS `t`,`_plr_x`"},
+				"CREATE TABLE t LIKE _plr_x":                           {"STOP"},
+				"ALTER TABLE t RENAME TO _plr_x":                       {"STOP"},
+				"ALTER TABLE _plr_x RENAME TO t":                       {"STOP"},
+				"ALTER TABLE t EXCHANGE PARTITION p WITH TABLE _plr_x": {"STOP"},
+			} {
+				out := s.passIn(left, "old_tenant", text, nil)
+				s.want(out, want)
+				// A replica that filters by database stops only for its own.
+				if len(out) > 0 && out[0].GetDatabase() != "tenant" {
+					s.t.Errorf("%s: the log has it in database %s", text, out[0].GetDatabase())
+				}
+			}
 		},
 		"stored code truncates one shard": func(s *script) {
 			s.pass(right, truncate)

@@ -75,8 +75,12 @@ func loadKeys(
 	if errno.Is(err, errno.NoSuchTable, errno.NoSuchDatabase, errno.TableAccessDenied, errno.DatabaseAccessDenied) {
 		return nil, end, nil
 	}
+	isListed := map[string]bool{} // most keys are stored twice
 	for _, row := range rows {
-		keys = append(keys, marker.FromRow(row[1]))
+		if !isListed[string(row[1])] {
+			isListed[string(row[1])] = true
+			keys = append(keys, marker.FromRow(row[1]))
+		}
 	}
 	return keys, end, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
@@ -191,7 +192,7 @@ func (r *restore) advanceSequences(ctx context.Context, restored map[string]*top
 			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(),
 				func(ctx context.Context) error {
 					values, err := onShards(ctx, t,
-						"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
+						"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name)+move.NoView)
 					highest := int64(0)
 					for _, v := range values {
 						n, _ := strconv.ParseInt(v, 10, 63) // NULL counts as 0
@@ -200,7 +201,7 @@ func (r *restore) advanceSequences(ctx context.Context, restored map[string]*top
 					if err == nil {
 						_, err = onShards(ctx, auto.Sequence,
 							fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
-								"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
+								"WHERE id = 0", value.Ident(auto.Sequence.Name)+move.NoView, highest+1))
 					}
 					return err
 				}); err != nil {

@@ -85,7 +85,8 @@ func (r *restore) keepTablesWithRows(ctx context.Context, d *topo.Database, o *b
 			if !d.BelongsOn(shard) {
 				continue
 			}
-			row, err := r.execute(ctx, d.Keyspace, shard, d.DBName, "SELECT 1 FROM "+value.Ident(table)+" LIMIT 1")
+			row, err := r.execute(ctx, d.Keyspace, shard, d.DBName,
+				"SELECT 1 FROM "+value.Ident(table)+move.NoView+" LIMIT 1")
 			if err != nil {
 				return err
 			}
@@ -153,7 +154,10 @@ func (r *restore) removeInDatabase(
 		}
 		tables = append(tables, o.GetDrop()...)
 		for _, table := range o.GetTruncate() {
-			statements = append(statements, "DELETE FROM "+value.Ident(table)) // TRUNCATE fails for a parent
+			// TRUNCATE fails for a parent. No user can replace the table between these statements,
+			// because the shard does not serve yet.
+			statements = append(statements, "DO (SELECT 1 FROM "+value.Ident(table)+move.NoView+" LIMIT 0)",
+				"DELETE FROM "+value.Ident(table))
 		}
 		for _, object := range o.GetObjects() {
 			// The kind becomes SQL, and comes from the storage.

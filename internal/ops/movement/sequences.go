@@ -136,7 +136,7 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 	if move.Reshards(part) && !move.AcrossKeyspaces(part) { // the part of an import has that kind too
 		margin = 0
 	}
-	var inserts []string
+	var inserts [][]string // a transaction for each sequence
 	if err := j.OnPrimary(ctx, source, func(_ *Primary, conn *client.Conn) error {
 		for _, name := range sequencesOf(part) {
 			row, err := readSequence(ctx, conn, source.GetDatabase(), name, margin)
@@ -146,8 +146,11 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 			// An insert replaces the only row and discards the cache. Unlike SETVAL, it also
 			// accepts the position of a sequence that has run out.
 			// Without the checks, "pelorus undo" does not take the insert for a client's.
-			inserts = append(inserts, "SET STATEMENT foreign_key_checks = 0 FOR "+
-				"INSERT INTO "+value.Ident(target.GetDatabase())+"."+value.Ident(name)+" VALUES ("+row+")")
+			sequence := value.Ident(target.GetDatabase()) + "." + value.Ident(name)
+			inserts = append(inserts, []string{
+				"BEGIN", move.HoldTablesSQL(sequence),
+				"SET STATEMENT foreign_key_checks = 0 FOR INSERT INTO " + sequence + " VALUES (" + row + ")", "COMMIT",
+			})
 			reportProgress(ctx)
 		}
 		return nil
@@ -156,7 +159,8 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 	}
 	return j.OnPrimary(ctx, target, func(p *Primary, conn *client.Conn) error {
 		for _, insert := range inserts {
-			if err := ExecAll(ctx, conn, insert); err != nil {
+			if err := ExecAll(ctx, conn, insert...); err != nil {
+				_, _ = conn.Exec(ctx, "ROLLBACK") // closing the connection has the same effect
 				return fmt.Errorf("advance a sequence on %s: %w", p.Path(), err)
 			}
 			reportProgress(ctx)
@@ -168,7 +172,8 @@ func (j *Job) advanceSequencesOf(ctx context.Context, part *reshardv1.Movement) 
 // readSequence returns the row of a sequence as SQL values, with its position advanced by margin
 // values. The stored position is already past everything in the server's cache.
 func readSequence(ctx context.Context, conn *client.Conn, database, name string, margin int64) (string, error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT "+sequenceColumns+" FROM "+value.Ident(database)+"."+value.Ident(name))
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT "+sequenceColumns+" FROM "+value.Ident(database)+"."+value.Ident(name)+move.NoView)
 	if err != nil || len(rows) != 1 {
 		return "", cmp.Or(err, errors.New("the server returned no row"))
 	}

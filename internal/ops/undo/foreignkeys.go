@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/undo"
 	"github.com/pelorusdb/pelorus/internal/undo/rowimage"
@@ -148,7 +149,7 @@ func (c keyCheck) checkAdoption(tables []*table) error {
 func (c keyCheck) run(ctx context.Context, s *session) error {
 	const sharedLock = " LOCK IN SHARE MODE"
 	find := func(tableSQL string, names []string, rows [][]rowimage.Value, suffix string) ([][]rowimage.Value, error) {
-		sql := []byte("SELECT " + identList(names) + " FROM " + tableSQL + " WHERE ")
+		sql := []byte("SELECT " + identList(names) + " FROM " + tableSQL + move.NoView + " WHERE ")
 		return s.query(ctx, append(c.table.appendIn(sql, names, c.columns, rows), suffix...))
 	}
 	all := make([]int, len(c.columns))

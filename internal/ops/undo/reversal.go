@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -186,7 +187,8 @@ func (r *reversal) read(ctx context.Context, t *table) error {
 	values := make([]rowimage.Value, len(t.Columns))
 	for batch := range t.batches(t.rows) {
 		keys := keysOf(batch)
-		sql := t.appendWhere([]byte("SELECT "+strings.Join(selected, ",")+" FROM "+t.sqlName()), keys)
+		// This read's metadata lock keeps a view out of the table's place until the commit.
+		sql := t.appendWhere([]byte("SELECT "+strings.Join(selected, ",")+" FROM "+t.sqlName()+move.NoView), keys)
 		if !r.dryRun {
 			sql = append(sql, " FOR UPDATE"...)
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -291,7 +292,7 @@ func checksumSQL(values []string, table string) string {
 		hashes[i] = "IFNULL(SHA2(" + v + ", 224), '')"
 	}
 	return "SELECT SUM(CAST(CONV(LEFT(SHA2(CONCAT_WS(',', " + strings.Join(hashes, ", ") +
-		"), 224), 15), 16, 10) AS UNSIGNED)) FROM " + table
+		"), 224), 15), 16, 10) AS UNSIGNED)) FROM " + table + move.NoView
 }
 
 // checksumOf runs a result of checksumSQL on those of the transaction's rows of t that satisfy a

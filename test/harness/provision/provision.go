@@ -33,6 +33,7 @@ type Server struct {
 	flavor    *flavor.Flavor
 	databases map[string]string
 	others    []*topo.Database
+	linker    privilege.Linker
 }
 
 // New creates the system accounts. databases maps keyspaces to their databases.
@@ -58,7 +59,10 @@ func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, datab
 // Sync creates the accounts of the users.
 func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
 	// A Desired is immutable, and the caller may go on to change its map.
-	d := &accounts.Desired{Databases: s.databases, Others: s.others, Users: maps.Clone(records), Links: links}
+	d := &accounts.Desired{
+		Databases: s.databases, Others: s.others, Users: maps.Clone(records), Links: links,
+		VSchemas: s.linker.Cluster(),
+	}
 	for more := true; more && err == nil; {
 		more, err = s.manager.Sync(ctx, s.flavor, d)
 	}
@@ -76,7 +80,7 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 		for global, documents := <-globals, <-vschemas; ctx.Err() == nil; {
 			s.setDatabases(ctx, top, documents)
 			var again <-chan time.Time
-			if err := s.Sync(ctx, global.Users, privilege.NewLinks(documents, global.RoutingRules)); err != nil &&
+			if err := s.Sync(ctx, global.Users, s.linker.Links(documents, global.RoutingRules)); err != nil &&
 				ctx.Err() == nil {
 				t.Logf("update the accounts: %v", err)
 				again = time.After(time.Second)
