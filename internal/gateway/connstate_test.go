@@ -40,6 +40,8 @@ func (b *fixture) procedures(t *testing.T) {
 	}
 	for i := range 5 {
 		expect(t, c, "CALL half()", "error 1062")
+		expect(t, c, "SELECT COUNT(*) FROM half WHERE id = 1", "1") // its transaction is still open
+		mustExec(t, c, "ROLLBACK")
 		expect(t, c, "CALL off()", "error 1644")
 		mustExec(t, c, "BEGIN")
 		expect(t, c, "CALL off()", "error 1644")
@@ -56,6 +58,7 @@ func (b *fixture) procedures(t *testing.T) {
 	}
 	expect(t, c, "SELECT GET_LOCK('half', 0)", "1") // reserves the connection
 	expect(t, c, "CALL half()", "error 1062")
+	mustExec(t, c, "ROLLBACK")
 	mustExec(t, b.dial(t, "main"), "INSERT INTO half VALUES (1)")
 }
 

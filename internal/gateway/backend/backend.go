@@ -389,15 +389,10 @@ func (b *Backend) release(c *pool.Conn) {
 	c.Release()
 }
 
-// releaseFailed releases a connection after a failed statement. It closes the connection if a
-// stored procedure may have left a transaction open.
-func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
-	if MayOpenTxn(p) {
-		b.track(c, false)
-		c.Discard()
-		return
-	}
-	b.release(c)
+// releaseFailed is ReleaseFailed for a tracked connection.
+func (b *Backend) releaseFailed(sh *discovery.Shard, c *pool.Conn, p *plan.Plan) {
+	b.track(c, false)
+	b.ReleaseFailed(sh, c, p)
 }
 
 // Endpoint selects the shard's server for the current statement. It waits if the shard has no

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -35,6 +36,9 @@ func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, tr
 // error N for "fail(N)". A statement that contains "silence" gets no response. IS_USED_LOCK queries
 // report that the session holds the locks in f.locks.
 type fakeServer struct {
+	// These are the answers to questions after a failure.
+	inTxn, rollsBackOnTimeout atomic.Bool
+
 	lis        net.Listener
 	unanswered chan struct{} // signaled for each statement that gets no response
 
@@ -81,6 +85,10 @@ func (f *fakeServer) serve(nc net.Conn, id uint32) {
 		f.received = append(f.received, sql)
 		f.mu.Unlock()
 		switch {
+		case p[0] == wire.ComPing && f.inTxn.Load():
+			packets = [][]byte{wire.AppendOK(nil, wire.OK{Status: wire.StatusInTrans}, login.Caps, false)}
+		case strings.Contains(sql, "innodb_rollback_on_timeout"):
+			packets = f.rollbackOptionResult(login.Caps)
 		case strings.Contains(sql, "silence"):
 			f.unanswered <- struct{}{}
 			continue
@@ -114,6 +122,13 @@ func (f *fakeServer) usedLockResult(sql string, caps wire.Capability) [][]byte {
 	}
 	eof := wire.AppendEOF(nil, 0, wire.StatusAutocommit)
 	return append(packets, eof, row, eof)
+}
+
+func (f *fakeServer) rollbackOptionResult(caps wire.Capability) [][]byte {
+	column := wire.AppendColumn(nil, &wire.Column{Name: "c", Charset: 63, Type: wire.TypeLongLong}, caps)
+	row := []byte{1, map[bool]byte{true: '1', false: '0'}[f.rollsBackOnTimeout.Load()]}
+	eof := wire.AppendEOF(nil, 0, map[bool]uint16{true: wire.StatusInTrans}[f.inTxn.Load()])
+	return [][]byte{{1}, column, eof, row, eof}
 }
 
 func (f *fakeServer) setLocks(locks ...string) {
@@ -174,7 +189,9 @@ func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 // Writes made by a procedure before it failed would be lost with the server, so the commit must
 // treat the shard as written.
 func TestFailedProcedureCountsAsWrite(t *testing.T) {
-	b, r, _ := newTwoShardBackend(t, newFake(t))
+	f := newFake(t)
+	f.inTxn.Store(true)
+	b, r, _ := newTwoShardBackend(t, f)
 	b.Tx.explicit = true
 	r.plan = &plan.Plan{Class: plan.Other}
 	if _, err := r.Query(t.Context(), exec.ShardRef{Database: "k", Shard: "-80"},
@@ -186,8 +203,26 @@ func TestFailedProcedureCountsAsWrite(t *testing.T) {
 	}
 }
 
-// A failed procedure may have begun a transaction. It must be rolled back so that its locks do not
-// block other clients, whether or not the connection is reserved.
+// A server with innodb_rollback_on_timeout ends its part of a transaction, so all shards must.
+func TestTimeoutEndsTransaction(t *testing.T) {
+	for _, c := range []struct{ option, inTxn, wantOpen bool }{
+		{true, false, false}, {true, true, true}, {false, true, true}, {false, false, true},
+	} {
+		f := newFake(t)
+		f.rollsBackOnTimeout.Store(c.option)
+		f.inTxn.Store(c.inTxn)
+		b, r, _ := newTwoShardBackend(t, f)
+		b.Tx.explicit = true
+		_, err := r.Query(t.Context(), exec.ShardRef{Database: "k", Shard: "-80"},
+			exec.Query{SQL: []byte("DO fail(1205)"), Write: true})
+		if err = b.HandleError(err); !errno.Is(err, errno.LockWaitTimeout) || b.Tx.Open() != c.wantOpen {
+			t.Errorf("%+v: got %v, transaction open: %t", c, err, b.Tx.Open())
+		}
+	}
+}
+
+// A failed procedure may have begun a transaction. Unless the server can be asked, it must be
+// rolled back so that its locks do not block others, whether or not the connection is reserved.
 func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 	const readOnly = 1836 // closes the connection unless it is reserved
 	for _, c := range []struct {
@@ -195,7 +230,7 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 		errno        int
 		wantRollback bool
 	}{
-		{true, 1146, true}, {false, 1146, true}, {true, errno.Deadlock, true}, {false, errno.Deadlock, true},
+		{true, 1146, false}, {false, 1146, false}, {true, errno.Deadlock, true}, {false, errno.Deadlock, true},
 		{true, readOnly, true}, {false, readOnly, false},
 	} {
 		f := newFake(t)
@@ -215,7 +250,7 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 			want = want[:1]
 		}
 		if c.errno == 1146 { // the other errors are transient
-			want = slices.Insert(want, 1, "SHOW WARNINGS")
+			want = append(want, "SHOW WARNINGS", "") // COM_PING finds no transaction
 		}
 		if !slices.Equal(f.received, want) {
 			t.Errorf("%+v: servers received %q, want %q", c, f.received, want)

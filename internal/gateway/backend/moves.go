@@ -39,7 +39,12 @@ type moveWatch struct {
 	tables []string // the sharded ones, as in plan.Plan.Tables
 	// keepsRowKeys is true if a row of one of the tables can move and keep its row key.
 	keepsRowKeys bool
-	shards       map[string]*discovery.Shard // by shardName; Backend.txMu guards it
+	// ignoresQueries is true while an INSERT does anything but read the tables of its query. It has
+	// its own search for the rows with its keys.
+	ignoresQueries bool
+	// locksSource is true once that query must lock its rows, to keep them from moving.
+	locksSource bool
+	shards      map[string]*discovery.Shard // by shardName; Backend.txMu guards it
 }
 
 // arrivalCounts has the counters of a watch's tables on each of its shards.
@@ -94,10 +99,11 @@ func (t *Txn) countArrivalsSQL(p *ShardSession) string {
 	return redo.CountArrivals(slices.Collect(maps.Keys(t.arrivals[shardName(p.shard)])))
 }
 
-// newMoveWatch returns nil unless p locks rows of a sharded table without locking their gaps.
+// newMoveWatch returns nil unless p locks or copies rows of a sharded table without gap locks.
 func (r *Statement) newMoveWatch(p *plan.Plan) *moveWatch {
-	// An INSERT has its own search for the rows with its keys, and its query needs no locks.
-	changesRows := p.Class == plan.Write && !p.Inserts
+	insert, _ := p.Root.(*plan.Insert)
+	insertsOnlyValues := insert != nil && len(insert.Inputs()) == 0
+	changesRows := p.Class == plan.Write && !insertsOnlyValues
 	searchesRows := changesRows || p.Class == plan.Read && p.Locks
 	// A row is locked while it moves, so one server would skip it too.
 	ordered, _ := p.Root.(*plan.OrderedLock)
@@ -121,7 +127,7 @@ func (r *Statement) newMoveWatch(p *plan.Plan) *moveWatch {
 			continue
 		}
 		if w == nil {
-			w = &moveWatch{shards: map[string]*discovery.Shard{}}
+			w = &moveWatch{ignoresQueries: insert != nil, shards: map[string]*discovery.Shard{}}
 		}
 		w.tables = append(w.tables, table.String())
 		key, isUnique := plan.RowKey(def)
@@ -134,8 +140,11 @@ func (r *Statement) newMoveWatch(p *plan.Plan) *moveWatch {
 // WatchMoves implements exec.Locker.
 func (r *Statement) WatchMoves(shards []exec.ShardRef, byShardingKey bool) error {
 	w := r.moves
+	if w == nil || w.ignoresQueries {
+		return nil
+	}
 	// One server can also miss a row whose primary key changes from one listed value to another.
-	if w == nil || byShardingKey && !w.keepsRowKeys {
+	if byShardingKey && !w.keepsRowKeys {
 		return nil
 	}
 	r.b.txMu.Lock()
@@ -152,6 +161,16 @@ func (r *Statement) WatchMoves(shards []exec.ShardRef, byShardingKey bool) error
 		return errUnwatched
 	}
 	return nil
+}
+
+// WatchSource implements dml.Session.
+func (r *Statement) WatchSource() (mustLock bool, end func()) {
+	w := r.moves
+	if w == nil || !w.ignoresQueries {
+		return false, func() {}
+	}
+	w.ignoresQueries = false
+	return w.locksSource, func() { w.ignoresQueries = true }
 }
 
 // runWatched is runUndoable for a statement that must not miss a row which moves.
@@ -277,6 +296,12 @@ func (w *watchedRun) attempt(ctx context.Context) (wire.OK, error) {
 		return wire.OK{}, exit(err)
 	}
 	changed := before.changedSlots(after)
+	// The query of an INSERT may have taken no locks, so the next attempt cannot rely on this one.
+	if w.p.Inserts && !w.watch.locksSource && len(changed) > 0 {
+		// The gateway can add locks only if it runs the query itself.
+		_, w.watch.locksSource = w.p.Root.(*plan.Insert)
+		return wire.OK{}, exit(errArrivals)
+	}
 	if w.suspects == nil || !keepsLocks {
 		w.suspects = changed
 	}

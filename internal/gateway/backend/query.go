@@ -177,6 +177,11 @@ func (x *shardQuery) send() (err error) {
 			return r.handleTxnError(p, err, false)
 		}
 	}
+	if x.runsCode() {
+		if err := b.BeforeCode(x.ctx, p); err != nil {
+			return r.handleTxnError(p, err, false)
+		}
+	}
 	b.txMu.Lock()
 	b.NoteStatement(p, r.plan)
 	p.rowLocks = p.rowLocks || q.Lock
@@ -192,6 +197,9 @@ func (x *shardQuery) send() (err error) {
 	x.pending = r.send(x.ctx, p.Conn, x.shard, q)
 	return nil
 }
+
+// runsCode reports whether the query is the client's statement, and MayOpenTxn is true for it.
+func (x *shardQuery) runsCode() bool { return x.q.Write && MayOpenTxn(x.r.plan) }
 
 // sendAutocommit sends the query on a pooled connection, which it holds until the rows are closed.
 // waitCtx bounds the wait for it.
@@ -260,7 +268,7 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 func (x *shardQuery) resend(err error) error {
 	b, c, ep := x.r.b, x.conn, x.endpoint
 	if !isConnBroken(err) { // the server has answered, and would give the same answer again
-		b.releaseFailed(c, x.r.plan)
+		b.releaseFailed(x.shard, c, x.r.plan)
 		return err
 	}
 	b.track(c, false)
@@ -312,6 +320,16 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	if err != nil {
 		return r.handleTxnError(p, err, x.q.Write)
 	}
+	x.recordSuccess(rows)
+	if x.runsCode() {
+		b.afterCode(p, ok.Status&wire.StatusInTrans != 0)
+	}
+	return nil
+}
+
+// recordSuccess updates the shard session on which the query has run.
+func (x *shardQuery) recordSuccess(rows *client.Rows) {
+	r, b, p, ok := x.r, x.r.b, x.session, rows.OK()
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	// The status is exact, so it replaces any guess after an earlier failure.
@@ -329,5 +347,4 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
 		})
 	}
-	return nil
 }

@@ -28,7 +28,8 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		return r.runRestartable(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 	}
 	to, err := r.b.Find(r.snap, p.Fast, sql, slots, nil)
-	// These values do not select a single shard, although the plan's usually do.
+	// These values do not select a single shard, although the plan's usually do. The executor
+	// then uses one shard at most, so it needs no watch for rows that move.
 	if errors.Is(err, route.ErrNotFast) {
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}

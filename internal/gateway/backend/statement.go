@@ -171,7 +171,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 				err = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 			}
 		}
-		b.releaseFailed(c, r.plan)
+		b.releaseFailed(sh, c, r.plan)
 		return err
 	}
 	b.txMu.Lock()
@@ -179,7 +179,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	// A procedure has begun a transaction, which the client's COMMIT must reach.
 	if ok.Status&wire.StatusInTrans != 0 {
 		b.track(c, false)
-		b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
+		b.Adopt(sh, c)
 		return nil
 	}
 	b.release(c)
@@ -233,6 +233,11 @@ func (r *Statement) WithConn(
 	if err := b.BeginOn(b.ctx, p); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
+	if MayOpenTxn(pl) {
+		if err := b.BeforeCode(b.ctx, p); err != nil {
+			return wire.OK{}, r.handleTxnError(p, err, false)
+		}
+	}
 	b.NoteStatement(p, pl)
 	if err := b.PinClock(p, pl); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
@@ -265,11 +270,22 @@ func (r *Statement) WithConn(
 // transaction, and returns the error for the client. sent is true if the failed statement was a
 // write.
 func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error {
+	err = r.noteTxnError(p, err, sent)
+	// Stored code runs on one shard, so no other query is using the transaction.
+	if sent && MayOpenTxn(r.plan) && r.b.abortErr == nil {
+		r.b.afterFailedCode(p)
+	}
+	return err
+}
+
+// noteTxnError is the part of handleTxnError that applies to all statements.
+func (r *Statement) noteTxnError(p *ShardSession, err error, sent bool) error {
 	b := r.b
 	// A rollback undoes every write but one that committed by itself. Finding out can block, so it
 	// precedes the lock.
 	lostAutocommitWrite := sent && isConnBroken(err) && r.autocommits(p)
 	outcomeUnknown := lostAutocommitWrite && !b.WriteNotAppliedOn(p, err)
+	endedByTimeout := b.timeoutEndedTxn(p, errno.Of(err))
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	if outcomeUnknown {
@@ -292,13 +308,9 @@ func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error 
 	case !fromServer || route.IsUnreachable(my): // the connection is closed, or about to be
 		b.Drop(p)
 		err = errcode.Wrap(errcode.TxnRolledBack, err, p.LossReason())
-	case b.endsTransaction(my.Errno):
+	case b.endsTransaction(my.Errno) || endedByTimeout:
 		// RollbackIfAborted rolls back on p too, as a procedure may have signaled the errno.
 	default: // only the statement has failed
-		if MayOpenTxn(r.plan) { // writes made before the procedure failed can still be committed
-			p.wrote = true
-			p.markReplayUnsafe("a procedure")
-		}
 		return err
 	}
 	// The first failure among concurrent queries is the cause of the others.

@@ -58,6 +58,8 @@ type ShardSession struct {
 	lockedParents        bool // one of those did not have SeeksChildren
 	finishedGather       bool // the transaction has had the temporary tables of a gather
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
+	// hasCodeSavepoint is true while stored code runs behind codeSavepoint.
+	hasCodeSavepoint bool
 	// lockOwners has the databases with own_named_locks in which namedLocks may have been taken.
 	lockOwners []*discovery.Database
 
@@ -103,7 +105,6 @@ type Txn struct {
 	Autocommit    bool
 	Mode          txn.Mode // how multi-shard writes are committed
 	explicit      bool     // the client sent BEGIN, or called a procedure that did
-	begunByCode   bool     // it was such a procedure
 	implicit      int      // nesting depth of gateway-opened single-statement transactions
 	begin         beginOptions
 	next          characteristics
@@ -189,42 +190,6 @@ func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 		}
 	}
 	return nil
-}
-
-// Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
-func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
-	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
-	b.Tx.noteBegunByCode()
-}
-
-// noteBegunByCode records that stored code has left a transaction open on its server. The
-// transaction is the session's, so the other shards must join it instead of committing each
-// statement.
-func (t *Txn) noteBegunByCode() {
-	if t.Autocommit && !t.needsBegin() {
-		t.explicit = true
-		t.begunByCode = true
-	}
-}
-
-// admitCode refuses stored code that may end a transaction which stored code has begun, if another
-// shard than sh has written. The server does not report whether the code has committed or rolled
-// back, so the other shards could not follow.
-func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
-	if !t.begunByCode || !MayOpenTxn(pl) || sh == nil {
-		return nil
-	}
-	if !t.wroteBesides(t.find(sh)) {
-		return nil
-	}
-	return errcode.New(errcode.Unsupported,
-		"running stored code in a transaction that a procedure has begun and that has written to another shard",
-		"send COMMIT or ROLLBACK from the client first")
-}
-
-// wroteBesides reports whether a shard session other than p, which may be nil, has written.
-func (t *Txn) wroteBesides(p *ShardSession) bool {
-	return slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool { return other != p && other.wrote })
 }
 
 // Addr returns the server's address.
@@ -554,24 +519,21 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 		b.noteFailure(p, pl)
 		// A server reports the victim of a cross-shard deadlock as merely interrupted.
 		isVictim := number == errno.Interrupted && b.deadlockError() != nil
-		if isVictim || b.endsTransaction(number) {
+		switch {
+		case isVictim || b.endsTransaction(number) || b.timeoutEndedTxn(p, number):
 			b.Rollback() // on p too, as a procedure may have signaled the errno
-		} else {
+		case MayOpenTxn(pl):
+			b.afterFailedCode(p)
+		default:
 			b.ReleaseIdleConns()
 		}
 		return
 	}
-	switch {
-	case status&wire.StatusInTrans != 0:
+	switch inTxn := status&wire.StatusInTrans != 0; {
+	case MayOpenTxn(pl):
+		b.afterCode(p, inTxn)
+	case inTxn:
 		p.begun = true
-		if MayOpenTxn(pl) {
-			b.Tx.noteBegunByCode()
-		}
-	case b.Tx.begunByCode && p.mayBeInTxn() && !b.Tx.wroteBesides(p):
-		// The client has not begun this transaction, and will not end it. If the shards that have
-		// only read stayed in it, the client's next writes would never be committed.
-		p.clearTxn()
-		b.Rollback()
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all. A query without
 		// tables is not a transaction, so it leaves the characteristics for the next one.
@@ -593,8 +555,8 @@ func (b *Backend) noteFailure(p *ShardSession, pl *plan.Plan) {
 }
 
 // ReleaseIdleConns releases connections that an autocommit statement acquired because of SET
-// TRANSACTION and that have no open transaction. It first rolls back any transaction that a failed
-// procedure may have left open.
+// TRANSACTION and that have no open transaction. It first rolls back where a failure has left
+// that in doubt.
 func (b *Backend) ReleaseIdleConns() {
 	t := &b.Tx
 	// The client's transaction keeps its connections until it ends.
@@ -629,6 +591,23 @@ func (b *Backend) endsTransaction(number uint16) bool {
 	return false
 }
 
+// timeoutEndedTxn reports whether number is that of a lock wait timeout for which p's server has
+// rolled back the whole transaction. Even with innodb_rollback_on_timeout, it does not do so after
+// a wait for a metadata lock.
+func (b *Backend) timeoutEndedTxn(p *ShardSession, number uint16) bool {
+	if number != errno.LockWaitTimeout {
+		return false
+	}
+	_, rows, err := p.Conn.QueryAll(b.ctx, "SELECT CAST(@@innodb_rollback_on_timeout + 0 AS BINARY) LIMIT 1")
+	// Without an answer, the transaction may be gone. Closing the connection makes that certain,
+	// and the next statement or the commit reports it.
+	if err != nil || len(rows) != 1 {
+		_ = p.Conn.Kill() // it may be closed already
+		return false
+	}
+	return rows[0][0].String() != "0" && p.Conn.Status()&wire.StatusInTrans == 0
+}
+
 // Drop removes a shard session and discards its connection.
 func (b *Backend) Drop(p *ShardSession) {
 	// Locks and temporary tables go with the connection; see CheckReservedConns.
@@ -645,13 +624,17 @@ func (b *Backend) Drop(p *ShardSession) {
 func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit = false
-	t.begunByCode = false
-	t.begin, t.next = beginOptions{}, characteristics{}
-	t.savepoints, t.snapshot = nil, nil
-	t.view = txnView{}
+	t.forgetCharacteristics()
 	t.forgetWrites()
 	b.Fence.EndTransaction()
 	b.releaseConns()
+}
+
+// forgetCharacteristics clears the options, savepoints and snapshot of the transaction.
+func (t *Txn) forgetCharacteristics() {
+	t.begin, t.next = beginOptions{}, characteristics{}
+	t.savepoints, t.snapshot = nil, nil
+	t.view = txnView{}
 }
 
 // forgetWrites records that no shard has uncommitted changes of the transaction.

@@ -140,7 +140,7 @@ func (b *Backend) capture(p *ShardSession, c *props.Capture, w *WriteRecord) boo
 	rows, err := b.readCaptured(p, query.SQL)
 	// The client may already have the response to its write. Closing the connection makes its next
 	// statement fail, which would otherwise run without the earlier ones.
-	if err != nil && b.endsTransaction(errno.Of(err)) {
+	if number := errno.Of(err); b.endsTransaction(number) || b.timeoutEndedTxn(p, number) {
 		_ = p.Conn.Kill() // it may be closed already
 	}
 	if err != nil || len(rows) < query.MinRows || len(rows) > query.MaxRows {

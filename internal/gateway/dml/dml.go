@@ -57,6 +57,9 @@ type Session interface {
 	// the row keeps when it moves. It fails with errcode.RowMove if the transaction will not commit
 	// atomically, and the caller must then undo the statement.
 	NoteArrival(sh exec.ShardRef, table *vschema.Table, identity [][]byte) error
+	// WatchSource makes WatchMoves apply to the queries of an INSERT until end is called. mustLock
+	// is true if they must lock their rows at any isolation level, because rows have been moving.
+	WatchSource() (mustLock bool, end func())
 	// HasPrivilegeOn reports whether the user has any privilege on a table.
 	HasPrivilegeOn(database, table string) bool
 	// WithCounter adds the location to t and calls use, with a context that KILL cancels.

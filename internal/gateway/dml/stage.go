@@ -78,10 +78,12 @@ func (ins *inserter) stage(
 		return err
 	}
 	source := ins.op.Source
-	if ins.op.UnlockedSource != nil && ins.session.ReadsWithoutLocks(source.Database) {
+	mustLock, endWatch := ins.session.WatchSource()
+	if ins.op.UnlockedSource != nil && !mustLock && ins.session.ReadsWithoutLocks(source.Database) {
 		source = ins.op.UnlockedSource
 	}
-	s.gathered, err = ins.executor.LoadTables(ctx, source)
+	s.gathered, err = ins.executor.LoadTablesForWrite(ctx, source)
+	endWatch()
 	if err != nil {
 		return err
 	}

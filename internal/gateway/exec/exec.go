@@ -134,6 +134,9 @@ type Executor struct {
 	copyLocks   *copyLocks               // nil without plan.Plan.LocksCopies
 	located     []byte                   // likewise, plan.Bindings.Located
 
+	// watchesReads is true during LoadTablesForWrite.
+	watchesReads bool
+
 	// confirms is true while the caller is going to call confirmSearches for unconfirmed.
 	confirms    bool
 	unconfirmed []*Located

@@ -112,6 +112,14 @@ func (e *Executor) LoadTables(ctx context.Context, op *plan.Gather) (*Gathering,
 	return g, nil
 }
 
+// LoadTablesForWrite is LoadTables for rows that the statement is going to store. It calls
+// Locker.WatchMoves even for queries without locks.
+func (e *Executor) LoadTablesForWrite(ctx context.Context, op *plan.Gather) (*Gathering, error) {
+	e.watchesReads = true
+	defer func() { e.watchesReads = false }()
+	return e.LoadTables(ctx, op)
+}
+
 // buildTables takes a connection and calls build with the position of each table.
 func (e *Executor) buildTables(
 	ctx context.Context, op *plan.Gather, build func(*Gathering, context.Context, int) error,

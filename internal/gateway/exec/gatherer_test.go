@@ -156,6 +156,8 @@ func (f *serverSession) TablesLocked() bool { return false }
 
 func (f *serverSession) WatchMoves([]exec.ShardRef, bool) error { return nil }
 
+func (f *serverSession) WatchSource() (bool, func()) { return false, func() {} }
+
 func (f *serverSession) NoteArrival(exec.ShardRef, *vschema.Table, [][]byte) error { return nil }
 func (f *serverSession) Regenerations() int                                        { return 0 }
 

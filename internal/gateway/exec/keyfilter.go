@@ -237,7 +237,7 @@ func (e *Executor) sources(ctx context.Context, route *plan.Route, filters []*ke
 	var sources []source
 	// Only the shards that get keys are queried, so the statement must depend on no others.
 	watchMoves := func(lead *keyList) error {
-		if !route.Lock {
+		if !route.Lock && !e.watchesReads {
 			return nil
 		}
 		var shards []ShardRef

@@ -32,7 +32,8 @@ type Target struct {
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	earlierSearches := len(e.unconfirmed)
 	targets, err := e.unwatchedTargets(ctx, route, numericKeys)
-	if err != nil || !route.Lock && !route.Write {
+	needsWatch := route.Lock || route.Write || e.watchesReads
+	if err != nil || !needsWatch {
 		return targets, err
 	}
 	shards := make([]ShardRef, len(targets))

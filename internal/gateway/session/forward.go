@@ -576,15 +576,14 @@ func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 // releaseConn releases a connection after an autocommit statement. If the server reports an open
 // transaction, which a stored procedure may have begun, the session adopts the connection instead.
 func (s *Session) releaseConn(c *pool.Conn) {
-	if s.buf.scan.Status&wire.StatusInTrans != 0 && !s.buf.scan.IsErr {
+	switch {
+	case s.buf.scan.IsErr:
+		s.back.ReleaseFailed(s.stmt.shard, c, s.stmt.plan)
+	case s.buf.scan.Status&wire.StatusInTrans != 0:
 		s.back.Adopt(s.stmt.shard, c)
-		return
+	default:
+		c.Release()
 	}
-	if s.buf.scan.IsErr && s.stmt.mayCommitPartly() { // a procedure may have left its transaction open
-		c.Discard()
-		return
-	}
-	c.Release()
 }
 
 // parseUint parses a decimal number and returns 0 if b is not numeric.

@@ -467,6 +467,7 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	p := &plan.Plan{Class: plan.Other, Fast: fast, NoCache: true}
 	p.Databases = []string{db.Name}
 	p.Effects = planner.EffectsOf(p, st.sql, nil, s.env(st.snap))
+	p.KeepsTxn = planner.KeepsTxn(p, st.sql, nil, s.env(st.snap))
 	if _, err := s.guardSource(st.text, nil, p, st.snap); err != nil {
 		return err
 	}

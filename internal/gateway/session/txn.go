@@ -31,6 +31,11 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 	if err := s.back.AdmitReplay(s.back.WaitContext(), ss, p, false); err != nil {
 		return s.fail(err)
 	}
+	if backend.MayOpenTxn(p) {
+		if err := s.back.BeforeCode(s.ctx, ss); err != nil {
+			return s.handleTxnConnLost(ss, p, err)
+		}
+	}
 	s.back.NoteStatement(ss, p)
 	if err := s.back.PushState(ss.Conn, p); err != nil {
 		return s.handleTxnConnLost(ss, p, err)

@@ -61,6 +61,9 @@ type Plan struct {
 	// NeedsSettings is true if the statement has props.Settings that its text alone would not apply
 	// to all its work. The session must adopt them, and plan the statement again.
 	NeedsSettings bool
+	// KeepsTxn is true if a statement of the class Other is known to have no statement that ends
+	// its server's transaction, or that undoes earlier statements.
+	KeepsTxn bool
 	// Sizes is set if the statement reads the statistics of sharded tables.
 	Sizes *SizeRequest
 	// TextBytes estimates the size of the plan's SQL for the planned statement, from above.

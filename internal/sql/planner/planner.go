@@ -69,6 +69,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
 	p.AvoidsTemporary = b.avoidsTemporary(p)
+	p.KeepsTxn = KeepsTxn(p, b.src, stmt, b.env)
 	if p.Shortcut != nil {
 		single := p.Shortcut.Plan
 		single.Tables = p.Tables

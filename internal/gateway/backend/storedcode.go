@@ -1,0 +1,155 @@
+package backend
+
+import (
+	"context"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// A procedure or compound statement can begin and end transactions on its server. This file makes
+// the other shards follow. See "Transactions in stored code" in docs/design/imitated-statements.md.
+
+// codeSavepoint is set before stored code runs. It is gone afterwards if the transaction has ended,
+// which the status flags do not show once another has begun.
+const codeSavepoint = "pelorus_code"
+
+// admitCode refuses stored code on sh if it may end the transaction, and the other shards could not
+// follow. The server does not report whether the code has committed or rolled back, and its commit
+// would not be atomic with theirs.
+func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
+	if !MayOpenTxn(pl) || pl.KeepsTxn || sh == nil {
+		return nil
+	}
+	p := t.find(sh)
+	const what, hint = "stored code that may commit or roll back, in a transaction that ",
+		"send COMMIT or ROLLBACK from the client first"
+	if slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool { return other != p && other.wrote }) {
+		return errcode.New(errcode.Unsupported, what+"has written to another shard,", hint)
+	}
+	// A rollback to one of them would look like the end of the transaction.
+	if len(t.savepoints) > 0 && t.isOpenBesides(p) {
+		return errcode.New(errcode.Unsupported, what+"has savepoints on another shard,", hint)
+	}
+	return nil
+}
+
+// isOpenBesides reports whether the transaction includes a shard session other than p, which may be
+// nil.
+func (t *Txn) isOpenBesides(p *ShardSession) bool {
+	return slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool {
+		return other != p && other.mayBeInTxn()
+	})
+}
+
+// BeforeCode must precede a statement for which MayOpenTxn is true, if it runs on a shard session.
+// Even code without ROLLBACK can lose its transaction, in a deadlock that its handler hides.
+func (b *Backend) BeforeCode(ctx context.Context, p *ShardSession) error {
+	p.hasCodeSavepoint = false
+	if !b.Tx.clientControlled() || !b.Tx.isOpenBesides(p) {
+		return nil
+	}
+	if err := b.BeginOn(ctx, p); err != nil {
+		return err
+	}
+	b.beforeSavepoint(p)
+	if _, err := p.Conn.Exec(ctx, "SAVEPOINT "+codeSavepoint); err != nil {
+		return err
+	}
+	p.hasCodeSavepoint = true
+	return nil
+}
+
+// afterCode makes the session's transaction agree with that on p, where stored code has run. inTxn
+// is true if the server has an open transaction.
+func (b *Backend) afterCode(p *ShardSession, inTxn bool) {
+	t := &b.Tx
+	p.Conn.ResetClock()
+	if p.hasCodeSavepoint {
+		p.hasCodeSavepoint = false
+		_, err := p.Conn.Exec(b.ctx, "RELEASE SAVEPOINT "+codeSavepoint)
+		switch {
+		case errno.Is(err, errno.NoSuchRoutine):
+			// If another shard has written, admitCode has ruled out a commit. Otherwise a rollback
+			// has the same effect as one.
+			b.rollbackMatching(func(other *ShardSession) bool { return other != p && other.mayBeInTxn() })
+			t.forgetCharacteristics()
+		case err != nil:
+			b.loseTxnState(p)
+			return
+		}
+	}
+	if !inTxn {
+		b.endShardTxn(p)
+		return
+	}
+	p.begun, p.maybeBegun = true, false
+	t.noteBegunByCode()
+}
+
+// afterFailedCode is afterCode for code that has failed. An ERR packet has no status flags.
+func (b *Backend) afterFailedCode(p *ShardSession) {
+	inTxn, err := b.askInTxn(p.Conn)
+	if err != nil {
+		b.loseTxnState(p)
+		return
+	}
+	if inTxn { // it keeps the writes that preceded the failure
+		p.wrote = true
+		p.markReplayUnsafe("a procedure")
+	}
+	b.afterCode(p, inTxn)
+}
+
+// ReleaseFailed releases the connection to sh of an autocommit statement that has failed. If stored
+// code has left a transaction open, the session adopts the connection instead. pl may be nil.
+func (b *Backend) ReleaseFailed(sh *discovery.Shard, c *pool.Conn, pl *plan.Plan) {
+	if !MayOpenTxn(pl) || c.Broken() {
+		c.Release()
+		return
+	}
+	switch inTxn, err := b.askInTxn(c); {
+	case err != nil:
+		c.Discard()
+		// The client's COMMIT would succeed without the writes of a transaction that was open.
+		b.stateLost = b.stateLost || !pl.KeepsTxn
+	case inTxn:
+		b.Adopt(sh, c)
+	default:
+		c.Release()
+	}
+}
+
+// askInTxn asks a server whether c has an open transaction.
+func (b *Backend) askInTxn(c *pool.Conn) (bool, error) {
+	err := c.Ping(b.ctx)
+	return c.Status()&wire.StatusInTrans != 0, err
+}
+
+// loseTxnState rolls back after p has failed to tell what became of the transaction. The client may
+// have its response already, so the session ends at its next command.
+func (b *Backend) loseTxnState(p *ShardSession) {
+	b.Drop(p)
+	b.Rollback()
+	b.stateLost = true
+}
+
+// Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
+func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
+	b.Tx.shardSessions = append(b.Tx.shardSessions, b.adoptedShardSession(sh, c))
+	b.Tx.noteBegunByCode()
+}
+
+// noteBegunByCode records that stored code has left a transaction open on its server. The
+// transaction is the session's, so the other shards must join it instead of committing each
+// statement.
+func (t *Txn) noteBegunByCode() {
+	if t.Autocommit && !t.needsBegin() {
+		t.explicit = true
+	}
+}
