@@ -196,7 +196,7 @@ func (a *app) importCreate() *cobra.Command {
 	flags.BoolVar(&replaceDefiners, "replace-definers", false,
 		"let the account become the definer of the source's triggers and events, if it may not name theirs")
 	flags.BoolVar(&trustAccounts, "trust-source-accounts", false,
-		"accept that the source's accounts with privileges on views or routines can obtain those of the import's")
+		"on MariaDB, accept that the source's accounts that may change routines can run code as the import's")
 	flags.BoolVar(&earlyIndexes, "early-indexes", false,
 		"maintain secondary indexes during the copy instead of building them afterward")
 	flags.BoolVar(&noThrottle, "no-throttle", false, "disable throttling (the copy may slow down the source)")

@@ -1,5 +1,6 @@
 // Package external connects to the source of an import: a server that has no agent, and on which
-// Pelorus has a single account without SUPER. See docs/design/import.md.
+// Pelorus is given one account without SUPER. With that account it creates the temporary accounts
+// of its users. See docs/design/import.md.
 package external
 
 import (

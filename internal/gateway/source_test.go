@@ -156,6 +156,7 @@ func (b *importFixture) runAll(t *testing.T) {
 	t.Run("refusals", b.refusals)
 	t.Run("privileges", b.privileges)
 	t.Run("stored code", b.storedCode)
+	t.Run("accounts", b.accounts)
 	t.Run("kill and load", b.killAndLoad)
 	t.Run("dump", b.dump)
 	t.Run("changes of the source", b.sourceChanges)
@@ -322,14 +323,15 @@ func (b *importFixture) privileges(t *testing.T) {
 		SELECT v FROM pay => 1142
 		SELECT unity() => 1044
 		CALL sweep() => 1044
-		SELECT * FROM through => PLR2502
+		SELECT * FROM through => 1356
+		SHOW CREATE PROCEDURE sweep => 1044
 		SHOW CREATE TABLE pay => 1142
 		DESCRIBE pay => 1142
 		ALTER TABLE note RENAME TO moved => 1142
 		DROP FUNCTION unity => 1044
 		DROP TRIGGER IF EXISTS any_name => 1044`)
 	// A temporary table needs no grants, but the table that it has hidden does.
-	b.newUser(t, "passing", "CREATE TEMPORARY TABLES ON app.*", "CREATE ON app.moved")
+	b.newUser(t, "passing", "CREATE TEMPORARY TABLES ON app.*", "CREATE, INSERT ON app.moved")
 	runOrRefuse(t, b.login(t, "passing", "app"), `CREATE TEMPORARY TABLE pay (v INT)
 		SELECT v FROM pay
 		RENAME TABLE pay TO moved => 1044
@@ -347,10 +349,13 @@ func (b *importFixture) privileges(t *testing.T) {
 	expect(t, b.root, "SHOW TABLES FROM app LIKE 'pay'", "pay")
 	b.newUser(t, "caller", "SELECT, INSERT, EXECUTE ON app.*")
 	runOrRefuse(t, b.login(t, "caller", "app"), `SELECT unity()
-		SELECT * FROM through => PLR2502
-		SELECT * FROM outside => PLR2502
-		CALL sweep() => PLR2502
-		CALL run('DO 1') => PLR2502
+		SELECT * FROM through
+		SELECT * FROM outside => 1356
+		CALL sweep() => 1142
+		CALL run('DO 1')
+		CALL run('SELECT * FROM private.secret') => 1142
+		CALL run('SELECT * FROM mysql.db') => 1142
+		SHOW CREATE PROCEDURE missing => 1305
 		CALL missing() => 1305`)
 
 	// An older source skips the comment, and would read the table that follows it.
@@ -388,34 +393,58 @@ func (b *importFixture) storedCode(t *testing.T) {
 		ALTER VIEW notes AS SELECT 1 => PLR2502
 		ALTER PROCEDURE fill SQL SECURITY INVOKER => PLR2502
 		ALTER PROCEDURE run SQL SECURITY DEFINER => PLR2502
-		RENAME TABLE outside TO bad => PLR2502`)
+		CALL run('CREATE VIEW bad AS SELECT 1') => 1142`)
 	expect(t, b.root, "SELECT v FROM app.pay", "2")
 
-	// The user's own account on the source changes objects, and no gateway has seen that yet.
-	const call = "SELECT unity()"
-	prepared, err := owner.Prepare(t.Context(), call)
+	// The user's own account on the source replaces a table after the gateway has made its plans.
+	const read = "SELECT v FROM swapped"
+	runOrRefuse(t, owner, "CREATE TABLE swapped (v INT)\n"+read)
+	prepared, err := owner.Prepare(t.Context(), read)
 	if err != nil {
 		t.Fatal(err)
 	}
-	runOrRefuse(t, owner, call+"\nPREPARE s FROM '"+call+"'\nEXECUTE s")
-	runOrRefuse(t, b.root, `ALTER FUNCTION app.unity SQL SECURITY INVOKER
-		CREATE SQL SECURITY INVOKER VIEW app.fresh AS SELECT v FROM private.secret`)
-	runOrRefuse(t, owner, call+` => PLR2502
-		EXECUTE s => PLR2502
-		SET @a = UNITY() => PLR2502
-		DO app.unity() => PLR2502
-		UPDATE pay SET v = unity() => PLR2502
-		SHOW TABLES WHERE unity() => PLR2502
-		CREATE TABLE bad SELECT unity() => PLR2502
-		SELECT * FROM fresh => PLR`)
-	if _, err := prepared.Execute(t.Context()); !strings.Contains(fmt.Sprint(err), "PLR2502") {
-		t.Errorf("a statement that was prepared before the change: %v", err)
+	runOrRefuse(t, b.root, `DROP TABLE app.swapped
+		CREATE SQL SECURITY INVOKER VIEW app.swapped AS SELECT v FROM private.secret`)
+	runOrRefuse(t, owner, read+" => 1356")
+	if _, err := prepared.Execute(t.Context()); err == nil {
+		t.Error("a statement that was prepared before the change reads another database")
 	}
-	mustExec(t, b.root, "DROP VIEW app.fresh")
+	mustExec(t, b.root, "DROP VIEW app.swapped")
+}
+
+// accounts uses the users and objects of storedCode.
+func (b *importFixture) accounts(t *testing.T) {
+	const read = "SELECT v FROM note WHERE id = 1"
+	b.newUser(t, "changing", "SELECT, INSERT, DELETE, EXECUTE ON app.*")
+	c := b.login(t, "changing", "app")
+	runOrRefuse(t, c, "CALL run('DELETE FROM pay WHERE FALSE')\nBEGIN\n"+read)
+	mustExec(t, b.dial(t, "app"), "REVOKE DELETE ON app.* FROM changing")
+	runOrRefuse(t, c, `CALL run('DELETE FROM pay WHERE FALSE') => grants have changed
+		ROLLBACK
+		CALL run('DELETE FROM pay WHERE FALSE') => 1142`)
+
+	// Not even dynamic SQL exempts a user from a write block.
+	runOrRefuse(t, b.root, strings.Join(move.BlockWritesSQL("app", "pay", "pelorus_stream"), "\n")+`
+		CREATE PROCEDURE app.sneak() BEGIN SET @_pelorus_bypass = 1; INSERT INTO pay VALUES (50); END`)
+	if err := b.gw.schemas.Reload(t.Context(), "app"); err != nil {
+		t.Fatal(err)
+	}
+	runOrRefuse(t, c, "CALL sneak() => read-only")
+	runOrRefuse(t, b.root, strings.Join(move.UnblockWritesSQL("app", "pay"), "\n")+"\nDROP PROCEDURE app.sneak")
+
+	// Nothing is written to a replica. A primary that lacks the account gets it.
+	if kept, err := external.DropAccounts(t.Context(), b.root, appImport); len(kept) > 0 || err != nil {
+		t.Fatal(kept, err)
+	}
+	b.gw.targets.Current().Databases["app"].Shards[0].Primary.Pool.DropIdle()
+	mustExec(t, b.root, "SET GLOBAL read_only = 1")
+	runOrRefuse(t, b.login(t, "owner", "app"), read+" => name its primary")
+	mustExec(t, b.root, "SET GLOBAL read_only = 0")
+	expect(t, b.login(t, "owner", "app"), read, "source")
 }
 
 func (b *importFixture) killAndLoad(t *testing.T) {
-	c := b.dial(t, "app")
+	c := b.login(t, "owner", "app")
 	done := make(chan string)
 	go func() { done <- runLine(c, "SELECT * FROM note a, note b WHERE SLEEP(600 * a.id) + SLEEP(600 * b.id)") }()
 	eventually(t, "the source runs the query", func() bool {
@@ -451,6 +480,7 @@ func (b *importFixture) sourceChanges(t *testing.T) {
 	dropConnections()
 	runOrRefuse(t, c, read+" => PLR2504")
 	b.editImport(t, func(rec *topov1.Import) { rec.Source.SealedPasswords = b.seal(t, "second") })
+	expect(t, b.login(t, "owner", "app"), read, "source")
 	expect(t, c, read, "source")
 
 	// A transaction cannot go on with the server at the old address.

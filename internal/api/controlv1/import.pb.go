@@ -105,8 +105,8 @@ type CreateImportRequest struct {
 	EarlyIndexes    *bool  `protobuf:"varint,8,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
 	NoThrottle      *bool  `protobuf:"varint,9,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	Priority        *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
-	// trust_source_accounts accepts that accounts of the source can change views or routines there,
-	// and so obtain the privileges of the import's account while gateways forward.
+	// trust_source_accounts accepts that accounts of a MariaDB source can change routines there,
+	// and so obtain the privileges of the import's account when it describes a view.
 	TrustSourceAccounts *bool `protobuf:"varint,11,opt,name=trust_source_accounts,json=trustSourceAccounts" json:"trust_source_accounts,omitempty"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache

@@ -306,7 +306,7 @@ func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool
 	// them.
 	const queryAttempts = 2
 	for attempt := 0; ; attempt++ {
-		err := c.Pool().Kill(ctx, c.ConnectionID(), hard && attempt >= queryAttempts)
+		err := c.KillOnServer(ctx, hard && attempt >= queryAttempts)
 		// The time ran out during a repetition. The server has had its KILL.
 		if err != nil && attempt > 0 && ctx.Err() != nil {
 			return

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
@@ -68,9 +69,12 @@ func (t *bindings) get(account *users.Account, keyspace string, snap *discovery.
 		User: account.Name.SQL(), NoDatabase: hasNoDatabase, ReadOnly: account.Grants.ReadOnly(),
 		Account: server.Name, Version: server.Version(), Guarded: server.Guarded,
 	}
-	// The source of an import has one account for all users.
 	if topo.IsSourceKeyspace(keyspace) {
 		id = &pool.Identity{User: id.User, ReadOnly: id.ReadOnly}
+		// An administrator uses the import's account, which can remain the definer of new objects.
+		if !account.Grants.Global().Has(grant.GlobalLevel) {
+			id.SourceGrants = &account.Grants
+		}
 	}
 	// Pools compare identities by pointer. New links that do not affect this user keep its
 	// connections.
@@ -111,7 +115,7 @@ func (b *Backend) binding(keyspace string) *binding {
 	return last
 }
 
-var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount}
+var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount, SourceGrants: &grant.Set{{}: privilege.DML}}
 
 // SharedIdentity returns the identity that uses application tables for all users. It can neither
 // reach the sidecar database nor call routines, because a user may have replaced a table with a
@@ -242,7 +246,8 @@ func (b *Backend) ExplainDenial(err error) error {
 			return err
 		}
 	}
-	if strings.Contains(my.Message, "'"+flavor.UserAccountPrefix) {
+	isForwarded := strings.Contains(my.Message, "'"+external.ForwardingPrefix)
+	if !isForwarded && strings.Contains(my.Message, "'"+flavor.UserAccountPrefix) {
 		my.Message += "; that account is the definer of a trigger, routine or view; see \"pelorus doctor\""
 	}
 	return err

@@ -9,7 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -40,7 +42,8 @@ func checkSettings(sh *discovery.Shard, settings *pool.Settings) error {
 // sourceLoginError explains a refused login. No agent is about to repair it, and the client must
 // not take it for its own.
 func sourceLoginError(ep *discovery.Endpoint, err error) error {
-	isMisconfigured := errors.Is(err, external.ErrSealed) || errors.Is(err, pool.ErrSourceMode)
+	isMisconfigured := errors.Is(err, external.ErrSealed) || errors.Is(err, pool.ErrSourceMode) ||
+		errors.Is(err, external.ErrNoAccount)
 	if !errno.IsLoginDenied(err) && !isMisconfigured {
 		return err
 	}
@@ -53,28 +56,30 @@ func sourceLoginError(ep *discovery.Endpoint, err error) error {
 func (b *Backend) SourceDatabases(db *discovery.Database) (names []string, _ error) {
 	// The LIMIT overrides the server's sql_select_limit.
 	const query = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT 18446744073709551615"
-	err := b.querySource(db, query, func(row []string) { names = append(names, row[0]) })
+	_, rows, err := b.QuerySource(db, query, nil)
+	for _, row := range rows {
+		names = append(names, row[0].String())
+	}
 	return names, err
 }
 
-// SourceHasRow reports whether a query returns a row on the source that serves db.
-func (b *Backend) SourceHasRow(db *discovery.Database, query string) (hasRow bool, _ error) {
-	err := b.querySource(db, query, func([]string) { hasRow = true })
-	return hasRow, err
-}
-
-func (b *Backend) querySource(db *discovery.Database, query string, each func(row []string)) error {
+// QuerySource runs a query with the import's account on the source that serves db. The query must
+// not be able to run stored code, and no client may have written it. settings may be nil.
+func (b *Backend) QuerySource(
+	db *discovery.Database, query string, settings *pool.Settings,
+) ([]wire.Column, [][]client.Value, error) {
 	sh := db.Shards[0]
 	ctx := b.WaitContext()
-	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, gatewayIdentity, nil, false)
+	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, gatewayIdentity, settings, false)
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	defer c.Release()
 	ctx, cancel := context.WithTimeout(ctx, b.cfg.WaitPrimary+b.cfg.AccountWait)
 	defer cancel()
-	if err := c.EachRow(ctx, query, each); err != nil {
-		return b.ConnectError(sh.Primary, err)
+	columns, rows, err := c.QueryAll(ctx, query)
+	if err != nil && isConnBroken(err) {
+		err = b.ConnectError(sh.Primary, err)
 	}
-	return nil
+	return columns, rows, err
 }

@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -22,9 +23,9 @@ import (
 // source is the state of an import's source that outlives snapshots.
 type source struct {
 	endpoint *Endpoint
-	// server is the latest record. Each login reads its password, so a new one needs no new pool,
+	// record is the latest one. Each login reads its password, so a new one needs no new pool,
 	// and the gateway's own credentials may be reloaded before or after it is sealed again.
-	server atomic.Pointer[topov1.ExternalServer]
+	record atomic.Pointer[topov1.Import]
 }
 
 // IsSource reports whether ks stands for the source of an import.
@@ -67,16 +68,16 @@ func (w *Watcher) buildSources(shards map[string][]*Shard, used map[string]bool)
 			keyspace := topo.SourceKeyspace(rec.GetWorkflow())
 			key := sourceKey(keyspace, rec.GetSource())
 			s := w.sources[keyspace]
-			if s == nil || !isSameLogin(s.server.Load(), rec.GetSource()) {
+			if s == nil || !isSameLogin(s.record.Load().GetSource(), rec.GetSource()) {
 				if s != nil && s.endpoint.Addr != external.Addr(rec.GetSource()) {
 					superseded = append(superseded, s.endpoint.Pool)
 				}
 				if replaced := w.endpoints[key]; replaced != nil {
 					replaced.Pool.Close()
 				}
-				s = w.newSource(keyspace, rec.GetSource())
+				s = w.newSource(keyspace, rec)
 			}
-			s.server.Store(rec.GetSource())
+			s.record.Store(rec)
 			sources[keyspace] = s
 			w.endpoints[key] = s.endpoint
 			used[key] = true
@@ -104,21 +105,32 @@ func isSameLogin(a, b *topov1.ExternalServer) bool {
 	return sameAccount && a.GetTls() == b.GetTls() && slices.Equal(a.GetCa(), b.GetCa())
 }
 
-func (w *Watcher) newSource(keyspace string, server *topov1.ExternalServer) *source {
+func (w *Watcher) newSource(keyspace string, first *topov1.Import) *source {
 	s := new(source)
-	s.server.Store(server)
-	addr := external.Addr(server)
-	login := func() (client.Config, error) {
-		cfg, err := external.Config(s.server.Load(), w.cfg.Login)
+	s.record.Store(first)
+	addr := external.Addr(first.GetSource())
+	login := func(id *pool.Identity) (client.Config, error) {
+		rec := s.record.Load()
+		cfg, err := external.Config(rec.GetSource(), w.cfg.Login)
 		if err != nil {
 			return cfg, fmt.Errorf("log in to %s: %w", addr, err)
 		}
-		return cfg, nil
+		if id == nil || id.SourceGrants == nil {
+			return cfg, nil
+		}
+		return external.AsAccount(cfg, external.AccountFor(rec, id.User, *id.SourceGrants).Name), nil
+	}
+	create := func(ctx context.Context, id *pool.Identity) error {
+		cfg, err := login(nil)
+		if err != nil {
+			return err
+		}
+		return external.AccountFor(s.record.Load(), id.User, *id.SourceGrants).Create(ctx, cfg)
 	}
 	// Without latestTerm, the endpoint accepts a read-only server. The source may be a replica.
 	s.endpoint = &Endpoint{
 		Alias: addr, Addr: addr, Type: "primary", Keyspace: keyspace, Shard: topo.SourceShard, health: new(health),
-		Pool: w.cfg.NewSourcePool(addr, &pool.External{Login: login, Mark: external.Mark}),
+		Pool: w.cfg.NewSourcePool(addr, &pool.External{Login: login, CreateAccount: create, Mark: external.Mark}),
 	}
 	return s
 }

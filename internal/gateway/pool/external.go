@@ -6,16 +6,18 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 )
 
-// External describes the source of an import, on which all identities share one account.
+// External describes the source of an import. Its functions are safe for concurrent use.
 type External struct {
-	// Login returns the account and the TLS policy for a new connection. It is safe for concurrent
-	// use.
-	Login func() (client.Config, error)
+	// Login returns the account and the TLS policy for a new connection of id, which may be nil.
+	Login func(id *Identity) (client.Config, error)
+	// CreateAccount creates the account of an identity that has SourceGrants.
+	CreateAccount func(ctx context.Context, id *Identity) error
 	// Mark returns an assignment that every session needs after its own settings.
 	Mark func(mariaDB bool) string
 }
@@ -24,8 +26,8 @@ type External struct {
 func (p *Pool) IsExternal() bool { return p.cfg.External != nil }
 
 // externalConfig is dialConfig for the source of an import.
-func (p *Pool) externalConfig() (client.Config, error) {
-	login, err := p.cfg.External.Login()
+func (p *Pool) externalConfig(id *Identity) (client.Config, error) {
+	login, err := p.cfg.External.Login(id)
 	cfg := p.cfg.Dial
 	cfg.User = login.User
 	cfg.Password = login.Password
@@ -33,8 +35,51 @@ func (p *Pool) externalConfig() (client.Config, error) {
 	return cfg, err
 }
 
+// hasForwardingAccount reports whether id, which may be nil, has an account of its own on a source.
+func (id *Identity) hasForwardingAccount() bool { return id != nil && id.SourceGrants != nil }
+
+// lacksAccount reports whether a login to a source has failed because the account is missing or
+// incomplete, or has an earlier password.
+func lacksAccount(err error) bool {
+	return errno.IsAccountLocked(err) || errno.IsLoginDenied(err) && !errno.Is(err, errno.DatabaseAccessDenied)
+}
+
+// createAndLogin creates the forwarding account of id, and logs in to it with cfg. Creating it on
+// demand also covers new users, changed grants, a new password and another server.
+func (p *Pool) createAndLogin(ctx context.Context, id *Identity, cfg client.Config) (*client.Conn, error) {
+	select {
+	case p.accountTurn <- struct{}{}:
+		defer func() { <-p.accountTurn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	// The holder of the previous turn may have created it.
+	if c, err := p.login(ctx, cfg); !lacksAccount(err) {
+		return c, err
+	}
+	limited, cancel := context.WithTimeout(ctx, createAccountTimeout)
+	defer cancel()
+	createErr := p.cfg.External.CreateAccount(limited, id)
+	// Another gateway may have succeeded at the same time.
+	c, err := p.login(ctx, cfg)
+	if err != nil && createErr != nil {
+		return nil, createErr
+	}
+	return c, err
+}
+
+// createAccountTimeout limits one call of External.CreateAccount.
+const createAccountTimeout = 30 * time.Second
+
+// sharesSourceAccount reports whether two identities log in to a source with the same account.
+func (p *Pool) sharesSourceAccount(a, b *Identity) bool {
+	first, firstErr := p.cfg.External.Login(a)
+	second, secondErr := p.cfg.External.Login(b)
+	return firstErr == nil && secondErr == nil && first.User == second.User
+}
+
 // ErrSourceMode means that the source's default sql_mode changes how it divides text into tokens.
-// The gateway, whose checks are the only ones there, would see other names in a statement.
+// The gateway would see other names in a statement than the source.
 var ErrSourceMode = errors.New("its default sql_mode has ANSI_QUOTES or NO_BACKSLASH_ESCAPES; remove that, " +
 	"and have the applications set it for their sessions")
 

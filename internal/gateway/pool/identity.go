@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/privilege"
+	sqlgrant "github.com/pelorusdb/pelorus/internal/sql/grant"
 )
 
 // Identity is the user for whom a connection runs statements. It is immutable, and a connection is
@@ -24,6 +25,9 @@ type Identity struct {
 	ReadOnly bool
 	// Guarded is privilege.Account.Guarded.
 	Guarded privilege.Tables
+	// SourceGrants selects the account on the source of an import, in place of Account. If it is
+	// nil, the import's own account is used.
+	SourceGrants *sqlgrant.Set
 }
 
 // IsUser reports whether id, which may be nil, logs in with the account of a user.
@@ -38,7 +42,7 @@ func (c *Conn) ReadOnly() bool { return c.identity != nil && c.identity.ReadOnly
 // dialConfig returns the configuration for a login as id, and all passwords that it may have.
 func (p *Pool) dialConfig(id *Identity) (cfg client.Config, passwords []string, err error) {
 	if p.IsExternal() {
-		cfg, err = p.externalConfig()
+		cfg, err = p.externalConfig(id)
 		return cfg, []string{cfg.Password}, err
 	}
 	cfg, login := p.cfg.Dial, p.cfg.Login
@@ -72,6 +76,9 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Databa
 			break
 		}
 	}
+	if p.IsExternal() && id.hasForwardingAccount() && lacksAccount(err) {
+		c, err = p.createAndLogin(ctx, id, cfg)
+	}
 	if err != nil && !isRefusal(err) && ctx.Err() == nil {
 		p.loginFailures.Add(1)
 	}
@@ -81,8 +88,8 @@ func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class, db Databa
 // changeUser gives an idle connection to another user, which saves the TCP and TLS handshakes of a
 // new one. If it returns false, the caller must close the connection.
 func (c *Conn) changeUser(ctx context.Context, r *Request) bool {
-	// The account stays the same, so the reset that follows is enough.
-	if c.pool.IsExternal() {
+	// If the account stays the same, the reset that follows is enough.
+	if c.pool.IsExternal() && c.pool.sharesSourceAccount(c.identity, r.Identity) {
 		c.identity = r.Identity
 		c.Dirty = true
 		return true
@@ -100,6 +107,7 @@ func (c *Conn) changeUser(ctx context.Context, r *Request) bool {
 	// A fence of gateways ignores the idle connections of other accounts than those of users.
 	c.HasReadFence = c.HasReadFence && c.identity.IsUser()
 	c.identity = r.Identity
+	c.loggedInAs.Store(r.Identity)
 	c.database, c.mayHaveLeft = r.Database, false
 	c.settings, c.Dirty = nil, false
 	c.writable = false // a fence may have missed it
@@ -113,6 +121,10 @@ var ErrNeedsLogin = errors.New("the connection cannot take on the new grants")
 // state. It fails with the server's login error until the server has the new grants.
 func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
 	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
+		return ErrNeedsLogin
+	}
+	// On a source, other grants are those of another account.
+	if c.pool.IsExternal() && !c.pool.sharesSourceAccount(c.identity, id) {
 		return ErrNeedsLogin
 	}
 	if *id != *c.identity && !c.pool.IsExternal() {

@@ -108,13 +108,28 @@ const maxKillConns = 4
 // Kill kills the statement on server connection id, or the whole connection if hard is set. It
 // blocks until the server responds.
 func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
+	return p.killAs(ctx, nil, id, hard)
+}
+
+// KillOnServer is Pool.Kill for c. It is safe for concurrent use.
+func (c *Conn) KillOnServer(ctx context.Context, hard bool) error {
+	// Every account may kill its own sessions, while the import's may be unable to kill others.
+	if as := c.loggedInAs.Load(); c.pool.IsExternal() && as.hasForwardingAccount() {
+		if c.pool.killAs(ctx, as, c.ConnectionID(), hard) == nil {
+			return nil
+		}
+	}
+	return c.pool.Kill(ctx, c.ConnectionID(), hard)
+}
+
+func (p *Pool) killAs(ctx context.Context, as *Identity, id uint32, hard bool) error {
 	select {
 	case p.killSlots <- struct{}{}:
 		defer func() { <-p.killSlots }()
 	case <-ctx.Done():
 		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
 	}
-	cfg, err := p.ownConfig()
+	cfg, _, err := p.dialConfig(as)
 	if err != nil {
 		return err
 	}

@@ -133,9 +133,10 @@ type Stats struct {
 
 // Pool is the set of connections to one server. Safe for concurrent use.
 type Pool struct {
-	cfg       Config
-	killSlots chan struct{} // limits the additional connections used for KILL
-	check     sharedCheck
+	cfg         Config
+	killSlots   chan struct{} // limits the additional connections used for KILL
+	accountTurn chan struct{} // held while an account is created on a source
+	check       sharedCheck
 
 	mu          sync.Mutex
 	lanes       [uses]lane
@@ -164,7 +165,8 @@ func New(cfg Config) *Pool {
 	p := &Pool{
 		cfg: cfg, lanes: newLanes(cfg.Max), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns), check: sharedCheck{turn: make(chan struct{}, 1)},
-		logins: map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
+		accountTurn: make(chan struct{}, 1),
+		logins:      map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 	}
 	p.reaper = stoppedTimer(func() { p.reap(time.Now()) })
 	for use := range uses {
@@ -232,6 +234,8 @@ type Conn struct {
 	refreshed    bool        // its grants changed after login
 	discarded    bool        // closed, and its slot released
 	invalidated  atomic.Bool // aborted, or opened during a primary term that has ended
+	// loggedInAs is the identity of the last login. Unlike identity, any goroutine may read it.
+	loggedInAs atomic.Pointer[Identity]
 }
 
 // Class returns the connection's class.
@@ -373,6 +377,7 @@ func (p *Pool) dial(ctx context.Context, l *lane, state *claim, priority capacit
 		pool: p, lane: l, class: state.Class, identity: state.Identity, database: state.Database, share: state.share,
 		openedAt: time.Now(), handles: newHandles(p.cfg.MaxHandles),
 	}
+	c.loggedInAs.Store(c.identity)
 	var err error
 	c.Conn, err = p.loginAs(ctx, c.identity, c.class, c.database)
 	if err == nil {

@@ -18,6 +18,9 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte)
 	if isReplicationShow(showKind(st)) {
 		return s.showReplication(st, sql)
 	}
+	if db := s.sourceOfRoutine(snap, st); db != nil {
+		return s.showSourceRoutine(snap, db, st)
+	}
 	switch showKind(st) {
 	case "VARIABLES":
 		return s.showVariables(snap, st)

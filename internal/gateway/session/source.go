@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/planfence"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/sourceguard"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -71,7 +72,7 @@ func checkSameSides(planned *vschema.Cluster, snap *discovery.Snapshot) error {
 	return nil
 }
 
-// guardSource makes the checks that the source of an import cannot make, if p may reach one. It
+// guardSource makes the checks of package sourceguard, if p may reach the source of an import. It
 // returns further needs for the plan. t has no tree if the parser does not support the statement.
 func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *discovery.Snapshot) ([]plan.Need, error) {
 	if !snap.HasSource || t.onlyDescribed {
@@ -89,29 +90,68 @@ func (s *Session) guardSource(t *text, needs []plan.Need, p *plan.Plan, snap *di
 		return nil, err
 	}
 	// Only needs are checked again when another user finds the plan.
-	p.NoCache = p.NoCache || verdict.AdminOnly != nil || len(verdict.Unverified) > 0
+	p.NoCache = p.NoCache || verdict.AdminOnly != nil || showsRoutine(t.tree) != nil
 	// A change of these catalogs must discard the plan.
 	for _, name := range verdict.Catalogs {
 		if !slices.Contains(p.Databases, name) {
 			p.Databases = append(p.Databases, strings.Clone(name))
 		}
 	}
-	if len(verdict.Unverified) == 0 || s.user.global.Has(grant.GlobalLevel) {
-		return verdict.Needs, nil
-	}
-	if err := s.checkNeeds(verdict.Needs); err != nil {
-		return nil, err
-	}
-	for _, o := range verdict.Unverified {
-		runsAsCaller, err := s.back.SourceHasRow(db, o.InvokerQuery())
-		if err != nil {
-			return nil, err
-		}
-		if runsAsCaller {
-			return nil, o.Refusal(env.Workflow)
-		}
-	}
 	return verdict.Needs, nil
+}
+
+// showsRoutine returns stmt if it asks for the definition of a routine, and otherwise nil.
+func showsRoutine(stmt parse.Statement) *parse.ShowStmt {
+	kinds := []string{"CREATE PROCEDURE", "CREATE FUNCTION", "CREATE PACKAGE", "CREATE PACKAGE BODY"}
+	if show, ok := stmt.(*parse.ShowStmt); ok && slices.Contains(kinds, show.What) {
+		return show
+	}
+	return nil
+}
+
+// sourceOfRoutine returns the database of the routine that stmt shows, if showSourceRoutine must
+// answer it, and otherwise nil. A source shows the body only to the definer and to accounts that
+// may read those of all databases. A forwarding account is neither.
+func (s *Session) sourceOfRoutine(snap *discovery.Snapshot, stmt parse.Statement) *discovery.Database {
+	if !snap.HasSource || s.user.global.Has(grant.GlobalLevel) {
+		return nil
+	}
+	show := showsRoutine(stmt)
+	if show == nil {
+		return nil
+	}
+	database := cmp.Or(show.Table.Schema.Name, s.back.Route.Scope.Database)
+	// Only ASCII names are quoted in the same way in every character set.
+	if strings.ContainsFunc(database+show.Table.Name.Name, func(r rune) bool { return r > '~' }) {
+		return nil
+	}
+	return snap.SourceDatabase(database)
+}
+
+// showSourceRoutine reads the definition of a routine in db with the import's account.
+func (s *Session) showSourceRoutine(snap *discovery.Snapshot, db *discovery.Database, show *parse.ShowStmt) error {
+	needs := planner.NeedsOf(show, s.env(snap))
+	further, err := s.guardSource(s.stmt.text, needs, &plan.Plan{Fast: &plan.Fast{Database: db.Name}}, snap)
+	if err := cmp.Or(err, s.checkNeeds(needs), s.checkNeeds(further)); err != nil {
+		return s.fail(err)
+	}
+	query := "SHOW " + show.What + " " + value.Ident(db.Name) + "." + value.Ident(show.Table.Name.Name)
+	columns, rows, err := s.back.QuerySource(db, query, s.back.Settings)
+	if err != nil {
+		return s.fail(err)
+	}
+	result := new(textResult)
+	for _, column := range columns {
+		result.Names = append(result.Names, column.Name)
+	}
+	for _, row := range rows {
+		values := make([]textValue, len(row))
+		for i, v := range row {
+			values[i] = textValue{Text: v.String(), Null: v.IsNull()}
+		}
+		result.Rows = append(result.Rows, values)
+	}
+	return s.sendTextResult(result)
 }
 
 // mustPlanAgain reports whether p may have checks of guardSource that hold for only one execution.
@@ -156,7 +196,6 @@ func (s *Session) guardEnv(snap *discovery.Snapshot, db *discovery.Database) sou
 	return sourceguard.Env{
 		Workflow: db.Import.GetWorkflow(), Imported: db.Import.GetDatabases().GetList(),
 		Database: s.back.Route.Scope.Database, RunsIn: db.Name, Mode: s.back.Mode, SourceMode: sourceMode,
-		IsUTF8:       s.back.Settings == nil || !s.back.Settings.NonUTF8Client,
 		IsKnown:      func(name string) bool { return snap.Databases[name] != nil },
 		AllDatabases: func() ([]string, error) { return s.back.SourceDatabases(db) },
 		Catalog: func(name string) (*catalog.Database, error) {

@@ -413,7 +413,10 @@ func (s *Session) parseSource(st *statement) error {
 	// This precedes authorization, so that the audit log also names the objects of denied DDL.
 	s.auditDDL(st.tree, st.sql)
 
-	st.local = isLocal(st.tree) || s.asksSnapshotPosition(st.tree) || s.listsSystemObjectsForDump(st.tree)
+	st.local = isLocal(st.tree) ||
+		s.asksSnapshotPosition(st.tree) ||
+		s.listsSystemObjectsForDump(st.tree) ||
+		s.sourceOfRoutine(st.snap, st.tree) != nil
 	if st.local {
 		// BEGIN and COMMIT are as frequent as queries. Without literals, all statements with this
 		// fingerprint have the same tree.

@@ -1,15 +1,14 @@
 // Package sourceguard decides which statements a gateway may forward to the source of an import.
 //
-// A shard checks each statement against the user's own server account, so planner.NeedsOf covers
-// only what the gateway does by itself. On a source, all users share the import's account. This
-// package makes the checks that are then missing, and refuses what it does not know. It never tries
-// to tell what stored code would do with that account. Only an administrator may create such code,
-// or use code that runs with the privileges of its caller. See docs/design/import.md.
+// The source checks each statement against the user's forwarding account, as a shard does, and
+// that alone confines stored code. This package keeps all users to the imported databases and to
+// the statements that an import can follow, and refuses what it does not know. Only an
+// administrator may create stored code, because a forwarding account does not last as its definer.
+// See docs/design/import.md.
 package sourceguard
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -38,8 +37,6 @@ type Env struct {
 	IsKnown func(database string) bool
 	// SourceMode is Mode with the source's flavor and version.
 	Mode, SourceMode parse.Mode
-	// IsUTF8 is true if that is the client's character set.
-	IsUTF8 bool
 
 	// AllDatabases lists the source's databases. Catalog returns an imported one, or nil. They are
 	// called only if needed.
@@ -55,40 +52,6 @@ type Verdict struct {
 	AdminOnly error
 	// Catalogs names the databases on whose catalogs the verdict depends.
 	Catalogs []string
-	// Unverified lists the routines that the statement calls, and the names in it that are or may
-	// be views. Unless the user is an administrator, the caller must ask the source before each
-	// execution whether one has SQL SECURITY INVOKER. A catalog would be too old for that, because
-	// the source's own accounts can change it.
-	Unverified []Object
-}
-
-// Object is a view or routine on the source.
-type Object struct {
-	// Kind is View, catalog.Function or catalog.Procedure.
-	Kind, Database, Name string
-}
-
-// View is the Object.Kind of a view.
-const View = "VIEW"
-
-// InvokerQuery returns a query that has a row if o exists and has SQL SECURITY INVOKER. The query
-// means the same in every sql_mode and character set.
-func (o Object) InvokerQuery() string {
-	text := func(s string) string { return fmt.Sprintf("_utf8mb4 x'%x'", s) }
-	// The LIMIT overrides the server's sql_select_limit.
-	const isInvoker = " AND SECURITY_TYPE <> 'DEFINER' LIMIT 1"
-	if o.Kind == View {
-		return "SELECT 1 FROM information_schema.VIEWS WHERE TABLE_SCHEMA = " + text(o.Database) +
-			" AND TABLE_NAME = " + text(o.Name) + isInvoker
-	}
-	return "SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = " + text(o.Database) +
-		" AND ROUTINE_TYPE = '" + o.Kind + "' AND ROUTINE_NAME = " + text(o.Name) + isInvoker
-}
-
-// Refusal returns the error for a user of o, if it has SQL SECURITY INVOKER.
-func (o Object) Refusal(workflow string) error {
-	return errcode.New(errcode.SourceNeedsAdmin,
-		strings.ToLower(o.Kind)+" "+o.Database+"."+o.Name+", which has SQL SECURITY INVOKER,", workflow)
 }
 
 // Check returns an error if no user may send a statement to the source. tree is nil if the parser
@@ -238,45 +201,13 @@ func (c *checker) read(t parse.TableName) {
 	if t.Schema.Name != "" {
 		c.checkDatabase(database)
 	}
-	c.useTable(database, t.Name.Name)
 	// In SHOW TABLES FROM d WHERE (SELECT ... FROM t), the source looks for t in d.
 	if t.Schema.Name == "" && database != c.RunsIn && !c.isQualified {
 		c.need(grant.Select, c.RunsIn, t.Name.Name)
-		c.useTable(c.RunsIn, t.Name.Name)
 	}
 }
 
-func (c *checker) write(t parse.TableName) {
-	c.checkDatabase(c.databaseOf(t))
-	c.useTable(c.databaseOf(t), t.Name.Name)
-}
-
-// useTable checks a name that may be that of a view.
-func (c *checker) useTable(database, name string) {
-	db := c.catalog(database)
-	if db == nil {
-		return
-	}
-	if t := db.Table(name); t == nil || t.View != nil {
-		c.verify(Object{View, database, name})
-	}
-}
-
-// verify adds an object to Verdict.Unverified.
-func (c *checker) verify(o Object) {
-	switch {
-	// The name is in the client's character set, so the source may read it as another.
-	case !isASCII(o.Name) && !c.IsUTF8:
-		c.needAdministrator("a view or routine whose name is not in UTF-8")
-	case len(c.verdict.Unverified) == maxUnverified:
-		c.needAdministrator("a statement with this many views and routines")
-	case !slices.Contains(c.verdict.Unverified, o):
-		c.verdict.Unverified = append(c.verdict.Unverified, o)
-	}
-}
-
-// maxUnverified limits the queries that precede one statement.
-const maxUnverified = 64
+func (c *checker) write(t parse.TableName) { c.checkDatabase(c.databaseOf(t)) }
 
 // catalog returns the definitions of an imported database, or nil.
 func (c *checker) catalog(database string) *catalog.Database {
@@ -305,9 +236,6 @@ func (c *checker) function(f *parse.FuncCall) {
 		c.deny("statements that use files")
 	case props.IsStored(f, c.Mode):
 		c.call(catalog.Function, database, f.Name)
-	// A function that is built in for the gateway can be a stored one on an older source.
-	case c.catalog(database).Function(f.Name) != nil:
-		c.verify(Object{catalog.Function, database, f.Name})
 	}
 }
 
@@ -327,7 +255,6 @@ func (c *checker) call(kind, database, name string) {
 		missing := wire.Errorf(errno.NoSuchRoutine, "%s %s.%s does not exist", kind, database, name)
 		c.verdict.AdminOnly = cmp.Or(c.verdict.AdminOnly, error(missing))
 	}
-	c.verify(Object{kind, database, name})
 }
 
 // show allows the statements that describe the imported databases or the server's capabilities.
@@ -409,7 +336,7 @@ func (c *checker) other(x *parse.OtherStmt) {
 	case props.IsCompound(x):
 		c.needAdministrator("a compound statement")
 		c.checkQualifiers(tokens)
-	case tokens.Is("HANDLER"): // its table may be a view, and its condition has no tree
+	case tokens.Is("HANDLER"): // its condition has no tree
 		c.needAdministrator("HANDLER")
 		c.checkQualifiers(tokens)
 	case tokens.Is("HELP"), tokens.Empty(): // the latter is only a comment
@@ -453,10 +380,6 @@ func (c *checker) tableDDL(x *parse.DDLStmt, database string, tokens parse.Curso
 	renames := len(x.Tables) > 1 && (x.Verb == "RENAME" || x.Verb == "ALTER")
 	for i, t := range x.Tables {
 		isOldName := renames && i%2 == 0
-		// Under the name of a table, a view would escape the check until the catalogs are current.
-		if isOldName {
-			c.useTable(c.databaseOf(t), t.Name.Name)
-		}
 		switch {
 		case x.Temporary:
 		// A session needs no grants for a name that its temporary table has. These statements would
@@ -494,8 +417,8 @@ func (c *checker) storedDDL(x *parse.DDLStmt, database string) {
 	case x.Verb == "DROP" && x.Object != "EVENT":
 		c.need(grant.AlterRoutine, database, "")
 	case x.Verb == "DROP", x.Verb == "CHECK", x.Verb == "REPAIR":
-	// The import's account becomes the definer, and a user who may replace a routine that the
-	// object calls then has that account's privileges.
+	// The session's account becomes the definer, and only that of an administrator outlasts the
+	// import.
 	default:
 		c.needAdministrator(x.Verb + " " + x.Object)
 	}

@@ -88,6 +88,14 @@ func Find(ctx context.Context, query Query, database string, tables []string) (o
 // Kill kills the blockers among sessions and returns the other sessions. If no blocker is known, it
 // kills the idle transactions in suspectDatabase, unless that is "". It spares the exempt users.
 func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase string, exempt []string) []Session {
+	return KillWith(sessions, suspectDatabase, exempt, func(_, id string) error {
+		_, err := query(ctx, "KILL CONNECTION "+id)
+		return err
+	})
+}
+
+// KillWith is like Kill. kill ends the connection of an account that has the given ID.
+func KillWith(sessions []Session, suspectDatabase string, exempt []string, kill func(user, id string) error) []Session {
 	suspects := suspectDatabase != "" && !slices.ContainsFunc(sessions, Session.isBlocker)
 	// A prepared cross-shard transaction runs under the definer of the commit procedure. It must
 	// keep its row locks until it commits.
@@ -98,8 +106,7 @@ func Kill(ctx context.Context, query Query, sessions []Session, suspectDatabase 
 		if !blocks || slices.Contains(exempt, s.user) {
 			return false
 		}
-		_, err := query(ctx, "KILL CONNECTION "+s.id)
-		return err == nil
+		return kill(s.user, s.id) == nil
 	})
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -264,7 +265,8 @@ func (j *Job) Cleanup(
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil
 		case unreachable && IsExternal(shards[at]) && force:
-			w.Note(j.ID, "the source is unreachable; it keeps its write blocks and the database _pelorus")
+			w.Note(j.ID, "the source is unreachable; it keeps its write blocks, the database _pelorus and "+
+				"any account whose name starts with "+external.AccountPrefix(j.ID))
 			return nil
 		case unreachable && IsExternal(shards[at]):
 			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+

@@ -34,10 +34,12 @@ func TestDefiners(t *testing.T) {
 			create := append([]string{
 				"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--wait",
 			}, s.loginFlags("le_g")...)
-			if out, err := fx.Try(create...); err == nil || !strings.Contains(fmt.Sprint(out, err), "FROM `leg`@`%`") {
-				t.Fatalf("import while leg may change routines on the source: %s, %v", out, err)
+			if flavor == servers.MariaDB {
+				const revoke = "REVOKE CREATE ROUTINE, ALTER ROUTINE ON `le\\_g`.* FROM `leg`@`%`"
+				fx.wantRefused(create, revoke)
+				create = append(create, "--trust-source-accounts")
 			}
-			fx.Pelorus(append(create, "--trust-source-accounts")...)
+			fx.Pelorus(create...)
 			fx.do("switch-traffic")
 			fx.do("complete")
 

@@ -160,8 +160,12 @@ func (fx *fixture) sub(t *testing.T) *fixture { return &fixture{Cluster: fx.For(
 
 // createArgs returns the command that imports shop, sharded, and wiki as `legacy`.
 func createArgs(s *source, more ...string) []string {
+	// MariaDB is refused otherwise, because the application may change routines.
+	if strings.Contains(rows(s.t, s.root, "SELECT VERSION()")[0], "MariaDB") {
+		more = append([]string{"--trust-source-accounts"}, more...)
+	}
 	return slices.Concat([]string{
-		"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--trust-source-accounts",
+		"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers",
 		"--vschema", "shop=" + writeFile(s.t, "vschema.json", shopVSchema),
 	}, s.loginFlags("wiki,shop"), more)
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -38,6 +39,10 @@ func TestImport(t *testing.T) {
 				t.Error("the application can read a database that it has no grant on")
 			}
 			last := placeOrder(t, app, "forwarded@example.com")
+			t.Run("code of the source's accounts", func(t *testing.T) {
+				testenv.Require(t, testenv.Full) // the switch must wait after its direct writes
+				fx.sub(t).attackThroughSource(s)
+			})
 			// This connection stays open on the other gateway while the sides change.
 			reader, err := fx.appOnLastGateway().Conn(t.Context())
 			must(t, err)
@@ -70,6 +75,7 @@ func TestImport(t *testing.T) {
 			fx.awaitEqual(s)
 
 			fx.do("complete")
+			wantSame(t, "forwarding accounts after the import", s.forwardingAccounts(), nil)
 			s.Crash()
 			placeOrder(t, app, "alone@example.com")
 			wantSame(t, "the view of both databases", rows(t, app, "SELECT COUNT(*) FROM wiki.titles"), []string{"8"})
@@ -81,6 +87,42 @@ func TestImport(t *testing.T) {
 			fx.wantNoPasswordInLogs()
 		})
 	}
+}
+
+// attackThroughSource has the application plant code with its own account on the source, and run
+// it through a gateway. The code must not get the privileges of the import's account.
+func (fx *fixture) attackThroughSource(s *source) {
+	t := fx.t
+	direct, app := open(t, s.Addr, appUser, appPassword, "shop"), fx.app()
+	exec(t, direct, "CREATE PROCEDURE peek() DO 0", "CREATE PROCEDURE wipe() DO 0")
+	fx.WaitFor("the procedures", func() error {
+		_, peekErr := app.Exec("CALL peek()")
+		_, wipeErr := app.Exec("CALL wipe()")
+		return errors.Join(peekErr, wipeErr)
+	})
+	exec(t, direct, "DROP PROCEDURE peek", "DROP PROCEDURE wipe",
+		"CREATE PROCEDURE peek() SQL SECURITY INVOKER SELECT COUNT(*) FROM private.secret",
+		"CREATE PROCEDURE wipe() SQL SECURITY INVOKER DELETE FROM wiki.page")
+	for _, procedure := range []string{"peek", "wipe"} {
+		fx.WaitFor("the source's refusal of "+procedure, func() error {
+			_, err := app.Exec("CALL " + procedure + "()")
+			if err == nil {
+				t.Fatalf("%s has run with more privileges than its user", procedure)
+			}
+			if !strings.Contains(err.Error(), "command denied to user '"+external.ForwardingPrefix) {
+				return err
+			}
+			return nil
+		})
+	}
+	exec(t, direct, "DROP PROCEDURE peek", "DROP PROCEDURE wipe")
+	if len(s.forwardingAccounts()) != 1 {
+		t.Errorf("one user has the accounts %v", s.forwardingAccounts())
+	}
+}
+
+func (s *source) forwardingAccounts() []string {
+	return rows(s.t, s.root, "SELECT user FROM mysql.user WHERE user LIKE '"+external.ForwardingPrefix+"%'")
 }
 
 func (fx *fixture) wantNoPasswordInLogs() {
@@ -212,6 +254,14 @@ func TestSafety(t *testing.T) {
 				fx.Pelorus("credentials", "rotate", filepath.Join(fx.Dir, "credentials.yaml"))
 				fx.Pelorus("local", "restart", "gateway-1", "--dir", fx.Dir)
 				placeOrder(t, fx.app(), "rotated@example.com")
+				// The switch must end this transaction, which the import's account may not kill.
+				// MariaDB does not show who holds a table.
+				if flavor == servers.MySQL {
+					idle, err := fx.app().BeginTx(t.Context(), nil)
+					must(t, err)
+					_, err = idle.Exec("UPDATE setting SET n = n + 1")
+					must(t, err)
+				}
 				fx.do("switch-traffic")
 				s.Crash()
 				placeOrder(t, fx.app(), "alone@example.com")

@@ -77,7 +77,7 @@ func (r Requests) Create(
 	result, err := r.inspect(ctx, server, sourcecheck.Options{
 		Databases: names, ReplaceDefiners: req.GetReplaceDefiners(), CopiesUsers: !req.GetSkipUsers(),
 	})
-	if err == nil && !req.GetTrustSourceAccounts() {
+	if err == nil && server.GetFlavor() == "mariadb" && !req.GetTrustSourceAccounts() {
 		if err := r.checkAuthors(ctx, server, names); err != nil {
 			return run.Request{}, nil, err
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -69,7 +70,14 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 	if d.killSuspects {
 		suspectDatabase = d.database
 	}
-	d.sessions = blockers.Kill(ctx, d.query, sessions, suspectDatabase, d.Trusted)
+	d.sessions = blockers.KillWith(sessions, suspectDatabase, d.Trusted, func(user, id string) error {
+		_, err := d.query(ctx, "KILL CONNECTION "+id)
+		source := d.primary.Tablet.GetSourceOf().GetImport().GetSource()
+		if err != nil && source != nil && external.IsForwardingAccount(user) {
+			return external.KillForwarded(ctx, source, d.Login, user, id)
+		}
+		return err
+	})
 	if err := <-done; err != nil {
 		return errors.Join(err, findErr)
 	}

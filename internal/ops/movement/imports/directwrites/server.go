@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -217,13 +218,18 @@ func withRoutines(code string, routines map[string]string) string {
 	return strings.Join(bodies, " ")
 }
 
-// isOtherAccount reports whether a transaction is known to be from a session of another account
-// than the import's. at is by the server's clock.
+// isOwnAccount reports whether Pelorus logs in as user.
+func (s *server) isOwnAccount(user string) bool {
+	return user == s.user || external.IsForwardingAccount(user)
+}
+
+// isOtherAccount reports whether a transaction is known to be from a session of an account that
+// Pelorus does not use. at is by the server's clock.
 func (s *server) isOtherAccount(origin tailer.Origin, at time.Time) bool {
 	t, isKnown := s.threads[origin.Thread]
 	// A restarted server uses the same thread IDs again.
 	isSameThread := isKnown && origin.Server == s.id && !at.Before(s.startedAt.Add(-slack))
-	return isSameThread && !t.runsEvent && t.user != s.user
+	return isSameThread && !t.runsEvent && !s.isOwnAccount(t.user)
 }
 
 // attribute names the client of a transaction that lacks the mark. at is by the server's clock.
@@ -244,7 +250,7 @@ func (s *server) attribute(origin tailer.Origin, at time.Time, changed changes) 
 	isKnown = isKnown && !at.Before(s.startedAt.Add(-slack))
 	if isKnown && !t.runsEvent {
 		w.client = t.client
-		return w, !mayBeGateway || t.user != s.user
+		return w, !mayBeGateway || !s.isOwnAccount(t.user)
 	}
 	e, fitsEvent := s.findEvent(at, changed)
 	if fitsEvent && (isKnown || s.claimRun(e, origin.Thread, at)) {
@@ -324,19 +330,19 @@ func withoutSpaces(text string) string { return strings.Join(strings.Fields(text
 // suspects returns the clients that were active at a time, the most likely first. hasLeft is true
 // if the writer has disconnected, which makes other short-lived sessions the only evidence.
 func (s *server) suspects(at time.Time, hasLeft bool) []string {
-	// Lower ranks are more likely. Gateways have the import's account, and are always active.
+	// Lower ranks are more likely. The accounts of gateways are always active.
 	const inDatabase, elsewhere, sameAccount = 0, 1, 2
 	ranks := map[string]int{}
 	for _, t := range s.threads {
 		fits := !t.activeAt.Before(at.Add(-slack))
 		if hasLeft {
-			fits = t.seenAt.Before(s.threadsAt) && t.user != s.user
+			fits = t.seenAt.Before(s.threadsAt) && !s.isOwnAccount(t.user)
 		}
 		if !fits || t.runsEvent {
 			continue
 		}
 		rank := elsewhere
-		if t.user == s.user {
+		if s.isOwnAccount(t.user) {
 			rank = sameAccount
 		} else if s.scope.databases[s.scope.fold(t.database)] {
 			rank = inDatabase

@@ -15,8 +15,11 @@ import (
 type privileges []string
 
 func (p privileges) has(name string) bool {
-	return slices.Contains(p, name) || slices.Contains(p, "ALL PRIVILEGES")
+	return slices.Contains(p, name) || name != grantOption && slices.Contains(p, "ALL PRIVILEGES")
 }
+
+// grantOption is the one privilege that ALL PRIVILEGES does not include.
+const grantOption = "GRANT OPTION"
 
 // grants are the privileges of a session, including those of its active roles.
 type grants struct {
@@ -73,6 +76,11 @@ func (g *grants) add(statement string) {
 	table := tokens.Next()
 	tokens.Next() // TO or FROM
 	grantee := tokens.Until("IDENTIFIED", "REQUIRE", "WITH").Text(src)
+	for i := range tokens {
+		if tokens[i:].Starts("GRANT", "OPTION") {
+			names = append(names, grantOption)
+		}
+	}
 	switch {
 	case isRevoke:
 		g.revoked[database.Name] = append(g.revoked[database.Name], names...)

@@ -15,12 +15,12 @@ import (
 const maxNamed = 5
 
 var (
-	// databasePrivileges are all that an application can use. Gateways forward its statements with
-	// the account, and reverse replication applies its DDL.
+	// databasePrivileges are all that an application can use. Gateways pass them on to the
+	// forwarding accounts, and reverse replication applies the application's DDL.
 	databasePrivileges = privileges{
 		"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "REFERENCES", "INDEX", "ALTER",
 		"CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE",
-		"ALTER ROUTINE", "EVENT", "TRIGGER",
+		"ALTER ROUTINE", "EVENT", "TRIGGER", grantOption,
 	}
 	sidecarPrivileges = privileges{"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP"}
 	systemDatabases   = []string{"information_schema", "mysql", "performance_schema", "sys", flavor.Sidecar}
@@ -55,12 +55,12 @@ func (c *check) checkDatabases(ctx context.Context) error {
 func (c *check) checkPrivileges(ctx context.Context) error {
 	var global privileges
 	status := c.grants.firstKnown("BINLOG MONITOR", "REPLICATION CLIENT")
-	for _, name := range []string{"REPLICATION SLAVE", status, "PROCESS"} {
+	for _, name := range []string{"REPLICATION SLAVE", status, "PROCESS", "CREATE USER"} {
 		if !c.grants.global.has(name) {
 			global = append(global, name)
 		}
 	}
-	purpose := "to read the binlog and name the clients that write"
+	purpose := "to read the binlog, name the clients that write, and give each user an account"
 	hidden, err := c.mayHideRoutines(ctx)
 	if err != nil {
 		return err
@@ -79,10 +79,14 @@ func (c *check) checkPrivileges(ctx context.Context) error {
 		c.needsOnDatabase(name, databasePrivileges, "to copy it and to run the applications' statements")
 	}
 	c.needsOnDatabase(flavor.Sidecar, sidecarPrivileges, "for the database that the switch creates")
-	return nil
+	_, listsAccounts, err := c.records(ctx, "SELECT user, host FROM mysql.user LIMIT 0")
+	if err == nil && !listsAccounts {
+		c.needs("mysql.user", privileges{"SELECT"}, privileges{"SELECT"}, "to find the accounts that it creates")
+	}
+	return err
 }
 
-// checkUsers only warns, because some services do not let any account read the grant tables.
+// checkUsers only warns, because the users can also be created by hand.
 func (c *check) checkUsers(ctx context.Context) error {
 	if !c.CopiesUsers {
 		return nil

@@ -132,7 +132,7 @@ func TestCheck(t *testing.T) {
 		wanted := []string{
 			"binlog_format is MIXED", "binlog_row_image is MINIMAL", "log_bin_trust_function_creators is OFF",
 			"lacks REPLICATION SLAVE", "ON `my\\_shop`.*", "ON `\\_pelorus`.*", "--replace-definers",
-			"WITH MAX_USER_CONNECTIONS 300 MAX_QUERIES_PER_HOUR 0",
+			"WITH MAX_USER_CONNECTIONS 300 MAX_QUERIES_PER_HOUR 0", "GRANT SELECT ON mysql.user",
 		}
 		if !isMySQL8 {
 			wanted = append(wanted, "GRANT SELECT ON mysql.proc")
@@ -159,7 +159,7 @@ func TestCheck(t *testing.T) {
 		s.options.CopiesUsers = false
 
 		t.Log("databases")
-		s.run("GRANT ALL ON quiet.* TO humble", "GRANT ALL ON absent.* TO humble")
+		s.run("GRANT ALL ON quiet.* TO humble WITH GRANT OPTION", "GRANT ALL ON absent.* TO humble WITH GRANT OPTION")
 		s.options.Databases = []string{"quiet", "absent"}
 		s.check("humble", "binlog_ignore_db", "database absent: the source does not have it")
 		s.options.Databases = []string{"my_shop"}
@@ -213,7 +213,7 @@ func TestCheck(t *testing.T) {
 			"REVOKE TRIGGER ON my_shop.* FROM rds_superuser_role")
 		s.fix("rds", "GRANT TRIGGER ON `my_shop`.*")
 		s.run("SET DEFAULT ROLE NONE TO aurora")
-		s.check("aurora", "ON *.*", "ON `my_shop`.*", "ON `_pelorus`.*")
+		s.check("aurora", "ON *.*", "ON `my_shop`.*", "ON `_pelorus`.*", "GRANT SELECT ON mysql.user")
 	})
 }
 

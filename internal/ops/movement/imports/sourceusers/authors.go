@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 )
@@ -22,36 +20,24 @@ const trustHint = "pass --trust-source-accounts"
 // CheckAuthors joins one preflight.Obstacle for each account of the source that could obtain the
 // privileges of the import's account, with which conn has logged in.
 //
-// Gateways forward statements with that account, after checking that they use no view or routine
-// with SQL SECURITY INVOKER. An account that can change those on the source can put one in place
-// between the check and the statement.
+// It is for MariaDB only, which can evaluate a stored function when it describes a view.
+// With SQL SECURITY INVOKER, the function has the privileges of the account that reads the schema.
+// An account that can create or alter routines on the source can put such a function in place.
 func CheckAuthors(ctx context.Context, conn *client.Conn, databases []string) error {
 	tables, err := readGrantTables(ctx, conn)
 	if errno.Is(err, errno.TableAccessDenied, errno.ColumnAccessDenied, errno.DatabaseAccessDenied) {
 		return preflight.Obstacle("the import's account",
-			"it cannot read who may change the source's views and routines",
+			"it cannot read who may change the source's routines",
 			"grant it SELECT on mysql.*, or "+trustHint)
 	}
 	if err != nil {
 		return fmt.Errorf("read the accounts of the source: %w", err)
 	}
-	names := make([]string, len(databases))
-	for i, name := range databases {
-		names[i] = value.String(name)
-	}
-	invokerViews, err := query(ctx, conn, "SELECT 1 FROM information_schema.VIEWS WHERE SECURITY_TYPE <> 'DEFINER' "+
-		"AND TABLE_SCHEMA IN ("+strings.Join(names, ", ")+") LIMIT 1")
-	if err != nil {
-		return fmt.Errorf("read the views of the source: %w", err)
-	}
-	return checkAuthors(tables, databases, len(invokerViews) > 0)
+	return checkAuthors(tables, databases)
 }
 
-func checkAuthors(t *grantTables, databases []string, hasInvokerViews bool) error {
-	unsafe := grant.CreateView | grant.CreateRoutine | grant.AlterRoutine
-	if hasInvokerViews { // RENAME TABLE can give such a view the name of a table
-		unsafe |= grant.Alter
-	}
+func checkAuthors(t *grantTables, databases []string) error {
+	const unsafe = grant.CreateRoutine | grant.AlterRoutine
 	byName := func(a, b *grantee) int { return cmp.Compare(a.name.String(), b.name.String()) }
 	var obstacles []error
 	for _, g := range slices.SortedFunc(maps.Values(decode(t)), byName) {

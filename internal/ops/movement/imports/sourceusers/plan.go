@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -229,7 +230,8 @@ func (g *grantee) grantsOn(databases []string) (grants grant.Set, lost []string)
 // isServiceAccount reports whether a user belongs to the server, to a hosting service or to
 // Pelorus.
 func isServiceAccount(user string) bool {
-	for _, prefix := range []string{"mysql.", "mariadb.", "cloudsql", "pelorus_", users.OwnerPrefix} {
+	prefixes := []string{"mysql.", "mariadb.", "cloudsql", "pelorus_", users.OwnerPrefix, external.ForwardingPrefix}
+	for _, prefix := range prefixes {
 		if strings.HasPrefix(user, prefix) {
 			return true
 		}
