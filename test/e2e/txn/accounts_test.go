@@ -185,7 +185,8 @@ func (c *accountsCluster) definers() {
 		`CREATE TRIGGER one BEFORE INSERT ON "n" FOR EACH ROW SET NEW.v = CONCAT(NEW."v", mark())`)
 	c.as("writer", "bank:-80", "CREATE TRIGGER two BEFORE INSERT ON n FOR EACH ROW SET NEW.v = CONCAT(NEW.v, 2)",
 		"DROP FUNCTION tax")
-	const tax = "CREATE FUNCTION tax() RETURNS INT READS SQL DATA SQL SECURITY %s RETURN (SELECT COUNT(*) FROM mysql.db)"
+	const tax = "CREATE FUNCTION tax() RETURNS INT READS SQL DATA SQL SECURITY %s " +
+		"RETURN (SELECT COUNT(*) FROM mysql.db)"
 	if c.Flavor == servers.MySQL {
 		c.as("writer", "bank:-80", fmt.Sprintf(tax, "INVOKER"), "SELECT * FROM old")
 	} else { // MariaDB can have no such function
