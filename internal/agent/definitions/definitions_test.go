@@ -90,8 +90,12 @@ func (fx fixture) diff(file string) (sql []string, destructive string) {
 var notCompared = regexp.MustCompile(`(?m),$|` + "`" + `(\w+_ibfk_|\w+_chk_|CONSTRAINT_)\d+` + "`" +
 	`| CHARACTER SET \w+| COLLATE \w+|_(utf8mb4|latin1|ascii)\b|STARTS '.*?'| AUTO_INCREMENT=\d+`)
 
+var constraintName = regexp.MustCompile("CONSTRAINT `\\w+`")
+
 // shown returns SHOW CREATE for all objects, with the lines of indexes and constraints sorted.
-func (fx fixture) shown() string {
+// A constraint may keep any name if the file gives it none. So its name is omitted if wanted, an
+// earlier result for that file, has it without one.
+func (fx fixture) shown(wanted string) string {
 	res, err := fx.read(nil)
 	fx.must(err)
 	var out []string
@@ -99,6 +103,10 @@ func (fx fixture) shown() string {
 		var keys []string
 		for line := range strings.SplitSeq(notCompared.ReplaceAllString(string(o.GetCreate()), ""), "\n") {
 			if o.GetKind() == schemadiff.Table && strings.HasPrefix(line, "  ") && !strings.HasPrefix(line, "  `") {
+				unnamed := constraintName.ReplaceAllString(line, "CONSTRAINT ")
+				if strings.Contains(wanted, unnamed+"\n") && !strings.Contains(wanted, line+"\n") {
+					line = unnamed
+				}
 				keys = append(keys, line)
 			} else {
 				out = append(out, line)
@@ -113,14 +121,14 @@ func (fx fixture) shown() string {
 func (fx fixture) roundTrip(from, to string) (sql []string, destructive string) {
 	fx.Helper()
 	fx.reset(to)
-	want := fx.shown()
+	want := fx.shown("")
 	fx.reset(from)
 	sql, destructive = fx.diff(to)
 	if err := fx.run(sql...); err != nil {
 		fx.Errorf("%v\nfrom %s\nto %s\nwith %s", err, from, to, strings.Join(sql, ";\n"))
 	} else if again, _ := fx.diff(to); again != nil {
 		fx.Errorf("from %s\nto %s\nwith %s\nleaves %s", from, to, strings.Join(sql, ";\n"), again)
-	} else if got := fx.shown(); got != want && sql != nil {
+	} else if got := fx.shown(want); got != want && sql != nil {
 		fx.Errorf("%s\ngives\n%s\ninstead of\n%s", strings.Join(sql, ";\n"), got, want)
 	}
 	return sql, destructive
@@ -139,6 +147,7 @@ func TestOnServers(t *testing.T) {
 		fx.must(db.Exec(t.Context(), "SET GLOBAL read_only = 0", "SET GLOBAL log_bin_trust_function_creators = 1"))
 		for name, test := range map[string]func(fixture){
 			"isolation": fixture.isolation, "cases": fixture.cases, "random": fixture.random,
+			"engines": fixture.engines,
 		} {
 			t.Run(name, func(t *testing.T) { fx.T = t; test(fx) })
 		}
@@ -169,6 +178,14 @@ func (fx fixture) cases() {
 			}
 			fx.roundTrip(to, from)
 		})
+	}
+}
+
+// engines checks that a file which names MyISAM equals the database that it has been applied to.
+func (fx fixture) engines() {
+	fx.reset("CREATE TABLE t (a INT) ENGINE=InnoDB")
+	if sql, _ := fx.diff("CREATE TABLE t (a INT) ENGINE=MyISAM"); sql != nil {
+		fx.Errorf("got %s", sql)
 	}
 }
 
@@ -222,7 +239,7 @@ func (fx fixture) isolation() {
 				out += r.Text(i, 0) + " "
 			}
 		}
-		return out + fx.shown()
+		return out + fx.shown("")
 	}
 	before := state()
 	for _, file := range []string{

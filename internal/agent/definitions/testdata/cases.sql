@@ -65,7 +65,7 @@ CREATE TABLE t (a INT, b INT, CHECK (b > 0), CHECK (a <> b), CONSTRAINT n CHECK 
 == options | 1
 CREATE TABLE t (a INT) COMMENT 'x' ROW_FORMAT=COMPRESSED KEY_BLOCK_SIZE=8 STATS_PERSISTENT=1 MAX_ROWS=5;
 --
-CREATE TABLE t (a INT) ENGINE=MyISAM PACK_KEYS=1 CHECKSUM=1;
+CREATE TABLE t (a INT) PACK_KEYS=1 CHECKSUM=1;
 == character sets | 1 | column a changes its character set from latin1 to utf8mb4
 CREATE TABLE t (a VARCHAR(5), b VARCHAR(5), c TEXT COLLATE utf8mb4_bin) CHARSET latin1;
 --
