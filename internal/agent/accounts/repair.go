@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
@@ -308,7 +307,7 @@ func (m *Manager) write(ctx context.Context, f func(ctx context.Context, c *dba.
 			if err := c.Exec(ctx, m.fl.NoBinlog()); err != nil {
 				return err
 			}
-			return repl.WithoutSuperReadOnly(ctx, c, m.fl, func() error { return f(ctx, c, locked) })
+			return dba.WithoutSuperReadOnly(ctx, c, m.fl, func() error { return f(ctx, c, locked) })
 		}
 		if m.cfg.Root != nil {
 			if err := m.session(ctx, m.cfg.Root, run); !errno.IsLoginDenied(err) {

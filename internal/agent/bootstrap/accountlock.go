@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
@@ -114,7 +113,7 @@ func (l *AccountLock) converge(ctx context.Context, fl *flavor.Flavor, locked bo
 
 func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, users []string, locked bool) error {
 	return l.db.Session(ctx, func(c *dba.Conn) error {
-		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+		err := dba.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if len(users) == 0 {
 				return nil
 			}

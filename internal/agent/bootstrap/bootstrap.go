@@ -11,7 +11,6 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -109,7 +108,7 @@ func lockRoot(ctx context.Context, root *dba.DB, fl *flavor.Flavor, password str
 		statements = append(statements, "ALTER USER 'root'@'localhost'"+auth)
 	}
 	return root.Session(ctx, func(c *dba.Conn) error {
-		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+		return dba.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, statements...); err != nil {
 				return fmt.Errorf("secure the root accounts: %w", err)
 			}

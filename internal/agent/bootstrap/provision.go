@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -211,7 +210,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 		return fmt.Errorf("check accounts: %w", err)
 	}
 	return db.Session(ctx, func(c *dba.Conn) error {
-		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+		return dba.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			var statements []string
 			if !logged {
 				statements = append(statements, fl.NoBinlog())

@@ -346,7 +346,7 @@ func ensureClonePlugin(ctx context.Context, db *dba.DB, fl *flavor.Flavor) error
 	install, done := fl.ClonePlugin()
 	return db.Session(ctx, func(c *dba.Conn) error {
 		// INSTALL PLUGIN writes to mysql.plugin, which super_read_only forbids.
-		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+		return dba.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, install); err != nil && errno.Of(err) != done {
 				return fmt.Errorf("install the clone plugin: %w", err)
 			}

@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
@@ -59,7 +58,7 @@ func Load(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (loaded bool, err 
 		return false, err
 	}
 	err = db.Session(ctx, func(c *dba.Conn) error {
-		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+		return dba.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			// A binlogged write on a replica would be an errant transaction. A backup lock must not
 			// hold up the agent.
 			if err := c.Exec(ctx, fl.NoBinlog(), "SET SESSION lock_wait_timeout = 5"); err != nil {

@@ -17,7 +17,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -131,7 +130,7 @@ func (fx *fixture) corrupt(alias string, statements ...string) {
 			fx.t.Fatal(err)
 		}
 		err = db.Session(fx.t.Context(), func(c *dba.Conn) error {
-			return repl.WithoutSuperReadOnly(fx.t.Context(), c, fl, func() error {
+			return dba.WithoutSuperReadOnly(fx.t.Context(), c, fl, func() error {
 				return c.Exec(fx.t.Context(), append([]string{fl.NoBinlog(), "USE commerce"}, statements...)...)
 			})
 		})
