@@ -111,7 +111,7 @@ func TestBackupDelaysRestartsExceptForANewStorage(t *testing.T) {
 	w.distort = func(c *reconcile.Cluster) { c.Keyspace("shop").Backup = "shop.backup" }
 	w.apply(file("shards: 1", "backups: {url: 'file:///new'}"))
 	w.converge()
-	w.apply(file("shards: 1", "backups: {url: 'file:///new'}", "server_options: [a = 1]"))
+	w.apply(file("shards: 1", "backups: {url: 'file:///new'}", "server_options: [wait_timeout = 1]"))
 	w.staysIdle("shop.backup is running")
 }
 
@@ -200,7 +200,7 @@ func TestUnknownIsNotAbsent(t *testing.T) {
 			w := start(t, 6, file("shards: 2"))
 			w.distort = distort
 			w.staysIdle("")
-			w.apply(file("shards: 2", "server_options: [a = 1]"))
+			w.apply(file("shards: 2", "server_options: [wait_timeout = 1]"))
 			w.staysIdle("cannot restart")
 			w.distort = nil
 			w.settle()
@@ -225,7 +225,7 @@ func TestStoppedGatewayIsReported(t *testing.T) {
 func TestRestoredRecordIsNotActedOn(t *testing.T) {
 	w := start(t, 0, file("shards: 1"))
 	snapshot := proto.CloneOf(w.rec)
-	current := file("shards: 2", "server_options: [a = 1]")
+	current := file("shards: 2", "server_options: [wait_timeout = 1]")
 	w.apply(current)
 	w.settle()
 	w.rec = snapshot
@@ -261,7 +261,7 @@ func TestRolloutRestartsOneTabletAtATime(t *testing.T) {
 
 func TestLastSourceOfACKsIsNotRestarted(t *testing.T) {
 	w := start(t, 2, file("shards: 1, replicas: 1, durability: semi_sync"))
-	w.apply(file("shards: 1, replicas: 1, durability: semi_sync", "server_options: [a = 1]"))
+	w.apply(file("shards: 1, replicas: 1, durability: semi_sync", "server_options: [wait_timeout = 1]"))
 	w.staysIdle("no other replica would acknowledge commits")
 }
 
@@ -367,7 +367,7 @@ func TestMaintenanceWindowHolds(t *testing.T) {
 
 func TestPlanListsWhatHappens(t *testing.T) {
 	w := start(t, 6, file("shards: 2"))
-	w.apply(file("shards: 4", "server_options: [a = 1]"))
+	w.apply(file("shards: 4", "server_options: [wait_timeout = 1]"))
 	plan, notes := reconcile.Forecast(proto.CloneOf(w.rec), w.observe(), w.now)
 	w.log = nil
 	w.settle()

@@ -62,7 +62,9 @@ func runSeed(t *testing.T, seed uint64) {
 		reshard, reshard,
 		edit(func(_ *spec.Spec, k *spec.Keyspace) { k.Replicas = new(minReplicas + w.rand.IntN(3)) }),
 		edit(func(_ *spec.Spec, k *spec.Keyspace) { k.Rdonly = 1 - k.Rdonly }),
-		edit(func(s *spec.Spec, _ *spec.Keyspace) { s.ServerOptions = []string{pick(w, "a = 1", "a = 2", badOption)} }),
+		edit(func(s *spec.Spec, _ *spec.Keyspace) {
+			s.ServerOptions = []string{pick(w, "wait_timeout = 1", "wait_timeout = 2", badOption)}
+		}),
 		edit(func(s *spec.Spec, _ *spec.Keyspace) { s.ServerVersion = pick(w, "8.0", "8.4", "8.4") }),
 		edit(func(s *spec.Spec, _ *spec.Keyspace) { s.Release = pick(w, "0.4.0", "0.4.1") }),
 		edit(func(s *spec.Spec, _ *spec.Keyspace) { s.Gateways = pick(w, 1, 3) }),
