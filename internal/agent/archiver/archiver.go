@@ -210,7 +210,7 @@ func (a *Archiver) session(
 		return reached, err
 	}
 	defer conn.Close()
-	u := &uploader{archiver: a, log: archive.Log(backup.RefOf(shard)), conn: conn}
+	u := &uploader{archiver: a, log: archive.Log(backup.RefOf(shard)), conn: conn, snapshots: tailer.NewSnapshots(conn)}
 	if err := u.resume(setup, shard, unreadable); err != nil {
 		return reached, fmt.Errorf("find the end of the archive: %w", err)
 	}

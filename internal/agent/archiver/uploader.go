@@ -34,6 +34,8 @@ type uploader struct {
 	archiver *Archiver
 	log      backup.Log
 	conn     *client.Conn
+	// snapshots uses conn, on MariaDB.
+	snapshots *tailer.Snapshots
 	// next is the next segment. Its Time is that of the previous one.
 	next     backup.SegmentRef
 	position gtid.Position
@@ -98,7 +100,7 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 	err := retry.Poll(ctx, commitPollInterval, func() (bool, error) {
 		var pending func(i int) bool
 		if u.conn.IsMariaDB() {
-			mark, err := u.archiver.cfg.Acks.Mark(ctx, u.conn)
+			mark, err := u.archiver.cfg.Acks.Mark(ctx, u.snapshots)
 			if err != nil {
 				return false, err
 			}

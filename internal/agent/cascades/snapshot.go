@@ -48,7 +48,7 @@ type snapshot struct {
 func beginSnapshot(ctx context.Context, conn *client.Conn) (s *snapshot, err error) {
 	s = &snapshot{conn: conn}
 	if conn.IsMariaDB() {
-		s.end, err = tailer.BeginSnapshot(ctx, conn)
+		s.end, err = tailer.NewSnapshots(conn).Begin(ctx)
 		return s, err
 	}
 	// MySQL does not tell the position of a snapshot. It lies between these two.

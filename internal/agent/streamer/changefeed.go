@@ -169,7 +169,7 @@ func (m *Streamer) checkAcknowledged(ctx context.Context, conn *client.Conn) err
 	if !conn.IsMariaDB() {
 		return nil
 	}
-	mark, err := m.cfg.Acks.Mark(ctx, conn)
+	mark, err := m.cfg.Acks.Mark(ctx, tailer.NewSnapshots(conn))
 	if err == nil && mark == (event.Coordinates{}) {
 		return errors.New("no replica has received the primary's last commits yet")
 	}

@@ -261,7 +261,7 @@ func BeginSnapshot(
 		return end, err
 	}
 	if conn.IsMariaDB() {
-		return tailer.BeginSnapshot(ctx, conn)
+		return tailer.NewSnapshots(conn).Begin(ctx)
 	}
 	locker, err := dial(ctx)
 	if err != nil {

@@ -33,10 +33,12 @@ type AckCheck struct {
 	confirmed string
 }
 
-// Mark is like SnapshotMark, but returns the zero value while a visible commit has reached no
-// replica. The caller then tries again. A nil AckCheck trusts every visible commit.
-func (c *AckCheck) Mark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
-	mark, err := SnapshotMark(ctx, conn)
+// Mark returns a binlog position before which all transactions are visible. It returns the zero
+// value while a visible commit has reached no replica, and the caller then tries again. A nil
+// AckCheck trusts every visible commit.
+func (c *AckCheck) Mark(ctx context.Context, snapshots *Snapshots) (event.Coordinates, error) {
+	conn := snapshots.conn
+	mark, err := snapshots.visibleEnd(ctx)
 	if err != nil || c == nil {
 		return mark, err
 	}

@@ -19,8 +19,11 @@ func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
 	if !conn.IsMariaDB() {
 		return mysqlPosition(ctx, conn)
 	}
-	at, err := SnapshotMark(ctx, conn)
+	at, err := NewSnapshots(conn).Begin(ctx)
 	if err != nil {
+		return gtid.Position{}, err
+	}
+	if _, err := conn.Exec(ctx, "COMMIT"); err != nil {
 		return gtid.Position{}, err
 	}
 	return PositionAt(ctx, conn, at)

@@ -16,7 +16,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -210,6 +209,8 @@ type Tailer[T any] struct {
 	cancel   context.CancelFunc
 	done     sync.WaitGroup
 	pollConn *client.Conn
+	// snapshots uses pollConn, on MariaDB.
+	snapshots *Snapshots
 	// files is set if the tailer has started at a file position.
 	files *dump.Files
 	// committed (MySQL's GTIDs) and committedMark (otherwise) hold the server's committed position
@@ -270,7 +271,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 		pollConn.Close()
 		return nil, err
 	}
-	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn, files: files}
+	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn, snapshots: NewSnapshots(pollConn), files: files}
 	tl.changed = sync.NewCond(&tl.mu)
 	tl.done.Go(func() {
 		defer stream.Close()
@@ -462,38 +463,9 @@ func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
 		return err
 	}
-	at, err := tl.cfg.Acks.Mark(ctx, tl.pollConn)
+	at, err := tl.cfg.Acks.Mark(ctx, tl.snapshots)
 	tl.committedMark = at
 	return err
-}
-
-// SnapshotMark returns the MariaDB binlog position up to which all transactions are visible.
-func SnapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
-	at, err := BeginSnapshot(ctx, conn)
-	if err == nil {
-		_, err = conn.Exec(ctx, "COMMIT")
-	}
-	return at, err
-}
-
-// BeginSnapshot is like SnapshotMark but leaves open the transaction that sees that state.
-func BeginSnapshot(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
-	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
-		return event.Coordinates{}, err
-	}
-	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
-	if err != nil {
-		return event.Coordinates{}, err
-	}
-	at := map[string]string{}
-	for _, r := range rows {
-		at[strings.ToLower(r[0].String())] = r[1].String()
-	}
-	n, err := strconv.ParseUint(at["binlog_snapshot_position"], 10, 64)
-	if err != nil {
-		return event.Coordinates{}, fmt.Errorf("parse binlog_snapshot_position: %w", err)
-	}
-	return event.Coordinates{File: at["binlog_snapshot_file"], Offset: n}, nil
 }
 
 // enqueue adds a transaction to the queue, waiting for space if necessary.
