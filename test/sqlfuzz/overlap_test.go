@@ -117,16 +117,18 @@ type overlapper struct {
 func (f *fleet) overlappingDDL(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	o := f.startOverlapper(t)
-	known := []overlap{
-		{addColumn, fillColumn, cascade, rowLock}, {addUnique, nothing, repeatCode, openTransaction},
-		{addColumn, fillColumn, moveRow, longPause}, {changeDefault, nothing, omitColumn, longPause},
+	needFence := []overlap{
+		{addUnique, nothing, repeatCode, openTransaction}, {changeDefault, nothing, omitColumn, longPause},
 		{addUnique, nothing, repeatCode, longPause},
 	}
+	// A write that moves a row also compares the columns with the server's, so these are correct
+	// even without the fence.
+	checkColumns := []overlap{{addColumn, fillColumn, cascade, rowLock}, {addColumn, fillColumn, moveRow, longPause}}
 	rounds, delays := 20, []delay{noDelay, rowLock, openTransaction, shortPause}
 	if testenv.AtLeast(testenv.Long) {
 		rounds, delays = 300, append(delays, longPause)
 	}
-	all := slices.Clone(known)
+	all := slices.Concat(needFence, checkColumns)
 	rng := testenv.Rand(t)
 	for range rounds {
 		table := oneOf(rng, overlapTables)
@@ -141,7 +143,7 @@ func (f *fleet) overlappingDDL(t *testing.T) {
 
 	// The checker must notice what happens without the fence.
 	o.bypassesFence = true
-	for _, x := range known {
+	for _, x := range needFence {
 		if o.run(x) == "" {
 			t.Errorf("%q: no difference without the fence", x)
 		}
