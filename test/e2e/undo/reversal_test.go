@@ -437,6 +437,8 @@ func (fx fixture) revertExamples(replica *follower.Follower) {
 		"CREATE TABLE member (id INT PRIMARY KEY, k INT, zip VARCHAR(9), mail INT UNIQUE, boss INT, "+
 			"CONSTRAINT led FOREIGN KEY (boss) REFERENCES member (id)) SHARD BY (k)")
 	fx.fill("member", 200, "#, #, '00#', #, NULL")
+	// The row that will move must have no original value to lose, or the revert would refuse.
+	fx.exec("UPDATE member SET zip = '200' WHERE id = 200")
 	for table, clauses := range map[string]string{"region": "DROP name", "member": "MODIFY zip INT"} {
 		original := fx.rows("SELECT * FROM " + table + " WHERE id < 190")
 		id := fx.migrate("ALTER TABLE " + table + " " + clauses)
