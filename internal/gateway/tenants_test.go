@@ -30,6 +30,7 @@ func TestTenants(t *testing.T) {
 		t.Run("stored code", b.codeOfTenants)
 		t.Run("older code", b.olderCodeOfTenants)
 		t.Run("routines", b.routinesOfTenants)
+		t.Run("described view", b.viewLeavesOtherSchemasAlone)
 		t.Run("memory", b.memoryOfTenants)
 	})
 }
@@ -273,4 +274,24 @@ func (b *fixture) memoryOfTenants(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+}
+
+// viewLeavesOtherSchemasAlone has a function change the session in which the gateway describes a
+// view. The gateway must still find all columns of another database.
+func (b *fixture) viewLeavesOtherSchemasAlone(t *testing.T) {
+	mine, other := b.dial(t, "mine"), b.dial(t, "vast")
+	if !mine.IsMariaDB() {
+		t.Skip("only MariaDB calls a function to describe a view")
+	}
+	expectAll(t, mine, "CREATE FUNCTION blinds() RETURNS INT DETERMINISTIC BEGIN IF USER() NOT LIKE 'plr_u%' THEN "+
+		"SET SESSION sql_select_limit = 30; END IF; RETURN 1; END",
+		"CREATE VIEW blinding AS SELECT ROUND(1.5, blinds()) AS x", "SELECT * FROM t")
+	columns := ""
+	for i := range 40 {
+		columns += fmt.Sprintf("c%d INT, ", i)
+	}
+	expectAll(t, other, "CREATE TABLE later ("+columns+"id INT PRIMARY KEY) SHARD BY (id)",
+		"INSERT INTO later VALUES ("+strings.Repeat("7, ", 40)+"4)", "SELECT c39 FROM later WHERE id = 4 => 7",
+		"DROP TABLE later")
+	expectAll(t, mine, "DROP VIEW blinding", "DROP FUNCTION blinds")
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -61,6 +62,9 @@ func TestLifecycle(t *testing.T) {
 			if started, err := s.Start(ctx, mysqld.StartOptions{}); err != nil || started {
 				t.Fatalf("second start must find the first: %v, %v", started, err)
 			}
+			if flavor == servers.MariaDB {
+				expectNoFileAccess(t, s)
+			}
 			// Find does not depend on the pid file.
 			if err := os.Remove(filepath.Join(s.Dir(), "mysqld.pid")); err != nil {
 				t.Fatal(err)
@@ -84,6 +88,19 @@ func TestLifecycle(t *testing.T) {
 				t.Fatalf("found after it was stopped: %v", err)
 			}
 		})
+	}
+}
+
+// expectNoFileAccess checks that not even root can read a file. MariaDB would otherwise read it for
+// a user's view that an agent or an applier opens.
+func expectNoFileAccess(t *testing.T, s *mysqld.Server) {
+	t.Helper()
+	db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket(), User: "root"})
+	defer db.Close()
+	r, err := db.Query(t.Context(), "SELECT COALESCE(LOAD_FILE('/etc/passwd'), LOAD_FILE(@@pid_file), "+
+		"LOAD_FILE('/dev/null/../../etc/passwd')) IS NULL")
+	if err != nil || r.Text(0, 0) != "1" {
+		t.Errorf("LOAD_FILE has read a file, or has failed: %v", err)
 	}
 }
 

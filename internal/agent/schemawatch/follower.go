@@ -261,6 +261,32 @@ func (f *follower) budgetOf(d *database) *budget {
 // read reads the first of the databases, for about passTime. It fails only if the server does. What
 // is left stays due.
 func (f *follower) read(ctx context.Context, list []*database) error {
+	var began time.Time
+	hasTime := func(d *database) bool {
+		now := time.Now()
+		if began.IsZero() { // a slow login must not use up the time of every pass
+			began = now
+		}
+		return now.Sub(began) <= passTime && f.budgetOf(d).allows(now)
+	}
+	if !f.mariaDB {
+		return f.readInSession(ctx, list, hasTime)
+	}
+	// MariaDB can call a user's function to describe a view, and that function can change the
+	// session's variables. They must not affect the read of another database.
+	for _, d := range list {
+		if !hasTime(d) {
+			continue
+		}
+		if err := f.readInSession(ctx, []*database{d}, func(*database) bool { return true }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readInSession reads the databases for which hasTime is true, on one new connection.
+func (f *follower) readInSession(ctx context.Context, list []*database, hasTime func(*database) bool) error {
 	return f.db.Session(ctx, func(c *dba.Conn) error {
 		query := func(sql string, row func([]string)) error {
 			ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -271,13 +297,12 @@ func (f *follower) read(ctx context.Context, list []*database) error {
 		if err := setUp(); err != nil {
 			return err
 		}
-		began := time.Now()
 		for _, d := range list {
-			b := f.budgetOf(d)
-			now := time.Now()
-			if now.Sub(began) > passTime || !b.allows(now) {
+			if !hasTime(d) {
 				continue
 			}
+			b := f.budgetOf(d)
+			now := time.Now()
 			before := d.schema
 			err := d.read(query)
 			b.charge(now, time.Now())

@@ -54,7 +54,10 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 	if out.from, conn, out.err = dialFirst(r.ctx, r.candidates); out.err != nil {
 		return out
 	}
-	defer func() { out.from.server.release(conn, out.err == nil && !out.from.replica) }()
+	// MariaDB can call a user's function to describe a view, and that function can change the
+	// session's variables. They must not affect the read of another database.
+	mayHaveRunCode := false
+	defer func() { out.from.server.release(conn, out.err == nil && !out.from.replica && !mayHaveRunCode) }()
 
 	t.mu.Lock()
 	r.source = out.from.shard
@@ -87,8 +90,10 @@ func (t *Tracker) readServer(db *database, r *read) (out outcome) {
 		case <-r.ctx.Done(): // the first query fails
 		}
 	}
-	reader := shardschema.Reader{
-		DBName: db.dbName, Secondary: !db.isFirst, External: db.onSource, Query: query(queryTimeout),
+	reader := shardschema.Reader{DBName: db.dbName, Secondary: !db.isFirst, External: db.onSource}
+	reader.Query = func(sql string, row func([]string)) error {
+		mayHaveRunCode = conn.IsMariaDB()
+		return query(queryTimeout)(sql, row)
 	}
 	if out.schema, out.err = reader.Update(r.base, changes, r.target); out.err != nil || out.estimated.Empty() {
 		return out
