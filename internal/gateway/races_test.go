@@ -324,8 +324,8 @@ func (b *fixture) scatterFindsMovingRow(t *testing.T) {
 	}
 }
 
-// lookupFindsMovingRow moves a row while a statement waits for its row in a non-unique lookup
-// table. The new lookup row sorts before the old one, so that scan misses it.
+// lookupFindsMovingRow moves a row while a statement that has chosen its shard by a non-unique
+// lookup table waits. The new lookup row sorts before the old one, so a waiting scan misses it.
 func (b *fixture) lookupFindsMovingRow(t *testing.T) {
 	mover, c := b.dial(t, "app"), b.dial(t, "app")
 	mustExec(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
@@ -345,9 +345,14 @@ func (b *fixture) lookupFindsMovingRow(t *testing.T) {
 			"DELETE FROM # WHERE label = 4":              "SELECT COUNT(*) FROM # => 0",
 			"SELECT n FROM # WHERE label = 4 FOR UPDATE": "SELECT owner FROM # => 1",
 		} {
-			for _, begin := range []string{"DO 0", "BEGIN"} {
+			// The mover must hold the first lock that the statement needs, or the two could deadlock.
+			// Only a statement in a transaction locks the lookup row before the row itself.
+			for begin, firstLock := range map[string]string{
+				"DO 0":  "SELECT * FROM # WHERE owner = 4 AND id = 1 FOR UPDATE",
+				"BEGIN": "SELECT * FROM #_label WHERE label = 4 FOR UPDATE",
+			} {
 				expectAll(t, mover, fill("DELETE FROM #"), fill("INSERT INTO # VALUES (1, 4, 4, 0)"), "BEGIN",
-					fill("SELECT * FROM #_label WHERE label = 4 FOR UPDATE"))
+					fill(firstLock))
 				mustExec(t, c, begin)
 				done := make(chan error, 1)
 				go func() { done <- requireRow(t.Context(), c, fill(sql)) }()
@@ -451,7 +456,9 @@ func (b *fixture) awaitRowLockWait(t *testing.T, server int) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
-		return strings.Contains(rows(t, db, "SHOW ENGINE INNODB STATUS"), "LOCK WAIT"), nil
+		// An earlier section describes the waits of the latest deadlock, which are over.
+		_, current, _ := strings.Cut(rows(t, db, "SHOW ENGINE INNODB STATUS"), "LIST OF TRANSACTIONS")
+		return strings.Contains(current, "LOCK WAIT"), nil
 	}); err != nil {
 		t.Fatalf("no statement waits: %v", err)
 	}
