@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -22,13 +23,15 @@ func TestStatementsKeepTransactionsWhole(t *testing.T) {
 		b := newFixtureOn(t, flavor, layout{servers: 2, keyspaces: keyspaces}, func(*Config) {})
 		t.Run("procedures", b.transactionFollowsProcedure)
 		t.Run("handled deadlock", b.handledDeadlockEndsAllShards)
+		t.Run("redefined procedure", b.shardsFollowRedefinedProcedure)
 		t.Run("copy of a moving row", b.insertCopiesMovingRow)
+		t.Run("copy by sharding keys", b.insertCopiesListedKeysOnce)
 		t.Run("copy without locks", b.insertCopiesEachRowOnce)
 	})
 }
 
 // transactionFollowsProcedure runs scripts, disconnects, and checks what they have committed. Apart
-// from error 1235, the results are those of one server.
+// from errors 1235 and 1213, the results are those of one server.
 func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 	admin := b.dial(t, "app")
 	expectAll(t, admin, "CREATE TABLE t (id INT PRIMARY KEY, v INT) SHARD BY (id)",
@@ -44,6 +47,11 @@ func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 		"CREATE PROCEDURE fails(k INT) BEGIN UPDATE t SET v = v + 1 WHERE id = k; SIGNAL SQLSTATE '45000'; END",
 		"CREATE PROCEDURE undoes(k INT) BEGIN SAVEPOINT own; UPDATE t SET v = v + 1 WHERE id = k; "+
 			"ROLLBACK TO own; END",
+		"CREATE PROCEDURE skips(k INT) BEGIN IF k = 0 THEN SAVEPOINT own; END IF; "+
+			"UPDATE t SET v = v + 1 WHERE id = k; ROLLBACK TO own; END",
+		"CREATE PROCEDURE releases(k INT) BEGIN IF k = 0 THEN SAVEPOINT own; END IF; "+
+			"UPDATE t SET v = v + 1 WHERE id = k; SELECT 1; RELEASE SAVEPOINT own; END",
+		"CREATE PROCEDURE marks(k INT) BEGIN UPDATE t SET v = v + 1 WHERE id = k; SAVEPOINT own; END",
 		"CREATE PROCEDURE noop(k INT) BEGIN IF k = 0 THEN UPDATE t SET v = 0 WHERE id = k; END IF; END")
 	const (
 		add1, add4 = "UPDATE t SET v = v + 10 WHERE id = 1", "UPDATE t SET v = v + 10 WHERE id = 4"
@@ -79,13 +87,19 @@ func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 		{[]string{"CALL begins()", add4, "CALL adds(1)", "COMMIT"}, "1,10"},
 		{[]string{"BEGIN", add4, "1644 CALL fails(1)", isLocked, "COMMIT"}, "1,10"},
 		{[]string{manual, add4, "CALL noop(1)", isLocked, "CALL adds(1)", "COMMIT"}, "1,10"},
+		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "1213 CALL skips(1)", "COMMIT"}, "0,0"},
+		{[]string{"BEGIN", add1, add4, "SAVEPOINT own", "1213 CALL releases(1)", "COMMIT"}, "0,0"},
+		{[]string{manual, "CALL marks(1)", add4, "1213 CALL skips(1)", "COMMIT"}, "0,0"},
+		{[]string{"BEGIN", add1, lock4, "SAVEPOINT own", "1213 CALL releases(1)", "COMMIT"}, "0,0"},
+		{[]string{"BEGIN", add4, "SAVEPOINT own", add4, "CALL undoes(1)", add1, "1213 ROLLBACK TO own", "COMMIT"},
+			"0,0"},
+		{[]string{"SET sql_select_limit = 1", "BEGIN", lock4, "CALL commits(1)", isFree, add4}, "1,10"},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			expectAll(t, admin, "DELETE FROM t", "INSERT INTO t VALUES (1, 0), (4, 0)")
 			c := b.dial(t, "app")
 			for _, sql := range test.script {
 				if sql, isOther := strings.CutPrefix(sql, "other "); isOther {
-					expectAll(t, c, "DO 0") // the gateway answers a CALL before it ends the other shards
 					expectAll(t, admin, sql)
 					continue
 				}
@@ -98,6 +112,55 @@ func (b *fixture) transactionFollowsProcedure(t *testing.T) {
 	if b.flavor == servers.MariaDB {
 		expectAll(t, admin, "1644 BEGIN NOT ATOMIC START TRANSACTION; SIGNAL SQLSTATE '45000'; END",
 			"DELETE FROM t", "1235 BEGIN NOT ATOMIC COMMIT; END", "ROLLBACK", "SELECT COUNT(*) FROM t => 2")
+	}
+}
+
+// shardsFollowRedefinedProcedure replaces a procedure on its server while its caller waits for a
+// row. The transaction has written to the other shard, and the client then sends last.
+func (b *fixture) shardsFollowRedefinedProcedure(t *testing.T) {
+	admin, blocker, first := b.dial(t, "app"), b.dial(t, "app"), b.direct(t, 0, "app")
+	expectAll(t, admin, "CREATE TABLE r (id INT PRIMARY KEY, v INT) SHARD BY (id)")
+	for i, test := range []struct{ body, wantErr, last, want string }{
+		{"COMMIT", "", "ROLLBACK", "1,10"},
+		{"SELECT 1; COMMIT", "", "ROLLBACK", "1,10"},
+		{"DROP TABLE IF EXISTS absent", "", "ROLLBACK", "1,10"},
+		{"COMMIT; SIGNAL SQLSTATE '45000'", "1644", "ROLLBACK", "1,10"},
+		{"COMMIT; SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213", "1213", "ROLLBACK", "1,10"},
+		{"SELECT 1; START TRANSACTION; UPDATE r SET v = 5", "1180", "", "1,10"},
+		{"ROLLBACK", "", "COMMIT", "0,0"},
+		{"ROLLBACK; START TRANSACTION", "1180", "", "0,0"},
+	} {
+		fill := strings.NewReplacer("#", fmt.Sprint(i)).Replace
+		expectAll(t, admin, "DELETE FROM r", "INSERT INTO r VALUES (1, 0), (4, 0)",
+			fill("CREATE PROCEDURE callee#(k INT) UPDATE r SET v = v WHERE id = k"),
+			fill("CREATE PROCEDURE caller#(k INT) BEGIN UPDATE r SET v = v + 1 WHERE id = k; CALL callee#(k); END"))
+		expectAll(t, blocker, "BEGIN", "UPDATE r SET v = 7 WHERE id = 1")
+		db := b.open(t, "app", "")
+		db.SetMaxOpenConns(1)
+		run(t, db, "BEGIN")
+		run(t, db, "UPDATE r SET v = 10 WHERE id = 4")
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			if i%2 == 0 {
+				_, err = db.Exec(fill("CALL caller#(1)"))
+			} else {
+				_, err = db.Exec(fill("CALL caller#(?)"), 1)
+			}
+			done <- err
+		}()
+		b.awaitRowLockWait(t, 0)
+		run(t, first, fill("DROP PROCEDURE callee#"))
+		run(t, first, fill("CREATE PROCEDURE callee#(k INT) SQL SECURITY INVOKER BEGIN ")+test.body+"; END")
+		expectAll(t, blocker, "ROLLBACK")
+		if err := <-done; (err == nil) != (test.wantErr == "") || !strings.Contains(fmt.Sprint(err), test.wantErr) {
+			t.Errorf("%s: got %v, want error %q", test.body, err, test.wantErr)
+		}
+		if test.last != "" {
+			run(t, db, test.last)
+		}
+		_ = db.Close()
+		expectAll(t, admin, "SELECT * FROM r FOR UPDATE", "SELECT GROUP_CONCAT(v ORDER BY id) FROM r => "+test.want)
 	}
 }
 
@@ -185,6 +248,43 @@ func (b *fixture) insertCopiesMovingRow(t *testing.T) {
 			if err != nil || readErr != nil || len(got) != 1 || got[0][0].String() != "3" {
 				t.Errorf("%s; %s: got %q, %v, %v, want 3", begin, test.sql, got, err, readErr)
 			}
+		}
+	}
+}
+
+// insertCopiesListedKeysOnce moves a row to the second shard while a query without locks waits for
+// another table there.
+func (b *fixture) insertCopiesListedKeysOnce(t *testing.T) {
+	mover, c := b.dial(t, "app"), b.dial(t, "app")
+	expectAll(t, c, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+		"CREATE TABLE gate (k INT PRIMARY KEY) SHARD BY (k)", "INSERT INTO gate VALUES (1), (4)",
+		"CREATE TABLE listed (id INT, k INT, PRIMARY KEY (id, k)) SHARD BY (k)",
+		"CREATE TABLE copied (id INT) SHARD BY (id)", "CREATE TABLE beside (id INT, k INT) SHARD BY (k)")
+	second, locker := b.direct(t, 1, "app"), b.direct(t, 1, "app")
+	locker.SetMaxOpenConns(1)
+	const from = " FROM listed l JOIN gate g ON g.k = l.k WHERE l.k "
+	for _, sql := range []string{
+		"INSERT INTO copied SELECT id" + from + "IN (1, 4)",
+		"INSERT INTO copied SELECT id" + from + "= 1 UNION ALL SELECT id" + from + "= 4",
+		"INSERT INTO beside SELECT id, l.k" + from + "IN (1, 4)",
+	} {
+		expectAll(t, c, "DELETE FROM listed", "DELETE FROM copied", "INSERT INTO listed VALUES (1, 1), (2, 4)")
+		run(t, locker, "LOCK TABLES gate WRITE")
+		var ok wire.OK
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			ok, err = c.Exec(t.Context(), sql)
+			done <- err
+		}()
+		awaitCatalog(t, sql+" to wait", func() bool {
+			return rows(t, second, "SELECT 1 FROM information_schema.processlist WHERE state LIKE '%metadata lock' "+
+				"AND info LIKE '%gate%' AND info NOT LIKE '%information_schema%'") != ""
+		})
+		expectAll(t, mover, "UPDATE listed SET k = 4 WHERE id = 1 AND k = 1")
+		run(t, locker, "UNLOCK TABLES")
+		if err := <-done; err != nil || ok.Affected != 2 {
+			t.Errorf("%s: copied %d rows, want 2: %v", sql, ok.Affected, err)
 		}
 	}
 }

@@ -345,7 +345,7 @@ func (b *fixture) lookupFindsMovingRow(t *testing.T) {
 			"DELETE FROM # WHERE label = 4":              "SELECT COUNT(*) FROM # => 0",
 			"SELECT n FROM # WHERE label = 4 FOR UPDATE": "SELECT owner FROM # => 1",
 		} {
-			// The mover must hold the first lock that the statement needs, or the two could deadlock.
+			// The mover must hold the first lock that the statement needs, or they could deadlock.
 			// Only a statement in a transaction locks the lookup row before the row itself.
 			for begin, firstLock := range map[string]string{
 				"DO 0":  "SELECT * FROM # WHERE owner = 4 AND id = 1 FOR UPDATE",

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery/discoverytest"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -217,6 +218,44 @@ func TestTimeoutEndsTransaction(t *testing.T) {
 			exec.Query{SQL: []byte("DO fail(1205)"), Write: true})
 		if err = b.HandleError(err); !errno.Is(err, errno.LockWaitTimeout) || b.Tx.Open() != c.wantOpen {
 			t.Errorf("%+v: got %v, transaction open: %t", c, err, b.Tx.Open())
+		}
+	}
+}
+
+// The gateway's own waits for rows end the transaction as those of a server do.
+func TestOwnTimeoutEndsTransaction(t *testing.T) {
+	timeout := wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded")
+	for _, c := range []struct {
+		err       error
+		isRowWait bool
+	}{
+		{errcode.New(errcode.KeyWaitTimeout, "k"), true}, {errcode.New(errcode.RowsKeepChanging, 3), true},
+		{fmt.Errorf("wait: %w", markRowWait(timeout)), true}, {timeout, false},
+	} {
+		for _, option := range []bool{false, true} {
+			f := newFake(t)
+			f.rollsBackOnTimeout.Store(option)
+			b, _, _ := newTwoShardBackend(t, f)
+			b.Tx.explicit = true
+			for _, p := range b.Tx.shardSessions {
+				p.begun = true
+			}
+			err := b.HandleError(c.err)
+			if wantOpen := !option || !c.isRowWait; !errors.Is(err, c.err) || b.Tx.OnServers() != wantOpen {
+				t.Errorf("%v with the option %t: got %v, transaction open: %t", c.err, option, err, b.Tx.OnServers())
+			}
+		}
+	}
+}
+
+// The client must not repeat a transaction that a procedure may have committed.
+func TestLostProcedureHasUnknownOutcome(t *testing.T) {
+	b, _, _ := newTwoShardBackend(t, newFake(t))
+	b.Tx.explicit = true
+	for _, keepsTxn := range []bool{false, true} {
+		call := &plan.Plan{Class: plan.Other, KeepsTxn: keepsTxn}
+		if got := b.Autocommits(b.Tx.shardSessions[0], call); got == keepsTxn {
+			t.Errorf("KeepsTxn %t: Autocommits is %t", keepsTxn, got)
 		}
 	}
 }

@@ -157,7 +157,7 @@ func (r *Statement) awaitAddedChildren(ctx context.Context, p *ShardSession) err
 	case err == nil:
 		return nil
 	case errors.Is(err, errRecordRemains):
-		return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", p.name(), err)
+		return markRowWait(wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", p.name(), err))
 	case ctx.Err() != nil:
 		return r.b.orInterrupted(err)
 	}

@@ -39,6 +39,8 @@ type moveWatch struct {
 	tables []string // the sharded ones, as in plan.Plan.Tables
 	// keepsRowKeys is true if a row of one of the tables can move and keep its row key.
 	keepsRowKeys bool
+	// copiesRows is true for an INSERT. One server reads its query from a single snapshot.
+	copiesRows bool
 	// ignoresQueries is true while an INSERT does anything but read the tables of its query. It has
 	// its own search for the rows with its keys.
 	ignoresQueries bool
@@ -70,7 +72,8 @@ func (r *Statement) NoteArrival(ref exec.ShardRef, table *vschema.Table, identit
 	// for a replay. With txn.Single, the write to the second shard fails by itself.
 	switch {
 	case r.b.Tx.locked:
-		return errcode.New(errcode.RowMove, table.String(), "shards do not commit atomically under LOCK TABLES")
+		return errcode.New(errcode.RowMove, table.String(),
+			"shards do not commit atomically under LOCK TABLES (use a transaction with SELECT ... FOR UPDATE)")
 	case r.b.Tx.Mode == txn.Multi:
 		return errcode.New(errcode.RowMove, table.String(),
 			"shards do not commit atomically with transaction_mode = 'multi'")
@@ -127,7 +130,8 @@ func (r *Statement) newMoveWatch(p *plan.Plan) *moveWatch {
 			continue
 		}
 		if w == nil {
-			w = &moveWatch{ignoresQueries: insert != nil, shards: map[string]*discovery.Shard{}}
+			w = &moveWatch{copiesRows: p.Inserts, ignoresQueries: insert != nil}
+			w.shards = map[string]*discovery.Shard{}
 		}
 		w.tables = append(w.tables, table.String())
 		key, isUnique := plan.RowKey(def)
@@ -143,21 +147,25 @@ func (r *Statement) WatchMoves(shards []exec.ShardRef, byShardingKey bool) error
 	if w == nil || w.ignoresQueries {
 		return nil
 	}
-	// One server can also miss a row whose primary key changes from one listed value to another.
-	if byShardingKey && !w.keepsRowKeys {
+	// One server's locking search can also miss a row whose primary key changes from one listed
+	// value to another.
+	if byShardingKey && !w.keepsRowKeys && !w.copiesRows {
 		return nil
 	}
 	r.b.txMu.Lock()
 	defer r.b.txMu.Unlock()
 	watched := len(w.shards)
 	for _, ref := range shards {
+		if ref == exec.AnyShard(ref.Database) { // the query matches no row
+			continue
+		}
 		sh, err := r.shard(ref)
 		if err != nil {
 			return err
 		}
 		w.shards[shardName(sh)] = sh
 	}
-	if len(w.shards) > watched {
+	if len(w.shards) > max(watched, 1) {
 		return errUnwatched
 	}
 	return nil
@@ -382,7 +390,8 @@ func (w *watchedRun) onEachServer(
 			case err == nil:
 				return nil
 			case errors.Is(err, errRecordRemains):
-				return wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", shard, err)
+				timeout := wire.Errorf(errno.LockWaitTimeout, "Lock wait timeout exceeded on %s: %v", shard, err)
+				return markRowWait(timeout)
 			case isConnBroken(err):
 				return w.b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, server.Addr()))
 			default:

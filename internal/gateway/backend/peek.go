@@ -67,8 +67,11 @@ func (r *Statement) Peek(
 		err = rows.Close()
 	}
 	// A deadlock on the session's own connection has rolled its transaction back, so it is an
-	// error.
-	if errno.Is(err, errno.LockWaitTimeout, errno.LockNoWait) || !own && errno.Is(err, errno.Deadlock) {
+	// error. So is MariaDB's answer to NOWAIT with innodb_rollback_on_timeout.
+	b.txMu.Lock()
+	isAborted := own && b.abortErr != nil
+	b.txMu.Unlock()
+	if errno.IsLockConflict(err) && !isAborted {
 		return false, dml.ErrLocked
 	}
 	return found && err == nil, err
@@ -199,6 +202,10 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		contended, is := errors.AsType[*dml.ContendedError](err)
 		if !is {
 			return ok, r.b.ExplainDenial(err)
+		}
+		// With innodb_rollback_on_timeout, MariaDB ends the transaction even for a NOWAIT.
+		if r.b.abortErr != nil {
+			return wire.OK{}, r.b.abortErr
 		}
 		// The timeouts cover all attempts together.
 		if attempt == 1 {

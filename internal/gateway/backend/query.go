@@ -152,6 +152,12 @@ func (x *shardQuery) send() (err error) {
 	if err := b.CheckShardAllowed(x.shard, q.Write); err != nil {
 		return err
 	}
+	// AdmitEffects could not check this if only the executor has found the shard.
+	if x.runsCode() {
+		if err := b.Tx.admitCode(x.shard, r.plan); err != nil {
+			return err
+		}
+	}
 	p, err := b.join(waitCtx, &x.buffering, x.shard, q.Write || q.Lock)
 	if err != nil {
 		return err
@@ -322,7 +328,7 @@ func (x *shardQuery) finish(rows *client.Rows, err error) error {
 	}
 	x.recordSuccess(rows)
 	if x.runsCode() {
-		b.afterCode(p, ok.Status&wire.StatusInTrans != 0)
+		return b.afterCode(p, ok.Status&wire.StatusInTrans != 0)
 	}
 	return nil
 }

@@ -65,13 +65,19 @@ func (b *Backend) onSavepoint(verb, name string) (int, error) {
 	if i < 0 {
 		return 0, errcode.New(errcode.NoSuchSavepoint, name)
 	}
+	hasTakenEffect := false
 	for _, p := range b.Tx.shardSessions {
 		if !p.mayBeInTxn() {
 			continue
 		}
-		if _, err := p.Conn.Exec(b.ctx, verb+q); err != nil {
+		// Stored code can replace or release the savepoint on its own shard.
+		switch _, err := p.Conn.Exec(b.ctx, verb+q); {
+		case err != nil && hasTakenEffect:
+			return 0, b.Abort(errcode.Wrap(errcode.TxnRolledBack, err, verb+q+" has failed on shard "+p.name()))
+		case err != nil:
 			return 0, err
 		}
+		hasTakenEffect = true
 		// The redo log keeps the undone statements, so a replay must undo them too.
 		p.appendRedo(redo.Statement{SQL: []byte(verb + q)})
 	}

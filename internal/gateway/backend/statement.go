@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -262,8 +263,7 @@ func (r *Statement) WithConn(
 		}
 		b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: replay[last], Began: began, OK: ok, Empty: ok.Affected == 0})
 	}
-	b.AfterStatement(p, pl, ok.Status, false, 0)
-	return ok, nil
+	return ok, b.AfterStatement(p, pl, ok.Status, false, 0)
 }
 
 // handleTxnError handles an error on a transaction's connection, records whether it aborted the
@@ -271,9 +271,19 @@ func (r *Statement) WithConn(
 // write.
 func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error {
 	err = r.noteTxnError(p, err, sent)
+	if !sent || !MayOpenTxn(r.plan) {
+		return err
+	}
 	// Stored code runs on one shard, so no other query is using the transaction.
-	if sent && MayOpenTxn(r.plan) && r.b.abortErr == nil {
-		r.b.afterFailedCode(p)
+	b := r.b
+	if b.abortErr == nil {
+		return cmp.Or(b.afterFailedCode(p), err)
+	}
+	if slices.Contains(b.Tx.shardSessions, p) { // the code may have committed before it was aborted
+		if _, followErr := b.followCode(p, false); followErr != nil {
+			b.abortErr = followErr
+			return followErr
+		}
 	}
 	return err
 }
@@ -480,7 +490,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 		} else {
 			c.Discard()
 		}
-		return nil, err
+		return nil, markRowWait(err)
 	}
 	return &shardRows{Rows: rows, b: r.b, conn: c, done: func(err error) error {
 		var my *wire.MySQLError
@@ -488,7 +498,7 @@ func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Que
 			c.Discard()
 		}
 		c.Release()
-		return err
+		return markRowWait(err)
 	}}, nil
 }
 

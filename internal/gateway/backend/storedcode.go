@@ -20,8 +20,7 @@ import (
 const codeSavepoint = "pelorus_code"
 
 // admitCode refuses stored code on sh if it may end the transaction, and the other shards could not
-// follow. The server does not report whether the code has committed or rolled back, and its commit
-// would not be atomic with theirs.
+// follow. Its commit would not be atomic with theirs.
 func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
 	if !MayOpenTxn(pl) || pl.KeepsTxn || sh == nil {
 		return nil
@@ -29,7 +28,7 @@ func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
 	p := t.find(sh)
 	const what, hint = "stored code that may commit or roll back, in a transaction that ",
 		"send COMMIT or ROLLBACK from the client first"
-	if slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool { return other != p && other.wrote }) {
+	if t.hasWrittenBesides(p) {
 		return errcode.New(errcode.Unsupported, what+"has written to another shard,", hint)
 	}
 	// A rollback to one of them would look like the end of the transaction.
@@ -37,6 +36,11 @@ func (t *Txn) admitCode(sh *discovery.Shard, pl *plan.Plan) error {
 		return errcode.New(errcode.Unsupported, what+"has savepoints on another shard,", hint)
 	}
 	return nil
+}
+
+// hasWrittenBesides reports whether a shard session other than p, which may be nil, has written.
+func (t *Txn) hasWrittenBesides(p *ShardSession) bool {
+	return slices.ContainsFunc(t.shardSessions, func(other *ShardSession) bool { return other != p && other.wrote })
 }
 
 // isOpenBesides reports whether the transaction includes a shard session other than p, which may be
@@ -61,49 +65,102 @@ func (b *Backend) BeforeCode(ctx context.Context, p *ShardSession) error {
 	if _, err := p.Conn.Exec(ctx, "SAVEPOINT "+codeSavepoint); err != nil {
 		return err
 	}
-	p.hasCodeSavepoint = true
-	return nil
+	var err error
+	p.beforeCode, err = readCounters(ctx, p.Conn)
+	p.hasCodeSavepoint = err == nil
+	return err
 }
 
+// DefersResponse reports whether AfterStatement may replace the end of the response to the running
+// statement. The client must not get that end earlier.
+func (p *ShardSession) DefersResponse() bool { return p.hasCodeSavepoint }
+
 // afterCode makes the session's transaction agree with that on p, where stored code has run. inTxn
-// is true if the server has an open transaction.
-func (b *Backend) afterCode(p *ShardSession, inTxn bool) {
-	t := &b.Tx
+// is true if the server has an open transaction. An error replaces the code's own outcome.
+func (b *Backend) afterCode(p *ShardSession, inTxn bool) error {
 	p.Conn.ResetClock()
-	if p.hasCodeSavepoint {
-		p.hasCodeSavepoint = false
-		_, err := p.Conn.Exec(b.ctx, "RELEASE SAVEPOINT "+codeSavepoint)
-		switch {
-		case errno.Is(err, errno.NoSuchRoutine):
-			// If another shard has written, admitCode has ruled out a commit. Otherwise a rollback
-			// has the same effect as one.
-			b.rollbackMatching(func(other *ShardSession) bool { return other != p && other.mayBeInTxn() })
-			t.forgetCharacteristics()
-		case err != nil:
-			b.loseTxnState(p)
-			return
-		}
+	if hasEnded, err := b.followCode(p, inTxn); hasEnded {
+		return err
 	}
 	if !inTxn {
 		b.endShardTxn(p)
-		return
+		return nil
 	}
 	p.begun, p.maybeBegun = true, false
-	t.noteBegunByCode()
+	b.Tx.noteBegunByCode()
+	return nil
+}
+
+// followCode releases codeSavepoint, if p has it. If it is gone, followCode does to the other
+// shards what the code has done on p. hasEnded is true if no shard has a transaction afterwards,
+// which is always the case with an error.
+func (b *Backend) followCode(p *ShardSession, inTxn bool) (hasEnded bool, _ error) {
+	if !p.hasCodeSavepoint {
+		return false, nil
+	}
+	p.hasCodeSavepoint = false
+	_, err := p.Conn.Exec(b.ctx, "RELEASE SAVEPOINT "+codeSavepoint)
+	if err == nil {
+		return false, nil
+	}
+	var after sessionCounters
+	if errno.Is(err, errno.NoSuchRoutine) { // also the number for a savepoint
+		after, err = readCounters(b.ctx, p.Conn)
+	}
+	if err != nil {
+		b.loseTxnState(p)
+		return true, errcode.Wrap(errcode.OutcomeUnknownClose, err)
+	}
+
+	// For shards that have only read, a rollback has the same effect as a commit.
+	othersOnlyRead := !b.Tx.hasWrittenBesides(p)
+	outcome := outcomeBetween(p.beforeCode, after, inTxn)
+	hasEndedOnP := outcome != codeUnknown && (outcome != codeUncommitted || !inTxn)
+	switch {
+	case outcome == codeRolledBack, othersOnlyRead && hasEndedOnP:
+		b.rollbackMatching(func(other *ShardSession) bool { return other != p && other.mayBeInTxn() })
+		b.Tx.forgetCharacteristics()
+		return false, nil
+	case outcome == codeCommitted:
+		return true, b.commitAfterCode(p, inTxn)
+	}
+	b.Rollback()
+	if outcome == codeUncommitted {
+		return true, errcode.New(errcode.TxnRolledBack,
+			"stored code has rolled back, or used an earlier savepoint, only on shard "+p.name())
+	}
+	return true, errcode.New(errcode.OutcomeUnknown,
+		"stored code may have committed on shard "+p.name()+", and the other shards have rolled back")
+}
+
+// commitAfterCode commits the other shards after stored code has committed on p. admitCode prevents
+// that, unless the code has been redefined since the gateway read it.
+func (b *Backend) commitAfterCode(p *ShardSession, inTxn bool) error {
+	// A transaction that the code has begun afterwards must not be committed with the earlier one.
+	b.rollbackMatching(func(other *ShardSession) bool { return other == p })
+	committed := "stored code has committed on shard " + p.name()
+	if err := b.Commit(); err != nil {
+		return errcode.New(errcode.OutcomeUnknown, committed+", and the other shards have failed: "+err.Error())
+	}
+	if inTxn {
+		return errcode.New(errcode.OutcomeUnknown,
+			committed+", and so have the other shards; the code's later changes were rolled back")
+	}
+	return nil
 }
 
 // afterFailedCode is afterCode for code that has failed. An ERR packet has no status flags.
-func (b *Backend) afterFailedCode(p *ShardSession) {
+func (b *Backend) afterFailedCode(p *ShardSession) error {
 	inTxn, err := b.askInTxn(p.Conn)
 	if err != nil {
 		b.loseTxnState(p)
-		return
+		return nil
 	}
 	if inTxn { // it keeps the writes that preceded the failure
 		p.wrote = true
 		p.markReplayUnsafe("a procedure")
 	}
-	b.afterCode(p, inTxn)
+	return b.afterCode(p, inTxn)
 }
 
 // ReleaseFailed releases the connection to sh of an autocommit statement that has failed. If stored

@@ -58,8 +58,10 @@ type ShardSession struct {
 	lockedParents        bool // one of those did not have SeeksChildren
 	finishedGather       bool // the transaction has had the temporary tables of a gather
 	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
-	// hasCodeSavepoint is true while stored code runs behind codeSavepoint.
+	// hasCodeSavepoint is true while stored code runs behind codeSavepoint. beforeCode is from just
+	// after that savepoint was set.
 	hasCodeSavepoint bool
+	beforeCode       sessionCounters
 	// lockOwners has the databases with own_named_locks in which namedLocks may have been taken.
 	lockOwners []*discovery.Database
 
@@ -494,6 +496,9 @@ func (b *Backend) HandleError(err error) error {
 		b.abortErr = victim
 		err = victim
 	}
+	if b.abortErr == nil {
+		b.abortErr = b.abortForOwnTimeout(err)
+	}
 	if b.abortErr != nil && b.Tx.clientControlled() {
 		err = b.abortErr
 	}
@@ -502,18 +507,23 @@ func (b *Backend) HandleError(err error) error {
 }
 
 // Autocommits reports whether the server commits a write on p as soon as it completes, so that
-// losing the connection does not roll it back. This is the case for DDL, and when no transaction is
-// open, as on a connection reserved for a named lock. A nil plan is not DDL.
+// losing the connection does not roll it back. This is the case for DDL, for stored code that may
+// commit, and when no transaction is open, as on a connection reserved for a named lock. A nil plan
+// is neither of the first two.
 func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
-	if pl != nil && pl.Class == plan.DDL {
+	codeMayCommit := MayOpenTxn(pl) && !pl.KeepsTxn
+	if codeMayCommit || pl != nil && pl.Class == plan.DDL {
 		return true
 	}
 	return b.Tx.Autocommit && !b.Tx.needsBegin() && !p.mayBeInTxn()
 }
 
 // AfterStatement updates the transaction state from the status flags or error number of a
-// statement's response.
-func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, number uint16) {
+// statement's response. The client must get its error in place of that response's last packet. It
+// returns one only if p.DefersResponse was true.
+func (b *Backend) AfterStatement(
+	p *ShardSession, pl *plan.Plan, status uint16, isErr bool, number uint16,
+) (err error) {
 	p.Conn.ResetClock()
 	if isErr {
 		b.noteFailure(p, pl)
@@ -521,17 +531,18 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 		isVictim := number == errno.Interrupted && b.deadlockError() != nil
 		switch {
 		case isVictim || b.endsTransaction(number) || b.timeoutEndedTxn(p, number):
-			b.Rollback() // on p too, as a procedure may have signaled the errno
+			_, err = b.followCode(p, false) // it may have committed first
+			b.Rollback()                    // on p too, as a procedure may have signaled the errno
 		case MayOpenTxn(pl):
-			b.afterFailedCode(p)
+			err = b.afterFailedCode(p)
 		default:
 			b.ReleaseIdleConns()
 		}
-		return
+		return err
 	}
 	switch inTxn := status&wire.StatusInTrans != 0; {
 	case MayOpenTxn(pl):
-		b.afterCode(p, inTxn)
+		return b.afterCode(p, inTxn)
 	case inTxn:
 		p.begun = true
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
@@ -544,6 +555,7 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 			b.Tx.next = next
 		}
 	}
+	return nil
 }
 
 // noteFailure records that a statement failed and may have opened a transaction first, as a stored
@@ -589,23 +601,6 @@ func (b *Backend) endsTransaction(number uint16) bool {
 		return b.cfg.MariaDB
 	}
 	return false
-}
-
-// timeoutEndedTxn reports whether number is that of a lock wait timeout for which p's server has
-// rolled back the whole transaction. Even with innodb_rollback_on_timeout, it does not do so after
-// a wait for a metadata lock.
-func (b *Backend) timeoutEndedTxn(p *ShardSession, number uint16) bool {
-	if number != errno.LockWaitTimeout {
-		return false
-	}
-	_, rows, err := p.Conn.QueryAll(b.ctx, "SELECT CAST(@@innodb_rollback_on_timeout + 0 AS BINARY) LIMIT 1")
-	// Without an answer, the transaction may be gone. Closing the connection makes that certain,
-	// and the next statement or the commit reports it.
-	if err != nil || len(rows) != 1 {
-		_ = p.Conn.Kill() // it may be closed already
-		return false
-	}
-	return rows[0][0].String() != "0" && p.Conn.Status()&wire.StatusInTrans == 0
 }
 
 // Drop removes a shard session and discards its connection.

@@ -69,7 +69,9 @@ func (e *Executor) watchMoves(route *plan.Route, shards []ShardRef, searches []*
 	hidesMoves := func(l *Located) bool { return l.places == nil || !l.mayMissMoves() }
 	hasAllSearches := len(searches) > len(dest.Or)
 	isWatchedByIndex := hasAllSearches && !slices.ContainsFunc(searches, hidesMoves)
-	if len(shards) < 2 || isWatchedByIndex {
+	// Another route of an INSERT's query, as in a UNION, may read the same table on another shard.
+	isPartOfCopy := e.watchesReads && chooser != nil
+	if len(shards) < 2 && !isPartOfCopy || isWatchedByIndex {
 		return nil
 	}
 	listsKeys := dest.Kind == plan.DestIn || filter != nil

@@ -100,7 +100,7 @@ type Locker interface {
 	// WatchMoves must precede the queries that lock rows on several shards, unless a global index
 	// shows whether they have missed a row that moves between those. byShardingKey is true if the
 	// statement lists the rows' sharding keys. After an error, the caller must undo the statement,
-	// which the session may then run again.
+	// which the session may then run again. The shards of all calls for a statement add up.
 	WatchMoves(shards []ShardRef, byShardingKey bool) error
 }
 

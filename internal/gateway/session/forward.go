@@ -426,6 +426,15 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	// Once the client has the response, it may use the new schema through any gateway.
 	s.publishDDL(!s.buf.scan.IsErr)
 	s.auditForwarded()
+	if s.stmt.defersEnd {
+		start := max(n-s.buf.scan.LastPacket, 0)
+		s.stmt.deferredEnd = slices.Clone(response[start:])
+		s.stmt.isEndPartial = s.buf.scan.LastPacket > n
+		if start == 0 {
+			return nil
+		}
+		response = response[:start]
+	}
 	return s.resp.Conn.WriteRaw(s.buf.padder.Pad(s.buf.header.patch(response)))
 }
 

@@ -76,6 +76,12 @@ type statement struct {
 	explicitID bool        // the insert ID of the response was given by the client, not generated
 	// addedWarning is a warning of the gateway's own for the server's OK packet, or nil.
 	addedWarning error
+	// defersEnd makes finishResponse keep the last packet in deferredEnd instead of sending it.
+	// If the client has a part of that packet already, deferredEnd is the rest, and isEndPartial is
+	// true.
+	defersEnd    bool
+	deferredEnd  []byte
+	isEndPartial bool
 
 	// The outcome.
 	hidesRows  bool              // errors and warnings must not quote rows; see changesUnreadable

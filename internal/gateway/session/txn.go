@@ -43,6 +43,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 
 	// A replay runs a write with NOW() set to this time.
 	began := time.Now()
+	st.defersEnd = backend.MayOpenTxn(p) && ss.DefersResponse()
 	if st.prepared != nil {
 		err = s.executeOn(ss.Conn, st, ss)
 	} else {
@@ -77,8 +78,24 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected}, Failed: scan.IsErr,
 		})
 	}
-	s.back.AfterStatement(ss, p, scan.Status, scan.IsErr, scan.Errno)
+	err = s.back.AfterStatement(ss, p, scan.Status, scan.IsErr, scan.Errno)
+	if st.defersEnd {
+		return s.sendDeferredEnd(st, err)
+	}
 	return nil
+}
+
+// sendDeferredEnd sends the last packet of a forwarded response, or failure if that is not nil.
+func (s *Session) sendDeferredEnd(st *statement, failure error) error {
+	st.defersEnd = false
+	switch {
+	case failure == nil:
+		return s.resp.Conn.WriteRaw(s.buf.padder.Pad(s.buf.header.patch(st.deferredEnd)))
+	case st.isEndPartial: // only a disconnect can keep the client from seeing a success
+		return failure
+	}
+	s.resp.Conn.SetSeq(st.deferredEnd[3]) // the error takes the place of the server's packet
+	return s.txnFailed(failure)
 }
 
 // sendWithBegin makes the command that send writes share a round trip with the statements that
