@@ -70,6 +70,9 @@ func (r *Runner) Run(ctx context.Context, c Client, st *Statement) (*Result, err
 }
 
 func (x *execution) run(ctx context.Context) (*Result, error) {
+	if err := x.avoidInstantBug(ctx); err != nil {
+		return nil, err
+	}
 	x.keeps = x.wantsKeeping(ctx)
 	if x.AtHome && !x.keeps {
 		return &Result{Remaining: x.SQL}, nil

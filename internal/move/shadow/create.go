@@ -243,18 +243,12 @@ func CreateShadow(
 	return l, instant, err
 }
 
-// damagesChildKey reports whether a statement meets a bug in the instant ALTER TABLE of MySQL 8.4:
-// it adds or drops a column, and renames one that another table refers to. InnoDB then keeps the
-// old name in that table's key, and rejects valid rows. The statement takes effect, but with
-// foreign key checks it reports that the table does not exist.
+// damagesChildKey reports whether a statement would meet the bug that ddl.RenamesAtRisk describes.
 func damagesChildKey(s *ddl.Alter, children []childKey) bool {
-	isRenamed := func(column string) bool {
-		to, isNamed := s.Renamed[strings.ToLower(column)]
-		return isNamed && to != column
-	}
+	renamed := ddl.RenamesAtRisk(s.Stmt)
+	isRenamed := func(column string) bool { return slices.Contains(renamed, strings.ToLower(column)) }
 	refersToRenamed := func(k childKey) bool { return slices.ContainsFunc(k.Key.ParentColumns, isRenamed) }
-	addsOrDrops := len(s.Stmt.AddedColumns())+len(s.Dropped) > 0
-	return addsOrDrops && slices.ContainsFunc(children, refersToRenamed)
+	return slices.ContainsFunc(children, refersToRenamed)
 }
 
 // Start creates the first stream. For an instant change, it replaces the shadow table with an empty
