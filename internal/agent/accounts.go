@@ -134,8 +134,13 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 		database := a.database()
 		nonServing := view != nil && isNonServing(view.Shard)
 		isCurrent := d != nil && d.Users != nil && d.Databases[a.cfg.Keyspace] == database
-		if !isCurrent || d.NonServing != nonServing {
+		logged := ""
+		if keyspace.GetBinlog() != nil {
+			logged = a.cfg.Keyspace
+		}
+		if !isCurrent || d.NonServing != nonServing || d.LoggedKeyspace != logged {
 			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}, NonServing: nonServing}
+			d.LoggedKeyspace = logged
 			hasKeyspace := keyspace != nil && len(databases) > 0
 			if global != nil && documents != nil && hasKeyspace {
 				if links == nil {

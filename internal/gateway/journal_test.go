@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -42,6 +43,8 @@ func TestJournaledDDL(t *testing.T) {
 			{"conversions", journalTest.conversions}, {"hidden failure", journalTest.hiddenFailure},
 			{"stored code", journalTest.storedCode}, {"concurrent", journalTest.concurrent},
 			{"dump", journalTest.dump}, {"direct", journalTest.directStrategy},
+			{"renames a referenced column", journalTest.renamesReferencedColumn},
+			{"reserved names", journalTest.reservedNames},
 			{"renames under a foreign key", journalTest.renamesUnderKey}, {"without etcd", journalTest.withoutEtcd},
 			{"shard down", journalTest.shardDown}, // it must be the last
 		} {
@@ -465,5 +468,57 @@ func (x journalTest) shardDown(t *testing.T) {
 			t.Errorf("%s: %v\n%s", sql, err, x.state(t))
 		}
 		expect(t, x.c, "SELECT s FROM t WHERE id = 1", "a")
+	}
+}
+
+// renamesReferencedColumn uses statements after which MySQL 8.4 would reject valid children, if it
+// ran them instantly.
+func (x journalTest) renamesReferencedColumn(t *testing.T) {
+	mustExec(t, x.c, "CREATE TABLE u (id INT PRIMARY KEY, code INT UNIQUE, n INT)")
+	mustExec(t, x.c, "CREATE TABLE v (id INT PRIMARY KEY, code INT, FOREIGN KEY (code) REFERENCES u (code))")
+	mustExec(t, x.c, "INSERT INTO u VALUES (1, 1, 1)")
+	defer mustExec(t, x.c, "DROP TABLE v")
+	for i, script := range []string{
+		"ALTER TABLE u ADD a INT, RENAME COLUMN code TO c1",
+		"ALTER TABLE u ALGORITHM = DEFAULT, DROP a, CHANGE c1 c2 INT",
+		"SET ddl_strategy = 'direct'; ALTER TABLE u RENAME COLUMN C2 TO c3, ADD (a INT, b INT)",
+		// Without a key on the renamed column, the server may copy the table.
+		"ALTER TABLE u DROP b, CHANGE n m BIGINT",
+	} {
+		for sql := range strings.SplitSeq(script+fmt.Sprintf("; INSERT INTO v VALUES (%d, 1)", i), "; ") {
+			if _, err := x.c.Exec(t.Context(), sql); err != nil {
+				t.Errorf("%s: %v", sql, err)
+			}
+		}
+		x.expectAlike(t)
+	}
+	if !x.c.IsMariaDB() {
+		x.expectRefusal(t, "ALTER TABLE u DROP a, RENAME COLUMN c3 TO c4, ALGORITHM = INSTANT", errno.AlterNotSupported)
+	}
+}
+
+// reservedNames checks that clients can neither use the names of Pelorus's objects in code, nor see
+// the trigger that a migration keeps for its revert.
+func (x journalTest) reservedNames(t *testing.T) {
+	const denied = 1142
+	x.expectRefusal(t, "CREATE TABLE _PLR_mine (id INT PRIMARY KEY)", denied)
+	x.expectRefusal(t, "CREATE VIEW w AS SELECT * FROM _rows_of_mine", denied)
+	x.expectRefusal(t, "CREATE PROCEDURE hides() RENAME TABLE u TO `_plr_mine`", denied)
+	if x.c.IsMariaDB() {
+		x.expectRefusal(t, "BEGIN NOT ATOMIC CREATE TABLE _plr_mine (id INT); END", denied, 1235)
+	}
+	create := "CREATE TRIGGER " + move.ReplaceTriggerPrefix + "0123abcd_new AFTER DELETE ON t FOR EACH ROW BEGIN END"
+	for server := range 2 {
+		if _, err := x.direct(t, server, "app").Exec(create); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, sql := range []string{
+		"SHOW TRIGGERS LIKE 't'",
+		"SELECT 1 FROM information_schema.triggers WHERE trigger_schema = 'app' AND event_object_table = 't'",
+	} {
+		if _, found, err := x.c.QueryAll(t.Context(), sql); err != nil || len(found) > 0 {
+			t.Errorf("%s returns %v, %v", sql, found, err)
+		}
 	}
 }

@@ -29,6 +29,14 @@ var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPD
 // shadow manages them, and ListWriteBlocksSQL omits them.
 const SchemaChangeBlockPrefix = WriteBlockPrefix + "plr_"
 
+// ReplaceTriggerPrefix is the name prefix of the empty triggers that make a server log each REPLACE
+// as a delete and an insert, while a migration can be reverted. They block nothing. They share the
+// prefix so that all code which skips the write blocks of migrations skips them too.
+const ReplaceTriggerPrefix = SchemaChangeBlockPrefix + "replace_"
+
+// IsReplaceTrigger reports whether the name of a trigger starts with ReplaceTriggerPrefix.
+func IsReplaceTrigger(name string) bool { return strings.HasPrefix(name, ReplaceTriggerPrefix) }
+
 // An online schema change starts its statements with comments, which readers of the binlog
 // recognize. SwapComment precedes a swap and holds the submitted statement in hexadecimal.
 // ChangeComment holds the ID of the change. Readers see such a comment only if the connection has

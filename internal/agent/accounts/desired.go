@@ -34,10 +34,12 @@ type Desired struct {
 	Links privilege.Links
 	// VSchemas says where dynamic SQL is unsafe. It is nil while it is unknown.
 	VSchemas *vschema.Cluster
+	// LoggedKeyspace is the server's keyspace if that has a merged binlog, and otherwise empty.
+	LoggedKeyspace string
 }
 
 // sameAccounts reports whether d and other, which may be nil, differ at most in Others,
-// NonServing and VSchemas.
+// NonServing, VSchemas and LoggedKeyspace.
 func (d *Desired) sameAccounts(other *Desired) bool {
 	if other == nil || (d.Users == nil) != (other.Users == nil) {
 		return false

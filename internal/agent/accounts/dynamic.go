@@ -102,6 +102,8 @@ type exposure struct {
 	// targets has up to two databases for which privilege.UnsafeTarget finds something. One of them
 	// is thus another database than that of a given program, if the account has any such.
 	targets []*vschema.Database
+	// sharesBinlog is true if the account could stop the replicas of other tenants.
+	sharesBinlog bool
 }
 
 // exposedAccounts returns the users' accounts that must run no dynamic SQL.
@@ -122,7 +124,9 @@ func (m *Manager) exposedAccounts() (list []exposure) {
 				e.targets = append(e.targets, db)
 			}
 		}
-		if len(e.targets) > 0 {
+		e.sharesBinlog = a.keyspace == m.desired.LoggedKeyspace &&
+			privilege.SharesKeyspace(a.userGrants, m.desired.VSchemas, a.keyspace)
+		if len(e.targets) > 0 || e.sharesBinlog {
 			list = append(list, e)
 		}
 	}
@@ -143,6 +147,9 @@ func (e exposure) threatOf(p program, own *vschema.Database) string {
 		if !isLocal {
 			return privilege.UnsafeTarget(e.userGrants, target)
 		}
+	}
+	if e.sharesBinlog {
+		return "the merged binlog of keyspace " + e.keyspace
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
@@ -25,13 +26,18 @@ const (
 	// searchShare limits the time spent on searching all databases, to one part in this many.
 	// maxSearchInterval limits the resulting pause.
 	searchShare, maxSearchInterval = 200, 5 * time.Minute
+	// lockedPause is the pause after a removal has waited in vain for a table. Each such wait also
+	// delays the application's statements on that table.
+	lockedPause = 30 * time.Second
 )
 
 // schemaCleanupLoop finishes or undoes abandoned cutovers of schema changes, and drops helper
 // tables that have no record. It runs until ctx is done.
 func (m *Streamer) schemaCleanupLoop(ctx context.Context) {
 	lastMsg := ""
-	search := &traceSearch{databases: map[string]bool{}, blockedSince: map[string]time.Time{}}
+	search := &traceSearch{
+		databases: map[string]bool{}, blockedSince: map[traceKey]time.Time{}, lockedAt: map[traceKey]time.Time{},
+	}
 	for retry.Tick(ctx, writeBlockCheckInterval) == nil {
 		watched := m.schemaChanges.Load()
 		if !m.cfg.IsPrimary() || watched == nil {
@@ -55,8 +61,15 @@ type traceSearch struct {
 	// record the agent has never seen.
 	nextFull time.Time
 	// blockedSince holds the time when each change's write block was first seen.
-	blockedSince map[string]time.Time
+	blockedSince map[traceKey]time.Time
+	// lockedAt holds the time when the removal of a change last failed because a table was in use.
+	lockedAt map[traceKey]time.Time
 }
+
+// traceKey includes the database, because dynamic SQL can use a change's ID in any other one.
+type traceKey struct{ database, id string }
+
+func keyOf(t shadow.Trace) traceKey { return traceKey{t.GetDatabase(), t.GetId()} }
 
 func (s *traceSearch) find(ctx context.Context, conn *client.Conn) (traces []shadow.Trace, _ error) {
 	start := time.Now()
@@ -79,9 +92,10 @@ func (s *traceSearch) find(ctx context.Context, conn *client.Conn) (traces []sha
 	for _, t := range traces {
 		s.databases[t.GetDatabase()] = true
 	}
-	maps.DeleteFunc(s.blockedSince, func(id string, _ time.Time) bool {
-		return !slices.ContainsFunc(traces, func(t shadow.Trace) bool { return t.Blocked && t.GetId() == id })
+	maps.DeleteFunc(s.blockedSince, func(key traceKey, _ time.Time) bool {
+		return !slices.ContainsFunc(traces, func(t shadow.Trace) bool { return t.Blocked && keyOf(t) == key })
 	})
+	maps.DeleteFunc(s.lockedAt, func(_ traceKey, at time.Time) bool { return time.Since(at) > lockedPause })
 	return traces, nil
 }
 
@@ -103,8 +117,16 @@ func (m *Streamer) cleanUpSchemaChanges(
 		if record != nil && !t.Blocked {
 			continue
 		}
-		if blockedSince[t.GetId()].IsZero() {
-			blockedSince[t.GetId()] = time.Now()
+		// An imitation in another database must not make the agent break the real cutover's lock.
+		if record != nil && !strings.EqualFold(record.GetDatabase(), t.GetDatabase()) {
+			continue
+		}
+		key := keyOf(t)
+		if _, isPaused := search.lockedAt[key]; isPaused && !t.Blocked {
+			continue
+		}
+		if blockedSince[key].IsZero() {
+			blockedSince[key] = time.Now()
 		}
 		c := &shadow.Cutover{
 			Change: t.Change, Conn: conn, Admin: m.adminQuery, DialAdmin: m.dialSource,
@@ -115,7 +137,7 @@ func (m *Streamer) cleanUpSchemaChanges(
 		// long. A blocking copy takes any time, and its session times out if the node stalls.
 		if errors.Is(failure, shadow.ErrBusy) {
 			failure = nil
-			overdue := time.Since(blockedSince[t.GetId()]) > m.cfg.Topo.Allow(maxCutoverDuration, 4)
+			overdue := time.Since(blockedSince[key]) > m.cfg.Topo.Allow(maxCutoverDuration, 4)
 			// Only a control node can finish a decided move, however long it has been blocked. Each
 			// attempt that took longer than a pass of this loop would be killed.
 			needsControl := record.GetMove() != nil && record.GetDecided()
@@ -124,6 +146,9 @@ func (m *Streamer) cleanUpSchemaChanges(
 			}
 		} else if failure == nil {
 			failure = m.recoverSchemaChange(ctx, c, record)
+		}
+		if errors.Is(failure, shadow.ErrLocked) {
+			search.lockedAt[key] = time.Now()
 		}
 		if failure != nil {
 			err = errors.Join(err, fmt.Errorf("clean up after schema change %s: %w", t.GetId(), failure))

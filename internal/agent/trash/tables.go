@@ -152,6 +152,7 @@ func (c server) dependents(
 	if err != nil {
 		return nil, err
 	}
+	names = slices.DeleteFunc(names, move.IsReplaceTrigger)
 	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, move.WriteBlockPrefix) }) {
 		return nil, errcode.Refused("a workflow blocks writes to table %s", t)
 	}
@@ -184,9 +185,17 @@ func (c server) detach(ctx context.Context, t table, d *tabletv1.TableDependents
 	if err := c.setKeys(ctx, d.GetKeys(), false); err != nil {
 		return err
 	}
+	// A migration's trigger is not saved, but it too would keep the table in its database.
+	names, err := c.triggerNames(ctx, t)
+	if err != nil {
+		return err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return !move.IsReplaceTrigger(name) })
 	for _, trigger := range d.GetTriggers() {
-		name := table{t.database, trigger.GetName()}.sql()
-		if err := c.write(ctx, unseen+"DROP TRIGGER IF EXISTS "+name); err != nil {
+		names = append(names, trigger.GetName())
+	}
+	for _, name := range names {
+		if err := c.write(ctx, unseen+"DROP TRIGGER IF EXISTS "+table{t.database, name}.sql()); err != nil {
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // CheckAccounts reports tablets with different credentials. It returns the responding primaries.
@@ -91,18 +92,18 @@ func (f *Findings) CheckInvokerFunctions(primary *topov1.Tablet, functions []str
 	}
 }
 
-// ReservedTablesSQL selects the names for CheckReservedTables. The name of each real helper table
-// has a hexadecimal ID.
+// ReservedTablesSQL selects the names for CheckReservedTables. It leaves the staging tables of
+// materializations to `workflow doctor`, which knows their movements.
 const ReservedTablesSQL = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES WHERE " +
-	"BINARY TABLE_NAME LIKE BINARY CONCAT(REPLACE('" + move.HelperTablePrefix + "', '_', '!_'), '%') ESCAPE '!' " +
-	"AND TABLE_NAME NOT REGEXP '_[0-9a-f]{8}'"
+	"TABLE_NAME REGEXP '^(" + move.HelperTablePrefix + "|" + catalog.IndexTablePrefix + ")' " +
+	"AND TABLE_NAME NOT REGEXP '" + move.GeneratedTablePattern + "'"
 
 // CheckReservedTables reports tables that dynamic SQL or a direct client has named like the helper
 // tables of workflows.
 func (f *Findings) CheckReservedTables(primary *topov1.Tablet, tables []string) {
 	if len(tables) > 0 {
 		f.Add(Warning, "reserved_table_name", primary.GetKeyspace()+"/"+primary.GetShard(),
-			"moves, restores and change feeds leave out tables whose names start with "+move.HelperTablePrefix+": "+
+			"tables with reserved names prevent reshards and moves, and dumps and change feeds leave them out: "+
 				firstFew(tables),
 			"select the shard, copy their rows into tables with other names, and drop them")
 	}

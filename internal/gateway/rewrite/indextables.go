@@ -5,14 +5,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// This file hides the tables of global indexes from information_schema. It adds conditions instead
-// of derived tables, which would change the names of columns and keep the planner from routing by
-// TABLE_SCHEMA.
+// This file hides the tables of global indexes, and the triggers that migrations keep for a revert,
+// from information_schema. It adds conditions instead of derived tables, which would change the
+// names of columns and keep the planner from routing by TABLE_SCHEMA.
 
 // tableListings names the tables of information_schema whose column TABLE_NAME can have an index
 // table. The others describe what an index table lacks, such as triggers, or need PROCESS, which no
@@ -23,6 +24,9 @@ var tableListings = []string{
 	"TABLE_STATISTICS", "INDEX_STATISTICS",
 }
 
+// triggerListing is the table of information_schema that has the triggers.
+const triggerListing = "TRIGGERS"
+
 // filter is text to put around a span, which may be empty.
 type filter struct {
 	span          parse.Span
@@ -30,14 +34,15 @@ type filter struct {
 }
 
 func (w *rewriter) isTableListing(t parse.TableName) bool {
+	name := strings.ToUpper(t.Name.Name)
 	return strings.EqualFold(cmp.Or(t.Schema.Name, w.v.Database), "information_schema") &&
-		slices.Contains(tableListings, strings.ToUpper(t.Name.Name))
+		(slices.Contains(tableListings, name) || name == triggerListing)
 }
 
 // indexTableFilters returns the edits that keep a statement from seeing index tables. It follows
 // collect.
 func (w *rewriter) indexTableFilters(stmt parse.Statement) []filter {
-	if !w.listsTables || w.v.HasIndexTables == nil || !w.v.HasIndexTables() {
+	if !w.listsTables || w.v.HasIndexTables == nil {
 		return nil
 	}
 	f := filterFinder{rewriter: w}
@@ -81,8 +86,17 @@ func (f *filterFinder) conditions(t parse.TableName, alias parse.Ident) []string
 	}
 	// LIKE would need backslashes, whose meaning depends on sql_mode. The condition also holds for
 	// the NULL of an outer join.
-	column := value.Ident(cmp.Or(alias.Name, t.Name.Name)) + ".TABLE_NAME"
-	return []string{"(LOCATE('" + catalog.IndexTablePrefix + "', " + column + ") > 0) IS NOT TRUE"}
+	lacks := func(column, prefix string) []string {
+		column = value.Ident(cmp.Or(alias.Name, t.Name.Name)) + "." + column
+		return []string{"(LOCATE('" + prefix + "', " + column + ") > 0) IS NOT TRUE"}
+	}
+	switch {
+	case strings.EqualFold(t.Name.Name, triggerListing):
+		return lacks("TRIGGER_NAME", move.ReplaceTriggerPrefix)
+	case f.v.HasIndexTables():
+		return lacks("TABLE_NAME", catalog.IndexTablePrefix)
+	}
+	return nil
 }
 
 func (f *filterFinder) block(x *parse.SelectStmt) {

@@ -20,10 +20,12 @@ SELECT (SELECT 1 FROM tables) => SELECT (SELECT 1 FROM tables WHERE {tables} ) A
 SELECT 1 FROM tables WHERE DATABASE() => SELECT 1 FROM tables WHERE {tables} AND ('information_schema')
 TABLE tables LIMIT 1 => SELECT * FROM (TABLE tables) AS ` + "`tables`" + ` WHERE {tables} LIMIT 1
 WITH tables AS (SELECT 1) SELECT * FROM tables
-SELECT 1 FROM shop.tables, triggers`
+SELECT 1 FROM shop.tables, routines
+SELECT 1 FROM triggers g => SELECT 1 FROM triggers g WHERE {g}`
 
 func TestIndexTableFilters(t *testing.T) {
-	condition := regexp.MustCompile("\\(LOCATE\\('_pelorus_index_', `(\\w+)`.TABLE_NAME\\) > 0\\) IS NOT TRUE")
+	condition := regexp.MustCompile("\\(LOCATE\\('(?:_pelorus_index_', `(\\w+)`.TABLE_NAME|" +
+		"pelorus_block_plr_replace_', `(g)`.TRIGGER_NAME)\\) > 0\\) IS NOT TRUE")
 	values := &Values{Database: "information_schema", HasIndexTables: func() bool { return true }}
 	for line := range strings.SplitSeq(filterCases, "\n") {
 		sql, want, _ := strings.Cut(line, " => ")
@@ -32,7 +34,7 @@ func TestIndexTableFilters(t *testing.T) {
 			t.Fatalf("%s: %v", sql, err)
 		}
 		got := string(Statement(stmt, []byte(sql), parse.Mode{}, values).SQL)
-		if got = strings.Join(strings.Fields(condition.ReplaceAllString(got, "{$1}")), " "); got != want {
+		if got = strings.Join(strings.Fields(condition.ReplaceAllString(got, "{$1$2}")), " "); got != want {
 			t.Errorf("%s\n got %s\nwant %s", sql, got, want)
 		}
 	}

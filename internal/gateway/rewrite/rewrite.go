@@ -244,7 +244,7 @@ type rewriter struct {
 	mariaDB      bool
 	assigned     map[string]bool // lower-case names of user variables that the statement assigns
 	setsInsertID bool
-	// listsTables is true if the statement may read one of tableListings.
+	// listsTables is true if the statement may read one of tableListings, or triggerListing.
 	listsTables bool
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.

@@ -37,6 +37,11 @@ func (s *Session) authorize(p *plan.Plan) error {
 	if err := s.checkNeeds(p.Needs); err != nil {
 		return err
 	}
+	if !s.user.global.Has(grant.ShardAdmin) {
+		if err := checkWritesNoHelper(p.Needs); err != nil {
+			return err
+		}
+	}
 	if p.Effects != nil && p.Effects.Dynamic && p.Fast != nil {
 		if err := s.checkDynamicSQL(p.Fast.Database); err != nil {
 			return err

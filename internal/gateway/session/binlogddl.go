@@ -2,17 +2,21 @@ package session
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // checkDDLForBinlog refuses DDL that the readers of a shard's binlog would misunderstand.
 func (s *Session) checkDDLForBinlog(q *query) error {
+	if err := s.checkCodeForBinlog(q); err != nil {
+		return err
+	}
 	if q.plan.Class != plan.DDL || q.plan.Temporary {
 		return nil
 	}
@@ -38,18 +42,51 @@ func (s *Session) checkDDLForBinlog(q *query) error {
 			"its replicas would remove the rows of all shards; use DELETE")
 	}
 
-	// Backups, streams and binlog readers skip the objects with these names. Dropping those that a
-	// workflow has left behind hides nothing from them.
+	// Backups, streams and binlog readers skip the objects with these names. An administrator may
+	// drop those that a workflow has left behind, which hides nothing from them.
 	onlyDropsReserved := x.Verb == "DROP" && !slices.ContainsFunc(objects, func(o ddl.Object) bool {
 		return !isReservedName(o)
 	})
-	if i := slices.IndexFunc(objects, isReservedName); i >= 0 && !onlyDropsReserved {
+	isCleanup := onlyDropsReserved && s.user.global.Has(grant.ShardAdmin)
+	if i := slices.IndexFunc(objects, isReservedName); i >= 0 && !isCleanup {
 		return errcode.New(errcode.ForbiddenObject, objects[i].Name)
 	}
 	return nil
 }
 
-func isReservedName(o ddl.Object) bool {
-	isWriteBlock := o.Kind == "TRIGGER" && strings.HasPrefix(o.Name, move.WriteBlockPrefix)
-	return isWriteBlock || move.IsHelperTable(o.Name)
+func isReservedName(o ddl.Object) bool { return move.IsReservedName(o.Name) }
+
+// checkCodeForBinlog refuses a view, stored code or a compound statement that uses a reserved name.
+// No gateway sees the statements that such code runs later.
+func (s *Session) checkCodeForBinlog(q *query) error {
+	mayBeCode := q.plan.Class == plan.DDL || q.plan.Class == plan.Other
+	if !mayBeCode || s.back.Route.Scope.Shard != "" {
+		return nil
+	}
+	name := move.ReservedNameIn(q.sql, s.back.Mode)
+	if name == "" {
+		return nil
+	}
+	if s.parse(q.text) == nil {
+		x := ddl.Of(q.tree)
+		isCode := x != nil && (x.Stored != nil || x.Object == "VIEW")
+		definesCode := isCode && x.Verb != "DROP"
+		if !definesCode && !props.IsCompound(props.Body(q.tree)) {
+			return nil
+		}
+	}
+	return errcode.New(errcode.ForbiddenObject, name)
+}
+
+// checkWritesNoHelper refuses a write to a helper table. A row in a shadow table would reach the
+// application's table at the cutover, but no replica of the merged binlog. It does not allocate.
+func checkWritesNoHelper(needs []plan.Need) error {
+	const changesRows = grant.Insert | grant.Update | grant.Delete
+	for _, n := range needs {
+		onlyWrites := n.AnyOf&changesRows != 0 && n.AnyOf&grant.Select == 0
+		if onlyWrites && move.IsReservedName(n.Table) {
+			return errcode.New(errcode.ForbiddenObject, n.Table)
+		}
+	}
+	return nil
 }

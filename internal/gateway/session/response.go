@@ -203,7 +203,7 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 
 // Row sends one row; nil values are NULL.
 func (r *rowWriter) Row(values [][]byte) error {
-	if r.listsTables && isInternalTable(string(values[r.tableColumn])) {
+	if r.listsTables && isInternalObject(string(values[r.tableColumn])) {
 		return nil
 	}
 	r.n++

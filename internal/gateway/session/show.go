@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
@@ -113,7 +114,7 @@ func (s *Session) sendWithConditions(t *textResult) error {
 }
 
 // tableNameColumn returns the position of the table's name in the rows of a SHOW statement that
-// lists tables. ok is false for any other statement.
+// lists tables, or of the trigger's name for SHOW TRIGGERS. ok is false for any other statement.
 func tableNameColumn(stmt parse.Statement) (position int, ok bool) {
 	switch st := stmt.(type) {
 	case *parse.SetStmt: // MariaDB's SET STATEMENT ... FOR
@@ -122,15 +123,17 @@ func tableNameColumn(stmt parse.Statement) (position int, ok bool) {
 		switch kind := showKind(st); {
 		case kind == "OPEN TABLES", kind == "TABLE_STATISTICS", kind == "INDEX_STATISTICS":
 			return 1, true // it follows the database
-		case strings.HasSuffix(kind, "TABLES"), kind == "TABLE STATUS":
+		case strings.HasSuffix(kind, "TABLES"), kind == "TABLE STATUS", strings.HasSuffix(kind, "TRIGGERS"):
 			return 0, true
 		}
 	}
 	return 0, false
 }
 
-// isInternalTable reports whether a table is the shadow table of an online schema change or stores
-// a global index. Neither is the client's to use or to dump.
-func isInternalTable(name string) bool {
-	return strings.HasPrefix(name, infoschema.ShadowTablePrefix) || catalog.IsIndexTable(name)
+// isInternalObject reports whether a name is that of a shadow table or a trigger of an online
+// schema change, or of a table that stores a global index. None is the client's to use or to dump.
+func isInternalObject(name string) bool {
+	return strings.HasPrefix(name, infoschema.ShadowTablePrefix) ||
+		catalog.IsIndexTable(name) ||
+		move.IsReplaceTrigger(name)
 }

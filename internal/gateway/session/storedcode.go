@@ -59,9 +59,11 @@ func (s *Session) checkRoutineDDL(q *query) error {
 // checkDynamicSQL refuses dynamic SQL in a database, if the user may write in another one on the
 // same servers that is spread, or a reference table. No gateway sees that SQL, so it would change
 // one shard or one copy only. Package constraint refuses it in a database that has sharded tables
-// itself, unless the vschema opts out.
+// itself, unless the vschema opts out. It also refuses dynamic SQL that could stop the replicas
+// of a merged binlog for other tenants.
 func (s *Session) checkDynamicSQL(database string) error {
-	vschemas := s.shared.Targets.Current().VSchema
+	snap := s.shared.Targets.Current()
+	vschemas := snap.VSchema
 	own := vschemas.Database(database)
 	if own == nil || !own.AllAtHome() || own.ShardLocal(vschema.Routines) {
 		return nil
@@ -75,6 +77,10 @@ func (s *Session) checkDynamicSQL(database string) error {
 				"use a user without those grants, grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+
 					own.Name)
 		}
+	}
+	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(s.user.account.Grants, vschemas, own.Keyspace) {
+		return errcode.New(errcode.Unsupported, "dynamic SQL for a user who shares a merged binlog with other tenants",
+			"grant SHARD_ADMIN, or add routines to shard_local in the vschema of "+own.Name)
 	}
 	return nil
 }

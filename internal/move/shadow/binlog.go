@@ -1,7 +1,6 @@
 package shadow
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
@@ -48,12 +46,10 @@ type decoder struct {
 	parents []*parent
 	// hasOtherShards is true if a row with original values can move to another shard.
 	hasOtherShards bool
-	// mode is that of the server. hasSelfCascade is true if a change of one row of the table can
-	// cascade to another.
-	mode           parse.Mode
-	hasSelfCascade bool
-	// inReplace is true during the events of a REPLACE into the table.
-	inReplace bool
+	// hasDeleted is true once the current statement has deleted a row of the table. leaving counts
+	// those of its entries that are taken for moves to another shard.
+	hasDeleted bool
+	leaving    int
 }
 
 // openTailer starts a reader of the binlog that decodes the entries.
@@ -66,46 +62,10 @@ func (s *stream) openTailer(ctx context.Context, from gtid.Position, id uint32) 
 	if p := s.plan; p != nil {
 		*d = decoder{
 			source: p.scan, key: positions(p.scan, p.scan.KeyColumns()), parents: s.parents,
-			hasOtherShards: p.keep && len(s.GetShards()) > 1, mode: ddl.ModeOf("", s.conn.ServerVersion()),
-			hasSelfCascade: slices.ContainsFunc(p.selfLinks, func(x link) bool { return x.cascades }),
-		}
-		if p.keep {
-			cfg.Annotate = d.annotate
+			hasOtherShards: p.keep && len(s.GetShards()) > 1,
 		}
 	}
 	return tailer.Open(ctx, cfg)
-}
-
-// annotate implements tailer.Config.Annotate.
-func (d *decoder) annotate(decoded []entry, statement []byte, _ marker.Keyring) []entry {
-	d.inReplace = replacesRowsOf(statement, d.mode, d.source.Name)
-	return decoded
-}
-
-// replacesRowsOf reports whether a statement is a REPLACE or a LOAD DATA ... REPLACE into a table.
-func replacesRowsOf(statement []byte, mode parse.Mode, table string) bool {
-	// This only saves the parsing of most statements.
-	if !bytes.Contains(bytes.ToUpper(statement), []byte("REPLACE")) {
-		return false
-	}
-	// The binlog does not have the sql_mode of a statement that is logged as rows.
-	for _, sqlMode := range []string{"", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES"} {
-		stmt, err := parse.Parse(statement, mode.WithSQLMode(sqlMode))
-		if err != nil {
-			continue
-		}
-		if set, ok := stmt.(*parse.SetStmt); ok { // SET STATEMENT ... FOR
-			stmt = set.Body
-		}
-		switch x := stmt.(type) {
-		case *parse.InsertStmt:
-			return x.Replace && strings.EqualFold(x.Table.Name.Name, table)
-		case *parse.LoadDataStmt:
-			return x.Duplicate == "REPLACE" && strings.EqualFold(x.Table.Name.Name, table)
-		}
-		return false
-	}
-	return false
 }
 
 func positions(t *move.Table, names []string) (out []int) {
@@ -141,6 +101,9 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 				return nil, 0, err
 			}
 			all = append(all, entry{row: change})
+			if d.hasOtherShards {
+				d.discardFalseMoves(all)
+			}
 		}
 	// A new parent row has no children yet, so an insert cannot cascade.
 	case rows.Change != event.Insert:
@@ -151,9 +114,34 @@ func (d *decoder) decode(decoded []entry, rows *event.Rows) (all []entry, size i
 	for _, e := range all[len(decoded):] {
 		size += entryBytes + len(e.key.String()) + len(e.row.before.String()) + len(e.row.after.String())
 	}
-	// The next statement may come from a session that logs no text.
-	d.inReplace = d.inReplace && !rows.Last
+	if rows.Last {
+		d.hasDeleted = false
+		d.leaving = 0
+	}
 	return all, size, rows.Err()
+}
+
+// discardFalseMoves is called for each new entry of the table, which is the last in entries. A
+// gateway moves a row with one statement that deletes it and another that inserts it. A statement
+// that does both is a REPLACE, so its rows neither leave the shard nor return to it.
+func (d *decoder) discardFalseMoves(entries []entry) {
+	last := &entries[len(entries)-1].row
+	if last.leaves {
+		d.leaving++
+	}
+	d.hasDeleted = d.hasDeleted || last.after == nil
+	if last.before != nil || !d.hasDeleted {
+		return
+	}
+	last.image = 0
+	// A delete in an earlier part of a large transaction stays a move, which refuses the revert.
+	for i := len(entries) - 1; i >= 0 && d.leaving > 0; i-- {
+		if entries[i].row.leaves {
+			entries[i].row.leaves = false
+			d.leaving--
+		}
+	}
+	d.leaving = 0
 }
 
 // decodeRow returns the current change of an event of the table.
@@ -161,15 +149,12 @@ func (d *decoder) decodeRow(rows *event.Rows) (c rowChange, err error) {
 	if c.before, c.after, err = keysOf(rows, d.key); err != nil {
 		return c, err
 	}
-	// In a table that a key refers to, a REPLACE logs a delete and an insert. Its updates are
-	// cascades.
-	c.replaces = d.inReplace && !d.hasSelfCascade
 	if !d.hasOtherShards {
 		return c, nil
 	}
 	// A gateway deletes a row that moves without foreign key checks, so that nothing cascades. The
 	// rare client that does the same is taken for one.
-	c.leaves = c.after == nil && rows.NoForeignKeyChecks && !d.inReplace
+	c.leaves = c.after == nil && rows.NoForeignKeyChecks
 	c.image = hashImage(cmp.Or(rows.Before(), rows.After()))
 	return c, nil
 }
@@ -304,6 +289,10 @@ func rotates(x *parse.DDLStmt) bool {
 func (s *stream) applyStatement(ctx context.Context, q tailer.Statement, b *batch) error {
 	if s.isOwnStatement(q.Text) {
 		return nil
+	}
+	if s.plan != nil && s.plan.keep && s.changesReplaceTrigger(q) {
+		return fmt.Errorf("%w: a trigger that a revert needs was removed: %.200s", ErrAltered,
+			strings.ToValidUTF8(q.Text, "?"))
 	}
 	// The cutover reads the triggers itself, and moves those that the table has by then.
 	if ddl.ScopeOf([]byte(q.Text), q.Mode()).Trigger {

@@ -76,6 +76,8 @@ type Cutover struct {
 	// lacksStaging is true if it has none, although a merged binlog would need one.
 	replacement  []string
 	lacksStaging bool
+	// avoidsInstant is true if Prepare has found that instant DDL would damage a child's key.
+	avoidsInstant bool
 	// reported, if set, replaces the submitted statement for change feeds.
 	reported string
 }
@@ -201,6 +203,9 @@ func (c *Cutover) Prepare(ctx context.Context) (err error) {
 	if err := c.pinChildren(ctx); err != nil {
 		return err
 	}
+	if err := c.addReplaceTrigger(ctx); err != nil {
+		return err
+	}
 	_, receiving := c.sides()
 	err = c.block(ctx, c.Target(), receiving)
 	c.renames = err == nil
@@ -249,7 +254,7 @@ func (c *Cutover) checkAlone(ctx context.Context) error {
 			name := r[0].String()
 			// Two children of one parent have no key in common.
 			bySibling := table != c.GetTable() && strings.Contains(name, "_"+parentLabel)
-			if !strings.HasPrefix(name, c.blockPrefix()) && !bySibling {
+			if !strings.HasPrefix(name, c.blockPrefix()) && !bySibling && !move.IsReplaceTrigger(name) {
 				return fmt.Errorf("another migration has blocked table %s for its cutover", table)
 			}
 		}
@@ -500,8 +505,7 @@ func (c *Cutover) Unblock(ctx context.Context) error {
 	return nil
 }
 
-// Remove deletes the change's streams, write blocks and helper tables. The caller must hold the
-// lock.
+// Remove deletes the change's streams, triggers and helper tables. The caller must hold the lock.
 func (c *Cutover) Remove(ctx context.Context) error {
 	// Deleting the streams first fences them, so that none writes to the tables that are dropped.
 	// Unblock still needs the dependents.
@@ -514,6 +518,9 @@ func (c *Cutover) Remove(ctx context.Context) error {
 		return err
 	}
 	// Traces finds a change only by the other helper tables, so those go last.
+	if err := c.dropReplaceTriggers(ctx); err != nil {
+		return err
+	}
 	if err := c.dropStagingTables(ctx, c.Conn, ""); err != nil {
 		return err
 	}

@@ -50,6 +50,9 @@ func (c *Cutover) pinChildren(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if s, err := c.statement(c.Conn); err == nil && !c.Conn.IsMariaDB() { // swapNote reports an error
+		c.avoidsInstant = damagesChildKey(s, keys)
+	}
 	c.Children = childTables(keys)
 	for _, child := range c.Children {
 		clauses, err := pinIndexesClauses(ctx, c.Conn, c.Change, child)

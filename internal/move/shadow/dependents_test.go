@@ -35,7 +35,7 @@ const (
 		"INSERT INTO log (what) VALUES ('é' || NEW.id); SET NAMES utf8mb4; SET sql_mode = 'ALLOW_INVALID_DATES'"
 	triggersSQL = "SELECT trigger_name, event_object_table, action_timing, action_order, action_statement, definer, " +
 		"sql_mode, character_set_client, collation_connection FROM information_schema.triggers " +
-		"WHERE trigger_schema = '%s' ORDER BY 1"
+		"WHERE trigger_schema = '%s' AND LOCATE('" + move.ReplaceTriggerPrefix + "', trigger_name) = 0 ORDER BY 1"
 )
 
 func (f *fixture) compareRelated() {

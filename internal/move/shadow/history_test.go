@@ -1,6 +1,7 @@
 package shadow
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -13,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -219,19 +219,55 @@ func (f *fixture) holdCopy(write string) (release func()) {
 	return func() { must(f.t, locker.ExecAll(ctx, "COMMIT")) }
 }
 
-func TestReplacesRowsOf(t *testing.T) {
-	for statement, want := range map[string]bool{
-		"replace t VALUES (1) /* label */":                       true,
-		"SET STATEMENT sql_mode = '' FOR REPLACE INTO t SET a=1": true,
-		`REPLACE INTO "t" VALUES ('\')`:                          true,
-		"LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE d.t":      true,
-		"LOAD DATA LOCAL INFILE 'replace' INTO TABLE t":          false,
-		"REPLACE INTO other SELECT * FROM t":                     false,
-		"UPDATE t SET a = REPLACE(a, 'x', 'y')":                  false,
-		"SET @a = REPLACE(f(), 'x', 'y')":                        false,
-	} {
-		if got := replacesRowsOf([]byte(statement), parse.Mode{MariaDB: true}, "t"); got != want {
-			t.Errorf("%s: got %v", statement, got)
+// TestRevertAfterReplace uses the forms of REPLACE that a server would log as an update, or not at
+// all. The table has one unique key, and no foreign key refers to it.
+func TestRevertAfterReplace(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forServers(t, func(t *testing.T, s *servers.Server) {
+		const setup = "CREATE TABLE t (" + id + "n int, zip varchar(9), note int DEFAULT 0); " +
+			"CREATE TABLE other (id int)"
+		begin := func(t *testing.T) *fixture {
+			f := newFixture(t, s, setup)
+			for row := range 9 {
+				f.both(fmt.Sprintf("INSERT INTO t VALUES (%d, 0, '007', 1)", row))
+			}
+			f.settings.Shards = []string{"own", "other"}
+			must(t, f.begin("MODIFY zip int, DROP note"))
+			f.swap()
+			return f
 		}
-	}
+		const into = " INTO t (id, n, zip) VALUES "
+		t.Run("new rows get no originals", func(t *testing.T) {
+			f := begin(t)
+			f.both("CREATE VIEW v AS SELECT id, n, zip FROM t; CREATE TRIGGER replaces AFTER INSERT ON other " +
+				"FOR EACH ROW REPLACE" + into + "(NEW.id, 1, '7')")
+			for _, database := range []string{"plain", "online"} {
+				must(t, f.conn.ExecAll(t.Context(), "USE "+database, "CREATE FUNCTION f(k int) RETURNS int "+
+					"DETERMINISTIC BEGIN REPLACE"+into+"(k, 1, '7'); RETURN 1; END"))
+			}
+			f.both("INSERT INTO other VALUES (1); DO f(2); REPLACE INTO v VALUES (3, 1, '7'); " +
+				"REPLACE" + into + "(4, 0, '7'); " +
+				"SET foreign_key_checks = 0; REPLACE" + into + "(5, 0, '7'); INSERT INTO other VALUES (6); " +
+				"SET foreign_key_checks = 1")
+			logsText := "binlog_rows_query_log_events"
+			if f.conn.IsMariaDB() {
+				logsText = "binlog_annotate_row_events"
+			}
+			// Row 8 is only updated, and row 0 is never written.
+			f.both("SET " + logsText + " = OFF; REPLACE" + into + "(7, 1, '7'); UPDATE t SET n = 1 WHERE id = 8")
+			f.swap()
+			f.compareQueries("SELECT * FROM %s.t ORDER BY id")
+
+			f.stop()
+			must(t, f.cutover().Remove(t.Context()))
+			f.compareQueries("SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = '%s'")
+		})
+		t.Run("the trigger is dropped", func(t *testing.T) {
+			f := begin(t)
+			f.in("online", "DROP TRIGGER IF EXISTS "+f.replaceTrigger(newSide))
+			if err := f.settle(); !errors.Is(err, ErrAltered) {
+				t.Errorf("got %v, want a refusal", err)
+			}
+		})
+	})
 }

@@ -29,9 +29,6 @@ type lineage struct {
 type rowChange struct {
 	// before is the row's key, or nil for an insert. after is its new key, or nil for a delete.
 	before, after move.Key
-	// replaces is true if a REPLACE has put a new row in the place of the old one. Servers log that
-	// as an update where they can.
-	replaces bool
 	// leaves is true for a delete of a row that may live on in another shard.
 	leaves bool
 	// image is a hash of all values of an inserted row, or of the earlier values of any other. It
@@ -41,7 +38,7 @@ type rowChange struct {
 
 // departs reports whether the row lives on, but not under its earlier key on this shard.
 func (c rowChange) departs() bool {
-	isUpdate := c.before != nil && c.after != nil && !c.replaces
+	isUpdate := c.before != nil && c.after != nil
 	return c.leaves || isUpdate && !slices.Equal(c.before, c.after)
 }
 
@@ -72,8 +69,6 @@ func (l *lineage) apply(c rowChange) {
 		}
 		l.away[image] = origin
 	case c.after == nil:
-	case c.replaces:
-		l.put(c.after, nil)
 	default:
 		l.put(c.after, origin)
 		if image != 0 {

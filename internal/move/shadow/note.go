@@ -69,8 +69,14 @@ func (c *Cutover) replicaSQL() string {
 		_, ok := clause.(*parse.MethodClause)
 		return ok
 	}
-	if err != nil || !slices.ContainsFunc(s.Stmt.Clauses, isMethod) {
+	begin := "ALTER TABLE " + value.Ident(c.GetTable()) + " "
+	switch {
+	case err != nil:
+		return sql
+	case c.avoidsInstant: // a replica would choose INSTANT, and damage the key
+		begin += "ALGORITHM = INPLACE, "
+	case !slices.ContainsFunc(s.Stmt.Clauses, isMethod):
 		return sql
 	}
-	return "ALTER TABLE " + value.Ident(c.GetTable()) + " " + s.Clauses(s.Table, nil)
+	return begin + s.Clauses(s.Table, nil)
 }

@@ -22,7 +22,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/schema"
 	"github.com/pelorusdb/pelorus/internal/prose"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -116,7 +115,7 @@ func (r *restore) removeOnShard(
 		func(row []string) {
 			// The entries of a global index are committed apart from their rows, so the cut can
 			// have a row and lack its entry. A control node builds the indexes again.
-			if move.IsHelperTable(row[1]) || catalog.IsIndexTable(row[1]) {
+			if move.IsGeneratedTable(row[1]) || strings.HasPrefix(row[1], move.StagingTablePrefix) {
 				helpers[row[0]] = append(helpers[row[0]], row[1])
 			}
 		}); err != nil {
@@ -126,11 +125,21 @@ func (r *restore) removeOnShard(
 		if !d.BelongsOn(shard) {
 			continue
 		}
-		if err := r.removeInDatabase(ctx, t, d, helpers[d.DBName], orphans[d]); err != nil {
+		own := slices.DeleteFunc(helpers[d.DBName], func(name string) bool { return isStray(name, orphans[d]) })
+		if err := r.removeInDatabase(ctx, t, d, own, orphans[d]); err != nil {
 			return fmt.Errorf("database %s: %w", d.Name, err)
 		}
 	}
 	return nil
+}
+
+// isStray reports whether a table is named like the staging table of a materialization that the
+// restore does not remove. It then belongs to the application.
+func isStray(table string, orphans []*backupv1.Orphan) bool {
+	result, isStaging := strings.CutPrefix(table, move.StagingTablePrefix)
+	isResult := func(name string) bool { return strings.EqualFold(name, result) }
+	dropsResult := func(o *backupv1.Orphan) bool { return slices.ContainsFunc(o.GetDrop(), isResult) }
+	return isStaging && !slices.ContainsFunc(orphans, dropsResult)
 }
 
 // removeInDatabase drops some tables and the orphans of a database on the primary t.

@@ -213,6 +213,11 @@ func (j *Job) refreshTargets(ctx context.Context, w *run.Work) error {
 		if m, _, err = j.Movement(ctx); m == nil || err != nil {
 			return err
 		}
+		if err := j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
+			return j.checkStrayTablesOf(ctx, w, s, scope.furtherParts(s.Movement))
+		}); err != nil {
+			return err
+		}
 		if err := j.compareLateTables(ctx, w, false); err != nil {
 			return err
 		}
@@ -288,6 +293,9 @@ func (j *Job) settleDatabases(
 		err = run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	}
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := j.checkStrayTablesOf(limited, w, s, changed.furtherParts(m)); err != nil {
 		return nil, nil, err
 	}
 	return m, changed, j.raiseServerCounters(limited, w, m, changed.furtherParts(m))

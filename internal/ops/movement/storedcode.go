@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
@@ -16,12 +17,17 @@ import (
 
 // checkStoredCode returns an obstacle for all stored code that would not work on managed MariaDB
 // servers: a function that routineddl.Check refuses, and imported code that needs another engine.
+// On any flavor, it refuses imported code that a gateway would refuse for a reserved name.
 func checkStoredCode(
 	ctx context.Context, find PrimaryFinder, part *reshardv1.Movement, plan *objectPlan, isImport bool,
 ) error {
 	var obstacles []error
 	for _, o := range plan.Objects {
 		mode := parse.Mode{MariaDB: true, Version: parse.AnyVersion}.WithSQLMode(o.GetSqlMode())
+		if name := move.ReservedNameIn(o.GetSql(), mode); isImport && name != "" {
+			return preflight.Obstacle(stored.Describe(o), "it uses the name "+name+", which is reserved for Pelorus",
+				"create it again with another name in that place")
+		}
 		if routineddl.Check(o.GetSql(), mode) != nil {
 			obstacles = append(obstacles, preflight.Obstacle(stored.Describe(o),
 				"it has SQL SECURITY INVOKER, so MariaDB could call it with the privileges of Pelorus' own accounts",

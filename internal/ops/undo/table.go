@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/undo"
@@ -142,7 +143,9 @@ func (t *table) readTriggerNames(ctx context.Context, s *session) (names []strin
 	rows, err := s.queryText(ctx, "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = "+
 		value.String(t.database)+" AND EVENT_OBJECT_TABLE = "+value.String(t.name))
 	for _, row := range rows {
-		names = append(names, row[0])
+		if !move.IsReplaceTrigger(row[0]) {
+			names = append(names, row[0])
+		}
 	}
 	slices.Sort(names)
 	return names, err

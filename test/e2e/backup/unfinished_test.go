@@ -250,6 +250,10 @@ keyspaces:
 		f.run("movetables create shop.items --source main --tables basket,item --wait")
 		f.run("materialize create shop.cities --source main --into cities --wait --query",
 			"SELECT city, COUNT(*) AS visits FROM visit GROUP BY city")
+		// No workflow has created these, so a restore must keep them.
+		const stray = "_plr_mine _rows_of_mine "
+		f.server("main", "-", "main").query("CREATE TABLE _plr_mine (id int PRIMARY KEY)",
+			"CREATE TABLE _rows_of_mine (id int PRIMARY KEY)")
 		f.backUp("main")
 		f.backUp("shop")
 		f.outlast("shop")
@@ -265,7 +269,7 @@ keyspaces:
 		f.server("target", "-", "shop").expect("SHOW TABLES", "own")
 		f.discard("target")
 		f.restore("main", "source")
-		f.server("source", "-", "main").expect("SHOW TABLES", "visit")
+		f.server("source", "-", "main").expect("SHOW TABLES", stray+"visit")
 		f.discard("source")
 		f.destroy()
 
@@ -277,7 +281,7 @@ keyspaces:
 			{nil, "visit", "basket item items own", "3", "shop.item"},
 		} {
 			r, _ := restoreCluster(t, flavor, url, c.args...)
-			r.server("main", "-", "main").expect("SHOW TABLES", c.main)
+			r.server("main", "-", "main").expect("SHOW TABLES", stray+c.main)
 			r.server("shop", "-", "shop").expect("SHOW TABLES", c.shop)
 			r.expect("main", "SELECT COUNT(*) FROM items", c.rows)
 			r.exec(r.DB("main"), "INSERT INTO item VALUES (4, 1)")

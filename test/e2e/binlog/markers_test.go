@@ -38,6 +38,9 @@ func TestImitatedMarkers(t *testing.T) {
 			fx.inDatabase("rewritten texts", (*scratch).testRewrittenTexts)
 			fx.inDatabase("keys across databases", (*scratch).testKeyAcrossDatabases)
 			fx.inDatabase("refusals", (*scratch).testRefusedDDL)
+			fx.inDatabase("a tenant", (*scratch).testTenant)
+			fx.inDatabase("a referenced column", (*scratch).testReferencedColumn)
+			fx.inDatabase("stray tables", (*scratch).testStrayTables)
 		})
 	}
 }
@@ -140,6 +143,85 @@ func (s *scratch) testRefusedDDL() {
 		"@fails DROP TABLE IF EXISTS home, _plr_mine",
 		"@fails CREATE TRIGGER pelorus_block_mine BEFORE INSERT ON home FOR EACH ROW SET NEW.id = 1",
 		"USE `$DB:-80`", "@fails TRUNCATE t", "@fails ALTER TABLE t TRUNCATE PARTITION p0", "USE $DB")
+}
+
+// testTenant has a user of one database try all ways to a table with a reserved name.
+func (s *scratch) testTenant() {
+	const hides = "CREATE PROCEDURE hides() BEGIN " +
+		"SET @q = CONCAT('RENAME TABLE t TO _p', 'lr_mine'); PREPARE s FROM @q; EXECUTE s; END"
+	s.runScript("CREATE USER tenant", "GRANT ALL ON $DB.* TO tenant", "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+		"INSERT INTO t VALUES (1, 1)")
+	s.WaitFor("the tenant's account", func() error { return s.execAs("tenant", "SELECT * FROM t") })
+	s.runScript("@as tenant CREATE PROCEDURE plain() INSERT INTO t VALUES (2, 2)", "@as tenant CALL plain()")
+	refused := func(statement, reason string) {
+		if err := s.execAs("tenant", statement); err == nil || !strings.Contains(err.Error(), reason) {
+			s.t.Errorf("%s: got %v, want %q", statement, err, reason)
+		}
+	}
+	refused(hides, "shares a merged binlog")
+	refused("CREATE PROCEDURE hides() RENAME TABLE t TO _plr_mine", "PLR")
+	if s.Flavor == servers.MariaDB {
+		refused("BEGIN NOT ATOMIC RENAME TABLE t TO _plr_mine; END", "PLR")
+		refused("BEGIN NOT ATOMIC EXECUTE IMMEDIATE 'RENAME TABLE t TO _plr_mine'; END", "shares a merged binlog")
+	}
+
+	// The previous table of a migration is a helper table.
+	s.migrate("ALTER TABLE t DROP n")
+	var helper string
+	s.must(s.conn.QueryRowContext(s.t.Context(), "SELECT table_name FROM information_schema.tables "+
+		"WHERE table_schema = '"+s.database+"' AND table_name LIKE '%plr%old'").Scan(&helper))
+	refused("INSERT INTO "+helper+" VALUES (3, 3)", "PLR")
+	refused("DELETE FROM "+helper, "PLR")
+	refused("DROP TABLE "+helper, "PLR")
+	s.runScript("REPLACE INTO t VALUES (1)", "@compare")
+
+	// Code that a gateway has not refused must not run as the tenant either.
+	s.runScript("CREATE DEFINER = tenant PROCEDURE later() BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END")
+	s.WaitFor("the agent to block the procedure", func() error {
+		if _, err := s.send("CALL later()"); err == nil || !strings.Contains(err.Error(), "1370") {
+			return fmt.Errorf("the call gives %v", err)
+		}
+		return nil
+	})
+	// The trigger of the migration must not keep the table from the trash.
+	s.runScript("DROP TABLE t")
+	if list := s.Pelorus("trash", "list", s.database); !strings.Contains(list, "DROP TABLE") {
+		s.t.Errorf("the trash lacks the table:\n%s", list)
+	}
+}
+
+func (s *scratch) migrate(statement string) {
+	s.Pelorus("schema", "apply", s.database, "--strategy", "online", "--wait", "--sql", statement)
+}
+
+// testReferencedColumn has statements that would damage a foreign key on a replica of MySQL 8.4, if
+// it ran them instantly.
+func (s *scratch) testReferencedColumn() {
+	s.runScript("CREATE TABLE p (id INT PRIMARY KEY)", "INSERT INTO p VALUES (1)",
+		"CREATE TABLE c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES p (id))",
+		"ALTER TABLE p ADD a INT, RENAME COLUMN id TO k", "INSERT INTO c VALUES (1, 1)", "@compare")
+	s.migrate("ALTER TABLE p ADD b INT, RENAME COLUMN k TO id")
+	s.runScript("INSERT INTO c VALUES (2, 1)")
+}
+
+// testStrayTables has an administrator's dynamic SQL create tables that a move would leave behind.
+func (s *scratch) testStrayTables() {
+	dynamic := s.withDynamicSQL()
+	names := []string{"_plr_mine", "_rows_of_mine"}
+	for _, name := range names {
+		s.runScript(dynamic("CREATE TABLE " + name + " (id INT PRIMARY KEY)"))
+	}
+	var report string
+	for _, shard := range []string{"-80", "80-"} { // one of them is the home
+		out, err := s.Try("database", "move", s.database, "--to-shard", shard, "--wait")
+		report += fmt.Sprintln(out, err)
+	}
+	for _, name := range names {
+		if !strings.Contains(report, name) {
+			s.t.Errorf("the move does not name %s:\n%s", name, report)
+		}
+		s.runScript("DROP TABLE " + name)
+	}
 }
 
 // TestRequiredSettings changes a setting behind the agents' backs, and then promotes those servers.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/failpoint"
 )
@@ -62,7 +63,8 @@ func (f *fixture) addDependents() (check func()) {
 	_, _ = f.db.Exec("ALTER VSCHEMA ON child ADD VINDEX hash(t)") // it exists after the first call
 	f.exec("ALTER TABLE child ADD CONSTRAINT child_t FOREIGN KEY (t) REFERENCES t (id)")
 	const describe = "SELECT trigger_name, event_object_table, action_order, definer, sql_mode, " +
-		"character_set_client FROM information_schema.triggers WHERE trigger_schema = 'shop' UNION ALL " +
+		"character_set_client FROM information_schema.triggers WHERE trigger_schema = 'shop' AND " +
+		"LOCATE('" + move.ReplaceTriggerPrefix + "', trigger_name) = 0 UNION ALL " +
 		"SELECT constraint_name, referenced_table_name, 0, '', '', '' FROM " +
 		"information_schema.referential_constraints WHERE constraint_schema = 'shop' ORDER BY 1"
 	var before []string

@@ -208,6 +208,9 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 func (j *job) checkNoneUnmoved(ctx context.Context, m, part *reshardv1.Movement) error {
 	source := part.GetSources()[0]
 	return j.OnPrimary(ctx, source, func(_ *movement.Primary, conn *client.Conn) error {
+		if err := preflight.Report(j.CheckStrayTables(ctx, conn, source.GetDatabase())); err != nil {
+			return err
+		}
 		ofImport := &reshardv1.Movement{Kind: m.Kind, Tables: part.GetTables()}
 		names, err := movement.UnmovedTables(ctx, conn, source.GetDatabase(), ofImport)
 		if err != nil || len(names) == 0 {

@@ -219,7 +219,9 @@ func (j *job) planTables(ctx context.Context, part *reshardv1.Movement, db *move
 		if err != nil {
 			return err
 		}
-		errs := []error{preflight.CheckTables(ctx, conn, db.Name, nil), checkVSchema(db)}
+		errs := []error{
+			preflight.CheckTables(ctx, conn, db.Name, nil), j.CheckStrayTables(ctx, conn, db.Name), checkVSchema(db),
+		}
 		for _, t := range tables {
 			if move.IsHelperTable(t.Name) || catalog.IsIndexTable(t.Name) {
 				continue

@@ -257,7 +257,13 @@ func (j *job) Precheck(ctx context.Context, _ *run.Work, m *reshardv1.Movement) 
 
 // checkNoneUnmoved refuses a cutover that would leave a table behind.
 func (j *job) checkNoneUnmoved(ctx context.Context, m *reshardv1.Movement) error {
-	names, err := j.unmovedTables(ctx, m, m.GetSources()[0])
+	source := m.GetSources()[0]
+	if err := j.OnPrimary(ctx, source, func(_ *movement.Primary, conn *client.Conn) error {
+		return preflight.Report(j.CheckStrayTables(ctx, conn, source.GetDatabase()))
+	}); err != nil {
+		return err
+	}
+	names, err := j.unmovedTables(ctx, m, source)
 	if err != nil || len(names) == 0 {
 		return err
 	}

@@ -59,7 +59,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		NoThrottle: j.spec.NoThrottle, CopyFrom: j.spec.GetCopyFrom(), Priority: j.spec.Priority,
 	}
 	found := []error{j.OnPrimary(ctx, m.GetSources()[0], func(_ *movement.Primary, conn *client.Conn) error {
-		return addTables(ctx, conn, db, m)
+		return errors.Join(addTables(ctx, conn, db, m), j.CheckStrayTables(ctx, conn, db.DBName))
 	})}
 	names := movement.TableNames(m)
 	if len(names) > MaxTables {

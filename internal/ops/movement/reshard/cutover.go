@@ -94,7 +94,11 @@ func (j *job) recheckCounters(ctx context.Context, m *reshardv1.Movement) error 
 func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return j.Each(ctx, w, m.GetSources(), "check for new tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
-			others, err := movement.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+			dbName := m.GetSources()[at].GetDatabase()
+			if err := preflight.Report(j.CheckStrayTables(ctx, conn, dbName)); err != nil {
+				return err
+			}
+			others, err := movement.UnmovedTables(ctx, conn, dbName, m)
 			if err == nil && len(others) > 0 {
 				err = run.Refused("%s has new tables that have not joined %s: %s; retry when they have, or drop them",
 					p.Path(), j.ID, strings.Join(movement.DescribeObstacles(m, others), ", "))

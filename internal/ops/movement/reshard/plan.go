@@ -198,7 +198,10 @@ func (j *job) tables(ctx context.Context, p *movement.Primary, db *movement.Data
 		return nil, err
 	}
 	var out []*reshardv1.MovedTable
-	errs := []error{preflight.CheckGTIDs(ctx, conn), preflight.CheckTables(ctx, conn, db.DBName, nil)}
+	errs := []error{
+		preflight.CheckGTIDs(ctx, conn), preflight.CheckTables(ctx, conn, db.DBName, nil),
+		j.CheckStrayTables(ctx, conn, db.DBName),
+	}
 	for _, t := range list {
 		if move.IsHelperTable(t.Name) {
 			continue

@@ -59,6 +59,7 @@ func TestReshardDatabases(t *testing.T) {
 			fx := newDatabasesFixture(t, flavor)
 			fx.step("objects across databases", (*databasesFixture).keepsLinkedDatabasesTogether)
 			fx.step("cancel", (*databasesFixture).cancels)
+			fx.step("a reserved name", (*databasesFixture).refusesReservedName)
 			if flavor == servers.MariaDB {
 				fx.createSequences()
 			}
@@ -250,6 +251,25 @@ func (fx *databasesFixture) cancels() {
 	if now := fx.topology(); now != before {
 		fx.t.Errorf("the topology is\n%s\nand was\n%s", now, before)
 	}
+}
+
+// refusesReservedName gives a tenant a table that a reshard would leave behind, first before the
+// reshard and then before its cutover.
+func (fx *databasesFixture) refusesReservedName() {
+	admin, table := fx.adminOf("shop/-"), "`"+fx.high[1]+"`._plr_mine"
+	create := "CREATE TABLE " + table + " (id INT PRIMARY KEY)"
+	execOn(fx.t, admin, create)
+	fx.expect(3, createSplit+" --dry-run", "_plr_mine.*reserved")
+	execOn(fx.t, admin, "DROP TABLE "+table)
+
+	fx.expect(0, createSplit+" --wait")
+	execOn(fx.t, admin, create)
+	out, err := fx.Try("reshard", "switch-traffic", "shop.split", "--wait")
+	if err == nil || !strings.Contains(out+err.Error(), "_plr_mine") {
+		fx.t.Errorf("the cutover gives %v:\n%s", err, out)
+	}
+	execOn(fx.t, admin, "DROP TABLE "+table)
+	fx.expect(0, "reshard cancel shop.split --wait")
 }
 
 func (fx *databasesFixture) splits() {

@@ -52,6 +52,7 @@ func sourceEvents() []sourceEvent {
 			firstOnly: true},
 		{name: "exchange", columns: partitioned, recopies: true, statements: []string{
 			"CREATE TABLE _plr_@ " + plainColumns, "ALTER TABLE @ EXCHANGE PARTITION p0 WITH TABLE _plr_@",
+			"DROP TABLE _plr_@",
 		}},
 		{name: "alter", statements: []string{"ALTER TABLE @ ADD w INT DEFAULT 7", "UPDATE @ SET w = id"}},
 		{name: "new_key", recopies: true, statements: []string{
@@ -283,7 +284,7 @@ func TestMoveTablesOutlivesEvents(t *testing.T) {
 			fx.exec(itemDDL)
 			fill(t, fx.db, 5000)
 			fx.addEventTables("f_", "r_")
-			fx.runOn(fx.sources, "", "CREATE TABLE _plr_helper (a INT)")
+			fx.runOn(fx.sources, "", "CREATE TABLE _plr_trial_0123456789ab (a INT)")
 			fx.runOn(fx.targets, "", "CREATE TABLE taken (a INT)", "INSERT INTO taken VALUES (1)")
 			load := startModel(t, fx.db, 5000)
 			fx.do("create --source=src --all-tables --no-throttle --wait")
@@ -347,7 +348,7 @@ func TestMergeOutlivesEvents(t *testing.T) {
 			fx.Pelorus("schema", "apply", "shop", "--sql", "ALTER TABLE f_alter ADD early INT")
 			fx.sources = []*sql.DB{fx.adminOf("shop/-80"), fx.adminOf("shop/80-")}
 			fx.targets = []*sql.DB{fx.adminOf("shop/-")}
-			fx.runOn(fx.sources, "", "CREATE TABLE _plr_helper (a INT)")
+			fx.runOn(fx.sources, "", "CREATE TABLE _plr_trial_0123456789ab (a INT)")
 			load := startModel(t, fx.db, 5000)
 			fx.do("create --source-shards=-80,80- --target-shards=- --no-throttle --wait")
 			fx.do("verify --wait")
