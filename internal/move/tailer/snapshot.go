@@ -19,8 +19,8 @@ const (
 	// reads. It is small because the server admits no commit meanwhile.
 	scanPageEvents = 100
 	// settlePeriod is how long no commit may be seen waiting for an ACK before the commits that
-	// precede a checkpoint count as visible. Apart from that wait, the server only takes two mutexes
-	// between logging a transaction and committing it.
+	// precede a checkpoint count as visible. Apart from that wait, the server only takes two
+	// mutexes between logging a transaction and committing it.
 	settlePeriod = 100 * time.Millisecond
 	// exactPositionTimeout bounds the wait for an exact position. An idle server writes its
 	// checkpoint within innodb_flush_log_at_timeout, which is one second by default.
@@ -65,7 +65,9 @@ func (f *fileStart) hasCheckpoint() bool { return f.name != "" && f.oldestUnfini
 
 // isExact reports whether a snapshot that began after f was read sees all transactions before at.
 func (f *fileStart) isExact(at event.Coordinates) bool {
-	return at.File == f.name && f.hasCheckpoint() && (at.Offset > f.scanned || !f.hasPending)
+	earlierFilesAreCommitted := at.File == f.name && f.hasCheckpoint()
+	isEndOfCommit := at.Offset > f.scanned
+	return earlierFilesAreCommitted && (isEndOfCommit || !f.hasPending)
 }
 
 // NewSnapshots returns a Snapshots that uses conn, which must not be in a transaction.
@@ -82,7 +84,8 @@ func (s *Snapshots) Begin(ctx context.Context) (at event.Coordinates, _ error) {
 		}
 		if time.Since(began) > exactPositionTimeout {
 			return false, fmt.Errorf("find the binlog position of a snapshot: commits from before the rotation to "+
-				"%s have not finished in %s; check that a semi-sync replica is connected", at.File, exactPositionTimeout)
+				"%s have not finished in %s; check that a semi-sync replica is connected",
+				at.File, exactPositionTimeout)
 		}
 		return false, nil
 	})

@@ -286,7 +286,8 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 			f.Close()
 
 			before = questions.Load()
-			if _, err := s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn)); err != nil || questions.Load() != before {
+			_, err := s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn))
+			if err != nil || questions.Load() != before {
 				t.Errorf("asked the replicas again about a confirmed commit (error %v)", err)
 			}
 			s.run(s.fl.Unfence()...)
