@@ -43,6 +43,8 @@ type accountState struct {
 	password             *accounts.LastPassword
 	desired              atomic.Pointer[accounts.Desired]
 	problem, fingerprint atomic.Pointer[string]
+	// blockedCode is the last result of accounts.Manager.BlockedCode.
+	blockedCode atomic.Pointer[string]
 	// granted is the last result of accounts.Manager.GrantedOperations.
 	granted atomic.Pointer[[]uint64]
 }
@@ -170,6 +172,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 		pass, cancel := context.WithTimeout(ctx, accountsTimeout)
 		more, err := m.Sync(pass, rp.Flavor(), d)
 		a.accounts.granted.Store(new(m.GrantedOperations()))
+		a.accounts.blockedCode.Store(m.BlockedCode())
 		if err == nil && d.Users != nil && blocked {
 			err = m.Unblock(pass)
 		}
@@ -218,6 +221,7 @@ func (a *Agent) recordAccountsResult(err error, failures int) int {
 func (a *Agent) reportAccounts(s *tabletv1.FullStatus) {
 	s.AccountsError = cmp.Or(a.accounts.problem.Load(), new(""))
 	s.CredentialsFingerprint = cmp.Or(a.accounts.fingerprint.Load(), new(""))
+	s.BlockedCode = a.accounts.blockedCode.Load()
 }
 
 // accountWait limits the wait for accountsLoop to create the account of a new user.

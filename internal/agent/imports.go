@@ -138,7 +138,7 @@ func (s sourceService) GetFullStatus(
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: status}), nil
 }
 
-// ExecuteSql runs a statement with the import's account.
+// ExecuteSql runs a statement in a session of external.Dial.
 func (s sourceService) ExecuteSql(
 	ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
 ) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
@@ -195,11 +195,12 @@ func (s sourceService) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
 ) (out *connect.Response[tabletv1.ApplyObjectsResponse], err error) {
 	err = s.onSource(req.Header(), func(db *dba.DB) error {
-		account, err := db.Query(ctx, "SELECT CURRENT_USER()")
+		rec, err := external.ImportOfCall(req.Header())
 		if err != nil {
-			return executeError(err)
+			return err
 		}
-		out, err = s.agent.applyObjects(ctx, objects.Database{DB: db, OwnAccount: account.Text(0, 0)}, req)
+		source := &objects.Source{Import: rec, Topo: s.agent.topo, Holder: s.agent.creds.Stream}
+		out, err = s.agent.applyObjects(ctx, objects.Database{DB: db, Source: source}, req)
 		return err
 	})
 	return out, err

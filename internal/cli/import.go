@@ -151,7 +151,7 @@ func (a *app) importCreate() *cobra.Command {
 	var opts operationFlags
 	var keyspace string
 	var vschemaFiles []string
-	var skipUsers, replaceDefiners, trustAccounts, earlyIndexes, noThrottle bool
+	var skipUsers, replaceDefiners, earlyIndexes, noThrottle bool
 	cmd := &cobra.Command{
 		Use:   "create NAME --source URL --password-file FILE --keyspace KEYSPACE",
 		Short: "Check a server, and start copying its databases into a keyspace",
@@ -176,7 +176,7 @@ func (a *app) importCreate() *cobra.Command {
 			req := &controlv1.CreateImportRequest{
 				Id: new(keyspace + "." + strings.TrimPrefix(args[0], keyspace+".")), Source: login, Vschemas: vschemas,
 				DryRun: &opts.dryRun, By: new(currentUser()), SkipUsers: &skipUsers, ReplaceDefiners: &replaceDefiners,
-				EarlyIndexes: &earlyIndexes, NoThrottle: &noThrottle, TrustSourceAccounts: &trustAccounts,
+				EarlyIndexes: &earlyIndexes, NoThrottle: &noThrottle,
 			}
 			res, err := call(cmd.Context(), a, a.control().Imports.CreateImport, req)
 			if err != nil {
@@ -194,9 +194,7 @@ func (a *app) importCreate() *cobra.Command {
 		"[DATABASE=]FILE with a vschema, to copy tables straight to their shards; can be repeated")
 	flags.BoolVar(&skipUsers, "skip-users", false, "do not copy the source's users")
 	flags.BoolVar(&replaceDefiners, "replace-definers", false,
-		"let the account become the definer of the source's triggers and events, if it may not name theirs")
-	flags.BoolVar(&trustAccounts, "trust-source-accounts", false,
-		"on MariaDB, accept that the source's accounts that may change routines can run code as the import's")
+		"let substitute accounts become the definers of the source's triggers and events, if necessary")
 	flags.BoolVar(&earlyIndexes, "early-indexes", false,
 		"maintain secondary indexes during the copy instead of building them afterward")
 	flags.BoolVar(&noThrottle, "no-throttle", false, "disable throttling (the copy may slow down the source)")

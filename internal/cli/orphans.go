@@ -19,9 +19,9 @@ func (a *app) workflowDoctor() *cobra.Command {
 		Example: "  pelorus workflow doctor --fix",
 		Args:    noArgs,
 		Long: "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the " +
-			"topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if " +
-			"any orphan remains or a shard could not\nbe checked. Tables kept with --keep-data are listed but do not " +
-			"count as orphans.",
+			"topology, the servers of every shard and the sources of\nfinished imports, and shows how to remove " +
+			"each orphan. The exit code is 1 if any\norphan remains or a shard could not be checked. Tables kept " +
+			"with --keep-data are\nlisted but do not count as orphans.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Reshards.FindOrphans,
 				&controlv1.FindOrphansRequest{Remove: &fix})

@@ -20,35 +20,46 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// ForwardingPrefix starts the name of every forwarding account. Write blocks ignore the variable
-// that exempts a session if its account starts with flavor.UserAccountPrefix.
+// ForwardingPrefix starts the name of every forwarding account, and of the other temporary accounts
+// that an import has on its source.
 const ForwardingPrefix = flavor.UserAccountPrefix + "src_"
 
-// ErrNoAccount means that a gateway could not create a forwarding account.
-var ErrNoAccount = errors.New("the import's account cannot create one for the user")
+// ErrNoAccount means that the source has refused to create an account.
+var ErrNoAccount = errors.New("the import's account cannot create another account")
 
-// Account is a forwarding account: the account on a source with which gateways run the statements
-// of one user. Its name is a hash of its grants, so it never changes, and other grants need another
-// account.
+// Account is an account that Pelorus creates on a source.
 type Account struct {
-	Name string
-	// Grants has only imported databases and their tables.
+	Name   string
 	Grants grant.Set
+	// optional lists global privileges, which the account gets if the import's account has them.
+	optional []string
 }
 
-// AccountFor returns the forwarding account of a user who has the given grants in the cluster.
+// AccountFor returns the forwarding account of a user who has the given grants in the cluster: the
+// account with which gateways run that user's statements. Its name is a hash of its grants, so it
+// never changes, and other grants need another account.
 func AccountFor(rec *topov1.Import, user string, grants grant.Set) Account {
+	given := withoutDefining(inImported(rec, grants), rec.GetSource().GetFlavor() == "mariadb")
+	return Account{Name: AccountPrefix(rec.GetWorkflow()) + digestOfGrants(user, given), Grants: given}
+}
+
+// inImported returns what the account of a user with these grants has on a shard, in the imported
+// databases.
+func inImported(rec *topov1.Import, grants grant.Set) grant.Set {
 	onShard := privilege.ForUser(grant.Name{}, grants, 0, "", nil)
 	given := grant.Set{}
 	for _, database := range rec.GetDatabases().GetList() {
 		maps.Copy(given, onShard.In(database))
 	}
-	given = withoutDefining(given, rec.GetSource().GetFlavor() == "mariadb")
+	return given
+}
+
+func digestOfGrants(user string, grants grant.Set) string {
 	identity := fmt.Sprintf("%q", user)
-	for _, o := range given.Objects() {
-		identity += fmt.Sprintf(";%q.%q=%s", o.Database, o.Table, given[o])
+	for _, o := range grants.Objects() {
+		identity += fmt.Sprintf(";%q.%q=%s", o.Database, o.Table, grants[o])
 	}
-	return Account{Name: AccountPrefix(rec.GetWorkflow()) + digest(identity)[:13], Grants: given}
+	return digest(identity)[:13]
 }
 
 // withoutDefining removes the privileges with which a procedure could make the account the definer
@@ -84,10 +95,10 @@ func withoutDefining(grants grant.Set, mariaDB bool) grant.Set {
 	return kept
 }
 
-// AccountPrefix returns the start of the names of one import's forwarding accounts.
+// AccountPrefix returns the start of the names of one import's temporary accounts.
 func AccountPrefix(workflow string) string { return ForwardingPrefix + digest(workflow)[:8] + "_" }
 
-// IsForwardingAccount reports whether user is the name of a forwarding account of any import.
+// IsForwardingAccount reports whether user is the name of a temporary account of any import.
 func IsForwardingAccount(user string) bool { return strings.HasPrefix(user, ForwardingPrefix) }
 
 func digest(text string) string {
@@ -95,7 +106,7 @@ func digest(text string) string {
 	return strings.ToLower(base32.StdEncoding.EncodeToString(sum[:]))
 }
 
-// AsAccount turns a result of Config into the login of a forwarding account. The password derives
+// AsAccount turns a result of Config into the login of an Account. The password derives
 // from that of the import's account, so it is stored nowhere, and it is available to exactly those
 // who could log in with more privileges anyway.
 func AsAccount(login client.Config, name string) client.Config {
@@ -116,7 +127,7 @@ func (a Account) Create(ctx context.Context, login client.Config) error {
 	}
 	defer conn.Close()
 	err = a.create(ctx, conn, login)
-	if errno.Of(err) != 0 && !errno.IsTransient(err) {
+	if isRefusal(err) {
 		// Only the number is kept, because a server's message can quote the password.
 		return fmt.Errorf("%w (error %d); it needs CREATE USER, and GRANT OPTION on the databases",
 			ErrNoAccount, errno.Of(err))
@@ -156,10 +167,22 @@ func (a Account) create(ctx context.Context, conn *client.Conn, login client.Con
 			return err
 		}
 	}
+	for _, name := range a.optional {
+		// An older server does not know every name.
+		if _, err := conn.Exec(ctx, "GRANT "+name+" ON *.* TO "+account); err != nil && !isRefusal(err) {
+			return err
+		}
+	}
 	password := value.String(AsAccount(login, a.Name).Password)
 	_, err = conn.Exec(ctx, "ALTER USER "+account+" IDENTIFIED BY "+password+" ACCOUNT UNLOCK")
 	return err
 }
+
+func isRefusal(err error) bool { return errno.Of(err) != 0 && !errno.IsTransient(err) }
+
+// LacksAccount reports whether a login to an Account has failed because that is missing or
+// incomplete, or has an earlier password.
+func LacksAccount(err error) bool { return errno.IsAccountLocked(err) || errno.IsLoginDenied(err) }
 
 // accountSettings has what the statements on accounts depend on.
 type accountSettings struct {
@@ -198,23 +221,27 @@ func (s accountSettings) objectSQL(o grant.Object) string {
 	return value.Ident(o.Database) + ".*"
 }
 
-// DropAccounts drops the forwarding accounts of an import, and writes nothing if there are none.
+// ListAccounts returns the temporary accounts of an import, as DROP USER names them. conn has the
+// import's account.
+func ListAccounts(ctx context.Context, conn *client.Conn, workflow string) (accounts []string, _ error) {
+	query := "SELECT user, host FROM mysql.user WHERE " + flavor.HasPrefixSQL("user", AccountPrefix(workflow)) +
+		" LIMIT 18446744073709551615"
+	err := conn.EachRow(ctx, query, func(row []string) {
+		accounts = append(accounts, value.String(row[0])+"@"+value.String(row[1]))
+	})
+	return accounts, err
+}
+
+// DropAccounts drops the temporary accounts of an import, and writes nothing if there are none.
 // conn has the import's account. kept describes each account that the server will not drop.
 func DropAccounts(ctx context.Context, conn *client.Conn, workflow string) (kept []string, _ error) {
 	server, err := readAccountSettings(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
-	isRefusal := func(err error) bool { return errno.Of(err) != 0 && !errno.IsTransient(err) }
-	var accounts []string
-	prefix := AccountPrefix(workflow)
-	query := "SELECT user, host FROM mysql.user WHERE " + flavor.HasPrefixSQL("user", prefix) +
-		" LIMIT 18446744073709551615"
-	err = conn.EachRow(ctx, query, func(row []string) {
-		accounts = append(accounts, value.String(row[0])+"@"+value.String(row[1]))
-	})
+	accounts, err := ListAccounts(ctx, conn, workflow)
 	if isRefusal(err) {
-		return []string{fmt.Sprintf("any account whose name starts with %s (%v)", prefix, err)}, nil
+		return []string{fmt.Sprintf("any account whose name starts with %s (%v)", AccountPrefix(workflow), err)}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -233,14 +260,10 @@ func DropAccounts(ctx context.Context, conn *client.Conn, workflow string) (kept
 	return kept, nil
 }
 
-// KillForwarded ends a session of a forwarding account. It logs in to that account, because the
-// import's may lack the privilege to kill the sessions of others. holder is as for Password.
-func KillForwarded(ctx context.Context, s *topov1.ExternalServer, holder credentials.Login, user, id string) error {
-	login, err := Config(s, holder)
-	if err != nil {
-		return err
-	}
-	conn, err := client.DialReserved(ctx, AsAccount(login, user))
+// KillAs ends a session of a forwarding account or of the import's account. It logs in to that
+// account, because the others may lack the privilege to kill it. holder is as for Password.
+func KillAs(ctx context.Context, s *topov1.ExternalServer, holder credentials.Login, user, id string) error {
+	conn, err := DialAs(ctx, s, holder, user, client.Config{})
 	if err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func Mark(mariaDB bool) string {
 const MarkLocale = 80
 
 // SessionSQL returns the statements that follow the login of an agent or a control node. The
-// gateways have the same account, so only a variable can exempt the session from write blocks.
+// gateways can have the same account, so a write block exempts only a session with the variable.
 func SessionSQL(s *topov1.ExternalServer) []string {
 	mark := "SESSION lc_time_names = 'en_ZW'" // unlike an application, they need not keep the server's
 	if s.GetFlavor() == "mariadb" {
@@ -123,14 +123,32 @@ func SessionSQL(s *topov1.ExternalServer) []string {
 	return []string{move.BypassWriteBlockSQL + ", " + mark}
 }
 
-// Dial opens a session for an agent or a control node. options supplies all but the address, the
-// account and the TLS settings.
+// Dial opens a session for an agent or a control node, with the worker account if the source has
+// one. options supplies all but the address, the account and the TLS settings.
 func Dial(
 	ctx context.Context, s *topov1.ExternalServer, holder credentials.Login, options client.Config,
+) (*client.Conn, error) {
+	return DialAs(ctx, s, holder, SessionUser(s), options)
+}
+
+// DialImporter is like Dial with the import's own account. The session is for accounts, settings
+// and positions. It must open no table or view of an application; see WorkerAccount.
+func DialImporter(
+	ctx context.Context, s *topov1.ExternalServer, holder credentials.Login, options client.Config,
+) (*client.Conn, error) {
+	return DialAs(ctx, s, holder, s.GetUser(), options)
+}
+
+// DialAs is like Dial with the import's account or an Account, given by its user name.
+func DialAs(
+	ctx context.Context, s *topov1.ExternalServer, holder credentials.Login, user string, options client.Config,
 ) (*client.Conn, error) {
 	login, err := Config(s, holder)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", Addr(s), err)
+	}
+	if user != login.User {
+		login = AsAccount(login, user)
 	}
 	options.Addr = login.Addr
 	options.User = login.User

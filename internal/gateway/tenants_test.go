@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
@@ -29,6 +30,8 @@ func TestTenants(t *testing.T) {
 		t.Run("errors", b.errorsHideDatabases)
 		t.Run("stored code", b.codeOfTenants)
 		t.Run("older code", b.olderCodeOfTenants)
+		t.Run("takeover", b.takeoverOfCode)
+		t.Run("dropped code", b.droppedCodeOfTenants)
 		t.Run("routines", b.routinesOfTenants)
 		t.Run("described view", b.viewLeavesOtherSchemasAlone)
 		t.Run("memory", b.memoryOfTenants)
@@ -113,6 +116,8 @@ func (b *fixture) errorsHideDatabases(t *testing.T) {
 
 func (b *fixture) codeOfTenants(t *testing.T) {
 	const dynamic = "BEGIN PREPARE s FROM @q; EXECUTE s; END"
+	// That user may call procedures in mine and write a sharded database; see takeoverOfCode.
+	mustExec(t, b.dial(t, "mine"), "DROP USER IF EXISTS prober")
 	b.newUser(t, "small", "ALL ON mine.*", "SELECT ON wide.*")
 	small := b.login(t, "small", "mine")
 	runOrRefuse(t, small, `CREATE PROCEDURE dyn() SQL SECURITY INVOKER `+dynamic+`
@@ -184,6 +189,70 @@ func (b *fixture) olderCodeOfTenants(t *testing.T) {
 	if _, err := admin.Exec(t.Context(), "SELECT id FROM near.in_place"+move.NoView); err == nil {
 		t.Error("a view has accepted move.NoView")
 	}
+}
+
+// takeoverOfCode checks that no statement brings dynamic SQL under the account of a user who may
+// write a sharded database. The agents would notice that only seconds later.
+func (b *fixture) takeoverOfCode(t *testing.T) {
+	const dynamic = "BEGIN PREPARE s FROM 'DO 1'; EXECUTE s; END"
+	b.newUser(t, "taker", "ALL ON afar.*", "INSERT ON vast.*")
+	b.newUser(t, "helper", "ALL ON afar.*")
+	runOrRefuse(t, b.login(t, "helper", "afar"), `CREATE EVENT bait ON SCHEDULE EVERY 1 DAY DISABLE DO `+dynamic+`
+		CREATE PROCEDURE lure() SQL SECURITY INVOKER `+dynamic+` => may also write a sharded database
+		CREATE PROCEDURE afar.lure() COMMENT 'x' NOT DETERMINISTIC SQL SECURITY INVOKER `+dynamic+` => may also write
+		CREATE PROCEDURE lure() SQL SECURITY INVOKER ALTER EVENT bait ENABLE => may also write
+		CREATE PROCEDURE plain() SQL SECURITY INVOKER DO 1
+		CREATE PROCEDURE lure() `+dynamic+`
+		ALTER PROCEDURE lure SQL SECURITY INVOKER => may also write
+		ALTER PROCEDURE lure COMMENT 'harmless'
+		ALTER EVENT bait COMMENT 'harmless'`)
+	taker := b.login(t, "taker", "afar")
+	runOrRefuse(t, taker, `CREATE EVENT own ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1
+		ALTER EVENT bait ENABLE => another user may put dynamic SQL
+		ALTER EVENT own COMMENT 'x' => another user may put dynamic SQL
+		ALTER EVENT own COMMENT 'x' DO DO 2
+		ALTER EVENT own DO `+dynamic+` => sharded database vast
+		ALTER PROCEDURE lure SQL SECURITY INVOKER => may also write
+		CREATE PROCEDURE grab() ALTER EVENT bait ENABLE => ALTER EVENT in stored code
+		CREATE PROCEDURE grab() ALTER DEFINER = CURRENT_USER() EVENT bait ENABLE => ALTER EVENT in stored code`)
+	if taker.IsMariaDB() {
+		runOrRefuse(t, taker, `BEGIN NOT ATOMIC ALTER EVENT bait ENABLE; END => ALTER EVENT in stored code
+			SET STATEMENT max_statement_time = 9 FOR ALTER EVENT bait ENABLE => PLR`)
+	}
+	mustExec(t, b.dial(t, "afar"), "REVOKE ALL ON afar.* FROM helper")
+	runOrRefuse(t, taker, `ALTER EVENT bait ENABLE => the event has dynamic SQL
+		ALTER DEFINER = CURRENT_USER EVENT afar.BAIT RENAME TO other => the event has dynamic SQL
+		ALTER EVENT missing DISABLE => 1539
+		ALTER EVENT own DISABLE`)
+}
+
+// droppedCodeOfTenants checks that a GRANT ends a procedure that has outlived its definition, and
+// no idle session.
+func (b *fixture) droppedCodeOfTenants(t *testing.T) {
+	// The database must have no dynamic SQL that the user could still call.
+	b.newUser(t, "lurker", "ALL ON afar.*")
+	idle, running := b.login(t, "lurker", "afar"), b.login(t, "lurker", "afar")
+	admin := b.dial(t, "afar")
+	mustExec(t, idle, "CREATE PROCEDURE lurk() BEGIN INSERT INTO t VALUES (77); COMMIT; DO SLEEP(60); "+
+		"PREPARE s FROM 'DO 1'; EXECUTE s; END")
+	ended := make(chan error, 1)
+	go func() {
+		_, err := running.Exec(t.Context(), "CALL lurk()")
+		ended <- err
+	}()
+	err := retry.Poll(t.Context(), 20*time.Millisecond, func() (bool, error) {
+		_, rows, err := admin.QueryAll(t.Context(), "SELECT 1 FROM t WHERE id = 77")
+		return len(rows) > 0 || len(ended) > 0, err
+	})
+	if err != nil || len(ended) > 0 {
+		t.Fatalf("the procedure is not running: %v", err)
+	}
+	runOrRefuse(t, idle, "DROP PROCEDURE lurk\nBEGIN\nINSERT INTO t VALUES (78)")
+	mustExec(t, admin, "GRANT INSERT ON vast.* TO lurker")
+	if err := <-ended; err == nil {
+		t.Error("the dropped procedure has run its dynamic SQL after the GRANT")
+	}
+	runOrRefuse(t, idle, "SELECT * FROM t\nCOMMIT")
 }
 
 // routinesOfTenants checks that on MariaDB a routine changes only through a gateway's own

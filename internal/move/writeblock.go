@@ -18,7 +18,8 @@ import (
 const WriteBlockPrefix = infoschema.WriteBlockPrefix
 
 // BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions
-// that were prepared before the block. It has no effect for the account of a gateway user.
+// that were prepared before the block. It has no effect for the account of a gateway user,
+// and on the source of an import it has one only for the account of the streams.
 const BypassWriteBlockSQL = "SET @_pelorus_bypass = 1"
 
 // blockedEvents lists the operations that a write block rejects, with the suffix of each trigger
@@ -75,14 +76,28 @@ func NamedWriteBlockSQL(name, database, table string, exemptUsers []string) []st
 	for i, n := range exemptUsers {
 		names[i] = value.String(n)
 	}
+	isBlocked := "(@_pelorus_bypass IS NULL OR " + flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix) +
+		") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN (" + strings.Join(names, ", ") + ")"
+	return writeBlockSQL(name, database, table, isBlocked)
+}
+
+// BlockSourceWritesSQL is BlockWritesSQL for the source of an import, whose own users can set any
+// variable. It exempts only the sessions of streamUser that have run BypassWriteBlockSQL.
+func BlockSourceWritesSQL(database, table, streamUser string) []string {
+	// A user name can contain @, but a host cannot.
+	const user = "LEFT(USER(), CHAR_LENGTH(USER()) - LOCATE('@', REVERSE(USER())))"
+	isBlocked := "@_pelorus_bypass IS NULL OR CAST(" + user + " AS BINARY) <> " + value.String(streamUser)
+	return writeBlockSQL(writeBlockName(table), database, table, isBlocked)
+}
+
+// writeBlockSQL creates triggers that reject a write if the SQL condition isBlocked is true.
+func writeBlockSQL(name, database, table, isBlocked string) []string {
 	var out []string
 	for _, e := range blockedEvents {
 		out = append(out, "CREATE TRIGGER "+value.Ident(database)+"."+value.Ident(name+"_"+e.letter)+
 			" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
-			" FOR EACH ROW IF (@_pelorus_bypass IS NULL OR "+flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix)+
-			") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
-			strings.Join(names, ", ")+
-			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+strconv.Itoa(errno.ReadOnlyMode)+
+			" FOR EACH ROW IF "+isBlocked+
+			" THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+strconv.Itoa(errno.ReadOnlyMode)+
 			", MESSAGE_TEXT = 'The table is read-only here: its "+
 			"rows are being moved'; END IF")
 	}

@@ -3,8 +3,11 @@ package privilege
 import (
 	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -57,4 +60,52 @@ func SharesKeyspace(grants grant.Set, cluster *vschema.Cluster, keyspace string)
 	return slices.ContainsFunc(cluster.Databases(), func(db *vschema.Database) bool {
 		return db.Keyspace == keyspace && !grants.On(db.Name, "").Has(grant.Drop)
 	})
+}
+
+// DynamicSQLThreat is UnsafeTarget for the dynamic SQL of code in the database own. It returns the
+// first result for any of databases that shares its servers.
+func DynamicSQLThreat(grants grant.Set, own *vschema.Database, databases []*vschema.Database) string {
+	if own.ShardLocal(vschema.Routines) {
+		return ""
+	}
+	for _, target := range databases {
+		// Code runs on the home, so it is complete for a database that has all its rows there.
+		isLocal := target == own && own.AllAtHome() && !own.HasCopies
+		if isLocal || target.Keyspace != own.Keyspace {
+			continue
+		}
+		if what := UnsafeTarget(grants, target); what != "" {
+			return what
+		}
+	}
+	return ""
+}
+
+// HasDynamicSQL reports whether stored code can run statements that are not in its text. Besides
+// EXECUTE that is true of ALTER EVENT, which makes the code's account the definer of any event.
+func HasDynamicSQL(code parse.Cursor) bool { return code.Has("EXECUTE") || AltersEvent(code) }
+
+// AltersEvent reports whether code contains an ALTER EVENT statement.
+func AltersEvent(code parse.Cursor) bool {
+	for i := range code {
+		rest := code[i:]
+		if rest.Accept("ALTER", "DEFINER") {
+			rest.Until("EVENT", ";")
+		} else if !rest.Accept("ALTER") {
+			continue
+		}
+		if rest.Is("EVENT") {
+			return true
+		}
+	}
+	return false
+}
+
+// DefinitionHasDynamicSQL is HasDynamicSQL for the result of SHOW CREATE on a server of the given
+// version. A text that cannot be read counts as dynamic.
+func DefinitionHasDynamicSQL(definition, sqlMode, serverVersion string) bool {
+	text, mode := []byte(definition), ddl.ModeOf(sqlMode, serverVersion)
+	// The lexer does not know the quotes of the mode MSSQL.
+	isReadable := len(text) > 0 && !strings.Contains(sqlMode, "MSSQL") && parse.Tokenizes(text, mode)
+	return !isReadable || HasDynamicSQL(parse.Lexemes(text, mode))
 }

@@ -90,6 +90,8 @@ type Manager struct {
 	exposed       []exposure
 	restrictedFor *Desired
 	isDynamic     map[program]bool
+	// signatures has those of exposed by name, as of the last endRunningCode. It is nil before.
+	signatures map[string]string
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time

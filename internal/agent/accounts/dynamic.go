@@ -16,9 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/privilege"
-	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -141,17 +139,36 @@ func (e exposure) threatOf(p program, own *vschema.Database) string {
 	if !runsAsAccount || own.ShardLocal(vschema.Routines) || own.ShardLocalRoutine(p.kind, p.name) {
 		return ""
 	}
-	for _, target := range e.targets {
-		// Code runs on the home, so it is complete for a database that has all its rows there.
-		isLocal := target == own && own.AllAtHome() && !own.HasCopies
-		if !isLocal {
-			return privilege.UnsafeTarget(e.userGrants, target)
-		}
-	}
-	if e.sharesBinlog {
+	threat := privilege.DynamicSQLThreat(e.userGrants, own, e.targets)
+	if threat == "" && e.sharesBinlog {
 		return "the merged binlog of keyspace " + e.keyspace
 	}
-	return ""
+	return threat
+}
+
+// maxReported limits the lines of BlockedCode.
+const maxReported = 10
+
+// BlockedCode returns the value of FullStatus.blocked_code, or nil if the Manager has not looked
+// for dynamic SQL yet.
+func (m *Manager) BlockedCode() *string {
+	if m.restricted == nil {
+		return nil
+	}
+	var lines []string
+	for account, ofAccount := range m.restricted {
+		for dbName, r := range ofAccount {
+			for _, p := range r.blocked {
+				line := fmt.Sprintf("%s %q cannot run as %s", p.kind, dbName+"."+p.name, account)
+				if p.kind == stored.Event {
+					line += ", nor can that account's other events in the database"
+				}
+				lines = append(lines, line)
+			}
+		}
+	}
+	slices.Sort(lines) // events come first, because no client sees them fail
+	return new(strings.Join(lines[:min(len(lines), maxReported)], "\n"))
 }
 
 // syncRestrictions finds the restrictions of all accounts, and schedules the comparison of those
@@ -165,6 +182,11 @@ func (m *Manager) syncRestrictions(ctx context.Context) error {
 		err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error { return m.findRestrictions(ctx, c, found) })
 		if err != nil {
 			return fmt.Errorf("find the stored code with dynamic SQL: %w", err)
+		}
+	}
+	if m.desired.VSchemas != nil {
+		if err := m.endRunningCode(ctx); err != nil {
+			return err
 		}
 	}
 	for name, a := range m.users {
@@ -252,8 +274,9 @@ func addAllowedRoutines(ctx context.Context, c *dba.Conn, found map[string]restr
 	return nil
 }
 
-// readSuspects lists the programs whose text has the word EXECUTE anywhere. Functions and triggers
-// are left out, because servers run no dynamic SQL in them, nor in the procedures that they call.
+// readSuspects lists the programs whose text has the words that privilege.HasDynamicSQL looks for.
+// Functions and triggers are left out, because servers run no dynamic SQL in them, nor in the
+// procedures that they call.
 func readSuspects(ctx context.Context, c *dba.Conn) (list []program, _ error) {
 	for _, query := range []string{
 		"SELECT ROUTINE_TYPE, ROUTINE_SCHEMA, ROUTINE_NAME, IF(SECURITY_TYPE = 'INVOKER', '', DEFINER), " +
@@ -263,7 +286,7 @@ func readSuspects(ctx context.Context, c *dba.Conn) (list []program, _ error) {
 		"SELECT 'EVENT', EVENT_SCHEMA, EVENT_NAME, DEFINER, LAST_ALTERED, SHA2(EVENT_DEFINITION, 256) " +
 			"FROM information_schema.EVENTS WHERE UPPER(EVENT_DEFINITION)",
 	} {
-		err := c.EachRow(ctx, query+" LIKE '%EXECUTE%' ORDER BY 1, 2, 3", func(f []string) {
+		err := c.EachRow(ctx, query+" REGEXP '(?s)EXECUTE|ALTER.*EVENT' ORDER BY 1, 2, 3", func(f []string) {
 			list = append(list, program{kind: f[0], dbName: f[1], name: f[2], definer: f[3], version: f[4] + f[5]})
 		})
 		if err != nil {
@@ -284,9 +307,6 @@ func hasDynamicSQL(ctx context.Context, c *dba.Conn, p program) (bool, error) {
 		return true, nil
 	}
 	row := r.Map(0)
-	text := []byte(cmp.Or(row["Create Event"], r.Text(0, 2)))
-	mode := ddl.ModeOf(row["sql_mode"], c.Version())
-	// The lexer does not know the quotes of the mode MSSQL.
-	isReadable := len(text) > 0 && !strings.Contains(row["sql_mode"], "MSSQL") && parse.Tokenizes(text, mode)
-	return !isReadable || parse.Lexemes(text, mode).Has("EXECUTE"), nil
+	text := cmp.Or(row["Create Event"], r.Text(0, 2))
+	return privilege.DefinitionHasDynamicSQL(text, row["sql_mode"], c.Version()), nil
 }

@@ -155,6 +155,10 @@ func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found au
 	}
 	if err = m.checkLogin(ctx, a, found); errno.IsLoginDenied(err) || errors.Is(err, errOtherPassword) {
 		ch.setPassword, ch.disconnect, err = true, a.retired || found.overwritten(), nil
+		// The grants have changed while the agent was down, so it cannot tell whether they expose
+		// the account for the first time.
+		isNewToAgent := r == nil && len(ch.statements) > 0
+		ch.stopsCode = ch.stopsCode || isNewToAgent && m.signatures[a.User] != ""
 	}
 	return ch, err
 }

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -18,7 +17,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
@@ -188,7 +186,7 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 		}
 		// Replicas may be serving reads of a view, and an insert opens the sequences of its table.
 		if o.GetKind() == stored.View || stored.IsSequence(o) {
-			return w.asDefiner(o, func(o *stored.Object) error {
+			return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
 				return w.run(ctx, o, "CREATE OR REPLACE"+string(o.GetSql()[len("CREATE"):]))
 			})
 		}
@@ -200,26 +198,12 @@ func (w *writer) replace(ctx context.Context, o *stored.Object) error {
 }
 
 func (w *writer) create(ctx context.Context, o *stored.Object) error {
-	return w.asDefiner(o, func(o *stored.Object) error { return w.run(ctx, o, string(o.GetSql())) })
-}
-
-// asDefiner calls write with o, or with a copy that has the definer Database.OwnAccount.
-func (w *writer) asDefiner(o *stored.Object, write func(*stored.Object) error) error {
-	if w.OwnAccount == "" || !o.GetMayReplaceDefiner() {
-		return write(o)
-	}
-	if !strings.HasPrefix(o.GetDefiner(), flavor.AccountPrefix) {
-		if err := write(o); !errno.Is(err, errno.PrivilegeNeeded) {
-			return err
-		}
-	}
-	return write(stored.Destination{From: w.Name, To: w.Name}.Translate(o, w.OwnAccount))
+	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error { return w.run(ctx, o, string(o.GetSql())) })
 }
 
 // run runs a statement under the settings of an object. It leaves out a collation that only the
 // other flavor has.
 func (w *writer) run(ctx context.Context, o *stored.Object, sql string) error {
-	// The source of an import gets back only triggers and events, which pass this check.
 	if err := routineddl.Check([]byte(sql), ddl.ModeOf(o.GetSqlMode(), w.conn.Version())); err != nil {
 		return fmt.Errorf("create %s: %w", stored.Describe(o), err)
 	}
@@ -293,15 +277,16 @@ func (w *writer) setStatus(ctx context.Context, want *stored.Object) error {
 	// The check of the source has required the privilege to name this definer, or the operator's
 	// consent to replace it.
 	o.MayReplaceDefiner = new(true)
-	return w.asDefiner(o, func(o *stored.Object) error {
+	o.ShardDefiner = want.ShardDefiner
+	if err := w.useCollation(ctx, o.GetDatabaseCollation()); err != nil {
+		return err
+	}
+	return w.asDefiner(ctx, o, func(w *writer, o *stored.Object) error {
 		sql := "ALTER DEFINER = " + stored.DefinerSQL(o.GetDefiner()) + " EVENT " + value.Ident(o.GetName()) +
 			map[bool]string{true: " ENABLE", false: " DISABLE"}[want.GetEnabled()]
 		encoded, err := w.conn.Query(ctx, "SELECT CAST(CONVERT("+value.String(sql)+" USING "+
 			value.String(o.GetCharacterSetClient())+") AS BINARY)", 1)
 		if err != nil {
-			return err
-		}
-		if err := w.useCollation(ctx, o.GetDatabaseCollation()); err != nil {
 			return err
 		}
 		return w.run(ctx, o, encoded.Text(0, 0))

@@ -24,13 +24,11 @@ import (
 
 // Database is the database of a keyspace on a server.
 type Database struct {
-	// DB must be able to name any account as a definer, unless OwnAccount is set.
+	// DB must be able to name any account as a definer, unless Source is set.
 	DB   *dba.DB
 	Name string
-	// OwnAccount is the USER@HOST of DB on an external server. For an object with
-	// may_replace_definer, it replaces an account of Pelorus, which that server lacks, and a
-	// definer that it may not name.
-	OwnAccount string
+	// Source is nil unless the server is the source of an import.
+	Source *Source
 	// IsHidden keeps the statements out of a merged binlog, because clients have the objects
 	// already.
 	IsHidden bool

@@ -105,11 +105,8 @@ type CreateImportRequest struct {
 	EarlyIndexes    *bool  `protobuf:"varint,8,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
 	NoThrottle      *bool  `protobuf:"varint,9,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
 	Priority        *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
-	// trust_source_accounts accepts that accounts of a MariaDB source can change routines there,
-	// and so obtain the privileges of the import's account when it describes a view.
-	TrustSourceAccounts *bool `protobuf:"varint,11,opt,name=trust_source_accounts,json=trustSourceAccounts" json:"trust_source_accounts,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CreateImportRequest) Reset() {
@@ -210,13 +207,6 @@ func (x *CreateImportRequest) GetPriority() int32 {
 		return *x.Priority
 	}
 	return 0
-}
-
-func (x *CreateImportRequest) GetTrustSourceAccounts() bool {
-	if x != nil && x.TrustSourceAccounts != nil {
-		return *x.TrustSourceAccounts
-	}
-	return false
 }
 
 type CreateImportResponse struct {
@@ -537,7 +527,7 @@ const file_pelorus_control_v1_import_proto_rawDesc = "" +
 	"\vSourceLogin\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12\x0e\n" +
-	"\x02ca\x18\x03 \x01(\fR\x02ca\"\xf7\x03\n" +
+	"\x02ca\x18\x03 \x01(\fR\x02ca\"\xe0\x03\n" +
 	"\x13CreateImportRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x127\n" +
 	"\x06source\x18\x02 \x01(\v2\x1f.pelorus.control.v1.SourceLoginR\x06source\x12Q\n" +
@@ -551,11 +541,10 @@ const file_pelorus_control_v1_import_proto_rawDesc = "" +
 	"\vno_throttle\x18\t \x01(\bR\n" +
 	"noThrottle\x12\x1a\n" +
 	"\bpriority\x18\n" +
-	" \x01(\x05R\bpriority\x122\n" +
-	"\x15trust_source_accounts\x18\v \x01(\bR\x13trustSourceAccounts\x1a;\n" +
+	" \x01(\x05R\bpriority\x1a;\n" +
 	"\rVschemasEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\v\x10\fR\x15trust_source_accounts\"\x9d\x01\n" +
 	"\x14CreateImportResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\x12\x1a\n" +

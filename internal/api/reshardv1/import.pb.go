@@ -40,8 +40,8 @@ type ImportSpec struct {
 	Home []byte `protobuf:"bytes,5,opt,name=home" json:"home,omitempty"`
 	// skip_users leaves the source's users behind.
 	SkipUsers *bool `protobuf:"varint,6,opt,name=skip_users,json=skipUsers" json:"skip_users,omitempty"`
-	// replace_definers accepts that the account becomes the definer of the triggers and events that it
-	// recreates on the source, if it may not name another.
+	// replace_definers accepts that substitute accounts become the definers of the triggers and events
+	// that return to the source, if the import's account may not name the original ones.
 	ReplaceDefiners *bool `protobuf:"varint,7,opt,name=replace_definers,json=replaceDefiners" json:"replace_definers,omitempty"`
 	// The remaining fields are described in ReshardSpec.
 	EarlyIndexes  *bool  `protobuf:"varint,8,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`

@@ -46,11 +46,14 @@ type StoredObject struct {
 	// enabled is true for an event that runs. It is absent while a new primary has yet to restore the
 	// event's status.
 	Enabled *bool `protobuf:"varint,12,opt,name=enabled" json:"enabled,omitempty"`
-	// may_replace_definer lets the account of an import become the definer on its source, if the
-	// account may not name another.
+	// may_replace_definer lets a substitute account become the definer on the source of an import, if
+	// the import's account may not name the right one.
 	MayReplaceDefiner *bool `protobuf:"varint,20,opt,name=may_replace_definer,json=mayReplaceDefiner" json:"may_replace_definer,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// shard_definer is the user, as USER@HOST, with whose privileges the object runs on the shards. A
+	// substitute account gets those privileges. The default is the owner of the database.
+	ShardDefiner  *string `protobuf:"bytes,21,opt,name=shard_definer,json=shardDefiner" json:"shard_definer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StoredObject) Reset() {
@@ -172,6 +175,13 @@ func (x *StoredObject) GetMayReplaceDefiner() bool {
 		return *x.MayReplaceDefiner
 	}
 	return false
+}
+
+func (x *StoredObject) GetShardDefiner() string {
+	if x != nil && x.ShardDefiner != nil {
+		return *x.ShardDefiner
+	}
+	return ""
 }
 
 type ReadObjectsRequest struct {
@@ -478,7 +488,7 @@ var File_pelorus_tablet_v1_objects_proto protoreflect.FileDescriptor
 
 const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	"\n" +
-	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xa8\x03\n" +
+	"\x1fpelorus/tablet/v1/objects.proto\x12\x11pelorus.tablet.v1\"\xcd\x03\n" +
 	"\fStoredObject\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -493,7 +503,8 @@ const file_pelorus_tablet_v1_objects_proto_rawDesc = "" +
 	" \x01(\tR\x11databaseCollation\x12\x1b\n" +
 	"\ttime_zone\x18\v \x01(\tR\btimeZone\x12\x18\n" +
 	"\aenabled\x18\f \x01(\bR\aenabled\x12.\n" +
-	"\x13may_replace_definer\x18\x14 \x01(\bR\x11mayReplaceDefiner\"0\n" +
+	"\x13may_replace_definer\x18\x14 \x01(\bR\x11mayReplaceDefiner\x12#\n" +
+	"\rshard_definer\x18\x15 \x01(\tR\fshardDefiner\"0\n" +
 	"\x12ReadObjectsRequest\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\"\xb5\x01\n" +
 	"\x13ReadObjectsResponse\x129\n" +

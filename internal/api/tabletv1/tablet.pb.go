@@ -848,6 +848,9 @@ type FullStatus struct {
 	// credentials_fingerprint identifies the credentials file that the server's accounts match. It is
 	// empty until the agent has verified them.
 	CredentialsFingerprint *string `protobuf:"bytes,61,opt,name=credentials_fingerprint,json=credentialsFingerprint" json:"credentials_fingerprint,omitempty"`
+	// blocked_code describes the first few procedures and events that cannot run because of their
+	// dynamic SQL, one on each line. It is absent until the agent has looked for them.
+	BlockedCode *string `protobuf:"bytes,120,opt,name=blocked_code,json=blockedCode" json:"blocked_code,omitempty"`
 	// writes_suspended is true if the primary is fenced because no replica can acknowledge its commits
 	// until one has been cloned.
 	WritesSuspended *bool `protobuf:"varint,70,opt,name=writes_suspended,json=writesSuspended" json:"writes_suspended,omitempty"`
@@ -1115,6 +1118,13 @@ func (x *FullStatus) GetAccountsError() string {
 func (x *FullStatus) GetCredentialsFingerprint() string {
 	if x != nil && x.CredentialsFingerprint != nil {
 		return *x.CredentialsFingerprint
+	}
+	return ""
+}
+
+func (x *FullStatus) GetBlockedCode() string {
+	if x != nil && x.BlockedCode != nil {
+		return *x.BlockedCode
 	}
 	return ""
 }
@@ -6437,7 +6447,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x9a\x0f\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xbd\x0f\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -6472,7 +6482,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\afitness\x18A \x01(\v2 .pelorus.tablet.v1.FitnessStatusR\afitness\x12!\n" +
 	"\fevents_error\x18B \x01(\tR\veventsError\x12%\n" +
 	"\x0eaccounts_error\x18< \x01(\tR\raccountsError\x127\n" +
-	"\x17credentials_fingerprint\x18= \x01(\tR\x16credentialsFingerprint\x12)\n" +
+	"\x17credentials_fingerprint\x18= \x01(\tR\x16credentialsFingerprint\x12!\n" +
+	"\fblocked_code\x18x \x01(\tR\vblockedCode\x12)\n" +
 	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x12#\n" +
 	"\raddress_error\x18P \x01(\tR\faddressError\x12'\n" +
 	"\x0fpending_options\x18Q \x01(\tR\x0ependingOptions\x12\"\n" +

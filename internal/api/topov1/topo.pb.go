@@ -954,6 +954,9 @@ type ExternalServer struct {
 	// flavor and server_version are as in Tablet. They are read when the address is recorded.
 	Flavor        *string `protobuf:"bytes,7,opt,name=flavor" json:"flavor,omitempty"`
 	ServerVersion *string `protobuf:"bytes,8,opt,name=server_version,json=serverVersion" json:"server_version,omitempty"`
+	// worker_user names the account without EXECUTE that a control node creates on a MariaDB source,
+	// and with which Pelorus opens tables and views there. If it is absent, user does that.
+	WorkerUser    *string `protobuf:"bytes,9,opt,name=worker_user,json=workerUser" json:"worker_user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1040,6 +1043,13 @@ func (x *ExternalServer) GetFlavor() string {
 func (x *ExternalServer) GetServerVersion() string {
 	if x != nil && x.ServerVersion != nil {
 		return *x.ServerVersion
+	}
+	return ""
+}
+
+func (x *ExternalServer) GetWorkerUser() string {
+	if x != nil && x.WorkerUser != nil {
+		return *x.WorkerUser
 	}
 	return ""
 }
@@ -3091,7 +3101,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\rDatabaseNames\x12\x12\n" +
 	"\x04list\x18\x01 \x03(\tR\x04list\"%\n" +
 	"\x0fSealedPasswords\x12\x12\n" +
-	"\x04list\x18\x01 \x03(\fR\x04list\"\x98\x02\n" +
+	"\x04list\x18\x01 \x03(\fR\x04list\"\xb9\x02\n" +
 	"\x0eExternalServer\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
@@ -3100,7 +3110,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x03tls\x18\x05 \x01(\x0e2\x1c.pelorus.topo.v1.ExternalTlsR\x03tls\x12\x0e\n" +
 	"\x02ca\x18\x06 \x01(\fR\x02ca\x12\x16\n" +
 	"\x06flavor\x18\a \x01(\tR\x06flavor\x12%\n" +
-	"\x0eserver_version\x18\b \x01(\tR\rserverVersion\"\x86\x01\n" +
+	"\x0eserver_version\x18\b \x01(\tR\rserverVersion\x12\x1f\n" +
+	"\vworker_user\x18\t \x01(\tR\n" +
+	"workerUser\"\x86\x01\n" +
 	"\x0eBackupSchedule\x12\x12\n" +
 	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\rR\x04keep\x124\n" +

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// CheckAccounts reports tablets with different credentials. It returns the responding primaries.
+// CheckAccounts reports tablets with different credentials, and the code that primaries keep from
+// running. It returns the responding primaries.
 func (f *Findings) CheckAccounts(keyspaces []*controlv1.KeyspaceStatus) (primaries []*topov1.Tablet) {
 	fingerprints := map[string][]string{}
 	for _, ks := range keyspaces {
@@ -28,6 +29,7 @@ func (f *Findings) CheckAccounts(keyspaces []*controlv1.KeyspaceStatus) (primari
 				}
 				if alias == shard.GetShard().GetPrimary() {
 					primary = t.GetTablet()
+					f.checkBlockedCode(primary, st.GetBlockedCode())
 				}
 			}
 			if primary != nil {
@@ -45,6 +47,16 @@ func (f *Findings) CheckAccounts(keyspaces []*controlv1.KeyspaceStatus) (primari
 			"copy the same file to every host before the next step of a rotation")
 	}
 	return primaries
+}
+
+// checkBlockedCode reports each line of a primary's FullStatus.blocked_code.
+func (f *Findings) checkBlockedCode(primary *topov1.Tablet, lines string) {
+	for line := range strings.Lines(lines) {
+		f.Add(Warning, "dynamic_sql_blocked", primary.GetKeyspace()+"/"+primary.GetShard(),
+			"because of its dynamic SQL, "+strings.TrimSpace(line),
+			"as an administrator, drop the object or create it again with a definer who may not write sharded "+
+				"databases or reference tables; or grant its user SHARD_ADMIN")
+	}
 }
 
 // CheckDefiners reports the objects that a primary's agent would reassign.

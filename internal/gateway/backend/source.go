@@ -51,26 +51,35 @@ func sourceLoginError(ep *discovery.Endpoint, err error) error {
 	return errcode.Wrap(errcode.SourceLoginFailed, errors.New(err.Error()), ep.Addr, workflow)
 }
 
+// importIdentity selects the import's own account on its source, as that of an administrator does.
+var importIdentity = &pool.Identity{}
+
 // SourceDatabases returns the names of all databases that the account of an import sees on its
 // source, which serves db.
 func (b *Backend) SourceDatabases(db *discovery.Database) (names []string, _ error) {
 	// The LIMIT overrides the server's sql_select_limit.
 	const query = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA LIMIT 18446744073709551615"
-	_, rows, err := b.QuerySource(db, query, nil)
+	_, rows, err := b.querySourceAs(db, func(string) *pool.Identity { return importIdentity }, query, nil)
 	for _, row := range rows {
 		names = append(names, row[0].String())
 	}
 	return names, err
 }
 
-// QuerySource runs a query with the import's account on the source that serves db. The query must
+// QuerySource runs a query with the gateway's account on the source that serves db. The query must
 // not be able to run stored code, and no client may have written it. settings may be nil.
 func (b *Backend) QuerySource(
 	db *discovery.Database, query string, settings *pool.Settings,
 ) ([]wire.Column, [][]client.Value, error) {
+	return b.querySourceAs(db, gatewayIdentity, query, settings)
+}
+
+func (b *Backend) querySourceAs(
+	db *discovery.Database, as identify, query string, settings *pool.Settings,
+) ([]wire.Column, [][]client.Value, error) {
 	sh := db.Shards[0]
 	ctx := b.WaitContext()
-	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, gatewayIdentity, settings, false)
+	c, _, err := b.getBufferedWith(ctx, sh, sh.Primary, pool.Scratch, as, settings, false)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -102,6 +102,7 @@ func sourceKey(keyspace string, server *topov1.ExternalServer) string {
 // isSameLogin reports whether the connections for one record are valid for the other.
 func isSameLogin(a, b *topov1.ExternalServer) bool {
 	sameAccount := external.Addr(a) == external.Addr(b) && a.GetUser() == b.GetUser()
+	sameAccount = sameAccount && a.GetWorkerUser() == b.GetWorkerUser()
 	return sameAccount && a.GetTls() == b.GetTls() && slices.Equal(a.GetCa(), b.GetCa())
 }
 
@@ -115,17 +116,22 @@ func (w *Watcher) newSource(keyspace string, first *topov1.Import) *source {
 		if err != nil {
 			return cfg, fmt.Errorf("log in to %s: %w", addr, err)
 		}
+		// The gateway's own statements, such as those that load the catalog, have no identity.
+		if worker := rec.GetSource().GetWorkerUser(); id == nil && worker != "" {
+			return external.AsAccount(cfg, worker), nil
+		}
 		if id == nil || id.SourceGrants == nil {
 			return cfg, nil
 		}
 		return external.AsAccount(cfg, external.AccountFor(rec, id.User, *id.SourceGrants).Name), nil
 	}
 	create := func(ctx context.Context, id *pool.Identity) error {
-		cfg, err := login(nil)
+		rec := s.record.Load()
+		cfg, err := external.Config(rec.GetSource(), w.cfg.Login)
 		if err != nil {
 			return err
 		}
-		return external.AccountFor(s.record.Load(), id.User, *id.SourceGrants).Create(ctx, cfg)
+		return external.AccountFor(rec, id.User, *id.SourceGrants).Create(ctx, cfg)
 	}
 	// Without latestTerm, the endpoint accepts a read-only server. The source may be a replica.
 	s.endpoint = &Endpoint{

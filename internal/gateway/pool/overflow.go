@@ -113,8 +113,8 @@ func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 
 // KillOnServer is Pool.Kill for c. It is safe for concurrent use.
 func (c *Conn) KillOnServer(ctx context.Context, hard bool) error {
-	// Every account may kill its own sessions, while the import's may be unable to kill others.
-	if as := c.loggedInAs.Load(); c.pool.IsExternal() && as.hasForwardingAccount() {
+	// Every account may kill its own sessions, while the gateway's may be unable to kill others.
+	if as := c.loggedInAs.Load(); c.pool.IsExternal() && as != nil {
 		if c.pool.killAs(ctx, as, c.ConnectionID(), hard) == nil {
 			return nil
 		}

@@ -2,6 +2,8 @@ package session
 
 import (
 	"cmp"
+	"strings"
+	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
@@ -12,7 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // checkNewCode refuses the definition of stored code with which a user could exceed its rights. It
@@ -22,12 +26,120 @@ func (s *Session) checkNewCode(q *query) error {
 		return err
 	}
 	x := ddl.Of(q.tree)
-	if x == nil || x.Stored == nil || s.user.global.Has(grant.GlobalLevel) {
+	definesCode := x != nil && x.Stored != nil
+	if s.user.global.Has(grant.GlobalLevel) || !definesCode && !isCompound(q.tree) {
 		return nil
 	}
+	// The first word is left out, so that an ALTER EVENT statement is not taken for one in a body.
+	code := parse.Lexemes(q.sql, s.back.Mode)
+	if definesCode {
+		code = code.Within(x.Range())
+		code.Next()
+	}
 	// An event runs without a gateway, so this cannot wait for a CALL.
-	if parse.Lexemes(q.sql, s.back.Mode).Has("EXECUTE") && q.plan.Fast != nil {
-		return s.checkDynamicSQL(q.plan.Fast.Database)
+	if code.Has("EXECUTE") && q.plan.Fast != nil {
+		if err := s.checkDynamicSQL(q.plan.Fast.Database); err != nil {
+			return err
+		}
+	}
+	database := s.back.Route.Scope.Database
+	if definesCode {
+		database = s.databaseOfDDL(x)
+	}
+	account := cmp.Or(s.stmt.definer, s.user.account)
+	if privilege.AltersEvent(code) {
+		if threat := s.threatOf(account, database); threat != "" {
+			return errcode.New(errcode.Unsupported, "ALTER EVENT in stored code for a user who may write "+threat,
+				"send it as a statement of its own, or grant SHARD_ADMIN")
+		}
+	}
+	switch {
+	case definesCode && x.Object == "EVENT" && x.Verb == "ALTER":
+		return s.checkAlterEvent(x, account, database)
+	case definesCode && x.Object == "PROCEDURE":
+		return s.checkInvoker(x, code, database)
+	}
+	return nil
+}
+
+// isCompound reports whether a statement is one of MariaDB's, such as BEGIN NOT ATOMIC.
+func isCompound(stmt parse.Statement) bool {
+	x, ok := props.Body(stmt).(*parse.OtherStmt)
+	return ok && props.IsCompound(x)
+}
+
+// threatOf describes what dynamic SQL in a database could damage under a user's account, or returns
+// "".
+func (s *Session) threatOf(user *users.Account, database string) string {
+	snap := s.shared.Targets.Current()
+	own := snap.VSchema.Database(database)
+	if own == nil || own.ShardLocal(vschema.Routines) {
+		return ""
+	}
+	if threat := privilege.DynamicSQLThreat(user.Grants, own, snap.VSchema.Databases()); threat != "" {
+		return threat
+	}
+	if snap.Binlogs[own.Keyspace] != nil && privilege.SharesKeyspace(user.Grants, snap.VSchema, own.Keyspace) {
+		return "the merged binlog of keyspace " + own.Keyspace
+	}
+	return ""
+}
+
+// checkAlterEvent keeps a user who must run no dynamic SQL from taking over an event that has some.
+// Every ALTER EVENT makes its user the definer, and the agents would block the event only after it
+// has run.
+func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, database string) error {
+	threat := cmp.Or(s.threatOf(user, database), s.threatOf(user, x.Stored.RenameTo.Schema.Name))
+	// An unrecognized header can look like a body.
+	replacesBody := x.Stored.Body.End > x.Stored.Body.Start && len(x.Opaque) == 0
+	if threat == "" || replacesBody {
+		return nil
+	}
+	refuse := func(reason string) error {
+		return errcode.New(errcode.Unsupported,
+			"ALTER EVENT without DO for a user who may write "+threat+", because "+reason,
+			"repeat the event's statement in a DO clause without dynamic SQL, or grant SHARD_ADMIN")
+	}
+	// No lock keeps the body from changing between the check below and the statement.
+	for _, other := range s.shared.Accounts.All() {
+		mayDefine := other.Grants.On(database, "")&(grant.Event|grant.CreateRoutine) != 0
+		isTrusted := users.IsOwner(other.Name) || other.Grants.Global().Has(grant.ShardAdmin)
+		isOther := other.Name != user.Name
+		mayInterfere := isOther && mayDefine && !isTrusted
+		if mayInterfere && s.threatOf(other, database) == "" {
+			return refuse("another user may put dynamic SQL into the event")
+		}
+	}
+	// The name is in the client's character set, so the gateway could read another event.
+	if strings.ContainsFunc(x.Name.Name.Name, func(r rune) bool { return r > unicode.MaxASCII }) {
+		return refuse("the event's name is not in ASCII")
+	}
+	isDynamic, err := s.back.EventHasDynamicSQL(s.ctx, database, x.Name.Name.Name)
+	if isDynamic {
+		return refuse("the event has dynamic SQL")
+	}
+	return err
+}
+
+// checkInvoker refuses a procedure that would run dynamic SQL as its caller, if a user who must run
+// none may call it. That user's running event could call it before the agents have blocked it.
+func (s *Session) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database string) error {
+	isInvoker := strings.EqualFold(x.Stored.Options.Value("SQL SECURITY"), "INVOKER") ||
+		len(x.Opaque) > 0 && code.Has("INVOKER")
+	// ALTER PROCEDURE applies to whichever body the procedure has by then.
+	mayBeDynamic := x.Verb == "ALTER" || privilege.HasDynamicSQL(code)
+	// A user with SHARD_ADMIN may write on a selected shard anyway.
+	if !isInvoker || !mayBeDynamic || s.user.global.Has(grant.ShardAdmin) {
+		return nil
+	}
+	for _, caller := range s.shared.Accounts.All() {
+		// The message names neither that user nor the database, which may be another tenant's.
+		if caller.Grants.On(database, "").Has(grant.Execute) && s.threatOf(caller, database) != "" {
+			return errcode.New(errcode.Unsupported, "SQL SECURITY INVOKER for a procedure that may have dynamic SQL, "+
+				"because a user who may call it may also write a sharded database, a reference table or "+
+				"the merged binlog of other tenants",
+				"use SQL SECURITY DEFINER, or create the procedure again without dynamic SQL")
+		}
 	}
 	return nil
 }

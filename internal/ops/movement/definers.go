@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -93,12 +94,16 @@ func (d *definers) of(part *reshardv1.Movement) func(*stored.Object) newDefiner 
 			isChecked := o.GetKind() == stored.Trigger || o.GetKind() == stored.Event
 			return newDefiner{account: original, mayBeReplaced: isChecked || users.IsOwner(user.Name)}
 		case user == nil:
-			if namesake := d.byName[o.GetDefiner()]; namesake != nil && d.isConfined(namesake, database) {
+			definer := o.GetDefiner()
+			if external.IsSubstitute(definer) { // the object has been on the shards and has returned
+				definer = original
+			}
+			if namesake := d.byName[definer]; namesake != nil && d.isConfined(namesake, database) {
 				return newDefiner{account: accountOn(target, namesake.Name)}
 			}
 			return toOwner
 		case IsExternal(target):
-			// Only an administrator's object may get the import's account.
+			// Only an administrator's object may get a substitute without the operator's consent.
 			if users.IsOwner(user.Name) || user.Grants.Global().Has(grant.GlobalLevel) {
 				return newDefiner{account: o.GetDefiner(), mayBeReplaced: true}
 			}
@@ -108,6 +113,25 @@ func (d *definers) of(part *reshardv1.Movement) func(*stored.Object) newDefiner 
 		}
 		return newDefiner{account: accountOn(target, user.Name)}
 	}
+}
+
+// userOf returns the user, as USER@HOST, as whom an object runs on the shards that it comes from.
+// It returns nil if the definer is no user's account.
+func (d *definers) userOf(o *stored.Object) *string {
+	if user := d.byAccount[o.GetDefiner()]; user != nil {
+		return new(definerText(user.Name))
+	}
+	return nil
+}
+
+// namesakeOf is like userOf for an object that an import has taken from its source. It returns nil
+// if the object has passed to the owner of its database.
+func (d *definers) namesakeOf(part *reshardv1.Movement, o *stored.Object) *string {
+	original := stored.Index(part.GetObjects())[stored.IDOf(o)].GetOriginalDefiner()
+	if user := d.byName[original]; user != nil && d.isConfined(user, move.TargetDatabase(part)) {
+		return &original
+	}
+	return nil
 }
 
 // isConfined reports whether a user has privileges in a database, and none outside the moved ones.

@@ -231,6 +231,10 @@ func (j *Job) onPrimary(
 	return fn(p, conn)
 }
 
+// FactLeftAccounts has the address of an import's source if the workflow may have left its
+// temporary accounts there.
+const FactLeftAccounts = "accounts_left_on"
+
 // factUnreachable lists the shards that were unreachable during a cleanup step.
 const factUnreachable = "unreachable"
 

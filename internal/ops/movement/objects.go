@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -310,8 +311,9 @@ func recordObjects(m *reshardv1.Movement, plan *objectPlan, existing map[stored.
 		}
 		r.Shared = new(plan.Shared[id])
 		// In the reverse direction the definers are the mapped ones, which must not replace the
-		// originals.
-		if !move.IsReverse(m) {
+		// originals. Neither must a substitute that a reversal has left on an import's source.
+		isSubstitute := external.IsSubstitute(o.GetDefiner()) && r.OriginalDefiner != nil
+		if !move.IsReverse(m) && !isSubstitute {
 			r.OriginalDefiner = o.Definer
 		}
 		if o.Enabled != nil {
@@ -342,6 +344,7 @@ func (j *Job) objectWriter(
 		}
 		writer := &partWriter{part: part, plan: plan, want: func(kind string) bool { return want(part, kind) }}
 		writer.definer = definers.of(part)
+		writer.shardDefiner = definers.userOf
 		if err := j.createOwner(ctx, definers, part, plan); err != nil {
 			return nil, err
 		}
@@ -381,6 +384,8 @@ type partWriter struct {
 	plan    *objectPlan
 	want    func(kind string) bool
 	definer func(*stored.Object) newDefiner
+	// shardDefiner gives StoredObject.shard_definer.
+	shardDefiner func(*stored.Object) *string
 	// home is the index of the target that gets the objects with MovedObject.home_only.
 	home int
 }
@@ -412,6 +417,7 @@ func (pw *partWriter) request(shard *reshardv1.MovementEnd, fl *flavor.Flavor) *
 			definer := pw.definer(o)
 			translated := to.Translate(o, definer.account)
 			translated.MayReplaceDefiner = &definer.mayBeReplaced
+			translated.ShardDefiner = pw.shardDefiner(o)
 			req.Create = append(req.Create, translated)
 		}
 	}

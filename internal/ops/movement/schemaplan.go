@@ -111,9 +111,19 @@ func (r *review) checkOnTargets(ctx context.Context, m *reshardv1.Movement) erro
 	if err != nil {
 		return err
 	}
+	// MariaDB shows an account without EXECUTE no columns for a view that calls a function. The
+	// targets reject such a source's invalid views instead.
+	hidesColumns := false
+	if from := m.GetSources()[0]; IsExternal(from) {
+		source, err := r.Primary(ctx, from.GetKeyspace(), from.GetShard())
+		if err != nil {
+			return err
+		}
+		hidesColumns = source.Tablet.GetSourceOf().GetImport().GetSource().GetFlavor() == "mariadb"
+	}
 	var errs []error
 	for _, t := range shard.Tables {
-		if t.View != nil && len(t.Columns) == 0 {
+		if t.View != nil && len(t.Columns) == 0 && !hidesColumns {
 			errs = append(errs,
 				preflight.Obstacle("view "+t.Name, "it uses something that does not exist", "repair or drop it"))
 		}

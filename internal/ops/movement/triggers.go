@@ -255,6 +255,10 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 	if len(parts) == 0 {
 		return j.reverseStreams(ctx, w)
 	}
+	definers, err := j.readDefiners(ctx, m)
+	if err != nil {
+		return errors.Join(err, j.reverseStreams(ctx, w))
+	}
 	setStatus := func(side func(*reshardv1.Movement) []*reshardv1.MovementEnd, detail string, mayRun bool) error {
 		_, revision, err := j.Movement(ctx)
 		if err != nil {
@@ -264,6 +268,9 @@ func (j *Job) afterCutover(ctx context.Context, w *run.Work) error {
 			events := eventsOf(part)
 			for _, e := range events {
 				e.Enabled = new(mayRun && e.GetEnabled())
+				if move.Imports(m) {
+					e.ShardDefiner = definers.namesakeOf(part, e)
+				}
 			}
 			return &tabletv1.ApplyObjectsRequest{EventStatus: events}
 		}

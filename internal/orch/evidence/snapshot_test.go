@@ -90,7 +90,7 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// No rule depends on a capability.
 		case p.String() == "24" || strings.HasPrefix(p.String(), "25"):
 			// The account lock and the streams matter only to movements.
-		case slices.Contains([]string{"60", "61", "80", "81", "82", "83"}, p.String()):
+		case slices.Contains([]string{"60", "61", "80", "81", "82", "83", "120"}, p.String()):
 			// Account and setup problems are only shown to operators.
 		case strings.HasPrefix(p.String(), "100"):
 			// No recovery depends on the binlog archive.

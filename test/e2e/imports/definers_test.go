@@ -34,11 +34,6 @@ func TestDefiners(t *testing.T) {
 			create := append([]string{
 				"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers", "--wait",
 			}, s.loginFlags("le_g")...)
-			if flavor == servers.MariaDB {
-				const revoke = "REVOKE CREATE ROUTINE, ALTER ROUTINE ON `le\\_g`.* FROM `leg`@`%`"
-				fx.wantRefused(create, revoke)
-				create = append(create, "--trust-source-accounts")
-			}
 			fx.Pelorus(create...)
 			fx.do("switch-traffic")
 			fx.do("complete")

@@ -148,6 +148,10 @@ func TestReplicaAndFailover(t *testing.T) {
 			exec(t, primary.root, "INSERT INTO wiki.page (title) VALUES ('after the grants')")
 			awaitReplica()
 
+			if flavor == servers.MariaDB { // a replica cannot get the worker account
+				fx.wantRefused(createArgs(replica), "an account without EXECUTE")
+				exec(t, replica.root, "SET STATEMENT sql_log_bin = 0 FOR REVOKE EXECUTE ON *.* FROM "+adminUser)
+			}
 			fx.create(replica)
 			placeOrder(t, open(t, primary.Addr, appUser, appPassword, "shop"), "direct@example.com")
 			fx.wantRefused([]string{"import", "switch-traffic", "legacy", "--wait"}, "set-source")
@@ -159,6 +163,9 @@ func TestReplicaAndFailover(t *testing.T) {
 			awaitReplica()
 			primary.Crash()
 			exec(t, replica.root, "STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
+			if flavor == servers.MariaDB {
+				exec(t, replica.root, "SET STATEMENT sql_log_bin = 0 FOR GRANT EXECUTE ON *.* TO "+adminUser)
+			}
 			setSource(replica)
 			placeOrder(t, app, "promoted@example.com")
 			fx.reach("switched", "switch-traffic")

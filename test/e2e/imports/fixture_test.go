@@ -13,6 +13,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/hosted"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -131,10 +132,21 @@ func (s *source) definitions() []string {
 	return all
 }
 
-// binlogEnd changes with every write to the source.
-func (s *source) binlogEnd() string {
+func (s *source) isMariaDB() bool {
+	return strings.Contains(rows(s.t, s.root, "SELECT VERSION()")[0], "MariaDB")
+}
+
+// writes changes with every write to the source, other than that of MariaDB's worker account.
+func (s *source) writes() string {
 	s.t.Helper()
-	return strings.Join(rows(s.t, s.root, "SHOW BINARY LOGS"), "\n")
+	files := rows(s.t, s.root, "SHOW BINARY LOGS")
+	if !s.isMariaDB() {
+		return strings.Join(files, "\n")
+	}
+	events := rows(s.t, s.root, "SHOW BINLOG EVENTS IN '"+strings.Fields(files[len(files)-1])[0]+"'")
+	return strings.Join(slices.DeleteFunc(events, func(event string) bool {
+		return strings.Fields(event)[2] == "Gtid" || strings.Contains(event, external.ForwardingPrefix)
+	}), "\n")
 }
 
 // fixture is a cluster whose keyspace has two shards.
@@ -160,10 +172,6 @@ func (fx *fixture) sub(t *testing.T) *fixture { return &fixture{Cluster: fx.For(
 
 // createArgs returns the command that imports shop, sharded, and wiki as `legacy`.
 func createArgs(s *source, more ...string) []string {
-	// MariaDB is refused otherwise, because the application may change routines.
-	if strings.Contains(rows(s.t, s.root, "SELECT VERSION()")[0], "MariaDB") {
-		more = append([]string{"--trust-source-accounts"}, more...)
-	}
 	return slices.Concat([]string{
 		"import", "create", "legacy", "--keyspace", keyspace, "--replace-definers",
 		"--vschema", "shop=" + writeFile(s.t, "vschema.json", shopVSchema),

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -25,12 +26,12 @@ func TestImport(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			s := startSource(t, servers.Binary(t, flavor))
 			fx := startCluster(t, servers.Binary(t, flavor), withoutReplicas+"gateways: 2\n")
-			untouched := s.binlogEnd()
+			untouched := s.writes()
 			fx.Pelorus(createArgs(s, "--dry-run")...)
 			fx.create(s)
 			fx.wantRefused(createArgs(s), "main.legacy")
 			fx.do("verify")
-			if s.binlogEnd() != untouched {
+			if s.writes() != untouched {
 				t.Error("the import has written to the source before its switch")
 			}
 
@@ -116,7 +117,11 @@ func (fx *fixture) attackThroughSource(s *source) {
 		})
 	}
 	exec(t, direct, "DROP PROCEDURE peek", "DROP PROCEDURE wipe")
-	if len(s.forwardingAccounts()) != 1 {
+	want := 1
+	if s.isMariaDB() { // it also has the worker account
+		want++
+	}
+	if len(s.forwardingAccounts()) != want {
 		t.Errorf("one user has the accounts %v", s.forwardingAccounts())
 	}
 }
@@ -175,10 +180,10 @@ func TestSafety(t *testing.T) {
 
 			t.Run("cancel", func(t *testing.T) {
 				fx := cluster.sub(t)
-				untouched := s.binlogEnd()
+				untouched := s.writes()
 				fx.create(s)
 				fx.do("cancel")
-				if s.binlogEnd() != untouched {
+				if s.writes() != untouched {
 					t.Error("the import has written to the source")
 				}
 				wantGone(fx)
@@ -215,7 +220,9 @@ func TestSafety(t *testing.T) {
 				stop := writeDirectly(t, s)
 				fx.wantRefused([]string{"import", "switch-traffic", "legacy", "--wait"}, appUser+"@", "wiki.page")
 				stop()
-				wantSame(t, "the source after a refused switch", s.definitions(), original)
+				isWorker := func(row string) bool { return s.isMariaDB() && external.IsForwardingAccount(row) }
+				wantSame(t, "the source after a refused switch", slices.DeleteFunc(s.definitions(), isWorker),
+					original)
 
 				fx.do("switch-traffic")
 				// A trigger cannot stop this.
@@ -273,7 +280,9 @@ func TestSafety(t *testing.T) {
 
 // withoutDefiners hides what --replace-definers allows to change.
 func withoutDefiners(definitions []string) []string {
-	text := strings.NewReplacer("owner@%", "", adminUser+"@%", "").Replace(strings.Join(definitions, "\n"))
+	definitions = slices.DeleteFunc(slices.Clone(definitions), external.IsSubstitute) // rows of mysql.user
+	definers := regexp.MustCompile(`(owner|` + external.SubstitutePrefix + `\w+)@%`)
+	text := definers.ReplaceAllString(strings.Join(definitions, "\n"), "")
 	return strings.Split(text, "\n")
 }
 

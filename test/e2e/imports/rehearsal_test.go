@@ -31,7 +31,7 @@ func TestRehearsal(t *testing.T) {
 			hosted.CreateAccount(t, s.root, hosted.RDS, adminUser, adminPassword)
 			fx := startCluster(t, binary, withoutReplicas)
 			fx.Pelorus(append([]string{
-				"import", "create", "legacy", "--keyspace", keyspace, "--trust-source-accounts", "--wait",
+				"import", "create", "legacy", "--keyspace", keyspace, "--wait",
 				"--vschema", "shop=" + writeFile(t, "vschema.json", storefrontVSchema),
 			}, s.loginFlags("shop")...)...)
 			onShards := func(statement string) {

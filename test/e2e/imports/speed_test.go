@@ -35,7 +35,6 @@ func TestSpeed(t *testing.T) {
 
 	began := time.Now()
 	fx.PelorusWithin(time.Hour, append([]string{"import", "create", "legacy", "--keyspace", keyspace, "--wait",
-		"--trust-source-accounts",
 		"--no-throttle"}, s.loginFlags("bulk")...)...)
 	importTime := time.Since(began)
 	fx.do("verify")

@@ -10,11 +10,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -101,31 +101,25 @@ func (j *job) fenceGateways(ctx context.Context, w *run.Work) error {
 
 // Precheck implements movement.TrafficSwitcher.
 func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	if err := j.checkWritable(ctx); err != nil {
+	source, err := j.currentSource(ctx)
+	if err != nil {
 		return err
+	}
+	checked, ofServer := j.checkSource(ctx, source)
+	if checked.Flavor == "" {
+		return ofServer
+	}
+	if checked.IsReplica { // its primary would go on taking writes
+		return run.Refused("the source %s is a replica or read-only; name its primary with `pelorus import "+
+			"set-source %s`", external.Addr(source), j.ID)
 	}
 	if move.IsReverse(m) {
 		return nil
 	}
-	if err := preflight.Report(j.checkSource(ctx), j.checkForeignKeys(ctx, m, "")); err != nil {
+	if err := preflight.Report(ofServer, j.checkForeignKeys(ctx, m, "")); err != nil {
 		return err
 	}
 	return j.checkNoDirectWrites(ctx, w)
-}
-
-// checkWritable refuses a source that is a replica. Its primary would go on taking writes.
-func (j *job) checkWritable(ctx context.Context) error {
-	return j.OnPrimary(ctx, j.sourceEnd(), func(p *movement.Primary, conn *client.Conn) error {
-		result, err := sourcecheck.Check(ctx, conn, sourcecheck.Options{Databases: j.databaseNames()})
-		if result.Flavor == "" {
-			return err
-		}
-		if result.IsReplica {
-			return run.Refused("the source %s is a replica or read-only; name its primary with `pelorus import "+
-				"set-source %s`", p.Tablet.GetAlias(), j.ID)
-		}
-		return nil
-	})
 }
 
 // checkNoDirectWrites refuses a switch while a client writes to the source without a gateway. If

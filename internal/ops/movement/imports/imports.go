@@ -187,7 +187,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	}
 	// Gateways create accounts for as long as they forward, so this step comes as late as possible.
 	return append(steps, run.Step{
-		Step: workflow.Step{Name: "drop accounts", Changes: "drops the accounts that gateways created on the source"},
+		Step: workflow.Step{Name: "drop accounts", Changes: "drops the temporary accounts on the source"},
 		Do:   j.dropAccounts,
 	}, run.Step{
 		Step: workflow.Step{Name: "remove import", Changes: "makes gateways and agents forget the source"},

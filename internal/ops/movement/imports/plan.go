@@ -12,12 +12,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tabledef"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -34,8 +36,23 @@ func (j *job) firstRecord() *topov1.Import {
 	}
 }
 
-// check is the preflight. It needs neither the import's record nor its databases.
+// check is the preflight. It needs neither the import's record nor its databases. It leaves the
+// worker account on the source only if the import goes on.
 func (j *job) check(ctx context.Context, w *run.Work) error {
+	err := j.checkAll(ctx, w)
+	source := j.spec.GetFirstSource()
+	if source.GetWorkerUser() == "" || err == nil && !w.Dry() {
+		return err
+	}
+	// A dry run can have the name of a running import, whose accounts have the same prefix.
+	if _, readErr := j.Topo.Import(ctx, j.ID); !errors.Is(readErr, topo.ErrNotFound) {
+		return cmp.Or(err, readErr)
+	}
+	dropErr := j.tryToDropAccounts(ctx, w, source)
+	return cmp.Or(err, dropErr)
+}
+
+func (j *job) checkAll(ctx context.Context, w *run.Work) error {
 	rec := j.firstRecord()
 	tablet, err := j.Topo.SourceTablet(ctx, rec)
 	if err != nil {
@@ -46,7 +63,17 @@ func (j *job) check(ctx context.Context, w *run.Work) error {
 	early.Switcher = early
 	early.AssumePrimary(&movement.Primary{Shard: topo.SourceShardRecord(rec), Tablet: tablet})
 
-	ofServer := errors.Join(early.checkSource(ctx), early.checkDefaults(ctx, w))
+	checked, ofServer := j.checkSource(ctx, rec.GetSource())
+	if checked.Flavor == "" {
+		return preflight.Report(ofServer)
+	}
+	if err := createWorkerAccount(ctx, rec.GetSource(), j.Login, j.databaseNames(), checked); err != nil {
+		if errors.Is(err, external.ErrNoAccount) && ofServer != nil { // it names the missing privileges
+			err = nil
+		}
+		return preflight.Report(ofServer, err)
+	}
+	ofServer = errors.Join(ofServer, early.checkDefaults(ctx, w))
 	m, ofTables := early.Planned(ctx, w)
 	err = preflight.Report(ofServer, ofTables)
 	// A missing privilege also keeps the tables from being read.
@@ -63,13 +90,24 @@ func (j *job) check(ctx context.Context, w *run.Work) error {
 // maxListed limits the names in a message.
 const maxListed = 5
 
-// checkSource returns the obstacles in the source's privileges and settings.
-func (j *job) checkSource(ctx context.Context) error {
-	return j.OnPrimary(ctx, j.sourceEnd(), func(_ *movement.Primary, conn *client.Conn) error {
-		_, err := sourcecheck.Check(ctx, conn,
-			sourcecheck.Options{Databases: j.databaseNames(), ReplaceDefiners: j.spec.GetReplaceDefiners()})
-		return err
-	})
+// checkSource describes a source. Its error joins the obstacles in the privileges and settings.
+func (j *job) checkSource(ctx context.Context, source *topov1.ExternalServer) (sourcecheck.Result, error) {
+	conn, err := external.DialImporter(ctx, source, j.Login, client.Config{InitSQL: move.SessionSQL()})
+	if err != nil {
+		return sourcecheck.Result{}, fmt.Errorf("connect to the source %s: %w", external.Addr(source), err)
+	}
+	defer conn.Close()
+	result, err := sourcecheck.Check(ctx, conn,
+		sourcecheck.Options{Databases: j.databaseNames(), ReplaceDefiners: j.spec.GetReplaceDefiners()})
+	if result.Flavor != "mariadb" {
+		return result, err
+	}
+	if result.NeedsWorkerAccount && source.GetWorkerUser() == "" {
+		err = errors.Join(err, preflight.Obstacle("the account "+source.GetUser(),
+			"it has received EXECUTE since the import began",
+			"run `pelorus import set-source`, which creates an account without it"))
+	}
+	return result, errors.Join(err, sourceusers.CheckGrantors(ctx, conn, j.databaseNames()))
 }
 
 // Plan implements movement.TrafficSwitcher. Its errors are permanent, except those caused by an

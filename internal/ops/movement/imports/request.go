@@ -23,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourcecheck"
-	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/preflight"
 	"github.com/pelorusdb/pelorus/internal/prose"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -77,10 +76,8 @@ func (r Requests) Create(
 	result, err := r.inspect(ctx, server, sourcecheck.Options{
 		Databases: names, ReplaceDefiners: req.GetReplaceDefiners(), CopiesUsers: !req.GetSkipUsers(),
 	})
-	if err == nil && server.GetFlavor() == "mariadb" && !req.GetTrustSourceAccounts() {
-		if err := r.checkAuthors(ctx, server, names); err != nil {
-			return run.Request{}, nil, err
-		}
+	if result.NeedsWorkerAccount {
+		server.WorkerUser = new(external.WorkerUser(req.GetId(), server))
 	}
 	// The workflow lists these together with the obstacles of the tables.
 	if _, hasObstacles := errors.AsType[*preflight.ReportError](err); hasObstacles && server.Flavor != nil {
@@ -129,16 +126,6 @@ func (r Requests) inspect(
 		server.ServerVersion = &result.ServerVersion
 	}
 	return result, preflight.Report(err)
-}
-
-// checkAuthors reports the obstacles of sourceusers.CheckAuthors.
-func (r Requests) checkAuthors(ctx context.Context, server *topov1.ExternalServer, databases []string) error {
-	conn, err := external.Dial(ctx, server, r.Stream, client.Config{InitSQL: move.SessionSQL()})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	return preflight.Report(sourceusers.CheckAuthors(ctx, conn, databases))
 }
 
 // place completes a spec with its databases, their home and their shards.
@@ -250,17 +237,37 @@ func (r Requests) SetSource(ctx context.Context, req *controlv1.SetImportSourceR
 		return nil, errcode.Refused("%s lacks transactions of the current source, or has other binlog positions; "+
 			"if its data should replace the keyspace's copy, pass --force", external.Addr(server))
 	}
-	if req.GetDryRun() {
-		return result.Warnings, nil
+	if result.NeedsWorkerAccount {
+		name := cmp.Or(rec.GetSource().GetWorkerUser(), external.WorkerUser(req.GetId(), server))
+		server.WorkerUser = &name
+	}
+	if err := keepsStreamUser(rec, server); err != nil || req.GetDryRun() {
+		return result.Warnings, err
+	}
+	if err := createWorkerAccount(ctx, server, r.Stream, options.Databases, result); err != nil {
+		return nil, preflight.Report(err)
 	}
 	return result.Warnings, r.Topo.UpdateImport(ctx, req.GetId(), func(rec *topov1.Import) error {
 		// The cutover has blocked the writes of one server, and gateways would find another open.
 		if rec.GetHoldsDdl() && external.Addr(server) != external.Addr(rec.GetSource()) {
 			return errcode.Refused("import %s is switching traffic; try again when that has ended", req.GetId())
 		}
+		if err := keepsStreamUser(rec, server); err != nil {
+			return err
+		}
 		rec.Source = server
 		return nil
 	})
+}
+
+// keepsStreamUser refuses a login that the write blocks on the source would not exempt.
+func keepsStreamUser(rec *topov1.Import, next *topov1.ExternalServer) error {
+	hasWriteBlocks := !rec.GetSourceServes() || rec.GetHoldsDdl()
+	if hasWriteBlocks && external.SessionUser(next) != external.SessionUser(rec.GetSource()) {
+		return errcode.Refused("the write blocks on the source admit only the account %s; keep that user name, "+
+			"or first run `pelorus import reverse-traffic`", external.SessionUser(rec.GetSource()))
+	}
+	return nil
 }
 
 // isStillPrimary reports whether the current source takes writes, and is not the server that would
@@ -278,7 +285,7 @@ func (r Requests) isStillPrimary(ctx context.Context, current *topov1.ExternalSe
 // isBehind reports whether a server is known to lack transactions of an import's source. A failure
 // to find out must not delay the recovery from a failover.
 func (r Requests) isBehind(ctx context.Context, rec *topov1.Import, server *topov1.ExternalServer) bool {
-	conn, err := external.Dial(ctx, server, r.Stream, client.Config{InitSQL: move.SessionSQL()})
+	conn, err := external.DialImporter(ctx, server, r.Stream, client.Config{InitSQL: move.SessionSQL()})
 	if err != nil {
 		return false
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -66,50 +65,19 @@ func (j *job) removeRecord(ctx context.Context, w *run.Work) error {
 		}
 	}
 	return w.Act(ctx, j.spec.GetIntoKeyspace(), "remove the import's record", func(ctx context.Context) error {
-		rec, readErr := j.Topo.Import(ctx, j.ID) // an earlier attempt may have removed it
+		source, err := j.currentSource(ctx)
+		if err != nil {
+			return err
+		}
 		if err := j.Topo.DeleteImport(ctx, j.ID, w.Fence()...); err != nil {
 			return err
 		}
-		if readErr == nil && rec.GetSourceServes() {
-			j.dropLateAccounts(ctx, w, rec.GetSource())
+		if j.Completing != nil { // no gateway has forwarded since the switch
+			return nil
 		}
-		return nil
+		// Gateways have created accounts until now.
+		return j.tryToDropAccounts(ctx, w, source)
 	})
-}
-
-// dropAccounts drops the forwarding accounts.
-func (j *job) dropAccounts(ctx context.Context, w *run.Work) error {
-	return j.Cleanup(ctx, w, []*reshardv1.MovementEnd{j.sourceEnd()}, "drop the forwarding accounts",
-		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
-			return j.dropAccountsOn(ctx, w, conn)
-		})
-}
-
-func (j *job) dropAccountsOn(ctx context.Context, w *run.Work, conn *client.Conn) error {
-	kept, err := external.DropAccounts(ctx, conn, j.ID)
-	if len(kept) > 0 {
-		w.Note("warning", "run DROP USER on the source's primary for "+prose.List(kept, maxListedUsers))
-	}
-	return err
-}
-
-// lateAccountsTimeout limits dropLateAccounts.
-const lateAccountsTimeout = 10 * time.Second
-
-// dropLateAccounts drops the accounts that gateways have created until the import's record was
-// removed. It cannot be retried, because only that record had the source's password.
-func (j *job) dropLateAccounts(ctx context.Context, w *run.Work, source *topov1.ExternalServer) {
-	ctx, cancel := context.WithTimeout(ctx, lateAccountsTimeout)
-	defer cancel()
-	conn, err := external.Dial(ctx, source, j.Login, client.Config{})
-	if err == nil {
-		defer conn.Close()
-		err = j.dropAccountsOn(ctx, w, conn)
-	}
-	if err != nil {
-		w.Note("warning", fmt.Sprintf("drop any account on the source whose name starts with %s: %v",
-			external.AccountPrefix(j.ID), err))
-	}
 }
 
 func (j *job) databaseClient() databases.Client {
@@ -221,7 +189,7 @@ func (j *job) dropDatabases(ctx context.Context, w *run.Work) error {
 
 // copyUsers creates the source's users.
 func (j *job) copyUsers(ctx context.Context, w *run.Work) error {
-	conn, err := external.Dial(ctx, j.spec.GetFirstSource(), j.Login, client.Config{})
+	conn, err := external.DialImporter(ctx, j.spec.GetFirstSource(), j.Login, client.Config{})
 	if err != nil {
 		return err
 	}

@@ -40,6 +40,8 @@ const (
 	KeptTables = "kept_tables"
 	// Rule is a routing rule that points to a missing table.
 	Rule = "routing_rule"
+	// SourceAccounts are the temporary accounts of a finished import on its source.
+	SourceAccounts = "source_accounts"
 )
 
 const (
@@ -53,7 +55,7 @@ const (
 // Orphan describes one orphaned object.
 type Orphan struct {
 	Kind string
-	// Where is KEYSPACE/SHARD, or "topology".
+	// Where is KEYSPACE/SHARD, the address of an import's source, or "topology".
 	Where, What string
 	// Hint explains how the object gets removed.
 	Hint string
@@ -129,6 +131,9 @@ func Find(ctx context.Context, d movement.Deps) (found []Orphan, unknown []strin
 	}
 	_ = g.Wait() // errors are collected in f.unknown
 	if err := f.checkRoutingRules(ctx, keyspaces); err != nil {
+		return nil, nil, err
+	}
+	if err := f.checkImports(ctx, open); err != nil {
 		return nil, nil, err
 	}
 	slices.SortFunc(f.found, func(a, b Orphan) int {

@@ -73,8 +73,9 @@ func (d *drain) run(ctx context.Context, fn func(ctx context.Context, conn *clie
 	d.sessions = blockers.KillWith(sessions, suspectDatabase, d.Trusted, func(user, id string) error {
 		_, err := d.query(ctx, "KILL CONNECTION "+id)
 		source := d.primary.Tablet.GetSourceOf().GetImport().GetSource()
-		if err != nil && source != nil && external.IsForwardingAccount(user) {
-			return external.KillForwarded(ctx, source, d.Login, user, id)
+		isForwarded := source != nil && (external.IsForwardingAccount(user) || user == source.GetUser())
+		if err != nil && isForwarded {
+			return external.KillAs(ctx, source, d.Login, user, id)
 		}
 		return err
 	})

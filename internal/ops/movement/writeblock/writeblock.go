@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/blockers"
@@ -104,8 +105,8 @@ func (b Blocker) Protect(ctx context.Context, m *reshardv1.Movement, target int,
 		return nil
 	}
 	e := m.GetTargets()[target]
-	return b.OnPrimary(ctx, e, func(_ *movement.Primary, conn *client.Conn) error {
-		return b.blockTable(ctx, conn, e.GetDatabase(), table)
+	return b.OnPrimary(ctx, e, func(p *movement.Primary, conn *client.Conn) error {
+		return b.blockTable(ctx, p, conn, e.GetDatabase(), table)
 	})
 }
 
@@ -131,7 +132,7 @@ func (b Blocker) blockTables(
 	concurrency := max(1, maxConcurrentTables>>(2*(w.Attempt()-1)))
 	block := func(ctx context.Context, conn *client.Conn, name string) error {
 		defer w.Progress()
-		return b.blockTable(ctx, conn, database, name)
+		return b.blockTable(ctx, p, conn, database, name)
 	}
 	// A drain ends old transactions only once, so later tables need a drain of their own.
 	for batch := range slices.Chunk(names, tablesPerDrain) {
@@ -180,12 +181,16 @@ func (b Blocker) lockTable(ctx context.Context, conn *client.Conn, database, nam
 }
 
 // blockTable blocks writes to one table. It takes the table lock once for all triggers.
-func (b Blocker) blockTable(ctx context.Context, conn *client.Conn, database, name string) error {
+func (b Blocker) blockTable(ctx context.Context, p *movement.Primary, conn *client.Conn, database, name string) error {
 	if err := b.lockTable(ctx, conn, database, name); err != nil {
 		return err
 	}
 	unblockSQL := move.UnblockWritesSQL(database, name)
-	for i, sql := range move.BlockWritesSQL(database, name, b.Trusted...) {
+	blockSQL := move.BlockWritesSQL(database, name, b.Trusted...)
+	if source := p.Tablet.GetSourceOf().GetImport().GetSource(); source != nil {
+		blockSQL = move.BlockSourceWritesSQL(database, name, external.SessionUser(source))
+	}
+	for i, sql := range blockSQL {
 		_, err := conn.Exec(ctx, sql)
 		if errno.Is(err, errno.TriggerExists) {
 			// Recreate the trigger to reset its age, because agents remove old write blocks.

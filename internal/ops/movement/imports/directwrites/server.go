@@ -220,7 +220,7 @@ func withRoutines(code string, routines map[string]string) string {
 
 // isOwnAccount reports whether Pelorus logs in as user.
 func (s *server) isOwnAccount(user string) bool {
-	return user == s.user || external.IsForwardingAccount(user)
+	return user == s.user || external.IsForwardingAccount(user) || external.IsSubstitute(user)
 }
 
 // isOtherAccount reports whether a transaction is known to be from a session of an account that

@@ -108,7 +108,7 @@ func (s *session) connectAndFollow(ctx context.Context) (err error) {
 	}
 	source := s.current.GetSource()
 	dial := func(ctx context.Context) (*client.Conn, error) {
-		return external.Dial(ctx, source, s.Login, client.Config{InitSQL: move.SessionSQL()})
+		return external.DialImporter(ctx, source, s.Login, client.Config{InitSQL: move.SessionSQL()})
 	}
 	conn, err := dial(ctx)
 	if err != nil {

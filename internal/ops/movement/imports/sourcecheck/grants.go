@@ -32,6 +32,8 @@ type grants struct {
 	tables map[string]privileges
 	// hasPatterns is true if _ and % are wildcards in the names of databases.
 	hasPatterns bool
+	// callsFunctions is true if the session has EXECUTE on any stored function.
+	callsFunctions bool
 	// known lists the privileges that the server has.
 	known privileges
 }
@@ -56,6 +58,12 @@ func readGrants(ctx context.Context, conn *client.Conn, hasPatterns bool) (*gran
 	return g, err
 }
 
+// MayExecute reports whether a session has EXECUTE on any stored function, also through a role.
+func MayExecute(ctx context.Context, conn *client.Conn) (bool, error) {
+	g, err := readGrants(ctx, conn, true)
+	return err == nil && g.callsFunctions, err
+}
+
 // add reads one row of SHOW GRANTS. It ignores the grants of roles, columns, routines and proxies.
 // Package sql/grant is of no use here, because it rejects the privileges that Pelorus lacks.
 func (g *grants) add(statement string) {
@@ -68,6 +76,12 @@ func (g *grants) add(statement string) {
 	var names privileges
 	for _, item := range tokens.Through("ON").Items() {
 		names = append(names, strings.ToUpper(item.Text(src)))
+	}
+	if !isRevoke && !tokens.Is("PROCEDURE") {
+		// ALL PRIVILEGES on a table does not include EXECUTE.
+		isOnDatabases := tokens.At(2).Word == "*"
+		hasExecute := slices.Contains(names, "EXECUTE") || isOnDatabases && names.has("EXECUTE")
+		g.callsFunctions = g.callsFunctions || hasExecute
 	}
 	database := tokens.Next()
 	if !tokens.Accept(".") {

@@ -60,6 +60,11 @@ func (c *check) checkPrivileges(ctx context.Context) error {
 			global = append(global, name)
 		}
 	}
+	// The worker account gets some of the global privileges.
+	createsWorker := c.flavor.IsMariaDB() && !c.result.IsReplica
+	if createsWorker && !c.grants.global.has(grantOption) {
+		global = append(global, grantOption)
+	}
 	purpose := "to read the binlog, name the clients that write, and give each user an account"
 	hidden, err := c.mayHideRoutines(ctx)
 	if err != nil {
@@ -75,8 +80,13 @@ func (c *check) checkPrivileges(ctx context.Context) error {
 		purpose += ", and " + routines
 	}
 	c.needs("*.*", global, global, purpose)
+	wanted := databasePrivileges
+	// Only an account without EXECUTE can copy from a MariaDB replica, which serves no application.
+	if c.flavor.IsMariaDB() && c.result.IsReplica {
+		wanted = slices.DeleteFunc(slices.Clone(wanted), func(name string) bool { return name == "EXECUTE" })
+	}
 	for _, name := range c.Databases {
-		c.needsOnDatabase(name, databasePrivileges, "to copy it and to run the applications' statements")
+		c.needsOnDatabase(name, wanted, "to copy it and to run the applications' statements")
 	}
 	c.needsOnDatabase(flavor.Sidecar, sidecarPrivileges, "for the database that the switch creates")
 	_, listsAccounts, err := c.records(ctx, "SELECT user, host FROM mysql.user LIMIT 0")
@@ -136,7 +146,8 @@ func (c *check) seesAll(privilege string) bool {
 // mayHideRoutines reports whether the databases may have a routine whose body the account cannot
 // read.
 func (c *check) mayHideRoutines(ctx context.Context) (bool, error) {
-	if !c.seesAll("EXECUTE") {
+	// On MariaDB the worker account reads the routines, and it is the definer of none.
+	if !c.seesAll("EXECUTE") || c.flavor.IsMariaDB() {
 		readsProcTable := c.grants.tables["mysql.proc"].has("SELECT")
 		return !readsProcTable && !c.grants.global.has("SELECT") && !c.grants.global.has("SHOW_ROUTINE"), nil
 	}
@@ -166,7 +177,7 @@ func (c *check) checkDefiners(ctx context.Context) error {
 	if !maySetDefiner && !c.ReplaceDefiners {
 		// This GRANT stands apart, because a hosted service may refuse it.
 		c.obstacle("the account "+c.account, "it lacks "+needed+" on *.*, which going back needs to restore "+whose,
-			c.grantSQL(privileges{needed}, "*.*")+" or pass --replace-definers to make the account their definer")
+			c.grantSQL(privileges{needed}, "*.*")+" or pass --replace-definers to give them substitute accounts")
 	}
 	return c.checkSystemDefiners(ctx, definers)
 }

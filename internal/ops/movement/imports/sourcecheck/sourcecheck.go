@@ -33,6 +33,8 @@ type Result struct {
 	// IsReplica is true if the server is read-only or applies the changes of another. It can serve
 	// the copy, but not the switch.
 	IsReplica bool
+	// NeedsWorkerAccount is true if the account must not open views; see external.WorkerAccount.
+	NeedsWorkerAccount bool
 	// Identity is equal for two addresses of one running server.
 	Identity string
 	Warnings []string
@@ -70,8 +72,8 @@ func Check(ctx context.Context, conn *client.Conn, o Options) (Result, error) {
 		c.obstacle("the server", "it is "+fl.String(), supported)
 	}
 	for _, step := range []func(context.Context) error{
-		c.identify, c.checkDatabases, c.checkPrivileges, c.checkDefiners, c.checkBinlog, c.checkRetention,
-		c.checkReplication, c.checkConnections, c.checkUsers,
+		c.identify, c.checkDatabases, c.checkReplication, c.checkPrivileges, c.checkDefiners, c.checkBinlog,
+		c.checkRetention, c.checkConnections, c.checkUsers,
 	} {
 		if err := step(ctx); err != nil {
 			return Result{}, fmt.Errorf("check the source: %w", err)
@@ -94,6 +96,7 @@ func (c *check) identify(ctx context.Context) (err error) {
 	// This is not server_uuid, which MariaDB lacks and a copy of a data directory keeps.
 	c.result.Identity = rows[0][1].String()
 	c.grants, err = readGrants(ctx, c.conn, c.settings.Variables["partial_revokes"] != "ON")
+	c.result.NeedsWorkerAccount = err == nil && c.flavor.IsMariaDB() && c.grants.callsFunctions
 	return err
 }
 
