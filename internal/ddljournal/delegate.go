@@ -65,6 +65,10 @@ func (x *execution) needsSpreading(ctx context.Context, d *decision) (databases 
 
 // spread has a control node spread the databases, and returns ErrRestart.
 func (x *execution) spread(ctx context.Context, databases []string) error {
+	if x.HoldsLocks { // the workflow could wait for the session itself
+		return errcode.New(errcode.Unsupported, "creating the first sharded table of a database under LOCK TABLES",
+			"run UNLOCK TABLES first")
+	}
 	for _, database := range databases {
 		limited, cancel := x.runner.Topo.WithTimeout(ctx, topoTimeout, 3)
 		stored, err := x.runner.Topo.ResolveDatabase(limited, database)

@@ -60,6 +60,13 @@ func (j *job) chooseFirst(ctx context.Context) (choice, error) {
 	differs := table.Home == "" && slices.ContainsFunc(targets, func(t *target) bool {
 		return t.definitions[0].text != home.definitions[0].text
 	})
+	// repairCopies would have to replace a locked table on another connection.
+	if j.holdsLocks() && table.Home != "" && slices.ContainsFunc(targets, func(t *target) bool {
+		return t.definitions[0].exists() && !slices.Equal(t.definitions[0].columns(), home.definitions[0].columns())
+	}) {
+		return choice{}, errcode.New(errcode.Unsupported, "changing a table with outdated copies under LOCK TABLES",
+			"run UNLOCK TABLES first")
+	}
 	filled, err := j.filledTargets(ctx)
 	if err != nil {
 		return choice{}, err

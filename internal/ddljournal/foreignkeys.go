@@ -61,6 +61,11 @@ func (o *firstOwner) checkNewKeys(ctx context.Context, d *decision, p *plan) err
 		return errcode.New(errcode.Unsupported, "checking a foreign key across shards under LOCK TABLES",
 			"run UNLOCK TABLES first, or add the key with foreign_key_checks = 0")
 	}
+	// So does the ALTER TABLE of a conversion, which may follow the point of no return.
+	if o.HoldsLocks && len(p.Conversions) > 0 {
+		return errcode.New(errcode.Unsupported, "changing who enforces a foreign key under LOCK TABLES",
+			"run UNLOCK TABLES first")
+	}
 	violated, err := d.ViolatedKey(o.queryAsReader(ctx, d))
 	if err != nil {
 		return err

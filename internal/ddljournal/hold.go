@@ -169,8 +169,6 @@ func (j *job) announcePhase(ctx context.Context, phase bus.Phase) {
 // probe takes the metadata locks that the statement needs on each target, and releases them at
 // once. Keeping them would deadlock with transactions that span shards.
 func (j *job) probe(ctx context.Context, targets []*target) error {
-	// The session's own locks would be in the way. It can alter only the tables that it has locked.
-	holdsLocks := j.first != nil && j.first.HoldsLocks
 	return eachTarget(targets, func(t *target) error {
 		return j.withSystem(ctx, t.Database, t.shard, func(c *Conn) error {
 			var locks []string
@@ -181,7 +179,8 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 					locks = append(locks, o.sql()+" WRITE")
 				}
 			}
-			if len(locks) == 0 || holdsLocks {
+			// The session's own locks would be in the way. It can alter only the locked tables.
+			if len(locks) == 0 || j.holdsLocks() {
 				return c.Ping(ctx)
 			}
 			// If this process hangs while it has the locks, the server frees the tables by ending

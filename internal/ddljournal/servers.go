@@ -162,6 +162,14 @@ func (o object) sql() string {
 	return value.Ident(o.DBName) + "." + value.Ident(o.Name)
 }
 
+// schemaSQL returns an expression for the name of an object's database, for the same connection.
+func (o object) schemaSQL() string {
+	if o.DBName == "" {
+		return "DATABASE()"
+	}
+	return value.String(o.DBName)
+}
+
 func readDefinition(ctx context.Context, c *Conn, o object) (definition, error) {
 	if o.Kind == ddl.TableKind {
 		text, err := showCreate(ctx, c, o.sql())
@@ -174,10 +182,7 @@ func readDefinition(ctx context.Context, c *Conn, o object) (definition, error) 
 		return definition{text: text}, err
 	}
 
-	schema := "DATABASE()"
-	if o.DBName != "" {
-		schema = value.String(o.DBName)
-	}
+	schema := o.schemaSQL()
 	// Gateways cannot read the bodies of routines, so only a routine's existence counts.
 	sql := "SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_TYPE LIKE " + value.String(o.Kind+"%") +
 		" AND ROUTINE_SCHEMA = " + schema + " AND ROUTINE_NAME = "
@@ -476,17 +481,43 @@ func (j *job) exec(ctx context.Context, t *target) error {
 	}
 	// MariaDB's DROP TABLE and CREATE OR REPLACE can fail after they have dropped a table.
 	if readErr := j.withSystem(ctx, t.Database, t.shard, func(c *Conn) error {
-		digest, err := t.read(ctx, c)
-		if err == nil && digest == t.baseline.Digest {
-			t.progress = pending
-		} else if err == nil {
+		hadEffect, err := j.failedWithEffect(ctx, c, t)
+		if err == nil && hadEffect {
 			t.progress = done
+		} else if err == nil {
+			t.progress = pending
 		}
 		return err
 	}); readErr != nil {
 		t.disconnect(true)
 	}
 	return err
+}
+
+// failedWithEffect reports whether a statement has changed a shard although its server has returned
+// an error. c is a connection of AsSystem.
+func (j *job) failedWithEffect(ctx context.Context, c *Conn, t *target) (bool, error) {
+	changesTables := t.Object == "TABLE" || t.Object == "INDEX"
+	if !j.holdsLocks() || !changesTables {
+		digest, err := t.read(ctx, c)
+		return digest != t.baseline.Digest, err
+	}
+	// Under LOCK TABLES, a failed statement can keep its exclusive metadata lock until UNLOCK
+	// TABLES, so a read of the definition would wait for the client. The only effect that such a
+	// statement can have had is a dropped table, which the list of names shows without a lock.
+	for i, o := range t.Objects {
+		if !o.IsTarget || o.Kind != ddl.TableKind || !t.definitions[i].exists() {
+			continue
+		}
+		// MariaDB would open the table for a plain comparison of its name.
+		_, rows, err := c.QueryAll(ctx, fmt.Sprintf("SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = %s "+
+			"AND IF(@@lower_case_table_names = 0, CAST(TABLE_NAME AS BINARY) = %s, LOWER(TABLE_NAME) = LOWER(%[2]s))",
+			o.schemaSQL(), value.String(o.Name)))
+		if err != nil || len(rows) == 0 {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }
 
 // conditions returns those of the last statement. It ignores an error, which costs the client only

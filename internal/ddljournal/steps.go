@@ -164,6 +164,10 @@ func (j *job) interruption() error {
 	return context.Cause(j.first.Interrupt)
 }
 
+// holdsLocks reports whether LOCK TABLES is in effect on the connections of AsClient. Any other
+// connection that needs a locked table would wait for a client that is waiting for it.
+func (j *job) holdsLocks() bool { return j.first != nil && j.first.HoldsLocks }
+
 // interruptible returns a context that also ends when the client gives the statement up.
 func (j *job) interruptible(ctx context.Context) (context.Context, context.CancelFunc) {
 	if j.first == nil {

@@ -109,7 +109,7 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 	case !errors.Is(err, gatewayfence.ErrBusy):
 		return err
 	// The write would run with its old plan after UNLOCK TABLES, and cannot end before that.
-	case j.first != nil && j.first.HoldsLocks:
+	case j.holdsLocks():
 		return errcode.New(errcode.Unsupported, "changing a table while another session's write waits for it",
 			"run UNLOCK TABLES first")
 	}

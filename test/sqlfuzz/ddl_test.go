@@ -3,10 +3,12 @@ package sqlfuzz
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -16,6 +18,12 @@ import (
 )
 
 const ddlScriptLength = 40
+
+const (
+	savedDDLScripts = "testdata/ddl/*.sql"
+	// refused marks a statement of a saved script that the gateway must refuse.
+	refused = "/* refused */"
+)
 
 // TestDDL runs the scripts of package ddlgen on a cluster with all roles and default settings, so
 // that DDL passes through the journal, the trash and the builds of global indexes.
@@ -27,9 +35,10 @@ func TestDDL(t *testing.T) {
 			// Otherwise the reference server's definitions would name the system tablespace.
 			execute(t, c.reference.conn, "SET GLOBAL innodb_file_per_table = ON")
 			if *replayFlag != savedScripts {
-				c.replayFile(*replayFlag)
+				c.replayFiles(t, *replayFlag)
 				return
 			}
+			t.Run("replay", func(t *testing.T) { c.replayFiles(t, savedDDLScripts) })
 			t.Run("planted", c.planted)
 			t.Run("random", c.random)
 		})
@@ -42,6 +51,8 @@ type ddlCluster struct {
 	flavor string
 	// state is that of the reference session after the last statement.
 	state ddlgen.State
+	// sideIsEmpty is true if no statement has named the side database since it was created.
+	sideIsEmpty bool
 }
 
 func (c *ddlCluster) random(t *testing.T) {
@@ -86,14 +97,28 @@ func (c *ddlCluster) planted(t *testing.T) {
 	}
 }
 
-// replayFile runs a script that reportDDL has printed.
-func (c *ddlCluster) replayFile(path string) {
-	text, err := os.ReadFile(path)
-	must(c.t, err)
-	s, err := script.Parse(string(text), c.flavor)
-	must(c.t, err)
-	if d, lines := c.runLines(slices.Concat(s.Schema, s.Statements)); d != nil {
-		c.reportDDL(d, lines)
+// replayFiles runs scripts that reportDDL has printed. It allows only the marked refusals.
+func (c *ddlCluster) replayFiles(t *testing.T, pattern string) {
+	files, err := filepath.Glob(pattern)
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no scripts match %s: %v", pattern, err)
+	}
+	defer func(counted *stats) { c.stats = counted }(c.stats)
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			c.t, c.stats = t, newStats()
+			text, err := os.ReadFile(file)
+			must(t, err)
+			s, err := script.Parse(string(text), c.flavor)
+			must(t, err)
+			d, lines := c.runLines(slices.Concat(s.Schema, s.Statements))
+			if d != nil {
+				c.reportDDL(d, lines)
+			}
+			if want := strings.Count(strings.Join(lines, "\n"), refused); c.stats.refusals.total() != want {
+				t.Errorf("want %d refusals, got %s", want, c.stats.refusals)
+			}
+		})
 	}
 }
 
@@ -101,12 +126,14 @@ func (c *ddlCluster) reportDDL(d *difference, lines []string) {
 	c.report(c.flavor, d, script.Script{Shards: len(c.shards), Statements: lines})
 }
 
-// shrinkDDL removes statements. DDL is slow, so it spends only a tenth of -shrink.
+// shrinkDDL removes statements. DDL is slow, so it spends only a tenth of -shrink, and starts no
+// trial after -shrink-time.
 func (c *ddlCluster) shrinkDDL(d *difference, lines []string) (*difference, []string) {
 	defer func(counted *stats) { c.stats = counted }(c.stats)
 	c.stats = newStats()
+	deadline := time.Now().Add(*shrinkTimeFlag)
 	lines = script.Shrink(lines, func(trial []string) bool {
-		if c.stats.statements >= *shrinkFlag/10 {
+		if c.stats.statements >= *shrinkFlag/10 || time.Now().After(deadline) {
 			return false
 		}
 		found, _ := c.runLines(trial)
@@ -126,14 +153,7 @@ func (c *ddlCluster) runLines(lines []string) (*difference, []string) {
 // runDDL runs n statements in empty databases. It returns the first difference and the statements
 // that led to it.
 func (c *ddlCluster) runDDL(n int, next func(i int) string) (d *difference, lines []string) {
-	c.reconnect()
-	for _, side := range []*session{c.want, c.got} {
-		// Dropping a database fails if the last script has left an unfinished workflow in it.
-		execute(c.t, side.conn, "SET foreign_key_checks = 0", "DROP DATABASE IF EXISTS "+ddlgen.Scratch,
-			"DROP DATABASE IF EXISTS "+ddlgen.Side, "DROP DATABASE "+script.Sharded, "SET foreign_key_checks = 1",
-			"CREATE DATABASE "+script.Sharded+" CHARACTER SET utf8mb4", "USE "+script.Sharded,
-			"CREATE DATABASE "+ddlgen.Side+" CHARACTER SET utf8mb4")
-	}
+	c.emptyDatabases()
 	c.state = ddlgen.State{Database: script.Sharded, Columns: map[ddlgen.Table][]string{}}
 	for i := range n {
 		lines = append(lines, next(i))
@@ -156,6 +176,27 @@ func (c *ddlCluster) runDDL(n int, next func(i int) string) (d *difference, line
 	return nil, lines
 }
 
+// emptyDatabases starts new sessions in new databases. Most trials of the shrinker do not use the
+// side database, which can then stay.
+func (c *ddlCluster) emptyDatabases() {
+	c.reconnect()
+	// Dropping a database fails if the last script has left an unfinished workflow in it.
+	drops := []string{"SET foreign_key_checks = 0", "DROP DATABASE IF EXISTS " + ddlgen.Scratch}
+	creates := []string{
+		"SET foreign_key_checks = 1", "CREATE DATABASE " + script.Sharded + " CHARACTER SET utf8mb4",
+		"USE " + script.Sharded,
+	}
+	if !c.sideIsEmpty {
+		drops = append(drops, "DROP DATABASE IF EXISTS "+ddlgen.Side)
+		creates = append(creates, "CREATE DATABASE "+ddlgen.Side+" CHARACTER SET utf8mb4")
+	}
+	drops = append(drops, "DROP DATABASE "+script.Sharded)
+	for _, side := range []*session{c.want, c.got} {
+		execute(c.t, side.conn, slices.Concat(drops, creates)...)
+	}
+	c.sideIsEmpty = true
+}
+
 func (c *ddlCluster) reconnect() {
 	c.disconnect()
 	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
@@ -165,13 +206,24 @@ func (c *ddlCluster) reconnect() {
 // server chooses.
 var isDefinition = regexp.MustCompile(`^(ALTER|DROP|CREATE (UNIQUE )?INDEX|CREATE DATABASE)`)
 
+// ddlRefusal is answer.refusal for scripts with temporary tables. These can need two shards that
+// are unsafe for replay, which the scripts of package gen never do.
+func ddlRefusal(a answer) string {
+	if a.err != nil && strings.Contains(a.err.Error(), "PLR1215") {
+		return errorCode.FindString(a.err.Error())
+	}
+	return a.refusal()
+}
+
 // stepDDL runs one statement on both sides, and compares everything that it can have changed.
 func (c *ddlCluster) stepDDL(line string) *difference {
 	ctx, st := c.t.Context(), script.Decode(line)
 	c.stats.statements++
+	sent := c.tampered(st)
+	c.sideIsEmpty = c.sideIsEmpty && !strings.Contains(sent.SQL, ddlgen.Side)
 	// A refused statement must have no effect, so the reference server does not get it.
-	if got := c.got.run(ctx, c.tampered(st)); got.refusal() != "" {
-		c.stats.refusals[got.refusal()]++
+	if got := c.got.run(ctx, sent); ddlRefusal(got) != "" {
+		c.stats.refusals[ddlRefusal(got)]++
 	} else {
 		want := c.want.run(ctx, st)
 		c.stats.add(st, want)

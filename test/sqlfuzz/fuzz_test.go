@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -22,6 +23,7 @@ var (
 	statementsFlag  = flag.Int("statements", 0, "statements to generate for both flavors together (default: by tier)")
 	differencesFlag = flag.Int("differences", 5, "stop a flavor after this many differences")
 	shrinkFlag      = flag.Int("shrink", 5000, "statements to spend on shrinking one difference")
+	shrinkTimeFlag  = flag.Duration("shrink-time", time.Minute, "time to spend on shrinking one difference of TestDDL")
 	replayFlag      = flag.String("replay", savedScripts, "pattern of the scripts to replay")
 )
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/autoinc"
+	"github.com/pelorusdb/pelorus/internal/ddljournal"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -57,6 +58,9 @@ func (b *Backend) ResetCounter(database, table string) (failed bool) {
 	t := autoinc.Table{Database: database, Name: table}
 	if b.locateCounter(b.cfg.Targets.Current(), &t) != nil {
 		return false
+	}
+	if servers, ok := t.Servers.(counterServers); ok && b.Tx.locked && b.cfg.MariaDB {
+		t.Servers = lockedCounterServers{servers}
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, resetTimeout)
 	defer cancel()
@@ -158,6 +162,27 @@ func (s counterServers) server(sh *discovery.Shard, as identify) autoinc.Server 
 		}
 	}
 	return s.b.counterServer(sh, as)
+}
+
+// lockedCounterServers is counterServers for DDL under LOCK TABLES on MariaDB. After TRUNCATE, that
+// server shows a locked table only to the connection that has the lock.
+type lockedCounterServers struct{ counterServers }
+
+func (s lockedCounterServers) Tables(shard string) autoinc.Server {
+	sh := s.database.Shard(shard)
+	if sh == nil || !s.b.needsOwnConn(sh, ddljournal.AsReader) {
+		return s.counterServers.Tables(shard)
+	}
+	return func(ctx context.Context, sql string) (autoinc.Result, error) {
+		c, release, err := s.b.lendOwnConn(ctx, sh, false)
+		if err != nil {
+			return autoinc.Result{}, err
+		}
+		// The results must not depend on the client's settings.
+		res, err := autoinc.ReadResult(c.QueryBytes(ctx, []byte("SET STATEMENT sql_select_limit = DEFAULT FOR "+sql)))
+		release(!c.Broken())
+		return res, err
+	}
 }
 
 // counterServer returns access to a shard's primary, with failover buffering.

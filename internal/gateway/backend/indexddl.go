@@ -37,6 +37,10 @@ func (b *Backend) RunIndexSteps(ctx context.Context, database string, steps []gl
 func (b *Backend) HasRows(ctx context.Context, database string, check globalindex.Check) (bool, error) {
 	as := gatewayIdentity
 	if check.OpensTable {
+		if b.Tx.locked { // the query would wait for the session itself
+			return false, errcode.New(errcode.Unsupported, "checking the rows of a table under LOCK TABLES",
+				"run UNLOCK TABLES first")
+		}
 		as = SharedIdentity
 	}
 	var found atomic.Bool

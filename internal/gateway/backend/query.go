@@ -351,6 +351,7 @@ func (x *shardQuery) recordSuccess(rows *client.Rows) {
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
+			Temporary: x.q.Temporary,
 		})
 	}
 }

@@ -41,6 +41,16 @@ type WriteRecord struct {
 	Failed bool
 	// Lookup is true for a statement on a lookup table, which Plan does not describe.
 	Lookup bool
+	// Temporary is exec.Query.Temporary. Other statements of Plan may write permanent tables.
+	Temporary bool
+}
+
+// changesOnlyTemporary reports whether a crash of the server would leave nothing of w to repeat.
+func (w *WriteRecord) changesOnlyTemporary() bool {
+	if w.Plan == nil {
+		return false
+	}
+	return changesOnlyTemporary(w.Plan) || w.Temporary && w.Plan.Uses&props.CallsStored == 0
 }
 
 // changedNothing reports whether the response proves that the write left every row as it was.
@@ -75,7 +85,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		return
 	}
 	// A temporary table ends with its connection, so the commit has nothing to protect.
-	if w.Plan != nil && changesOnlyTemporary(w.Plan) {
+	if w.changesOnlyTemporary() {
 		p.rowLocks = true
 		return
 	}

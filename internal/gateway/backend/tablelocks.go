@@ -5,6 +5,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
 // lockProbe asks a connection whether LOCK TABLES is in effect, which no status flag shows. It
@@ -20,6 +21,22 @@ func (t *Txn) UnlockCommits() bool { return t.locked || t.unlockCommits }
 func (t *Txn) HasTableLocks(sh *discovery.Shard) bool {
 	p := t.find(sh)
 	return p != nil && p.tableLocks
+}
+
+// ProbeTableLock returns the server's error if LOCK TABLES is in effect on sh, and a statement
+// cannot use a table of sh.Database under the given alias. It must be called between statements.
+func (b *Backend) ProbeTableLock(sh *discovery.Shard, table, alias string) error {
+	p := b.Tx.find(sh)
+	if p == nil || !p.tableLocks {
+		return nil
+	}
+	_, _, err := QueryAll(b.ctx, p.Conn, "SELECT 1 FROM "+value.Ident(sh.Database.DBName)+"."+value.Ident(table)+
+		" AS "+value.Ident(alias)+" LIMIT 0", 1)
+	b.noteFailure(p, nil) // with autocommit off, a transaction may have begun
+	if errno.Is(err, errno.TableNotLocked) {
+		return err
+	}
+	return nil // the statement itself meets any other error, and a lost connection
 }
 
 // releaseTableLocks does to the table locks what the start of a transaction does.

@@ -540,6 +540,7 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	// Writing through the view makes the server enforce its CHECK OPTION.
 	query := exec.Query{SQL: statementFor(cmp.Or(w.target.View, w.table.Name)), Write: true, Serial: true}
 	query.Role = w.firstCopyRole()
+	query.Temporary = w.target.Temporary
 	// A replica has the parent that this shard lacks, and must pass the change on to the children.
 	if slices.Contains(settings, noForeignKeyChecks) {
 		query.Role |= stamp.Checked

@@ -61,6 +61,8 @@ type Query struct {
 	// Optional is true if the statement can do without the shard. The query then fails instead of
 	// waiting for a failover, or for long for a connection.
 	Optional bool
+	// Temporary is true if SQL is a write that names no table but a temporary one.
+	Temporary bool
 	// Lookup is set if SQL is a statement on a lookup table; see LookupStatement.Query.
 	Lookup *LookupStatement
 	// Linked names the table of SQL if a remote foreign key has led to it. The statement then runs

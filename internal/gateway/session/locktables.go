@@ -13,7 +13,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -59,6 +58,7 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 			s.lockOwners = append(s.lockOwners, grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)})
 		}
 	}
+	s.hiddenLocks = s.hiddenLocksOf(snap, named, locks[:len(locks)-len(named)])
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
 	}
@@ -78,6 +78,7 @@ func (s *Session) syncTableLocks(st *statement) {
 		s.back.SyncTableLocks(backend.ByLastDrop)
 	default:
 		s.back.SyncTableLocks(backend.ByDrop)
+		s.hideReleasedLock(st)
 	}
 }
 
@@ -95,40 +96,6 @@ func (s *Session) forgetDroppedOwners(st *statement) bool {
 		return isNamed && isGone
 	})
 	return len(s.lockOwners) == 0
-}
-
-// checkLocked returns the server's error if LOCK TABLES is in effect, and a statement uses a table
-// on a shard where the session has locked nothing. That shard would accept the statement. The
-// shards with locks check their tables themselves.
-func (s *Session) checkLocked(st *statement) error {
-	p := st.plan
-	if !s.back.Tx.Locked() || p == nil || s.back.Route.Scope.Shard != "" {
-		return nil
-	}
-	if p.Class == plan.Show || p.Class == plan.Other {
-		return nil
-	}
-	env := s.env(s.withLoadedCatalog(st.snap))
-	for _, n := range p.Needs {
-		db := st.snap.Databases[n.Database]
-		isPermanent := env.Catalog.Table(n.Database, n.Table) != nil && s.temporary.index(n.Database, n.Table) < 0
-		// A parent of a new foreign key needs no lock. A routing rule or a reference table leads to
-		// other tables than those that the client has locked.
-		isUsed := n.AnyOf != 0 && !n.AnyOf.Has(grant.References)
-		if db == nil || !isPermanent || !isUsed {
-			continue
-		}
-		entry := env.VSchema.Database(n.Database).Table(n.Table)
-		if n.Alias.Table != "" || entry != nil && len(plan.Copies(entry)) > 1 {
-			continue
-		}
-		for _, sh := range shardsWithRows(db, n.Table, env) {
-			if !s.back.Tx.HasTableLocks(sh) {
-				return wire.Errorf(errno.TableNotLocked, "Table '%s' was not locked with LOCK TABLES", n.Table)
-			}
-		}
-	}
-	return nil
 }
 
 // shardsWithRows returns the shards that may have rows of a table or view. env must have the
@@ -221,6 +188,8 @@ type tableLock struct {
 	table    string
 	text     string // with the database, any alias and the type of the lock
 	shards   []*discovery.Shard
+	// isChild is true if the gateway has added the lock for the child of a remote foreign key.
+	isChild bool
 }
 
 // tableLocksOf returns the items of a statement.
@@ -295,12 +264,13 @@ func foreignKeyLocks(snap *discovery.Snapshot, env plan.Env, locks []tableLock) 
 	}
 	// written grows while the loop runs, because a cascade goes on to further tables.
 	written := slices.Clone(named)
-	var read []*vschema.Table
+	var read, children []*vschema.Table
 	for i := 0; i < len(written); i++ {
 		for _, key := range env.ForeignKeys(written[i]) {
 			read = append(read, key.Parent)
 		}
 		for _, key := range env.Children(written[i]) {
+			children = append(children, key.Child)
 			if !key.ChangesChildren() {
 				read = append(read, key.Child)
 			} else if !slices.Contains(written, key.Child) {
@@ -321,7 +291,9 @@ func foreignKeyLocks(snap *discovery.Snapshot, env plan.Env, locks []tableLock) 
 			mode = " WRITE"
 		}
 		text := value.Ident(t.Database.Name) + "." + value.Ident(t.Name) + mode
-		added = append(added, tableLock{database: snap.Databases[t.Database.Name], table: t.Name, text: text})
+		added = append(added, tableLock{
+			database: snap.Databases[t.Database.Name], table: t.Name, text: text, isChild: slices.Contains(children, t),
+		})
 	}
 	return added
 }

@@ -73,6 +73,9 @@ func (s *Session) prepareOnce(t *text) error {
 	if err := variables.CheckStatementSet(t.tree); err != nil {
 		return s.fail(err)
 	}
+	if err := s.checkLockedByName(snap, t.tree); err != nil {
+		return s.fail(err)
+	}
 	uses := rewrite.Statement(t.tree, t.sql, mode, s.Values())
 	t.onlyDescribed = uses.SQL != nil
 	p, err := s.authorizedPlan(t, s.env(snap))
@@ -390,6 +393,9 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, t *text) error {
 	// No server may see these two. EXECUTE refuses them.
 	if rewrite.ReferencesSidecar(t.sql, t.slots) || variables.CheckStatementSet(t.tree) != nil {
 		return nil
+	}
+	if err := s.checkLockedByName(snap, t.tree); err != nil {
+		return err
 	}
 	// The text that a server gets depends on the session's values at the time of EXECUTE.
 	if rewrite.Statement(t.tree, t.sql, s.back.Mode, s.Values()).SQL != nil {

@@ -168,6 +168,9 @@ type Session struct {
 	// lockOwners has the tables that the last LOCK TABLES has named, if the gateway has also locked
 	// others on their behalf. It is empty otherwise.
 	lockOwners []grant.Object
+	// hiddenLocks has the tables that are locked on some shards, although a single server would not
+	// let the client use them.
+	hiddenLocks []grant.Object
 	// lastDropped is the record of the last database that the session has dropped, or nil.
 	lastDropped *topov1.Database
 	// registration is the client's COM_REGISTER_SLAVE, or nil.

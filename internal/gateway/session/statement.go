@@ -129,10 +129,28 @@ func (s *Session) runStatement(st *statement) error {
 	err := s.runAttempts(st)
 	if err == nil {
 		s.syncTableLocks(st)
+		s.noteReadVariables(st)
 	}
 	err = cmp.Or(err, s.endSettings(st))
 	s.end(st, err)
 	return err
+}
+
+// noteReadVariables tells the session's variables which of them a write has named.
+func (s *Session) noteReadVariables(st *statement) {
+	if st.plan == nil || !st.plan.Writes() {
+		return
+	}
+	if st.uses != nil {
+		for name := range st.uses.Replaced {
+			s.vars.NoteReadByWrite(name)
+		}
+	}
+	if st.plan.Effects != nil {
+		for _, name := range st.plan.Effects.Variables {
+			s.vars.NoteReadByWrite(name)
+		}
+	}
 }
 
 // runAttempts repeats runStages until the client has a response or the session must end.
@@ -187,7 +205,7 @@ func (s *Session) runStages(st *statement) error {
 		}
 		// Plan. During a cutover the shards' schemas differ, so the error may not outlast it.
 		if err := s.plan(q); err != nil {
-			return s.fail(cmp.Or(s.awaitCutovers(st), err))
+			return s.fail(cmp.Or(s.awaitCutovers(st), s.asNotLocked(err, q)))
 		}
 		// Authorize. Nothing above has run the statement or committed a transaction.
 		if err := s.authorize(q.plan); err != nil {

@@ -51,10 +51,27 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 		text, err := v.Evaluate(snap, e, sql)
 		return userValue{literal: text}, err
 	}
+	return v.selectValue(snap, q)
+}
+
+// selectValue returns what a user variable would get from q, which is SELECT with one expression.
+func (v *Variables) selectValue(snap *discovery.Snapshot, q string) (userValue, error) {
 	v.result = userValue{literal: "NULL"}
 	defer func() { v.result = userValue{} }()
 	err := v.session.Read(snap, []byte(q+" INTO @"+value.Ident(resultVariable)+" LIMIT 1"), &singleValueSink{})
 	return v.result, err
+}
+
+// assignedValue returns the value of a user variable after SET has assigned e to it. The literal
+// NULL has no type, so the variable keeps the one that it had.
+func (v *Variables) assignedValue(snap *discovery.Snapshot, name string, e parse.Expr, sql []byte) (userValue, error) {
+	if lit, ok := e.(*parse.Literal); !ok || lit.Kind != parse.LitNull {
+		return v.userValue(snap, e, sql)
+	}
+	if old := v.load(name); old.literal == "NULL" {
+		return old, nil
+	}
+	return v.selectValue(snap, "SELECT IF(TRUE, NULL, @"+value.Ident(name)+")")
 }
 
 // Do evaluates an expression for its side effects and warnings.

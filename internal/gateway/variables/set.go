@@ -81,7 +81,7 @@ type pendingSet struct {
 // addAssignment evaluates one assignment and adds it to ch.
 func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *parse.SetItem, sql []byte) error {
 	if !it.Var.System {
-		value, err := v.userValue(snap, it.Value, sql)
+		value, err := v.assignedValue(snap, it.Var.Name, it.Value, sql)
 		if err != nil {
 			return err
 		}

@@ -78,7 +78,14 @@ func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *props.Effects) er
 		v.session.SetLastInsertID(id)
 	}
 	for i, name := range names {
-		if err := v.store(name, decodeUser(cols[1+width*i], rows[0][1+width*i:])); err != nil {
+		col, fields := cols[1+width*i], rows[0][1+width*i:]
+		// This is how MySQL describes a variable that does not exist, as after a SELECT ... INTO
+		// without a row. An assignment of NULL would give it another type.
+		isMissing := !v.cfg.MariaDB && fields[0] == nil && col.Type == wire.TypeVarString
+		if _, exists := v.user[name]; isMissing && !exists {
+			continue
+		}
+		if err := v.store(name, decodeUser(col, fields)); err != nil {
 			return err
 		}
 	}
@@ -111,7 +118,9 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 			value.typed = "CAST(" + value.literal + " AS DECIMAL(65))"
 		}
 	default:
-		if fields[0] != nil {
+		if fields[0] == nil {
+			value.typed = fmt.Sprintf("CONVERT(NULL USING %s) COLLATE `%s`", fields[2], fields[3])
+		} else {
 			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
 			// The digit may have been converted to a wide character_set_results.
 			if !bytes.ContainsRune(fields[4], '1') {

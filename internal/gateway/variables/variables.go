@@ -161,6 +161,20 @@ func (v *Variables) SetUser(name, literal string) error {
 	return v.store(name, userValue{literal: literal})
 }
 
+// NoteReadByWrite must follow a write that names a user variable. If the variable does not exist,
+// MySQL creates it for the binlog, as a NULL string in the connection's character set. From then on
+// it gives a LONGTEXT column to CREATE TABLE ... SELECT, instead of a TEXT column.
+//
+// A server does that only if the write evaluates the variable. The gateway cannot see that, and
+// prefers the wider type.
+func (v *Variables) NoteReadByWrite(name string) {
+	if _, exists := v.user[name]; exists || v.cfg.MariaDB {
+		return
+	}
+	// The write has ended, and must not fail because the session has too many variables.
+	_ = v.store(strings.Clone(name), userValue{literal: "NULL", typed: "CAST(NULL AS CHAR)"})
+}
+
 // userValue is the value of a user variable.
 type userValue struct {
 	literal string // a plain literal, by which the planner can route

@@ -36,6 +36,8 @@ type Modify struct {
 type ModifyTarget struct {
 	Table *vschema.Table
 	View  string // if set, the rows change through this view, which enforces its CHECK OPTION
+	// Temporary is true if the session's connection has shown that Table is a temporary table.
+	Temporary bool
 	// At is the first of the target's columns in Select. They are its RowKey, encoded by
 	// exact.Select, and then the VindexItem of each column of its primary vindex.
 	At        int

@@ -51,7 +51,7 @@ type Plan struct {
 	// it, on a plan of its own, and only if the answer matters.
 	WritesTemporary bool
 	// AvoidsTemporary is true if the statements that the shards get for a write cannot use any
-	// temporary table.
+	// temporary table. Those for a ModifyTarget that is Temporary do not count.
 	AvoidsTemporary bool
 	// LocksCopies is true if the locking queries on reference tables, which run on the first shard,
 	// must be repeated on the others.

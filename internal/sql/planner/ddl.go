@@ -49,13 +49,11 @@ func (b *builder) ddl(x *parse.DDLStmt) (*plan.Plan, error) {
 			return p, err
 		}
 	}
+	if err := b.checkLikeTemporary(x, database); err != nil {
+		return nil, err
+	}
 	if onlyTemporary {
 		return b.temporaryPlan(x, database), nil
-	}
-	// The other shards lack the table, or would copy the permanent one that it hides.
-	if database.Sharded && b.namesTemporary(x.Like) {
-		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... LIKE a temporary table",
-			"use CREATE TABLE ... SELECT, or the text of SHOW CREATE TABLE")
 	}
 	if p := b.maintenanceAtHome(x, database); p != nil {
 		return p, nil

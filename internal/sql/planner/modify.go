@@ -214,6 +214,9 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 		Table: t.Table, View: m.checkingView(t), At: len(m.items), Tracked: m.tracks(t), Counted: m.raisesCounter(t),
 		Unique: t.changedKeys(env.GlobalKeys(t.Table)), Indexes: t.changedIndexes(env),
 		Ambiguous: slices.Contains(m.optional, t.Source),
+		// Only a confirmed temporary table has a definition.
+		Temporary: env.Catalog.Database(t.Table.Database.Name).IsTemporary(t.Table.Name) &&
+			env.Catalog.Table(t.Table.Database.Name, t.Table.Name) != nil,
 	}
 	m.op.KeylessView = m.Root.Limit != nil && m.hidesKeys(t)
 

@@ -68,14 +68,14 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
-	p.AvoidsTemporary = b.avoidsTemporary(p)
+	p.AvoidsTemporary = b.avoidsTemporary(p, stmt)
 	p.KeepsTxn = KeepsTxn(p, b.src, stmt, b.env)
 	if p.Shortcut != nil {
 		single := p.Shortcut.Plan
 		single.Tables = p.Tables
 		single.Offset = p.Offset
 		single.Properties = b.env.Props().Derive(b.describe(single, stmt))
-		single.AvoidsTemporary = b.avoidsTemporary(single)
+		single.AvoidsTemporary = b.avoidsTemporary(single, stmt)
 	}
 	// This follows the properties. The statements for a remote key fire no trigger and use no
 	// default, so their tables must not make a plan depend on the clock or on connection state.

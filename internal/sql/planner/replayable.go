@@ -3,6 +3,7 @@ package planner
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -23,8 +24,9 @@ func buildReplayable(src []byte, slots []parse.Slot, stmt parse.Statement, env p
 }
 
 // avoidsTemporary returns plan.Plan.AvoidsTemporary for a plan that has its properties.
-func (b *builder) avoidsTemporary(p *plan.Plan) bool {
-	if p.Class != plan.Write || b.private || p.Uses&props.CallsStored != 0 {
+func (b *builder) avoidsTemporary(p *plan.Plan, stmt parse.Statement) bool {
+	// A session for one shard has no list of tables.
+	if p.Class != plan.Write || len(p.Tables) == 0 || p.Uses&props.CallsStored != 0 {
 		return false
 	}
 	// These operators read the other tables with queries, which are not replayed.
@@ -33,18 +35,41 @@ func (b *builder) avoidsTemporary(p *plan.Plan) bool {
 	case *plan.Modify:
 		tables = nil
 		for _, target := range op.Targets {
-			tables = append(tables, target.Table.Database.Name+"."+target.Table.Name)
+			if !target.Temporary { // its statements are not replayed either
+				tables = append(tables, target.Table.Database.Name+"."+target.Table.Name)
+			}
 		}
 	case *plan.Insert:
-		if op.Staged && op.Upsert == nil {
+		if op.Staged && !upsertHasQuery(stmt) {
 			tables = []string{op.Table.Database.Name + "." + op.Table.Name}
 		}
 	}
-	// A session for one shard has no list of tables.
-	return len(tables) > 0 && all(tables, func(name string) bool {
+	return all(tables, func(name string) bool {
 		database, table, _ := strings.Cut(name, ".")
 		t := b.env.Catalog.Table(database, table)
-		// A trigger can use a temporary table, and so can a function in a view.
-		return t != nil && t.View == nil && len(t.Triggers) == 0
+		// A function in a view can use a temporary table, and so can a trigger.
+		if t == nil || t.View != nil || b.isTemporary(database, table) {
+			return false
+		}
+		return all(t.Triggers, func(trigger catalog.Trigger) bool {
+			return props.OnlyEditsRow(b.env.Catalog.Database(database), trigger, b.env.Mode)
+		})
 	})
+}
+
+// upsertHasQuery reports whether ON DUPLICATE KEY UPDATE has a subquery, which the shards run even
+// if the new rows are staged.
+func upsertHasQuery(stmt parse.Statement) (found bool) {
+	insert, ok := props.Body(stmt).(*parse.InsertStmt)
+	if !ok {
+		return false
+	}
+	for _, assignment := range insert.OnDuplicate {
+		parse.Walk(assignment.Value, func(n parse.Node) bool {
+			_, isQuery := n.(parse.Query)
+			found = found || isQuery
+			return !found
+		})
+	}
+	return found
 }

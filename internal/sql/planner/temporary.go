@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
@@ -174,6 +175,33 @@ func checkTemporary(x *parse.DDLStmt) error {
 	if x.ShardBy != nil {
 		return errcode.New(errcode.Unsupported, "SHARD BY for a temporary table",
 			"remove the clause, since a temporary table is always unsharded")
+	}
+	return nil
+}
+
+// checkLikeTemporary refuses a CREATE TABLE ... LIKE in db if one of its tables is temporary, and a
+// connection that creates the new table lacks the source. Its server would report a missing table,
+// or copy the permanent one that a temporary table hides. Between two permanent tables, package
+// placement spells the definition out.
+func (b *builder) checkLikeTemporary(x *parse.DDLStmt, db *vschema.Database) error {
+	source := b.objectOf(x.Like)
+	from := b.database(source.Database)
+	if source.Table == "" || from == nil || semantics.IsSystemSchema(source.Database) {
+		return nil
+	}
+	// The catalog knows only the temporary tables of the databases that are loaded.
+	copiesTemporary := b.namesTemporary(x.Like) || slices.ContainsFunc(b.env.Temporary, func(t catalog.Temporary) bool {
+		return t.Database == source.Database && t.Name == source.Table
+	})
+	sharesHome := logical.ShareShard(db, db.Home, from, from.Home)
+	runsOnAllShards := db.Sharded && !x.Temporary
+	homeHasSource := sharesHome || from.Sharded && from.Keyspace == db.Keyspace
+	const hint = "use CREATE TABLE ... SELECT, or the text of SHOW CREATE TABLE"
+	switch {
+	case copiesTemporary && (runsOnAllShards || !sharesHome):
+		return errcode.New(errcode.Unsupported, "CREATE TABLE ... LIKE a temporary table", hint)
+	case x.Temporary && !homeHasSource:
+		return errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE ... LIKE a table on another shard", hint)
 	}
 	return nil
 }

@@ -65,6 +65,8 @@ type Generator struct {
 	// planned holds the remaining statements of a sequence, such as LOCK TABLES to UNLOCK TABLES.
 	// An empty one stands for a random statement.
 	planned []string
+	// typed has the user variables to which the script has assigned a literal other than NULL.
+	typed []string
 }
 
 // New returns a generator whose script starts by creating and filling some tables.
@@ -237,10 +239,26 @@ func (g *Generator) query() string {
 func (g *Generator) assign() string {
 	variable := g.pick("@v", "@w")
 	t := g.existing()
-	return g.pick(
-		"SET "+variable+" = "+g.pick("1.5", "'ab'", "'12'", "3", "1e0", "NULL", "x'34'", "DATE'2020-02-29'"),
+	literal := g.pick("1.5", "'ab'", "'12'", "3", "1e0", "NULL", "x'34'", "DATE'2020-02-29'")
+	setsLiteral := "SET " + variable + " = " + literal
+	statement := g.pick(setsLiteral,
 		"SET "+variable+" = (SELECT COUNT(*) FROM "+g.name(t)+")",
 		"SELECT "+g.column(t)+" INTO "+variable+" FROM "+g.name(t)+" WHERE id = "+g.key())
+	if statement == setsLiteral && literal != "NULL" {
+		g.typed = append(g.typed, variable)
+	}
+	return statement
+}
+
+// columnValue returns an expression from which CREATE TABLE ... SELECT derives a column.
+func (g *Generator) columnValue() string {
+	value := g.pick("@v", "@w", "'text'", "1.5", "NULL")
+	// On MySQL, the type of a variable that was never assigned depends on whether the binlog is on,
+	// and on whether the plan of an earlier write has evaluated it.
+	if isVariable := value[0] == '@'; isVariable && !g.mariaDB && !slices.Contains(g.typed, value) {
+		return "NULL"
+	}
+	return value
 }
 
 func (g *Generator) execute() string {

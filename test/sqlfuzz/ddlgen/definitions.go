@@ -66,7 +66,7 @@ func (g *Generator) createFromQuery() string {
 	t, from, other := g.fresh(), g.existing(), g.existing()
 	temporary := g.chance(25)
 	list := "a.id, " + g.pick("a."+g.column(from)+" AS k", "a."+g.column(from)+" + 1 AS k", "10 DIV (a.id - 4) AS k") +
-		g.maybe(40, ", "+g.pick("@v", "@w", "'text'", "1.5", "NULL")+" AS s")
+		g.maybe(40, ", "+g.columnValue()+" AS s")
 	query := "SELECT " + list + " FROM " + g.name(from) + " AS a"
 	switch g.random.IntN(4) {
 	case 0:

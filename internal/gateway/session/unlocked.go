@@ -1,0 +1,197 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/planner"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// Under LOCK TABLES, a server refuses the tables that are not locked with error 1100. This file has
+// the cases in which no shard would do that by itself.
+
+// hiddenLocksOf returns Session.hiddenLocks. named are the client's locks, and added the gateway's.
+func (s *Session) hiddenLocksOf(snap *discovery.Snapshot, named, added []tableLock) (hidden []grant.Object) {
+	// A server also locks the tables of views and triggers, and lets the client use them. They may
+	// be among the added ones.
+	for _, l := range named {
+		db := snap.Catalog.Database(l.database.Name)
+		def := db.Table(l.table)
+		usesTables := func(trigger catalog.Trigger) bool { return !props.OnlyEditsRow(db, trigger, s.back.Mode) }
+		if def != nil && (def.View != nil || slices.ContainsFunc(def.Triggers, usesTables)) {
+			return nil
+		}
+	}
+	for _, l := range added {
+		// MariaDB does the same for the children of foreign keys.
+		if !l.isChild || !s.shared.MariaDB {
+			hidden = append(hidden, grant.Object{Database: l.database.Name, Table: l.table})
+		}
+	}
+	return hidden
+}
+
+// hideReleasedLock follows DDL under LOCK TABLES. If a foreign key keeps MariaDB from dropping a
+// table, it unlocks the table nevertheless. The gateway usually reports that error itself, and its
+// shards then still have the lock.
+func (s *Session) hideReleasedLock(st *statement) {
+	x := ddl.Of(st.tree)
+	namesOneTable := x != nil && x.Object == "TABLE" && len(x.Tables) == 1
+	dropsOneTable := namesOneTable && (x.Verb == "DROP" || x.OrReplace)
+	isReferenced := st.failed && slices.ContainsFunc(s.last.warnings, func(w backend.Warning) bool {
+		return w.Code == errno.RowIsReferenced
+	})
+	if !s.shared.MariaDB || !dropsOneTable || !isReferenced {
+		return
+	}
+	database := strings.Clone(cmp.Or(x.Tables[0].Schema.Name, s.back.Route.Scope.Database))
+	if def := s.withLoadedCatalog(st.snap).Catalog.Table(database, x.Tables[0].Name.Name); def != nil {
+		if table := (grant.Object{Database: database, Table: def.Name}); !slices.Contains(s.hiddenLocks, table) {
+			s.hiddenLocks = append(s.hiddenLocks, table)
+		}
+	}
+}
+
+// checksLocks reports whether the gateway must look for tables that are not locked. If the session
+// has selected a shard, that server does it alone.
+func (s *Session) checksLocks() bool { return s.back.Tx.Locked() && s.back.Route.Scope.Shard == "" }
+
+// checkLocked returns the server's error if st uses a table that the client has not locked, and its
+// shards would accept it. Either the session has locked nothing there, or the gateway has locked
+// the table for its own statements.
+func (s *Session) checkLocked(st *statement) error {
+	p := st.plan
+	if !s.checksLocks() || p == nil {
+		return nil
+	}
+	if p.Class == plan.Show || p.Class == plan.Other {
+		return nil
+	}
+	snap := s.withLoadedCatalog(st.snap)
+	for _, n := range p.Needs {
+		if needsTableLock(snap, n) && s.isUnlocked(snap, n, p.Class == plan.DDL) {
+			return notLocked(n.Table)
+		}
+	}
+	return nil
+}
+
+// checkLockedByName is checkLocked for a query or write that the locked connections do not get,
+// because it is only being prepared or has no plan. It therefore asks them about each table.
+func (s *Session) checkLockedByName(snap *discovery.Snapshot, stmt parse.Statement) error {
+	switch stmt.(type) {
+	case parse.Query, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+	default: // a server prepares the others without opening their tables
+		return nil
+	}
+	if !s.checksLocks() {
+		return nil
+	}
+	snap = s.withLoadedCatalog(snap)
+	env := s.env(snap)
+	needs := planner.NeedsOf(stmt, env)
+	// The result could reveal whether a table exists.
+	if err := s.checkNeeds(needs); err != nil {
+		return err
+	}
+	aliases := aliasesOf(stmt, env.Database)
+	for _, n := range needs {
+		if !needsTableLock(snap, n) {
+			continue
+		}
+		if s.isUnlocked(snap, n, false) {
+			return notLocked(n.Table)
+		}
+		shards := shardsWithRows(snap.Databases[n.Database], n.Table, env)
+		// A temporary table needs no lock, and only one shard knows it.
+		if len(shards) == 0 || s.temporary.index(n.Database, n.Table) >= 0 {
+			continue
+		}
+		if err := s.back.ProbeTableLock(shards[0], n.Table, cmp.Or(aliases[n.Object], n.Table)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// aliasesOf returns one alias for each table that has any in stmt. A lock is valid for one alias.
+func aliasesOf(stmt parse.Statement, database string) map[grant.Object]string {
+	aliases := map[grant.Object]string{}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.TableRef); ok && ref.Alias.Name != "" {
+			table := grant.Object{Database: cmp.Or(ref.Table.Schema.Name, database), Table: ref.Table.Name.Name}
+			aliases[table] = ref.Alias.Name
+		}
+		return true
+	})
+	return aliases
+}
+
+// needsTableLock reports whether n is about a table that the client must have locked by that name.
+func needsTableLock(snap *discovery.Snapshot, n plan.Need) bool {
+	// A parent of a new foreign key needs no lock.
+	isUsed := n.AnyOf != 0 && !n.AnyOf.Has(grant.References)
+	namesTable := n.Database != "" && n.Table != ""
+	if !isUsed || !namesTable || semantics.IsSystemSchema(n.Database) {
+		return false
+	}
+	// A routing rule or a reference table leads to other tables than those that the client has
+	// locked.
+	hasCopies := false
+	if db := snap.VSchema.Database(n.Database); db != nil && db.Table(n.Table) != nil {
+		hasCopies = len(plan.Copies(db.Table(n.Table))) > 1
+	}
+	return n.Alias.Table == "" && !hasCopies
+}
+
+// isUnlocked reports whether the gateway knows that the client has not locked the table of n. It is
+// false only for a database of the snapshot, unless isDDL is true.
+func (s *Session) isUnlocked(snap *discovery.Snapshot, n plan.Need, isDDL bool) bool {
+	db := snap.Databases[n.Database]
+	if db == nil {
+		return !isDDL
+	}
+	def := snap.Catalog.Table(n.Database, n.Table)
+	switch {
+	case s.temporary.index(n.Database, n.Table) >= 0:
+		return false
+	case def != nil:
+		if slices.Contains(s.hiddenLocks, grant.Object{Database: n.Database, Table: def.Name}) {
+			return true
+		}
+	// A query or write fails with the same error for a table that does not exist. But the name can
+	// be that of a temporary table which stored code has created.
+	case isDDL, s.back.Tx.HasCreatedTemporary():
+		return false
+	case len(db.Shards) > 1 && snap.Catalog.Database(n.Database) == nil: // its shards are unknown
+		return false
+	}
+	return slices.ContainsFunc(shardsWithRows(db, n.Table, s.env(snap)), func(sh *discovery.Shard) bool {
+		return !s.back.Tx.HasTableLocks(sh)
+	})
+}
+
+func notLocked(table string) error {
+	return wire.Errorf(errno.TableNotLocked, "Table '%s' was not locked with LOCK TABLES", table)
+}
+
+// asNotLocked replaces a planning error about a missing table with error 1100, if a server would
+// give that. It looks for the table among the locked ones first.
+func (s *Session) asNotLocked(err error, q *query) error {
+	if !s.checksLocks() || !errno.IsMissingTable(toMySQLError(err)) {
+		return err
+	}
+	return cmp.Or(s.checkLockedByName(q.snap, q.tree), err)
+}
