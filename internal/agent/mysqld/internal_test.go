@@ -75,7 +75,7 @@ func TestOptionLines(t *testing.T) {
 		}, []string{"slave", "gtid_strict"}},
 		{"10.11.19-MariaDB", []string{
 			"gtid_strict_mode=ON", "relay-log-recovery = ON", "innodb_log_file_size = 104857600",
-			"rpl_semi_sync_master_wait_point=AFTER_SYNC", "secure-file-priv = /dev/null",
+			"rpl_semi_sync_master_wait_point=AFTER_SYNC", "secure_file_priv=/dev/null",
 		}, []string{"gtid_mode", "mysqlx", "replica_"}},
 	} {
 		s := server(t, c.version)

@@ -121,9 +121,6 @@ func (s *Server) optionLines(uid int) []string {
 			// server that lacks the library starts without it.
 			"plugin-load-add = metadata_lock_info",
 			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
-			// The server evaluates LOAD_FILE in a user's view with the privileges of the agent or
-			// applier that opens it. No path lies below this one.
-			"secure-file-priv = "+os.DevNull,
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 		if c.OnlyInnoDB {
 			// This is the default sql_mode without NO_ENGINE_SUBSTITUTION. With that, a routine

@@ -10,7 +10,7 @@ import (
 type Setting struct {
 	// Name is the current MySQL name, except in the result of Flavor.RequiredSettings.
 	Name string
-	// Value is the required value in upper case, as SHOW VARIABLES prints it. It may be empty.
+	// Value is the required value, as SHOW VARIABLES prints it. It may be empty.
 	Value string
 	// Purpose is what fails without it, as the subject of "requires".
 	Purpose string
@@ -81,6 +81,9 @@ func RequiredSettings() []Setting {
 		// A replica would give ALTER ROUTINE to the definer of each new routine. No user's account
 		// may have that privilege on MariaDB; see package routineddl.
 		{"automatic_sp_privileges", "OFF", "the isolation of users", 0, AtOnce, mariaDB},
+		// The server evaluates LOAD_FILE in a user's view with the privileges of the applier that
+		// opens it. No path lies below this one.
+		{"secure_file_priv", "/dev/null", "the isolation of users", 0, AtRestart, mariaDB},
 		// When the SQL layer enforces foreign keys, a REPLACE of a parent keeps the children on the
 		// primary. MySQL 9.7 replicas delete them, or stop if the key has no cascade.
 		{"innodb_native_foreign_keys", "ON", "keeping replicas equal after a REPLACE", 0, AtRestart, hasKeysInSQL},
@@ -108,12 +111,14 @@ func (f *Flavor) RequiredOptions() (lines []string) {
 }
 
 // IsMetBy reports whether a value of the variable is the required one. SELECT prints a switch as a
-// number.
-func (s Setting) IsMetBy(value string) bool { return strings.EqualFold(switchName(value), s.Value) }
+// number, and a directory with a final slash.
+func (s Setting) IsMetBy(value string) bool {
+	return strings.EqualFold(switchName(value), s.Value) || s.Value != "" && value == s.Value+"/"
+}
 
 // Problem describes a value that does not meet the setting.
 func (s Setting) Problem(value string) string {
-	return s.Name + " is " + switchName(value) + ", but " + s.Purpose + " requires " +
+	return s.Name + " is " + cmp.Or(switchName(value), "empty") + ", but " + s.Purpose + " requires " +
 		cmp.Or(s.Value, "an empty value")
 }
 

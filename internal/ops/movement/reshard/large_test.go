@@ -58,6 +58,8 @@ func TestLargestCutoverIsOneTransaction(t *testing.T) {
 		m.Tables = append(m.Tables, &reshardv1.MovedTable{Name: &name, OnSources: placement, OnTargets: placement})
 	}
 	check(tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: &keyspace}))
+	_, err := tp.PutVSchema(ctx, keyspace, &topov1.VSchema{Json: new(`{"sharded": true}`)}, 0)
+	check(err)
 	for batch := range slices.Chunk(shards, 1024) {
 		check(tp.CreateShards(ctx, keyspace, func([]*topov1.Shard) ([]*topov1.Shard, error) { return batch, nil }))
 	}
