@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -283,6 +284,10 @@ func (fx *databasesFixture) splits() {
 		}
 		return nil
 	})
+	// The view that was created on the server has no user as its definer. It passes to the owner of
+	// its database, who needs a grant for the other one.
+	fx.expect(3, "reshard switch-traffic shop.split --wait", "theirs", "grant that user")
+	fx.exec("GRANT SELECT ON `" + fx.high[1] + "`.note TO " + users.Owner(fx.low[1]).SQL())
 	for i, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
 		late := fmt.Sprintf("`%s`.late%d", fx.high[2], i)
 		fx.exec("CREATE TABLE "+late+" (id INT PRIMARY KEY)", "INSERT INTO "+late+" VALUES (1)")
