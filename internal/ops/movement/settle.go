@@ -295,6 +295,8 @@ func (j *Job) settleDatabases(
 	if err != nil {
 		return nil, nil, err
 	}
+	// The shards are the same, but a database may have joined since the sessions were opened.
+	s.Movement = m
 	if err := j.checkStrayTablesOf(limited, w, s, changed.furtherParts(m)); err != nil {
 		return nil, nil, err
 	}
