@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -294,7 +295,7 @@ func TestAllowDrift(t *testing.T) {
 // TestOrphansAtEveryStage follows a movetables workflow into keyspace k, and one out of it.
 func TestOrphansAtEveryStage(t *testing.T) {
 	materialization := moveRecord("other", "k", 3, running)
-	materialization.Tables[0].Into = new(move.StagingTablePrefix + "sums")
+	materialization.Tables[0].Into = new(catalog.StagingTablePrefix + "sums")
 	pending := moveRecord("other", "k", 1, reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
 	pending.PendingCleanups = []*reshardv1.PendingCleanup{
 		{Keyspace: new("k"), Shard: new("80-"), Drop: []string{"t", "u"}, Since: timestamppb.New(time.Unix(80, 0))},

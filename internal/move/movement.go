@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -92,10 +93,6 @@ func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 	}
 	return out, nil
 }
-
-// StagingTablePrefix is the name prefix of the tables that hold the source rows of a materialized
-// query.
-const StagingTablePrefix = "_rows_of_"
 
 // IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its
 // keyspace.
@@ -295,5 +292,6 @@ func WritesTable(m *reshardv1.Movement, database, table string) bool {
 		return UsesDatabase(m, database)
 	}
 	writes, _ := tablesOf(m)
-	return slices.Contains(writes, database+"."+table) || slices.Contains(writes, database+"."+StagingTablePrefix+table)
+	staging := catalog.StagingTablePrefix + table
+	return slices.Contains(writes, database+"."+table) || slices.Contains(writes, database+"."+staging)
 }

@@ -29,7 +29,7 @@ func IsGeneratedTable(name string) bool { return generatedTable.MatchString(name
 // write block. It ignores case, as a server with lower_case_table_names does, and does not
 // allocate.
 func IsReservedName(name string) bool {
-	prefixes := [...]string{HelperTablePrefix, StagingTablePrefix, catalog.IndexTablePrefix, WriteBlockPrefix}
+	prefixes := [...]string{HelperTablePrefix, catalog.StagingTablePrefix, catalog.IndexTablePrefix, WriteBlockPrefix}
 	return slices.ContainsFunc(prefixes[:], func(prefix string) bool {
 		return len(name) >= len(prefix) && strings.EqualFold(name[:len(prefix)], prefix)
 	})

@@ -18,6 +18,10 @@ func DeclaresGlobal(comment string) bool { return strings.HasPrefix(comment, Glo
 // IndexTablePrefix starts the names of the tables that store the entries of global indexes.
 const IndexTablePrefix = "_pelorus_index_"
 
+// StagingTablePrefix starts the names of the tables that hold the source rows of a materialized
+// query.
+const StagingTablePrefix = "_rows_of_"
+
 // IsIndexTable reports whether a name is reserved for an index table. It ignores case, as a server
 // with lower_case_table_names does.
 func IsIndexTable(name string) bool {

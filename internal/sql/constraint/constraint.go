@@ -128,7 +128,9 @@ func (s Schema) Faults(database string) (out []*Fault) {
 	}
 	for _, def := range s.Catalog.Database(database).Tables() {
 		t := placed(db, def.Name)
-		if t == nil {
+		// A materialization keeps its source rows on the shards of the result that their triggers
+		// write, whatever the vschema says.
+		if t == nil || strings.HasPrefix(def.Name, catalog.StagingTablePrefix) {
 			continue
 		}
 		for _, key := range t.ForeignKeys {

@@ -24,7 +24,7 @@ func CheckTables(ctx context.Context, conn *client.Conn, database string, names 
 	if len(names) == 0 {
 		tables = slices.DeleteFunc(tables, func(t *catalog.Table) bool {
 			return strings.HasPrefix(t.Name, move.HelperTablePrefix) ||
-				strings.HasPrefix(t.Name, move.StagingTablePrefix)
+				strings.HasPrefix(t.Name, catalog.StagingTablePrefix)
 		})
 	}
 	return errors.Join(checkBinlogSettings(ctx, conn), checkVersioning(tables),
@@ -50,7 +50,7 @@ func CheckTarget(ctx context.Context, conn *client.Conn, database string, names 
 // parents. It also rejects cascades, and the tables of a materialization.
 func CheckWithoutParents(ctx context.Context, conn *client.Conn, database, table string) error {
 	errs := []error{CheckGTIDs(ctx, conn), CheckTables(ctx, conn, database, []string{table})}
-	if strings.HasPrefix(table, move.StagingTablePrefix) {
+	if strings.HasPrefix(table, catalog.StagingTablePrefix) {
 		errs = append(errs, Obstacle("table "+table, "it belongs to a materialize workflow",
 			"end that with `pelorus materialize cancel`"))
 	}
