@@ -173,25 +173,36 @@ func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *table
 		return nil
 	}
 	live, kept := table{r.GetDatabase().GetDbName(), t.GetName()}, table{holdingDatabase(r), t.GetName()}
-	err := c.prepare(ctx, r, t)
-	if isRefusal(err) && t.GetMayCopy() {
-		if t.GetIsCopy() {
-			// Once the record says that the table is renamed, a kept table counts as the original.
-			err = c.write(ctx, "DROP TABLE IF EXISTS "+kept.sql())
-		} else {
-			// An earlier call may have been interrupted after it had detached the dependents.
-			_, err = c.attach(ctx, live, staying(r, t))
-		}
-		if err != nil {
-			return err
-		}
-		t.IsCopy = new(!t.GetIsCopy())
-		if err := c.save(ctx, r); err != nil {
-			return err
-		}
-		err = c.prepare(ctx, r, t)
+	refusal := c.useMethod(ctx, r, t)
+	if !isRefusal(refusal) || !t.GetMayCopy() {
+		return refusal
 	}
-	if err != nil || t.GetIsCopy() {
+	if t.GetIsCopy() {
+		// Once the record says that the table is renamed, a kept table counts as the original.
+		if err := c.write(ctx, "DROP TABLE IF EXISTS "+kept.sql()); err != nil {
+			return err
+		}
+	} else {
+		// No trial predicts every refusal of the rename itself. MariaDB refuses it for a foreign
+		// key that it no longer shows, for example. A copy is possible until the table has moved.
+		if keptType, err := c.typeOf(ctx, kept); err != nil || keptType != "" {
+			return cmp.Or(err, refusal)
+		}
+		// An earlier call may have been interrupted after it had detached the dependents.
+		if _, err := c.attach(ctx, live, staying(r, t)); err != nil {
+			return err
+		}
+	}
+	t.IsCopy = new(!t.GetIsCopy())
+	if err := c.save(ctx, r); err != nil {
+		return err
+	}
+	return c.useMethod(ctx, r, t)
+}
+
+// useMethod copies or renames a table, as its record says.
+func (c server) useMethod(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
+	if err := c.prepare(ctx, r, t); err != nil || t.GetIsCopy() {
 		return err
 	}
 	return c.rename(ctx, r, t)
