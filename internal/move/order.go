@@ -136,16 +136,23 @@ func (t *Table) nonCoveredColumn() string {
 	return ""
 }
 
-// memberCount returns the number of members of an ENUM or SET, and 0 for other types. It overcounts
-// if ENUM members contain commas.
+// memberCount returns the number of members of an ENUM or SET, and 0 for other types. It must be
+// exact, because MySQL 8.4 scans the whole index for a list with a number that no member has.
 func (c *Column) memberCount() int {
 	if c.class != classOrdinal || c.Base == "bit" {
 		return 0
 	}
-	return strings.Count(c.SQL, ",") + 1
+	// A server doubles a quote within a member, so every second piece lies outside the members.
+	count := 1
+	for i, piece := range strings.Split(c.SQL, "'") {
+		if i%2 == 0 {
+			count += strings.Count(piece, ",")
+		}
+	}
+	return count
 }
 
-func (c *Column) isFullSet() bool { return c.memberCount() == maxSetMembers && c.Base == "set" }
+func (c *Column) isFullSet() bool { return c.Base == "set" && c.memberCount() == maxSetMembers }
 
 // equalityOperand returns the expression to compare the column with to test that it equals literal.
 func (c *Column) equalityOperand(literal string) string {
