@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 
@@ -91,14 +90,12 @@ func relatedWrite(r *rand.Rand) []string {
 // TestWholeSchema splits tables with cascades, without a key and with typed JSON under write load,
 // and interrupts the copy several times.
 func TestWholeSchema(t *testing.T) {
-	for name, options := range map[string][]string{
-		servers.MariaDB: nil, servers.MySQL: nil, servers.MySQL + "_unlogged": {"innodb_native_foreign_keys = ON"},
-	} {
+	for _, name := range servers.Flavors() {
 		t.Run(name, func(t *testing.T) {
 			if name != servers.MariaDB {
 				testenv.Require(t, testenv.Full)
 			}
-			b, cascades := newRelatedFixture(t, strings.TrimSuffix(name, "_unlogged"), options)
+			b, cascades := newRelatedFixture(t, name)
 			ctx, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
@@ -141,8 +138,8 @@ func TestWholeSchema(t *testing.T) {
 	}
 }
 
-func newRelatedFixture(t *testing.T, kind string, options []string) (*fixture, *copier.Cascades) {
-	b := &fixture{t: t, source: servers.StartWith(t, kind, servers.Options{Extra: options})}
+func newRelatedFixture(t *testing.T, kind string) (*fixture, *copier.Cascades) {
+	b := &fixture{t: t, source: servers.Start(t, kind)}
 	b.from = b.dial(b.source)
 	definitions := append([]string{"CREATE DATABASE shop", "USE shop"}, relatedTables...)
 	b.run(b.from, definitions...)
