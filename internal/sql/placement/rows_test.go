@@ -96,6 +96,6 @@ func (s server) alterRows(sql string) (fails, isPredicted bool) {
 	if s.exec("", sql) == nil {
 		return false, false
 	}
-	s.must("", "DELETE FROM t")
+	s.must("", "TRUNCATE t") // DELETE would evaluate a virtual column
 	return s.exec("", sql) == nil, rows.Kind != vindex.DestNone && trial.ReadsRows() && trialFails
 }
