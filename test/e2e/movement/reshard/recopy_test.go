@@ -48,7 +48,7 @@ func TestRecopyBeforeSwitch(t *testing.T) {
 			must(t, w.sql(highShard, fmt.Sprintf("INSERT INTO item VALUES (%s, 'item %[1]s')", misplaced[0])))
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				if n, evidence := verify(ctx, r); n != 1 ||
-					!strings.Contains(evidence.String(), "("+misplaced[0]+") is misplaced") {
+					!strings.Contains(runnerSealer().Open(evidence.String()), "("+misplaced[0]+") is misplaced") {
 					t.Errorf("%d rows reported as wrong, want 1 misplaced row: %v", n, evidence)
 				}
 			})

@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/ops/movement/movetables"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/reshard"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/rowdata"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -395,12 +396,17 @@ func (w *workflowEnv) withRunner(f func(ctx context.Context, r *run.Runner)) {
 	w.withHookedRunner(nil, f)
 }
 
+// runnerSealer returns what encrypts the row values in the journal, as on a control node.
+func runnerSealer() rowdata.Sealer {
+	return rowdata.Sealer{Passwords: func() []string { return []string{"test"} }}
+}
+
 // withHookedRunner is like withRunner, but the runner calls hook at each failpoint.
 func (w *workflowEnv) withHookedRunner(hook run.Failpoint, f func(ctx context.Context, r *run.Runner)) {
 	w.t.Helper()
 	r, err := run.New(run.Config{
 		Topo: w.topo, Owner: "test", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond,
-		Log: slog.New(slog.DiscardHandler), Failpoint: hook, LockTTL: cluster.LongLease,
+		Log: slog.New(slog.DiscardHandler), Failpoint: hook, LockTTL: cluster.LongLease, Sealer: runnerSealer(),
 	})
 	must(w.t, err)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
