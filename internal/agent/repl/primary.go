@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -303,7 +305,25 @@ func (r *Repl) PrepareShutdown(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout/2)
 	defer cancel()
-	return r.Fence(ctx)
+	if err := r.Fence(ctx); err != nil {
+		return err
+	}
+	return r.session(ctx, func(c fence.Conn) error { return r.releaseLateCommits(ctx, c) })
+}
+
+// releaseLateCommits ends the wait for an ACK of commits on a MariaDB server that is read-only
+// already. Administrators and their events can still begin such commits. A shutdown stops the
+// thread that receives ACKs and then waits for all sessions, so it would never end.
+func (r *Repl) releaseLateCommits(ctx context.Context, c fence.Conn) error {
+	states, err := c.States(ctx, r.fl.StatesQuery())
+	if err != nil {
+		return fmt.Errorf("list unacknowledged commits: %w", err)
+	}
+	if !slices.ContainsFunc(slices.Collect(maps.Values(states)), r.fl.AwaitsAck) {
+		return nil
+	}
+	server := fence.Server{Flavor: r.fl, Apps: r.apps}
+	return server.ReleaseCommits(ctx, c, states)
 }
 
 // Fence forces a writable server to become read-only. It disconnects applications first. If commits

@@ -41,6 +41,31 @@ func TestFenceNeverAnswersOK(t *testing.T) {
 	})
 }
 
+// TestPrepareShutdownReleasesLateCommits verifies that no commit waits for an ACK when MariaDB is
+// asked to shut down, which would then never end.
+func TestPrepareShutdownReleasesLateCommits(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		if flavorKind != "mariadb" {
+			t.Skip("no account can write on a fenced MySQL server")
+		}
+		s := newPrimary(t, flavorKind, true)
+		if err := s.rp.Fence(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		result := make(chan error, 1)
+		go func() { result <- s.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (9)") }()
+		waitFor(t, "an administrator's commit to wait", func() bool { return stuckCommits(t, s) == 1 })
+		if err := s.rp.PrepareShutdown(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, "the end of the commit", func() bool { return stuckCommits(t, s) == 0 })
+		if err := <-result; err == nil {
+			t.Error("a commit succeeded without a semi-sync ACK")
+		}
+	})
+}
+
 // TestFenceOnLeaseLossLeavesCommitsWaiting verifies that a primary that loses its lease disconnects
 // its clients without reporting success, keeps semi-sync enabled and does not block the agent.
 func TestFenceOnLeaseLossLeavesCommitsWaiting(t *testing.T) {

@@ -282,8 +282,7 @@ func (s Server) waitAndUnblock(ctx context.Context, setReadOnly *AsyncStatement,
 }
 
 // unblockSemiSyncWaiters unblocks commits that wait for an ACK if the read_only statement is queued
-// behind them, at which point no new write can start. It first kills all sessions with a write in
-// flight, including administrators and heartbeats, so that none receives OK.
+// behind them, at which point no new write can start.
 func (s Server) unblockSemiSyncWaiters(ctx context.Context, setReadOnly *AsyncStatement, free Conn) error {
 	states, err := free.States(ctx, s.Flavor.StatesQuery())
 	if err != nil {
@@ -296,6 +295,14 @@ func (s Server) unblockSemiSyncWaiters(ctx context.Context, setReadOnly *AsyncSt
 	if !awaitingAck || !s.Flavor.IsWaitingForGlobalLock(states[sessionID(setReadOnly.conn)]) {
 		return nil
 	}
+	return s.ReleaseCommits(ctx, free, states)
+}
+
+// ReleaseCommits ends the wait of all commits for an ACK on MariaDB. It first kills the sessions
+// that have a write in flight, including administrators and heartbeats, so that none receives OK.
+// states is the result of the flavor's StatesQuery, and is modified. Applications must be unable to
+// start new writes.
+func (s Server) ReleaseCommits(ctx context.Context, free Conn, states map[string]string) error {
 	// Ignore cancellation from here on. Stopping halfway could return OK to a client.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
