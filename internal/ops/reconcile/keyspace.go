@@ -171,7 +171,8 @@ func (k *keyspace) reconcile() {
 		case s.isEnforced():
 			isSettled = false
 			// While no shard has a primary, a spec with too many shards can still be corrected.
-			if allPlaced {
+			isReplacingShards := k.has(taskShards) && !k.hasData()
+			if allPlaced && !isReplacingShards {
 				s.elect()
 			}
 		}

@@ -57,14 +57,23 @@ func without(names, others []string) []string {
 
 func (k *keyspace) wantsAll(shards []string) bool { return len(without(shards, k.want.Shards)) == 0 }
 
+// hasData reports whether a serving shard may have rows. Until then, the reconciler changes the
+// keyspace's layout by deleting and creating shards, without a reshard.
+func (k *keyspace) hasData() bool {
+	return slices.ContainsFunc(k.selectShards((*shard).serves), func(s *shard) bool {
+		return s.seen.Record.GetTerm() > 0 || len(s.unmanaged()) > 0
+	})
+}
+
 // reconcileLayout starts a reshard if the serving shards are not the declared ones.
 func (k *keyspace) reconcileLayout() {
 	var current []string
-	hasData := false
+	isElecting := false
 	for _, s := range k.selectShards((*shard).serves) {
 		current = append(current, s.name)
-		hasData = hasData || s.seen.Record.GetTerm() > 0 || len(s.unmanaged()) > 0
+		isElecting = isElecting || k.isCalling(s.path) || s.seen.Recovery != ""
 	}
+	hasData := k.hasData()
 	old := without(current, k.want.Shards)
 	missing := without(k.want.Shards, current)
 	// A cutover that is already running can still take the traffic away from the declared shards.
@@ -96,6 +105,10 @@ func (k *keyspace) reconcileLayout() {
 
 	isAbsent := func(name string) bool { return k.shard(name).seen.Record == nil }
 	switch {
+	case isElecting && !hasData:
+		// The API would refuse to delete the one shard that gets a primary, and leave a gap.
+		k.note(working, k.name, "its shards are changed after the election of a first primary")
+		return
 	case len(old) > 0 && !hasData:
 		k.state.Retiring = old
 		return

@@ -125,13 +125,14 @@ func (s *shard) advanceDrain(m *member) {
 		m.ConfirmedAt = nil
 	}
 	want := s.settingsFor(m)
-	obstacle := cmp.Or(s.seen.obstacle(), s.unhealthyTablet(m))
+	// A failover can promote the replica that was to send the ACKs in m's place.
+	isNeeded := cmp.Or(s.seen.obstacle(), s.unhealthyTablet(m)) != "" || s.isOnlyACKSource(m)
 	switch {
 	case m.isPrimary:
 		s.enter(m, serving)
 	case m.tablet.Record == nil:
 		s.retire(m)
-	case m.ConfirmedAt == nil && m.isInService() && obstacle != "":
+	case m.ConfirmedAt == nil && m.isInService() && isNeeded:
 		s.enter(m, serving)
 	case m.ConfirmedAt == nil:
 		s.setType(m, drained, "take it out of service")
@@ -326,6 +327,11 @@ func (s *shard) sendsACKs(m *member) bool {
 		durability.SemiSync(s.keyspace.seen.Record, records, s.seen.Record.GetPrimary())
 }
 
+// isOnlyACKSource reports whether commits would wait in vain if the replica m left service.
+func (s *shard) isOnlyACKSource(m *member) bool {
+	return s.sendsACKs(m) && !s.hasStandIn(m, s.primary(), false)
+}
+
 // keepsSemiSync reports whether semi-sync stays on when m leaves service, or arranges that. The
 // default policy turns it off as soon as only one replica is in service.
 func (s *shard) keepsSemiSync(m *member) bool {
@@ -352,7 +358,7 @@ func (s *shard) remove(m *member) (obstacle string) {
 		s.handOver(to[0], "in order to remove it")
 		return ""
 	}
-	if s.sendsACKs(m) && !s.hasStandIn(m, s.primary(), false) {
+	if s.isOnlyACKSource(m) {
 		return "no other replica would acknowledge commits; keep a replica, or set the durability to none"
 	}
 	if s.keepsSemiSync(m) {
@@ -407,8 +413,8 @@ func (s *shard) restart(outdated []*member) (obstacle string) {
 			return s.addStandIn(m, "no other replica would acknowledge commits")
 		}
 		// Only the reads that name its type depend on it, so a lack of room does not stop the
-		// rollout.
-		servesReads := m.GetType() == rdonly || s.census(replica).declared > 1
+		// rollout. A temporary tablet that is the last of its type has outlived the declared ones.
+		servesReads := !m.GetTemporary() && (m.GetType() == rdonly || s.census(replica).declared > 1)
 		if servesReads && m.tablet.Healthy && s.addStandIn(m, "") == "" {
 			return ""
 		}
@@ -425,16 +431,19 @@ func (s *shard) restart(outdated []*member) (obstacle string) {
 	return ""
 }
 
-// maxStandIns allows a successor for the primary, a source of its ACKs, and an rdonly tablet.
+// maxStandIns limits a shard's temporary tablets of one type. It allows a successor for the
+// primary, a source of its ACKs, and one more for the cell of a primary after a failover.
 const maxStandIns = 3
 
 // addStandIn adds a tablet that does m's work during the rollout, or returns the obstacle.
 func (s *shard) addStandIn(m *member, need string) (obstacle string) {
-	if len(filter(s.members, (*member).GetTemporary)) >= maxStandIns {
+	typ := servingType(m.tablet.Record)
+	standIns := filter(s.members, func(other *member) bool { return other.GetTemporary() && other.GetType() == typ })
+	if len(standIns) >= maxStandIns {
 		return need + ", although temporary tablets were added"
 	}
 	cells := append([]string{m.cell()}, s.cells()...)
-	standIn, obstacle := s.addTablet(servingType(m.tablet.Record), cells, ", to stand in during the rollout")
+	standIn, obstacle := s.addTablet(typ, cells, ", to stand in during the rollout")
 	if standIn == nil {
 		return need + ", and a temporary one cannot be added: " + obstacle
 	}

@@ -30,6 +30,15 @@ func TestSeeds(t *testing.T) {
 // TestEmptyShardIsDeclaredAgain has a spec return to a shard that is already being deleted.
 func TestEmptyShardIsDeclaredAgain(t *testing.T) { runSeed(t, 7454) }
 
+// TestSpecChangesDuringElection changes the shards while one of them gets its first primary.
+func TestSpecChangesDuringElection(t *testing.T) { runSeed(t, 57832) }
+
+// TestFailoverPromotesStandIn has a failover take away the stand-in of a replica that is drained.
+func TestFailoverPromotesStandIn(t *testing.T) { runSeed(t, 57702) }
+
+// TestStandInOutlivesItsType removes the rdonly tablets from the spec during their rollout.
+func TestStandInOutlivesItsType(t *testing.T) { runSeed(t, 57633) }
+
 func pick[T any](w *world, choices ...T) T { return choices[w.rand.IntN(len(choices))] }
 
 func runSeed(t *testing.T, seed uint64) {
