@@ -8,10 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mergedlog/ddlnote"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -30,9 +28,6 @@ type logPlan struct {
 	// definitions of the foreign keys that it lacks.
 	LosesComments bool     `json:",omitempty"`
 	RemoteKeys    []string `json:",omitempty"`
-	// LeftIndexes has the indexes that were generated for the remote keys that the statement drops.
-	// They are ordinary ones from now on, whereas a replica would give them to the next such key.
-	LeftIndexes []string `json:",omitempty"`
 	// HasKeys is true if the statement depends on the rows of other tables.
 	HasKeys bool `json:",omitempty"`
 	// ChangesFormat is true if it changes the columns of rows, or the name of their table.
@@ -68,7 +63,6 @@ func (d *decision) planLog(onServers *parse.DDLStmt) *logPlan {
 		return p
 	}
 	p.DBName = current.DBName
-	p.LeftIndexes = d.leftIndexes()
 	if p.LosesComments && p.HasKeys {
 		if t := d.After.VSchema.Database(x.database).Table(d.nameOf(x.objects[0]).Table); t != nil {
 			for _, key := range t.ForeignKeys {
@@ -77,33 +71,6 @@ func (d *decision) planLog(onServers *parse.DDLStmt) *logPlan {
 		}
 	}
 	return p
-}
-
-// leftIndexes returns logPlan.LeftIndexes.
-func (d *decision) leftIndexes() (names []string) {
-	x := d.x
-	if x.ddl.Verb != "ALTER" || x.ddl.Object != "TABLE" {
-		return nil
-	}
-	table := d.nameOf(x.objects[0]).Table
-	after := d.After.Catalog.Table(x.database, table)
-	if after == nil { // it is renamed
-		return nil
-	}
-	remaining := d.After.VSchema.Database(x.database).Document().Tables[table].ForeignKeys
-	for _, key := range d.db.Document().Tables[table].ForeignKeys {
-		name := key.GeneratedIndex
-		exists := slices.ContainsFunc(after.Indexes, func(index catalog.Index) bool { return index.Name == name })
-		isUsed := slices.ContainsFunc(remaining, func(k vschema.ForeignKeyDoc) bool { return k.GeneratedIndex == name })
-		isLocalNow := slices.ContainsFunc(after.ForeignKeys, func(k catalog.ForeignKey) bool {
-			return k.Name == key.Name
-		})
-		isLeft := !isUsed && !isLocalNow
-		if exists && isLeft && !slices.Contains(names, name) {
-			names = append(names, name)
-		}
-	}
-	return names
 }
 
 // withoutTerminator returns a statement to which a comment can be appended.
@@ -199,10 +166,6 @@ func (j *job) logRest(ctx context.Context, w *run.Work) error {
 	var clauses []string
 	for _, key := range log.RemoteKeys {
 		clauses = append(clauses, "ADD "+key)
-	}
-	for _, name := range log.LeftIndexes {
-		// Renaming an index makes it an ordinary one.
-		clauses = append(clauses, "RENAME INDEX "+value.Ident(name)+" TO "+value.Ident(name))
 	}
 	// The rows of an empty table change shards, and a deleted one can be inserted elsewhere.
 	if len(clauses) == 0 && !j.plan.NeedsEmptyTable {

@@ -54,6 +54,7 @@ func (d *decision) reverts() []edit {
 	// An entry from a vschema file outlives its table.
 	if entry, isDeclared := d.db.Document().Tables[table]; isDeclared && !entry.FromDDL {
 		entry.ForeignKeys = nil
+		entry.GeneratedIndexes = nil
 		e.Tables[table] = &entry
 	}
 	return []edit{e}

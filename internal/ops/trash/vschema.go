@@ -67,6 +67,7 @@ func restoreEntry(current, saved *vschema.Document, table, into string, exists b
 		return nil
 	case isDeclared && into == table: // an entry from a file outlives its table, but not its keys
 		present.ForeignKeys = entry.ForeignKeys
+		present.GeneratedIndexes = entry.GeneratedIndexes
 		current.Tables[into] = present
 		return nil
 	case into != table: // lookup tables, sequences and foreign keys belong to the original

@@ -116,10 +116,11 @@ func keepsDefinitions(current *catalog.Database, old, db *vschema.Database) erro
 	// A file from before the keys were added would drop them silently, and new ones are not checked
 	// against the rows.
 	for _, def := range current.Tables() {
-		before := old.Document().Tables[def.Name].ForeignKeys
-		if !reflect.DeepEqual(before, db.Document().Tables[def.Name].ForeignKeys) {
+		before, after := old.Document().Tables[def.Name], db.Document().Tables[def.Name]
+		keepsKeys := reflect.DeepEqual(before.ForeignKeys, after.ForeignKeys)
+		if !keepsKeys || !slices.Equal(before.GeneratedIndexes, after.GeneratedIndexes) {
 			return errcode.New(errcode.PlacementRefused, operation+db.Name,
-				"it changes the foreign_keys of table "+def.Name,
+				"it changes the foreign_keys or generated_indexes of table "+def.Name,
 				"start from the output of pelorus vschema show, and change foreign keys with ALTER TABLE")
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // A server gives a foreign key an index unless one starts with its columns. It drops such a
@@ -107,8 +108,8 @@ func (p *planner) rewriteKeys() error {
 	}
 	for _, k := range declared {
 		index := indexOn(def, k.Columns)
-		if index != nil && slices.Contains(indexed, k) {
-			k.index = index.Name
+		if index != nil && slices.Contains(indexed, k) && isInnoDB(def) {
+			p.setGeneratedIndexes(p.edited, append(p.generatedIndexes(p.edited), index.Name))
 		}
 		if index == nil {
 			generated := catalog.Index{Name: cmp.Or(k.declared.Name.Name, k.declared.Index.Name), Type: "BTREE"}
@@ -150,27 +151,42 @@ func (p *planner) dropGeneratedIndexes(def *catalog.Table, declared []*key) bool
 	for _, k := range declared {
 		added = append(added, k.Columns)
 	}
-	for _, k := range p.keys {
-		if k.child != p.edited || k.index == "" {
+	var kept []string
+	for _, name := range p.generatedIndexes(p.edited) {
+		at := slices.IndexFunc(def.Indexes, func(x catalog.Index) bool { return x.Name == name })
+		// The statement may have dropped the index, or made it an ordinary one.
+		if at < 0 || def.Indexes[at].Unique || p.namesIndex(name) {
 			continue
 		}
-		at := slices.IndexFunc(def.Indexes, func(x catalog.Index) bool { return x.Name == k.index })
-		if at < 0 || p.namesIndex(k.index) { // the statement has made it an ordinary index, or dropped it
-			k.index = ""
-			continue
-		}
-		isReplaced := slices.ContainsFunc(added, func(columns []string) bool { return startsWith(columns, k.Columns) })
+		own := wholeColumns(def, def.Indexes[at])
+		isReplaced := len(own) > 0 &&
+			slices.ContainsFunc(added, func(columns []string) bool { return startsWith(columns, own) })
 		if isReplaced && p.text.canDropIndexes() {
-			names = append(names, k.index)
+			names = append(names, name)
 			def.Indexes = slices.Delete(def.Indexes, at, at+1)
-			k.index = ""
+		} else {
+			kept = append(kept, name)
 		}
 	}
+	p.setGeneratedIndexes(p.edited, kept)
 	if len(names) == 0 {
 		return false
 	}
 	p.text.dropIndexes(names)
 	return true
+}
+
+// generatedIndexes returns a copy of the table's vschema.TableDoc.GeneratedIndexes.
+func (p *planner) generatedIndexes(n tableName) []string {
+	return slices.Clone(p.document(n.database).Tables[n.table].GeneratedIndexes)
+}
+
+func (p *planner) setGeneratedIndexes(n tableName, names []string) {
+	slices.Sort(names)
+	names = slices.Compact(names)
+	if !slices.Equal(names, p.generatedIndexes(n)) {
+		p.editEntry(n, func(entry *vschema.TableDoc) { entry.GeneratedIndexes = names })
+	}
 }
 
 // namesIndex reports whether the statement drops or renames an index.

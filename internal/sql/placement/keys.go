@@ -26,7 +26,6 @@ type key struct {
 	// ParentDatabase is never empty, and is the name that clients use.
 	catalog.ForeignKey
 	child tableName
-	index string // see vschema.ForeignKeyDoc.GeneratedIndex
 
 	wasRemote, remote bool
 	// isFixed is true if classify must leave the key as it is.
@@ -72,7 +71,7 @@ func (p *planner) loadKeys() {
 			child := tableName{database, table}
 			remote := db.Document().Tables[table].ForeignKeys
 			for _, doc := range remote {
-				k := &key{ForeignKey: doc.Definition(), child: child, index: doc.GeneratedIndex}
+				k := &key{ForeignKey: doc.Definition(), child: child}
 				k.ParentDatabase = cmp.Or(k.ParentDatabase, database)
 				k.wasRemote = true
 				k.remote = true
@@ -359,7 +358,7 @@ func (p *planner) storeKeys() {
 		}
 		doc := vschema.ForeignKeyDoc{
 			Name: k.Name, Columns: k.Columns, ParentTable: k.ParentTable, ParentColumns: k.ParentColumns,
-			OnDelete: k.OnDelete, OnUpdate: k.OnUpdate, GeneratedIndex: k.index,
+			OnDelete: k.OnDelete, OnUpdate: k.OnUpdate,
 		}
 		if k.ParentDatabase != k.child.database {
 			doc.ParentDatabase = k.ParentDatabase

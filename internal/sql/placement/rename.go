@@ -147,6 +147,7 @@ func (p *planner) isPrepared(from, to tableName) bool {
 	tables := p.before.VSchema.Database(from.database).Document().Tables
 	old := tables[from.table]
 	old.ForeignKeys = nil
+	old.GeneratedIndexes = nil
 	next, isDeclared := tables[to.table]
 	isUnused := to.database == from.database && p.before.Catalog.Table(to.database, to.table) == nil
 	return isDeclared &&

@@ -264,6 +264,7 @@ func (p *planner) drop(names []tableName, mayReturn bool) error {
 		if !p.outlivesTable(n, mayReturn) {
 			delete(p.edit(n.database).Tables, n.table)
 		}
+		p.setGeneratedIndexes(n, nil)
 	}
 	return nil
 }
@@ -284,6 +285,7 @@ func (p *planner) outlivesTable(n tableName, mayReturn bool) bool {
 	target := targetIn(doc, n.table)
 	rest := entry
 	rest.ForeignKeys = nil
+	rest.GeneratedIndexes = nil
 	if target.Reference {
 		rest.Type = ""
 	}

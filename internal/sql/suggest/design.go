@@ -174,6 +174,7 @@ func (p *problem) importDocument(a assignment) *vschema.Document {
 		entry, exists := doc.Tables[t.def.Name]
 		// The servers lack the remote keys, so only the vschema can bring them along.
 		entry.ForeignKeys = old.ForeignKeys
+		entry.GeneratedIndexes = old.GeneratedIndexes
 		if old.AutoIncrement != nil { // the sequence stays in its database
 			entry.AutoIncrement = new(*old.AutoIncrement)
 			if !strings.Contains(entry.AutoIncrement.Sequence, ".") {

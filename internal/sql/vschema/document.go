@@ -58,6 +58,9 @@ type TableDoc struct {
 	Source                  string            `json:"source,omitempty"` // database.table of a reference table's source
 	ShardLocal              []Feature         `json:"shard_local,omitempty"`
 	ForeignKeys             []ForeignKeyDoc   `json:"foreign_keys,omitempty"`
+	// GeneratedIndexes names the table's indexes that were created only for a remote key, which may
+	// have been dropped since. Like a server, DDL drops one when another index can take its place.
+	GeneratedIndexes []string `json:"generated_indexes,omitempty"`
 	// FromDDL is true if DDL has created the entry. It then ends with its table. Other entries may
 	// come before their tables and outlive them.
 	FromDDL bool `json:"from_ddl,omitempty"`
@@ -224,6 +227,7 @@ func (t *TableDoc) decode(n node) error {
 		"column_list_authoritative": func(n node) error { return n.value(&t.ColumnListAuthoritative, "true or false") },
 		"source":                    func(n node) error { return n.text(&t.Source) },
 		"shard_local":               func(n node) error { return n.features(&t.ShardLocal) },
+		"generated_indexes":         func(n node) error { return n.texts(&t.GeneratedIndexes) },
 		"from_ddl":                  func(n node) error { return n.value(&t.FromDDL, "true or false") },
 		"foreign_keys": func(n node) error {
 			return n.items(func(n node) error {

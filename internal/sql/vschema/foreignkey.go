@@ -22,9 +22,6 @@ type ForeignKeyDoc struct {
 	// The actions are as information_schema shows them. Empty means RESTRICT.
 	OnDelete string `json:"on_delete,omitempty"`
 	OnUpdate string `json:"on_update,omitempty"`
-	// GeneratedIndex names the child's index if it was created only for this key. Like a server,
-	// DDL drops it when another index can take its place.
-	GeneratedIndex string `json:"generated_index,omitempty"`
 }
 
 // Definition returns the key in the form of a catalog, with the name of a database that clients
@@ -51,7 +48,6 @@ func (d *ForeignKeyDoc) decode(n node) error {
 		"parent_columns":  func(n node) error { return n.texts(&d.ParentColumns) },
 		"on_delete":       action(&d.OnDelete),
 		"on_update":       action(&d.OnUpdate),
-		"generated_index": func(n node) error { return n.text(&d.GeneratedIndex) },
 	})
 }
 

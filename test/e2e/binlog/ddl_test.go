@@ -97,10 +97,9 @@ func (l ddlLog) foreignKeys() {
 	l.fill("doc", 8, "#, 9 - #, #")
 	l.same("ALTER TABLE doc ADD CONSTRAINT edited FOREIGN KEY (editor) REFERENCES member (id)",
 		"ALTER TABLE doc DROP FOREIGN KEY edited")
-	// The next key must not take over the index of the first, since it does not on the shards.
-	l.expect("ALTER TABLE `doc` RENAME INDEX `edited` TO `edited`")
+	// The next key takes over the index of the first, on the shards as on the replica.
 	l.same("ALTER TABLE doc ADD CONSTRAINT revised FOREIGN KEY (editor) REFERENCES member (id)",
-		"ALTER TABLE doc DROP FOREIGN KEY revised, DROP INDEX edited")
+		"ALTER TABLE doc DROP FOREIGN KEY revised, DROP INDEX revised")
 	// The servers log their own text for this, which lacks the key.
 	l.shows("CREATE TABLE draft (id INT PRIMARY KEY, member_id INT, CONSTRAINT drafted FOREIGN KEY (member_id) "+
 		"REFERENCES member (id)) SHARD BY (id) AS SELECT id, member_id FROM doc",
