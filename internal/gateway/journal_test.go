@@ -306,13 +306,16 @@ func (x journalTest) createSelectHidesTable(t *testing.T) {
 		{"CREATE TABLE u (k INT PRIMARY KEY) SHARD BY (k) SELECT id AS k FROM t", "ok", "ok", "4"},
 		{"CREATE TABLE u (k INT PRIMARY KEY) SELECT id AS k FROM t", "ok", "ok", "4"},
 	} {
+		first, second := x.direct(t, 0, "app"), x.direct(t, 1, "app")
+		isQueryRunning := func() bool {
+			const sleepers = "SELECT id FROM information_schema.processlist WHERE state = 'User sleep'"
+			return rows(t, first, sleepers)+rows(t, second, sleepers) != ""
+		}
+		// After an error, the previous statement's query can still be running on the other shard.
+		awaitCatalog(t, "the end of the previous query", func() bool { return !isQueryRunning() })
 		created := make(chan string, 1)
 		go func() { created <- runLine(x.c, test.create+" WHERE SLEEP(1) = 0") }()
-		first, second := x.direct(t, 0, "app"), x.direct(t, 1, "app")
-		awaitCatalog(t, "the query", func() bool {
-			const sleepers = "SELECT id FROM information_schema.processlist WHERE state = 'User sleep'"
-			return len(created) > 0 || rows(t, first, sleepers)+rows(t, second, sleepers) != ""
-		})
+		awaitCatalog(t, "the query", func() bool { return len(created) > 0 || isQueryRunning() })
 		if len(created) > 0 {
 			t.Errorf("%s has ended too early", test.create)
 		}

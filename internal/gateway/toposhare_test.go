@@ -14,7 +14,7 @@ import (
 func TestTopologyShare(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		const share = 512 << 10
+		const share = 256 << 10
 		b := newFixtureWith(t, flavor, func(c *Config) { c.TopologyShare = share })
 		root := connect(t, b.addr, "shop")
 		mustExec(t, root, "CREATE TABLE wide (id INT PRIMARY KEY) SHARD BY (id)")
@@ -28,7 +28,7 @@ func TestTopologyShare(t *testing.T) {
 			comment.WriteString(rand.Text())
 		}
 		mustExec(t, eve, "ALTER TABLE wide /* "+comment.String()+" */ COMMENT 'x'")
-		expectRejected(t, eve, "ALTER TABLE wide COMMENT 'y'", errno.UserLimitReached, "may write 512 KiB")
+		expectRejected(t, eve, "ALTER TABLE wide COMMENT 'y'", errno.UserLimitReached, "may write 256 KiB")
 		expectAll(t, eve, "INSERT INTO wide VALUES (1), (4)", "SELECT COUNT(*) FROM wide => 2")
 		mustExec(t, root, "ALTER TABLE wide COMMENT 'z'")
 
@@ -44,8 +44,8 @@ func TestTopologyShare(t *testing.T) {
 		b.awaitSnapshot(t, func() bool { return b.gw.targets.Current().Databases["tenant"].Record.ChargedTo != nil })
 		b.newUser(t, "mallory", "ALL ON `tenant%`.*")
 		mallory := b.login(t, "mallory", "tenant")
-		expectRejected(t, mallory, "CREATE DATABASE tenant2", errno.UserLimitReached, "may keep 512 KiB")
-		expectRejected(t, mallory, "CREATE TABLE b (id INT)", errno.UserLimitReached, "may keep 512 KiB")
+		expectRejected(t, mallory, "CREATE DATABASE tenant2", errno.UserLimitReached, "may keep 256 KiB")
+		expectRejected(t, mallory, "CREATE TABLE b (id INT)", errno.UserLimitReached, "may keep 256 KiB")
 		mustExec(t, mallory, "DROP TABLE a")
 	})
 }
