@@ -11,13 +11,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/external"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/directwrites"
+	"github.com/pelorusdb/pelorus/internal/ops/movement/imports/sourceusers"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // superviseInterval must be shorter than a phase of a password rotation.
 const superviseInterval = 500 * time.Millisecond
+
+// grantorInterval is the time between two checks of who may grant privileges on a source.
+const grantorInterval = time.Minute
 
 // Supervisor does the work of imports that goes on between their operations. It watches each source
 // for direct writes, and keeps its password readable through rotations.
@@ -69,6 +74,7 @@ func (s Supervisor) whileOwner(ctx context.Context, id string) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	watcher.Go(func() { directwrites.Watcher{Topo: s.Topo, Login: s.Stream, Log: s.Log}.Run(ctx, id) })
+	watcher.Go(func() { s.watchGrantors(ctx, id) })
 
 	lastError := ""
 	for retry.Sleep(ctx, superviseInterval) == nil && s.Owns(id) {
@@ -78,6 +84,32 @@ func (s Supervisor) whileOwner(ctx context.Context, id string) {
 			s.Log.LogAttrs(ctx, slog.LevelWarn, "import_reseal_failed", slog.String("workflow", id), obs.Err(err))
 		}
 	}
+}
+
+// watchGrantors repeats sourceusers.CheckGrantors until ctx is done. The checks at the start and at
+// the switch can be days apart, and the source's administrator may grant privileges in between.
+func (s Supervisor) watchGrantors(ctx context.Context, id string) {
+	for retry.Sleep(ctx, grantorInterval) == nil {
+		rec, err := s.Topo.Import(ctx, id)
+		if err != nil || rec.GetSource().GetFlavor() != "mariadb" {
+			continue
+		}
+		if err := s.checkGrantors(ctx, rec); err != nil && ctx.Err() == nil {
+			s.Log.LogAttrs(ctx, slog.LevelWarn, "import_grantor_check_failed",
+				slog.String("workflow", id), obs.Err(err))
+		}
+	}
+}
+
+func (s Supervisor) checkGrantors(ctx context.Context, rec *topov1.Import) error {
+	ctx, cancel := context.WithTimeout(ctx, grantorInterval)
+	defer cancel()
+	conn, err := external.DialImporter(ctx, rec.GetSource(), s.Stream, client.Config{InitSQL: move.SessionSQL()})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return sourceusers.CheckGrantors(ctx, conn, rec.GetDatabases().GetList())
 }
 
 // reseal encrypts the source's password under the cluster's current passwords, while the previous
