@@ -20,6 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -47,6 +49,16 @@ type accountState struct {
 	blockedCode atomic.Pointer[string]
 	// granted is the last result of accounts.Manager.GrantedOperations.
 	granted atomic.Pointer[[]uint64]
+	// announcements leads from blockBeforeCreation to accountsLoop.
+	announcements chan announcement
+}
+
+// announcement names a procedure that may run dynamic SQL as its caller, and is about to be
+// created. accountsLoop closes isBlocked once only the accounts that may run it can call it.
+type announcement struct {
+	statement    context.Context
+	dbName, name string
+	isBlocked    chan struct{}
 }
 
 // rootDB logs in as root, who has the DBA password on a managed MySQL server. It is nil for other
@@ -112,6 +124,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 	var links *privilege.Links // nil after a change of their sources
 	var previous accountInputs
 	var d *accounts.Desired
+	var announced []announcement
 	m := a.newAccountManager(a.lockOperation)
 	settler := retry.Settler[accountInputs]{Rest: accountsRest}
 	for wait, failures := accountsRetry, 0; ctx.Err() == nil; {
@@ -125,6 +138,11 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 			links = nil
 		case databases = <-views:
 			d = nil
+		case next := <-a.accounts.announcements:
+			m.Expect(next.statement, next.dbName, next.name)
+			announced = slices.DeleteFunc(announced, func(x announcement) bool { return x.statement.Err() != nil })
+			announced = append(announced, next)
+			settler.Disturb()
 		case <-time.After(wait):
 		}
 		rp, err := a.currentRepl()
@@ -185,6 +203,10 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 			wait = 0
 		} else if err == nil && d.Users != nil {
 			a.accounts.fingerprint.Store(new(m.Fingerprint()))
+			for _, x := range announced {
+				close(x.isBlocked)
+			}
+			announced = nil
 		}
 		failures = a.recordAccountsResult(err, failures)
 	}
@@ -237,6 +259,35 @@ func (a *Agent) executor(ctx context.Context, req *tabletv1.ExecuteSqlRequest) (
 		return a.dbAs(a.creds.DBA.Derive(flavor.OwnerAccount, "")), nil
 	}
 	return a.db, nil
+}
+
+// blockBeforeCreation returns when sql can run without letting an account call dynamic SQL that it
+// must not run. The agent's regular search would find such a procedure only seconds later, when a
+// running event may have called it. statement must last until sql has ended, and not much longer.
+// dbName is the default database, and mode may be approximate.
+func (a *Agent) blockBeforeCreation(statement context.Context, dbName string, sql []byte, mode parse.Mode) error {
+	if header := parse.ParseHeader(sql, mode); header == nil || header.Object != "PROCEDURE" {
+		return nil
+	}
+	tree, _ := parse.Parse(sql, mode) // the server reports a syntax error
+	x := ddl.Of(tree)
+	if !privilege.LendsDynamicSQL(x, parse.Lexemes(sql, mode)) {
+		return nil
+	}
+	next := announcement{statement, cmp.Or(x.Name.Schema.Name, dbName), x.Name.Name.Name, make(chan struct{})}
+	ctx, cancel := context.WithTimeout(statement, accountWait)
+	defer cancel()
+	for queue := a.accounts.announcements; ; {
+		select {
+		case queue <- next:
+			queue = nil
+		case <-next.isBlocked:
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("update the server's accounts for procedure %s; see `pelorus doctor`: %w",
+				next.name, ctx.Err())
+		}
+	}
 }
 
 // awaitLogin waits until the server accepts the password of a user's account, which shows that the

@@ -326,6 +326,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		hub: health.NewHub(), registry: obs.NewRegistry("tablet"),
 		services: services{hostMonitor: health.NewHostMonitor()},
 		hidden:   hidden,
+		accounts: accountState{announcements: make(chan announcement)},
 		role:     roleState{voter: lease.NewVoter(keeper.Boottime())},
 	}
 	if err := a.openSecurity(); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/stored"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/users"
@@ -76,12 +77,30 @@ func (a *Agent) guardedRevision(
 func (s *service) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
 ) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	// A canceled request still waits for its running statement.
+	statements, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
 	for _, r := range append([]*tabletv1.ApplyObjectsRequest{req.Msg}, req.Msg.GetOthers()...) {
 		if err := s.agent.awaitNamedOwner(ctx, r); err != nil {
 			return nil, executeError(err)
 		}
+		if err := s.agent.blockNewProcedures(statements, r); err != nil {
+			return nil, executeError(err)
+		}
 	}
 	return s.agent.applyObjects(ctx, s.agent.storedObjects(""), req)
+}
+
+// blockNewProcedures calls blockBeforeCreation for each procedure that a request creates.
+func (a *Agent) blockNewProcedures(ctx context.Context, req *tabletv1.ApplyObjectsRequest) error {
+	last, _ := a.hub.Last()
+	for _, o := range req.GetCreate() {
+		mode := ddl.ModeOf(o.GetSqlMode(), last.GetServer().GetVersion())
+		if err := a.blockBeforeCreation(ctx, cmp.Or(req.GetDatabase(), a.database()), o.GetSql(), mode); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // awaitNamedOwner calls awaitOwner if a request gives an object to the owner of its database. The

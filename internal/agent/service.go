@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
@@ -656,6 +657,12 @@ func (a *Agent) execute(
 			return err
 		}
 		sql := req.GetSql()
+		statement, end := context.WithCancel(context.WithoutCancel(ctx))
+		defer end()
+		err = a.blockBeforeCreation(statement, req.GetDatabase(), []byte(sql), ddl.ModeOf("", c.Version()))
+		if err != nil {
+			return err
+		}
 		if req.Account != nil {
 			if sql, err = routineddl.Call(ctx, c.Client(), redo.Key(a.creds.App.Secret()), sql, nil); err != nil {
 				return err

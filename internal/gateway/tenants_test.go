@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/routineddl"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -32,6 +33,9 @@ func TestTenants(t *testing.T) {
 		t.Run("older code", b.olderCodeOfTenants)
 		t.Run("takeover", b.takeoverOfCode)
 		t.Run("dropped code", b.droppedCodeOfTenants)
+		t.Run("nested code", b.nestedCodeOfTenants)
+		t.Run("long statement", b.longStatementOutlastsGrant)
+		t.Run("replicas", b.codeKeepsReplicasEqual)
 		t.Run("routines", b.routinesOfTenants)
 		t.Run("described view", b.viewLeavesOtherSchemasAlone)
 		t.Run("memory", b.memoryOfTenants)
@@ -206,6 +210,7 @@ func (b *fixture) takeoverOfCode(t *testing.T) {
 		ALTER PROCEDURE lure SQL SECURITY INVOKER => may also write
 		ALTER PROCEDURE lure COMMENT 'harmless'
 		ALTER EVENT bait COMMENT 'harmless'`)
+	runOrRefuse(t, b.dial(t, "afar"), `CREATE PROCEDURE by_root() SQL SECURITY INVOKER `+dynamic+` => may also write`)
 	taker := b.login(t, "taker", "afar")
 	runOrRefuse(t, taker, `CREATE EVENT own ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1
 		ALTER EVENT bait ENABLE => another user may put dynamic SQL
@@ -255,6 +260,86 @@ func (b *fixture) droppedCodeOfTenants(t *testing.T) {
 	runOrRefuse(t, idle, "SELECT * FROM t\nCOMMIT")
 }
 
+// startAndAwait runs sql in the background, and returns once a server is sleeping for it. The SLEEP
+// must have the given argument.
+func (b *fixture) startAndAwait(t *testing.T, c *client.Conn, sql, seconds string) <-chan error {
+	ended := make(chan error, 1)
+	go func() {
+		_, _, err := c.QueryAll(t.Context(), sql)
+		ended <- err
+	}()
+	query := "SELECT id FROM information_schema.processlist WHERE state = 'User sleep' AND " +
+		"info LIKE '%SLEEP(" + seconds + ")%'"
+	first, second := b.direct(t, 0, "mysql"), b.direct(t, 1, "mysql")
+	awaitCatalog(t, "the statement", func() bool {
+		return len(ended) > 0 || rows(t, first, query)+rows(t, second, query) != ""
+	})
+	return ended
+}
+
+// nestedCodeOfTenants checks that a GRANT ends a dropped procedure even while the process list
+// shows another definer for it, and that it ends no procedure of another tenant.
+func (b *fixture) nestedCodeOfTenants(t *testing.T) {
+	b.addDatabase(t, "nest", "shop", 0x90, `{}`)
+	b.addDatabase(t, "apart", "shop", 0x90, `{}`)
+	b.newUser(t, "outside", "ALL ON nest.*")
+	b.newUser(t, "inside", "ALL ON nest.*")
+	b.newUser(t, "bystander", "ALL ON apart.*")
+	outside, bystander := b.login(t, "outside", "nest"), b.login(t, "bystander", "apart")
+	mustExec(t, b.login(t, "inside", "nest"), "CREATE PROCEDURE pause() DO SLEEP(61)")
+	mustExec(t, outside, "CREATE PROCEDURE lurk() BEGIN CALL pause(); PREPARE s FROM 'DO 1'; EXECUTE s; END")
+	mustExec(t, bystander, "CREATE PROCEDURE pause() DO SLEEP(8)")
+	lurking := b.startAndAwait(t, b.login(t, "outside", "nest"), "CALL lurk()", "61")
+	unrelated := b.startAndAwait(t, bystander, "CALL pause()", "8")
+	mustExec(t, outside, "DROP PROCEDURE lurk")
+	mustExec(t, b.dial(t, "nest"), "GRANT INSERT ON vast.* TO outside")
+	if err := <-lurking; err == nil {
+		t.Error("the dropped procedure has run its dynamic SQL after the GRANT")
+	}
+	if err := <-unrelated; err != nil {
+		t.Errorf("the procedure of another tenant: %v", err)
+	}
+}
+
+// longStatementOutlastsGrant checks that a GRANT ends no statement that has begun after the last
+// change of stored code.
+func (b *fixture) longStatementOutlastsGrant(t *testing.T) {
+	b.addDatabase(t, "reports", "shop", 0x90, `{}`)
+	b.newUser(t, "analyst", "ALL ON reports.*")
+	c := b.login(t, "analyst", "reports")
+	mustExec(t, c, "CREATE TABLE one (id INT PRIMARY KEY)")
+	mustExec(t, c, "INSERT INTO one VALUES (1)")
+	// The pass that creates this account comes after the last change of code.
+	b.newUser(t, "latecomer", "ALL ON reports.*")
+	mustExec(t, b.login(t, "latecomer", "reports"), "DELETE FROM one WHERE id = 2")
+	ended := b.startAndAwait(t, c, "SELECT SLEEP(7) FROM one", "7")
+	mustExec(t, b.dial(t, "reports"), "GRANT INSERT ON vast.* TO analyst")
+	if err := <-ended; err != nil {
+		t.Errorf("a query during the GRANT: %v", err)
+	}
+}
+
+// codeKeepsReplicasEqual checks the refusal of DDL that MariaDB would replicate wrongly.
+func (b *fixture) codeKeepsReplicasEqual(t *testing.T) {
+	b.newUser(t, "migrator", "ALL ON apart.*")
+	c := b.login(t, "migrator", "apart")
+	if !c.IsMariaDB() {
+		t.Skip("MySQL refuses such defaults, and calls no function for DDL")
+	}
+	const unsafe = "ALTER TABLE log ADD u CHAR(36) DEFAULT UUID()"
+	runOrRefuse(t, c, `CREATE TABLE log (id INT AUTO_INCREMENT PRIMARY KEY)
+		CREATE PROCEDURE migrate() BEGIN IF 1 THEN `+unsafe+`; END IF; END => PLR1022
+		BEGIN NOT ATOMIC EXECUTE IMMEDIATE '`+unsafe+`'; END => PLR1022
+		CREATE PROCEDURE note() INSERT INTO log VALUES ()
+		CREATE FUNCTION noted() RETURNS INT DETERMINISTIC BEGIN CALL note(); RETURN 1; END
+		CREATE FUNCTION varying_noted() RETURNS INT BEGIN CALL note(); RETURN 1; END
+		CREATE FUNCTION counted() RETURNS INT DETERMINISTIC RETURN (SELECT COUNT(*) FROM log)
+		CREATE VIEW v AS SELECT ROUND(1.5, noted()) AS n => NOT DETERMINISTIC
+		CREATE VIEW v AS SELECT ROUND(1.5, varying_noted()) AS n, ROUND(1.5, counted()) AS m
+		CREATE TABLE p (a INT) WITH SYSTEM VERSIONING PARTITION BY SYSTEM_TIME INTERVAL noted() DAY => literals`)
+	expect(t, c, "SELECT COUNT(*) FROM log", "0")
+}
+
 // routinesOfTenants checks that on MariaDB a routine changes only through a gateway's own
 // statement, and that such statements behave as on a server.
 func (b *fixture) routinesOfTenants(t *testing.T) {
@@ -284,13 +369,13 @@ func (b *fixture) routinesOfTenants(t *testing.T) {
 		`CREATE FUNCTION bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN 1 => INVOKER`)
 
 	// The server evaluates the interval while it parses the routine, if the session has used the
-	// function before. The account that parses must not be able to call it.
+	// function before.
 	parser := b.login(t, "coder", "mine")
 	runOrRefuse(t, parser, `CREATE TEMPORARY TABLE keeps_connection (a INT)
 		CREATE FUNCTION days() RETURNS INT RETURN 1
 		SELECT days()
 		CREATE PROCEDURE parsed() CREATE TABLE x (a INT) WITH SYSTEM VERSIONING `+
-		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => 1370
+		`PARTITION BY SYSTEM_TIME INTERVAL days() DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT) => literals
 		BEGIN NOT ATOMIC EXECUTE IMMEDIATE CONCAT('set na', 'mes gbk'); END
 		DROP FUNCTION days => 1370`)
 

@@ -85,6 +85,18 @@ func DynamicSQLThreat(grants grant.Set, own *vschema.Database, databases []*vsch
 // EXECUTE that is true of ALTER EVENT, which makes the code's account the definer of any event.
 func HasDynamicSQL(code parse.Cursor) bool { return code.Has("EXECUTE") || AltersEvent(code) }
 
+// LendsDynamicSQL reports whether a statement may leave a procedure that runs dynamic SQL as its
+// caller. code has the statement's tokens.
+func LendsDynamicSQL(x *parse.DDLStmt, code parse.Cursor) bool {
+	if x == nil || x.Object != "PROCEDURE" || x.Stored == nil {
+		return false
+	}
+	isInvoker := strings.EqualFold(x.Stored.Options.Value("SQL SECURITY"), "INVOKER") ||
+		len(x.Opaque) > 0 && code.Has("INVOKER")
+	// ALTER PROCEDURE applies to whichever body the procedure has by then.
+	return isInvoker && (x.Verb == "ALTER" || HasDynamicSQL(code))
+}
+
 // AltersEvent reports whether code contains an ALTER EVENT statement.
 func AltersEvent(code parse.Cursor) bool {
 	for i := range code {

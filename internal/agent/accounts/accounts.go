@@ -92,6 +92,12 @@ type Manager struct {
 	isDynamic     map[program]bool
 	// signatures has those of exposed by name, as of the last endRunningCode. It is nil before.
 	signatures map[string]string
+	// lingering has the IDs of the sessions that no pass has seen idle since stored code last
+	// changed, according to codeCounters. Only they can be running code that has been dropped.
+	lingering    map[string]bool
+	codeCounters string
+	// expected lists the procedures that are being created; see Expect.
+	expected []expectation
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time

@@ -168,7 +168,23 @@ func (m *Manager) BlockedCode() *string {
 		}
 	}
 	slices.Sort(lines) // events come first, because no client sees them fail
+	lines = slices.Compact(lines)
 	return new(strings.Join(lines[:min(len(lines), maxReported)], "\n"))
+}
+
+// expectation is a procedure that a running statement is about to define.
+type expectation struct {
+	program
+	statement context.Context
+}
+
+// Expect makes the following passes treat a procedure as if it had dynamic SQL and SQL SECURITY
+// INVOKER, until statement is done. A caller can thus have it blocked before creating it.
+func (m *Manager) Expect(statement context.Context, dbName, name string) {
+	p := program{kind: stored.Procedure, dbName: dbName, name: name}
+	m.expected = append(m.expected, expectation{p, statement})
+	m.restrictedFor = nil
+	m.isClean = false
 }
 
 // syncRestrictions finds the restrictions of all accounts, and schedules the comparison of those
@@ -177,6 +193,8 @@ func (m *Manager) syncRestrictions(ctx context.Context) error {
 	if m.restrictedFor != m.desired {
 		m.exposed = m.exposedAccounts()
 	}
+	// This precedes the search, which then finds what the ended statements have created.
+	m.expected = slices.DeleteFunc(m.expected, func(e expectation) bool { return e.statement.Err() != nil })
 	found := map[string]restrictions{}
 	if len(m.exposed) > 0 {
 		err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error { return m.findRestrictions(ctx, c, found) })
@@ -185,7 +203,7 @@ func (m *Manager) syncRestrictions(ctx context.Context) error {
 		}
 	}
 	if m.desired.VSchemas != nil {
-		if err := m.endRunningCode(ctx); err != nil {
+		if err := m.endRunningCode(ctx, found); err != nil {
 			return err
 		}
 	}
@@ -205,6 +223,10 @@ func (m *Manager) findRestrictions(ctx context.Context, c *dba.Conn, found map[s
 	suspects, err := readSuspects(ctx, c)
 	if err != nil {
 		return err
+	}
+	for _, e := range m.expected {
+		suspects = append(suspects, e.program)
+		m.isDynamic[e.program] = true
 	}
 	examined := map[program]bool{}
 	for _, p := range suspects {

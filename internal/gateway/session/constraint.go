@@ -5,11 +5,13 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -29,7 +31,7 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 		return nil, err
 	}
 	if s.back.Mode.MariaDB {
-		if err := ddl.CheckReplicable(q.tree); err != nil {
+		if err := s.checkReplicable(q); err != nil {
 			return nil, err
 		}
 	}
@@ -46,6 +48,55 @@ func (s *Session) beginDDL(q *query) (*ddlResult, error) {
 	}
 	s.stmt.ddl = s.schemaChange(q.tree, q.plan)
 	return nil, nil
+}
+
+// checkReplicable refuses a statement that would have another effect on the replicas of MariaDB.
+func (s *Session) checkReplicable(q *query) error {
+	x := ddl.Of(q.tree)
+	if x == nil && !isCompound(q.tree) {
+		return nil
+	}
+	if err := cmp.Or(ddl.CheckReplicable(q.tree), ddl.CheckReplicableCode(q.sql, s.back.Mode)); err != nil {
+		return err
+	}
+	definesView := x != nil && x.Object == "VIEW" && x.Query != nil
+	if !definesView || s.shared.Schemas == nil {
+		return nil
+	}
+	var calls []*parse.FuncCall
+	parse.Walk(x.Query, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok && props.IsStored(call, s.back.Mode) {
+			calls = append(calls, call)
+		}
+		return true
+	})
+	for _, call := range calls {
+		if err := s.checkViewFunction(cmp.Or(call.Schema.Name, s.back.Route.Scope.Database), call.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkViewFunction refuses a function for a view if it is deterministic and writes. MariaDB can
+// call such a function whenever it creates or describes the view, also on a replica, and does not
+// log the rows that it writes during CREATE VIEW.
+func (s *Session) checkViewFunction(database, name string) error {
+	db := s.back.Route.Snapshot().VSchema.Database(database)
+	// The server refuses the view without revealing whether the function exists.
+	if db == nil || !s.user.account.Grants.On(database, "").Has(grant.Execute) {
+		return nil
+	}
+	if err := s.loadDatabase(database, true); err != nil {
+		return err
+	}
+	schema := s.env(s.back.Route.Snapshot()).Schema()
+	function := schema.Catalog.Database(database).Function(name)
+	if function == nil || !function.Deterministic || !schema.Routine(db, function).Writes {
+		return nil
+	}
+	return errcode.New(errcode.Unsupported, "a view that calls a DETERMINISTIC function which writes, on MariaDB",
+		"create function "+name+" as NOT DETERMINISTIC")
 }
 
 // substituteEngine returns errRestart if it has replaced a storage engine in st with InnoDB. See

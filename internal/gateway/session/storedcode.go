@@ -27,7 +27,7 @@ func (s *Session) checkNewCode(q *query) error {
 	}
 	x := ddl.Of(q.tree)
 	definesCode := x != nil && x.Stored != nil
-	if s.user.global.Has(grant.GlobalLevel) || !definesCode && !isCompound(q.tree) {
+	if !definesCode && !isCompound(q.tree) {
 		return nil
 	}
 	// The first word is left out, so that an ALTER EVENT statement is not taken for one in a body.
@@ -36,15 +36,19 @@ func (s *Session) checkNewCode(q *query) error {
 		code = code.Within(x.Range())
 		code.Next()
 	}
+	database := s.back.Route.Scope.Database
+	if definesCode {
+		database = s.databaseOfDDL(x)
+	}
+	// This concerns the procedure's callers, so it also applies to an administrator's statement.
+	if s.user.global.Has(grant.GlobalLevel) {
+		return s.checkInvoker(x, code, database)
+	}
 	// An event runs without a gateway, so this cannot wait for a CALL.
 	if code.Has("EXECUTE") && q.plan.Fast != nil {
 		if err := s.checkDynamicSQL(q.plan.Fast.Database); err != nil {
 			return err
 		}
-	}
-	database := s.back.Route.Scope.Database
-	if definesCode {
-		database = s.databaseOfDDL(x)
 	}
 	account := cmp.Or(s.stmt.definer, s.user.account)
 	if privilege.AltersEvent(code) {
@@ -53,13 +57,10 @@ func (s *Session) checkNewCode(q *query) error {
 				"send it as a statement of its own, or grant SHARD_ADMIN")
 		}
 	}
-	switch {
-	case definesCode && x.Object == "EVENT" && x.Verb == "ALTER":
+	if definesCode && x.Object == "EVENT" && x.Verb == "ALTER" {
 		return s.checkAlterEvent(x, account, database)
-	case definesCode && x.Object == "PROCEDURE":
-		return s.checkInvoker(x, code, database)
 	}
-	return nil
+	return s.checkInvoker(x, code, database)
 }
 
 // isCompound reports whether a statement is one of MariaDB's, such as BEGIN NOT ATOMIC.
@@ -124,12 +125,7 @@ func (s *Session) checkAlterEvent(x *parse.DDLStmt, user *users.Account, databas
 // checkInvoker refuses a procedure that would run dynamic SQL as its caller, if a user who must run
 // none may call it. That user's running event could call it before the agents have blocked it.
 func (s *Session) checkInvoker(x *parse.DDLStmt, code parse.Cursor, database string) error {
-	isInvoker := strings.EqualFold(x.Stored.Options.Value("SQL SECURITY"), "INVOKER") ||
-		len(x.Opaque) > 0 && code.Has("INVOKER")
-	// ALTER PROCEDURE applies to whichever body the procedure has by then.
-	mayBeDynamic := x.Verb == "ALTER" || privilege.HasDynamicSQL(code)
-	// A user with SHARD_ADMIN may write on a selected shard anyway.
-	if !isInvoker || !mayBeDynamic || s.user.global.Has(grant.ShardAdmin) {
+	if !privilege.LendsDynamicSQL(x, code) {
 		return nil
 	}
 	for _, caller := range s.shared.Accounts.All() {

@@ -81,8 +81,9 @@ func (c Client) Apply(
 	}
 	for _, text := range statements {
 		// The mode can be MariaDB's on both flavors: MySQL would refuse the same statements.
-		stmt, _ := parse.Parse([]byte(text), parse.Mode{MariaDB: true}) // the servers report syntax errors
-		if err := ddl.CheckReplicable(stmt); err != nil {
+		mode := parse.Mode{MariaDB: true}
+		stmt, _ := parse.Parse([]byte(text), mode) // the servers report syntax errors
+		if err := cmp.Or(ddl.CheckReplicable(stmt), ddl.CheckReplicableCode([]byte(text), mode)); err != nil {
 			return nil, err
 		}
 		// Without the journal, the servers would skip a clause in a comment, and leave the table

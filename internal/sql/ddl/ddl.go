@@ -15,6 +15,7 @@ package ddl
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -97,6 +98,64 @@ func CheckReplicable(stmt parse.Statement) error {
 		return errcode.New(errcode.UnsafeDefault)
 	}
 	return nil
+}
+
+// CheckReplicableCode refuses the text of DDL or of a compound statement on MariaDB if a part of it
+// would have another effect on a replica. It applies CheckReplicable to each ALTER TABLE in a body.
+// It looks into string literals as well, because migrations build their DDL in dynamic SQL.
+func CheckReplicableCode(sql []byte, mode parse.Mode) error {
+	tokens := parse.Lexemes(sql, mode)
+	if err := checkTokens(sql, tokens, mode); err != nil || !tokens.Has("EXECUTE") {
+		return err
+	}
+	for _, t := range tokens {
+		if t.Kind != parse.LexString {
+			continue
+		}
+		text := []byte(t.Value)
+		if err := checkTokens(text, parse.Lexemes(text, mode), mode); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkTokens(sql []byte, tokens parse.Cursor, mode parse.Mode) error {
+	for !tokens.Empty() {
+		statement := tokens.Through(";")
+		start := slices.IndexFunc(statement, func(t parse.Lexeme) bool { return t.Word == "ALTER" })
+		if start >= 0 {
+			// A text that does not parse is left to the server.
+			stmt, _ := parse.Parse([]byte(statement[start:].Text(sql)), mode)
+			if err := CheckReplicable(stmt); err != nil {
+				return err
+			}
+		}
+		if intervalCallsFunction(statement) {
+			return errcode.New(errcode.Unsupported, "a function in PARTITION BY SYSTEM_TIME INTERVAL",
+				"write the interval and its start as literals")
+		}
+	}
+	return nil
+}
+
+// intervalCallsFunction reports whether a statement partitions a table by an interval of time that
+// it computes with a function. MariaDB calls a stored function there while it parses the text, so
+// the function would also run, and could write, in each replica's applier.
+func intervalCallsFunction(tokens parse.Cursor) bool {
+	for !tokens.Empty() && !tokens.Accept("SYSTEM_TIME", "INTERVAL") {
+		tokens.Next()
+	}
+	for ; !tokens.Empty(); tokens.Next() {
+		hasParenthesis := tokens.At(0).Kind == parse.LexName && tokens.At(1).Word == "("
+		switch {
+		case hasParenthesis && tokens.At(2).Word == "PARTITION", tokens.Starts("SUBPARTITION", "BY"):
+			return false // the list of partitions, or the next clause
+		case hasParenthesis && !tokens.Is("NOW", "CURRENT_TIMESTAMP", "CURRENT_DATE"):
+			return true
+		}
+	}
+	return false
 }
 
 // ResetTables returns the tables whose AUTO_INCREMENT counters a statement may reset.

@@ -26,6 +26,31 @@ func TestCheckReplicable(t *testing.T) {
 	}
 }
 
+func TestCheckReplicableCode(t *testing.T) {
+	const (
+		unsafe = "ALTER TABLE t ADD u CHAR(36) DEFAULT UUID()"
+		byTime = "CREATE TABLE t (a INT) WITH SYSTEM VERSIONING PARTITION BY SYSTEM_TIME INTERVAL "
+	)
+	for sql, refused := range map[string]bool{
+		"CREATE PROCEDURE p() " + unsafe:                                                true,
+		"CREATE PROCEDURE p() BEGIN DO 1; IF x THEN " + unsafe + "; END IF; END":        true,
+		"CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO EXECUTE IMMEDIATE '" + unsafe + "'":  true,
+		"BEGIN NOT ATOMIC SET @q = '" + unsafe + "'; PREPARE s FROM @q; EXECUTE s; END": true,
+		"CREATE PROCEDURE p() INSERT INTO notes VALUES ('" + unsafe + "')":              false,
+		"CREATE PROCEDURE p() BEGIN ALTER TABLE t ADD u CHAR(36); DO UUID(); END":       false,
+		byTime + "f() DAY":                                            true,
+		byTime + "1 + d.`f`(2) DAY":                                   true,
+		byTime + "1 DAY STARTS f()":                                   true,
+		byTime + "1 DAY STARTS NOW() AUTO":                            false,
+		byTime + "1 DAY (PARTITION p0 HISTORY, PARTITION pn CURRENT)": false,
+		byTime + "1 DAY SUBPARTITION BY KEY (a) SUBPARTITIONS 2":      false,
+	} {
+		if err := CheckReplicableCode([]byte(sql), parse.Mode{MariaDB: true}); (err != nil) != refused {
+			t.Errorf("%s: %v", sql, err)
+		}
+	}
+}
+
 func TestCheckMarks(t *testing.T) {
 	const stored = "CREATE TABLE `t` (\n  `a#` int,\n  CONSTRAINT `k#` FOREIGN KEY (`a#`) REFERENCES `p` (`id`),\n" +
 		"  CONSTRAINT `Low#` CHECK ((`a#` > 0)),\n  CONSTRAINT `high` CHECK ((`a#` < 9))\n)"
