@@ -89,10 +89,10 @@ func (d *definers) of(part *reshardv1.Movement) func(*stored.Object) newDefiner 
 		case isOfDroppedUser, stored.IsSequence(o):
 			return newDefiner{account: o.GetDefiner()}
 		case move.IsReverse(part) && wasOutsideAccount && hasSameAuthor:
-			// For these two kinds, the check of an import's source has required the privilege to
-			// name the definer, or the operator's consent to replace it.
-			isChecked := o.GetKind() == stored.Trigger || o.GetKind() == stored.Event
-			return newDefiner{account: original, mayBeReplaced: isChecked || users.IsOwner(user.Name)}
+			// A view or a routine is written only if it differs, if only in how the other flavor
+			// prints it. Without a substitute, it would be dropped and could not be created again.
+			// For triggers and events, the check of the source has asked the operator.
+			return newDefiner{account: original, mayBeReplaced: true}
 		case user == nil:
 			definer := o.GetDefiner()
 			if external.IsSubstitute(definer) { // the object has been on the shards and has returned
@@ -103,11 +103,11 @@ func (d *definers) of(part *reshardv1.Movement) func(*stored.Object) newDefiner 
 			}
 			return toOwner
 		case IsExternal(target):
-			// Only an administrator's object may get a substitute without the operator's consent.
+			// On the source, these users have no account, or their names are someone else's.
 			if users.IsOwner(user.Name) || user.Grants.Global().Has(grant.GlobalLevel) {
 				return newDefiner{account: o.GetDefiner(), mayBeReplaced: true}
 			}
-			return newDefiner{account: definerText(user.Name)}
+			return newDefiner{account: definerText(user.Name), mayBeReplaced: true}
 		case move.AcrossDatabases(part) && user.Name == users.Owner(move.SourceDatabase(part)):
 			return toOwner
 		}

@@ -33,11 +33,11 @@ func TestDefinersOfAnImport(t *testing.T) {
 		{definer: "root@%", want: in(owner)},
 		{definer: "neighbor@%", want: in(owner)},
 		{definer: "wide@%", want: in(owner)},
-		{isReverse: true, definer: in(leg), original: "leg@%", want: "leg@%"},
+		{isReverse: true, definer: in(leg), original: "leg@%", want: "leg@%", mayBeReplaced: true},
 		{isReverse: true, definer: in(owner), original: "dba@localhost", want: "dba@localhost", mayBeReplaced: true},
 		// The tenant has replaced the object, or has created it after the switch.
-		{isReverse: true, definer: in(leg), original: "dba@localhost", want: "leg@%"},
-		{isReverse: true, definer: in(leg), want: "leg@%"},
+		{isReverse: true, definer: in(leg), original: "dba@localhost", want: "leg@%", mayBeReplaced: true},
+		{isReverse: true, definer: in(leg), want: "leg@%", mayBeReplaced: true},
 		{isReverse: true, definer: "plr_u_gone_x@%", original: "dba@localhost", want: "plr_u_gone_x@%"},
 		{isReverse: true, definer: in(root), want: in(root), mayBeReplaced: true},
 	} {
