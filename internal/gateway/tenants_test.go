@@ -287,7 +287,8 @@ func (b *fixture) nestedCodeOfTenants(t *testing.T) {
 	b.newUser(t, "bystander", "ALL ON apart.*")
 	outside, bystander := b.login(t, "outside", "nest"), b.login(t, "bystander", "apart")
 	mustExec(t, b.login(t, "inside", "nest"), "CREATE PROCEDURE pause() DO SLEEP(61)")
-	mustExec(t, outside, "CREATE PROCEDURE lurk() BEGIN CALL pause(); PREPARE s FROM 'DO 1'; EXECUTE s; END")
+	// On MySQL, DROP PROCEDURE waits for a call until that commits.
+	mustExec(t, outside, "CREATE PROCEDURE lurk() BEGIN COMMIT; CALL pause(); PREPARE s FROM 'DO 1'; EXECUTE s; END")
 	mustExec(t, bystander, "CREATE PROCEDURE pause() DO SLEEP(8)")
 	lurking := b.startAndAwait(t, b.login(t, "outside", "nest"), "CALL lurk()", "61")
 	unrelated := b.startAndAwait(t, bystander, "CALL pause()", "8")
