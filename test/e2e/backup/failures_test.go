@@ -259,8 +259,8 @@ func TestOutages(t *testing.T) {
 				return nil
 			})
 			s.insert(30, "'acknowledged by the replica'")
-			s.signal("tablet-"+replica, syscall.SIGSTOP)
-			s.signal("mysqld-"+replica, syscall.SIGSTOP)
+			s.Pause("tablet-" + replica)
+			s.Pause("mysqld-" + replica)
 			done := make(chan error, 1)
 			go func() {
 				_, err := s.DB("shop").ExecContext(s.t.Context(), "INSERT INTO item VALUES (20, 'unacknowledged')")

@@ -360,6 +360,27 @@ func (c *Cluster) Kill(name string) {
 	})
 }
 
+// Pause sends SIGSTOP to the process with the given name, and waits until all threads have stopped.
+// The other threads run on until the one that receives the signal gets a CPU. The caller must send
+// SIGCONT.
+func (c *Cluster) Pause(name string) {
+	c.t.Helper()
+	pid, ok := c.Running()[name]
+	if !ok || syscall.Kill(pid, syscall.SIGSTOP) != nil {
+		c.t.Fatalf("%s is not running", name)
+	}
+	c.WaitFor("the pause of "+name, func() error {
+		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
+		for _, file := range threads {
+			// A thread may have exited since it was listed.
+			if status, err := os.ReadFile(file); err == nil && !strings.Contains(string(status), "State:\tT") {
+				return errors.New("some of its threads are still running")
+			}
+		}
+		return err
+	})
+}
+
 // WaitFor waits up to three minutes for cond to return nil.
 func (c *Cluster) WaitFor(what string, cond func() error) {
 	c.t.Helper()
