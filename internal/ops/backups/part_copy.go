@@ -426,8 +426,15 @@ func (p *pass) stage(ctx context.Context, contents *tabletv1.ExtractContents) er
 		return err
 	}
 
+	stagingNames := map[string]string{}
+	for i, t := range tables {
+		stagingNames[t.GetName()] = p.staging(i)
+	}
 	if err := p.onTargets(ctx, func(ctx context.Context, target schema.Primary, conn *client.Conn) error {
-		rules := copyRules{database: p.source.DBName, wholeDatabase: p.table == "", mariaDB: conn.IsMariaDB()}
+		rules := copyRules{
+			database: p.source.DBName, wholeDatabase: p.table == "", stagingNames: stagingNames,
+			mariaDB: conn.IsMariaDB(),
+		}
 		for i, d := range definitions {
 			name := tables[i].GetName()
 			create, removed, err := rules.define(d, p.staging(i))

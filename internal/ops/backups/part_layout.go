@@ -220,6 +220,8 @@ type copyRules struct {
 	// are copied.
 	database      string
 	wholeDatabase bool
+	// stagingNames has the name of each copied table's staging table.
+	stagingNames map[string]string
 	// mariaDB is true if the names of checks need to be unique only within a table.
 	mariaDB bool
 }
@@ -243,9 +245,12 @@ func (c copyRules) define(d *ddl.Definition, staging string) (create string, rem
 	}
 	var edits parse.Edits
 	edits.Replace(d.Name.Span, value.Ident(staging))
-	// The keys that stay name their parents as they will be called after the rename.
+	// The keys that stay refer to the parents' staging tables, and follow them when those are
+	// renamed. A key with the parent's final name would not do: if one RENAME TABLE has the child
+	// before the parent, MySQL neither checks nor cascades the parent's deletes until it restarts.
 	for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](d.Elements) {
-		edits.Replace(key.Parent.Span, value.Ident(key.Parent.Name.Name))
+		parent := key.Parent.Name.Name
+		edits.Replace(key.Parent.Span, value.Ident(cmp.Or(c.stagingNames[parent], parent)))
 	}
 	// MySQL requires the names of checks to be unique in a database. It names these TABLE_chk_N,
 	// and renames them with the table.

@@ -113,8 +113,8 @@ func TestDefinitionOfACopy(t *testing.T) {
 		{copyRules{database: "shop"}, check, []string{"near", "far"}},
 		{copyRules{database: "shop", mariaDB: true}, "CONSTRAINT `positive` " + check, []string{"near", "far"}},
 		{
-			copyRules{database: "shop", wholeDatabase: true},
-			"CONSTRAINT `near` FOREIGN KEY (`a`) REFERENCES `p` (`id`),\n  CONSTRAINT `positive` " + check,
+			copyRules{database: "shop", wholeDatabase: true, stagingNames: map[string]string{"p": "s2"}},
+			"CONSTRAINT `near` FOREIGN KEY (`a`) REFERENCES `s2` (`id`),\n  CONSTRAINT `positive` " + check,
 			[]string{"far"},
 		},
 	} {
