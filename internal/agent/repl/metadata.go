@@ -9,11 +9,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// hasBrokenMetadata reports whether err means that MySQL could not load its replication metadata. A
-// crash during RESET REPLICA or a source change leaves metadata that names a deleted relay log.
+// errMasterInfo is ER_MASTER_INFO, MariaDB's only error for broken replication metadata.
+const errMasterInfo = 1201
+
+// hasBrokenMetadata reports whether err means that the server could not load its replication
+// metadata. On MySQL, a crash during RESET REPLICA or a source change leaves metadata that names a
+// deleted relay log. On MariaDB, the cause is a damaged index of the relay log.
 func (r *Repl) hasBrokenMetadata(err error) bool {
-	return !r.fl.IsMariaDB() &&
-		errno.Is(err, errno.ReplicaNotConfigured, errno.ConnectionMetadata, errno.ApplierMetadata)
+	if r.fl.IsMariaDB() {
+		return errno.Is(err, errMasterInfo)
+	}
+	return errno.Is(err, errno.ReplicaNotConfigured, errno.ConnectionMetadata, errno.ApplierMetadata)
 }
 
 // resetMetadata discards the replication metadata and the relay log, and connects to the primary
