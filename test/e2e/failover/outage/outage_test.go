@@ -264,6 +264,8 @@ func (fx *fixture) hungPrimary() {
 }
 
 func (fx *fixture) deadPrimary() {
+	// The gateway reports its failed login to the hung server until its next test.
+	fx.WaitFor("the end of critical findings", func() error { _, err := fx.Try("doctor"); return err })
 	fx.Kill("tablet-" + fx.primary)
 	fx.waitStatus(`app/- +degraded.*takes writes`)
 	fx.Pelorus("doctor")
