@@ -188,10 +188,15 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.startRoles(ctx, RoleControl); err != nil {
 		return err
 	}
-	if !startsLater {
-		if err := st.startRemaining(ctx); err != nil {
-			return err
-		}
+	if startsLater {
+		// The provider is replaced after the file has been applied. If it had begun to restart a
+		// tablet for that file by then, the tablet's exit would look like a crash.
+		err = d.group().StopAll(ctx, providerName, process.StallLimit)
+	} else {
+		err = st.startRemaining(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	api := d.newControlClient(d.state.control())
 	if err := st.awaitControls(ctx, d.state.byRole(RoleControl)); err != nil {
