@@ -282,6 +282,11 @@ func (c *ddlCluster) compareDatabases(tables []ddlgen.Table) *difference {
 		if want.err == nil || !strings.HasPrefix(want.outcome(), "1100/") {
 			c.state.Columns[t] = want.names
 		}
+		// The gateway refuses to read a view whose table a temporary one hides. The new session at
+		// the end of the script compares that view.
+		if got.err != nil && strings.Contains(got.err.Error(), "PLR1850") {
+			continue
+		}
 		// Servers differ among themselves in their error for a table of a missing database.
 		if want.err != nil && got.err != nil {
 			got.err = want.err
