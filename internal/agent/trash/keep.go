@@ -109,6 +109,11 @@ func (c server) describe(ctx context.Context, r *tabletv1.TrashRecord, checksKey
 			return !isRemoved(childOf(key))
 		})
 	})
+	// MySQL then drops none of the tables. Clients could delete the parents of rows that have been
+	// in the trash only until the statement has failed.
+	if len(r.GetTables()) < len(described) && r.GetKind() == trash.DropTable && !c.isMariaDB() {
+		r.Tables = nil
+	}
 	return nil
 }
 
@@ -249,7 +254,7 @@ func (c server) rename(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1
 	}
 	keptType, err := c.typeOf(ctx, kept)
 	if err == nil && keptType == "" {
-		if err = c.detach(ctx, live, t.GetDependents()); err == nil {
+		if err = c.detach(ctx, live, t.GetDependents(), staying(r, t)); err == nil {
 			err = c.write(ctx, unseen+sql)
 		}
 	}

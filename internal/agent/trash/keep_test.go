@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"connectrpc.com/connect"
@@ -62,6 +64,24 @@ type twins struct {
 	conn        *client.Conn
 	service     *Service
 	plain, kept string
+}
+
+// newTwins returns twins whose databases have no names yet.
+func newTwins(t *testing.T, s *servers.Server) twins {
+	conn, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	if err := conn.ExecAll(t.Context(), "SET NAMES utf8mb4", "CREATE DATABASE IF NOT EXISTS _pelorus"); err != nil {
+		t.Fatal(err)
+	}
+	return twins{t: t, conn: conn, service: New(Config{
+		Admin:  func() *dba.DB { return dba.Open(dba.Config{Network: "tcp", Addr: s.Addr, User: "root"}) },
+		Term:   func() uint64 { return 1 },
+		Status: func() *tabletv1.FullStatus { return nil },
+		Log:    slog.New(slog.DiscardHandler),
+	})}
 }
 
 // run runs a script in a database, and returns the number of each statement's error.
@@ -211,20 +231,7 @@ func TestKeepingChangesNothingElse(t *testing.T) {
 	scripts := oddities()
 	names := slices.Sorted(maps.Keys(scripts))
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
-		conn, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		if err := conn.ExecAll(t.Context(), "SET NAMES utf8mb4", "CREATE DATABASE IF NOT EXISTS _pelorus"); err != nil {
-			t.Fatal(err)
-		}
-		service := New(Config{
-			Admin:  func() *dba.DB { return dba.Open(dba.Config{Network: "tcp", Addr: s.Addr, User: "root"}) },
-			Term:   func() uint64 { return 1 },
-			Status: func() *tabletv1.FullStatus { return nil },
-			Log:    slog.New(slog.DiscardHandler),
-		})
+		shared := newTwins(t, s)
 		rng, n := testenv.Rand(t), 0
 		for _, name := range names {
 			// Each oddity meets TRUNCATE of both sizes, since that leaves the most behind.
@@ -237,7 +244,7 @@ func TestKeepingChangesNothingElse(t *testing.T) {
 				}
 				n++
 				t.Run(fmt.Sprint(name, " ", bytes, " ", r.sql), func(t *testing.T) {
-					w := twins{t, conn, service, fmt.Sprint("plain", n), fmt.Sprint("kept", n)}
+					w := twins{t, shared.conn, shared.service, fmt.Sprint("plain", n), fmt.Sprint("kept", n)}
 					setup := "CREATE DATABASE $DB_out; CREATE DATABASE $DB; USE $DB; SET foreign_key_checks = 0; " +
 						"CREATE TABLE p (id INT PRIMARY KEY); INSERT INTO p VALUES (1); " +
 						"CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, pid INT, seen INT, pad LONGBLOB); " +
@@ -260,6 +267,45 @@ func FuzzParseKey(f *testing.F) {
 		clause, err := parseKey(text)
 		if err == nil && len(clause.head)+len(clause.tail) > len(text) {
 			t.Errorf("%q has the parts %q and %q", text, clause.head, clause.tail)
+		}
+	})
+}
+
+// TestChildrenKeepTheirKeys inserts orphans while their parent table is renamed and restored. The
+// server must refuse each of them.
+func TestChildrenKeepTheirKeys(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		w := newTwins(t, s)
+		w.kept = "parents"
+		w.run(w.kept, "CREATE DATABASE $DB; USE $DB; CREATE TABLE t (id INT PRIMARY KEY, pad LONGBLOB); "+
+			"CREATE TABLE c (tid INT, FOREIGN KEY (tid) REFERENCES t (id)); "+
+			"CREATE TRIGGER touch AFTER DELETE ON c FOR EACH ROW UPDATE t SET pad = '' WHERE id = OLD.tid; "+
+			fmt.Sprintf("INSERT INTO t VALUES (1, REPEAT('x', %d))", 2*smallBytes))
+		writer, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer writer.Close()
+		var isDone atomic.Bool
+		var inserts sync.WaitGroup
+		defer inserts.Wait()
+		defer isDone.Store(true)
+		inserts.Go(func() {
+			for !isDone.Load() {
+				_, _ = writer.Exec(t.Context(), "INSERT INTO parents.c VALUES (77)") // the rows are counted below
+			}
+		})
+		w.keep(trash.Truncate, []string{"t"}, false)
+		w.run(w.kept, "SET foreign_key_checks = 0; TRUNCATE t; SET foreign_key_checks = 1")
+		if err := w.restore(""); err != nil {
+			t.Fatal(err)
+		}
+		if got := w.query("SELECT COUNT(*) FROM parents.c"); got[0] != "0" {
+			t.Errorf("the child has %s orphans", got[0])
+		}
+		if got := w.run(w.kept, "INSERT INTO c VALUES (1); DELETE FROM t"); got[0] != 0 || got[1] == 0 {
+			t.Errorf("the errors of a new child and of deleting its parent are %d", got)
 		}
 	})
 }

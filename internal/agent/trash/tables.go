@@ -22,8 +22,9 @@ import (
 )
 
 // This file moves one table. RENAME TABLE refuses to take triggers into another database, and the
-// foreign keys of a table and of its children would follow it. These dependents are therefore
-// detached before a rename and attached after it. A caller may detach a dependent that must come
+// table's foreign keys would go with it. These dependents are therefore detached before a rename
+// and attached after it. The keys of the table's children follow the rename, and are then moved
+// back, so that the children are never without them. A caller may detach a dependent that must come
 // back only after tryDependents has accepted it. Each function can be repeated.
 
 // table names a table on the server.
@@ -180,9 +181,13 @@ func (c server) triggerNames(ctx context.Context, t table) (names []string, _ er
 		func(row []string) { names = append(names, row[0]) })
 }
 
-// detach drops the dependents of t.
-func (c server) detach(ctx context.Context, t table, d *tabletv1.TableDependents) error {
-	if err := c.setKeys(ctx, d.GetKeys(), false); err != nil {
+// detach drops the dependents d of t. It leaves the keys of children that are also in staying,
+// because clients may be writing those children.
+func (c server) detach(ctx context.Context, t table, d, staying *tabletv1.TableDependents) error {
+	keys := slices.DeleteFunc(slices.Clone(d.GetKeys()), func(key *tabletv1.KeptForeignKey) bool {
+		return childOf(key) != t && slices.Contains(staying.GetKeys(), key)
+	})
+	if err := c.setKeys(ctx, keys, false); err != nil {
 		return err
 	}
 	// A migration's trigger is not saved, but it too would keep the table in its database.
@@ -211,6 +216,12 @@ func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents
 			"error", cause)
 		lost = append(lost, fmt.Sprintf("%s could not be created again: %v", object, cause))
 	}
+	for child, keys := range byChild(d.GetKeys()) {
+		// After a refusal to add a key, the next statements find out which it is.
+		if err := c.redirectKeys(ctx, child, t, keys); err != nil && !isRefusal(err) {
+			return nil, err
+		}
+	}
 	err := c.setKeys(ctx, d.GetKeys(), true)
 	if isRefusal(err) {
 		for _, key := range d.GetKeys() {
@@ -225,6 +236,61 @@ func (c server) attach(ctx context.Context, t table, d *tabletv1.TableDependents
 	}
 	err = c.attachTriggers(ctx, t, d.GetTriggers(), giveUp)
 	return lost, err
+}
+
+// redirectKeys makes those of a child's keys refer to parent again that have followed a table into
+// the trash. No server can change a key in one statement, so the child is locked meanwhile.
+func (c server) redirectKeys(ctx context.Context, child, parent table, keys []*tabletv1.KeptForeignKey) error {
+	def, err := c.definition(ctx, child)
+	if err != nil || def == nil {
+		return err
+	}
+	locked := []table{child}
+	followed := keysOf(child, def, func(other table) bool {
+		isInTrash := trash.IsHoldingDatabase(other.database)
+		// MySQL locks both parents to change a key, and MariaDB neither.
+		if isInTrash && !c.isMariaDB() && !slices.Contains(locked, other) {
+			locked = append(locked, other)
+		}
+		return isInTrash
+	})
+	keys = slices.DeleteFunc(slices.Clone(keys), func(key *tabletv1.KeptForeignKey) bool {
+		return !hasKey(followed, key)
+	})
+	if len(keys) == 0 {
+		return nil
+	}
+	if !c.isMariaDB() {
+		locked = append(locked, parent)
+	}
+	var clauses []string
+	for _, t := range locked {
+		clauses = append(clauses, t.sql()+" WRITE")
+	}
+	// The server refuses the lock if a trigger of the child is broken, which also keeps clients from
+	// writing it. MySQL also does if the parent's database is being dropped, which leaves the child
+	// without any parents.
+	if err := c.Exec(ctx, "LOCK TABLES "+strings.Join(clauses, ", ")); err != nil && !isRefusal(err) {
+		return err
+	}
+	if err = c.setKeys(ctx, keys, false); err == nil {
+		err = c.setKeys(ctx, keys, true)
+	}
+	return cmp.Or(c.Exec(ctx, "UNLOCK TABLES"), err)
+}
+
+func hasKey(list []*tabletv1.KeptForeignKey, key *tabletv1.KeptForeignKey) bool {
+	return slices.ContainsFunc(list, func(other *tabletv1.KeptForeignKey) bool {
+		return other.GetName() == key.GetName()
+	})
+}
+
+func byChild(keys []*tabletv1.KeptForeignKey) map[table][]*tabletv1.KeptForeignKey {
+	grouped := map[table][]*tabletv1.KeptForeignKey{}
+	for _, key := range keys {
+		grouped[childOf(key)] = append(grouped[childOf(key)], key)
+	}
+	return grouped
 }
 
 // attachTriggers is the part of attach for triggers.
@@ -281,11 +347,7 @@ func firstMissing(wanted, present []*stored.Object) int {
 
 // setKeys adds or drops foreign keys where that is necessary. It skips children that do not exist.
 func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wanted bool) error {
-	byChild := map[table][]*tabletv1.KeptForeignKey{}
-	for _, key := range keys {
-		byChild[childOf(key)] = append(byChild[childOf(key)], key)
-	}
-	for child, own := range byChild {
+	for child, own := range byChild(keys) {
 		def, err := c.definition(ctx, child)
 		if err != nil {
 			return err
@@ -296,9 +358,7 @@ func (c server) setKeys(ctx context.Context, keys []*tabletv1.KeptForeignKey, wa
 		present := keysOf(child, def, anyParent)
 		var clauses []string
 		for _, key := range own {
-			isPresent := slices.ContainsFunc(present, func(other *tabletv1.KeptForeignKey) bool {
-				return other.GetName() == key.GetName()
-			})
+			isPresent := hasKey(present, key)
 			if wanted && !isPresent {
 				clauses = append(clauses, "ADD "+string(key.GetClause()))
 			} else if !wanted && isPresent {
@@ -362,7 +422,7 @@ func (c server) bringBack(
 		err = c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database),
 			"DROP TABLE IF EXISTS "+spare.sql())
 		if err == nil {
-			err = c.detach(ctx, live, d)
+			err = c.detach(ctx, live, d, d)
 		}
 		if err == nil {
 			err = c.write(ctx, tag+exchangeSQL(live, spare, kept))
