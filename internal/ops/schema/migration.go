@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/placement"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -26,6 +27,9 @@ import (
 // hide rows, or that needs a change of the vschemas which a cutover cannot make. submitted is the
 // client's statement, and m has the result of MigrationSQL.
 func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange, submitted string) error {
+	if namesOtherEngine([]byte(m.GetSql())) {
+		return ddl.Refuse("the new definition must use InnoDB")
+	}
 	vschemas, err := c.Topo.CompileVSchemas(ctx)
 	if err != nil {
 		return err
@@ -53,6 +57,19 @@ func (c Client) CheckMigration(ctx context.Context, m *migrationv1.SchemaChange,
 		return err
 	}
 	return p.Check(c.shardQuery(ctx, vschemas))
+}
+
+// namesOtherEngine reports whether DDL names a storage engine other than InnoDB. The shadow table
+// would not show that on MariaDB, which replaces the engine by itself.
+func namesOtherEngine(sql []byte) bool {
+	mode := parse.Mode{MariaDB: true}
+	tree, _ := parse.Parse(sql, mode) // the servers report syntax errors
+	x := ddl.Of(tree)
+	if x == nil {
+		return false
+	}
+	substitution, err := ddl.WithInnoDB(sql, x, mode)
+	return substitution != nil || err != nil
 }
 
 // PlanRowCheck returns the part of CheckMigration that reads the table's rows, or nil if the

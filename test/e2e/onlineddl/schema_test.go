@@ -103,7 +103,7 @@ func misfit(f *fixture) {
 	f.wantError("error 1054", apply("auto", "ALTER TABLE t MODIFY missing int", "--wait")...)
 	// Only a trial on a real table finds these.
 	f.wantError("error 1426", apply("online", "ALTER TABLE t ADD price DECIMAL(70, 2)", "--wait")...)
-	f.wantError("InnoDB", apply("online", "ALTER TABLE t ENGINE = BLACKHOLE", "--wait")...)
+	f.wantError("must use InnoDB", apply("online", "ALTER TABLE t ENGINE = MyISAM", "--wait")...)
 	f.want("switched", "migration", "show", id) // rejected statements have not ended its revert window
 }
 
