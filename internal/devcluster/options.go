@@ -190,7 +190,9 @@ func (s *state) adaptServer(ctx context.Context, path string, running pidMap) er
 		return fmt.Errorf("the cluster's server binary %s no longer exists; specify a %s binary with --mysqld",
 			s.Mysqld, s.Flavor)
 	}
-	server, err := chooseServer(ctx, s.Flavor, "", cmp.Or(path, s.Mysqld))
+	// The command's timeout limits its waits, and must not keep it from starting the processes.
+	// The inspection has a limit of its own.
+	server, err := chooseServer(context.WithoutCancel(ctx), s.Flavor, "", cmp.Or(path, s.Mysqld))
 	if err != nil {
 		return err
 	}
