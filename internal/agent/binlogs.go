@@ -13,7 +13,7 @@ import (
 
 func (a *Agent) newBinlogs() *binlogs.Manager {
 	return binlogs.New(binlogs.Config{
-		DB: a.db, FileBytes: a.binlogFileBytes, Copies: a.binlogCopies, Log: a.log,
+		DB: a.db, FileBytes: a.binlogFileBytes, Copies: a.binlogCopies, Lock: a.lockOperation, Log: a.log,
 		Status: func() *tabletv1.FullStatus {
 			last, _ := a.hub.Last()
 			return last

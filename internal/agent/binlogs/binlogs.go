@@ -34,6 +34,8 @@ const (
 	purgeInterval = 3 * time.Second
 	// passTimeout bounds the statements of one pass.
 	passTimeout = time.Minute
+	// setTimeout bounds the time for which a change of the setting can delay a failover.
+	setTimeout = 2 * time.Second
 )
 
 // Config configures a Manager.
@@ -46,7 +48,10 @@ type Config struct {
 	// Copies returns the position of each other holder of the shard's transactions, by a name for
 	// messages. A position may be unknown.
 	Copies func(ctx context.Context) (map[string]gtid.Position, error)
-	Log    *slog.Logger
+	// Lock keeps the agent from starting or stopping replication until unlock is called. It may be
+	// nil if nothing else uses the server.
+	Lock func(ctx context.Context) (unlock func(), err error)
+	Log  *slog.Logger
 }
 
 // Manager looks after the binlogs of one server.
@@ -120,11 +125,27 @@ func (m *Manager) LimitFileSize(ctx context.Context, limit int64) error {
 	if current <= limit {
 		return nil
 	}
-	if err := m.cfg.DB.Exec(ctx, fmt.Sprintf("SET GLOBAL max_binlog_size = %d", limit)); err != nil {
+	if err := m.setFileSize(ctx, limit); err != nil {
 		return fmt.Errorf("lower max_binlog_size from %d to %d; set it in the server's configuration, or a failover "+
 			"to this server takes longer: %w", current, limit, err)
 	}
 	m.cfg.Log.Warn("binlog_size_limited", "was", current, "now", limit,
 		"hint", "large binlog files prolong a failover; --max-binlog-bytes changes the limit")
 	return nil
+}
+
+// setFileSize must not overlap with START REPLICA, or MySQL can deadlock and accept no more logins.
+// The SET holds the lock on the global variables while it waits for that on the replication
+// channels, and START REPLICA holds the latter while its new threads copy those variables.
+func (m *Manager) setFileSize(ctx context.Context, bytes int64) error {
+	if m.cfg.Lock != nil {
+		unlock, err := m.cfg.Lock(ctx)
+		if err != nil {
+			return err
+		}
+		defer unlock()
+	}
+	ctx, cancel := context.WithTimeout(ctx, setTimeout)
+	defer cancel()
+	return m.cfg.DB.Exec(ctx, fmt.Sprintf("SET GLOBAL max_binlog_size = %d", bytes))
 }
