@@ -72,7 +72,9 @@ func TestStoppedClusterKeepsPorts(t *testing.T) {
 	}
 	taken := listen(t, agent)
 	_, err := c.Try("up", "--detach", "--dir", c.Dir)
-	wantExit(t, err, 3, fmt.Sprintf("which tablet-zone1-101 needs, is in use by cluster.test (pid %d)", os.Getpid()))
+	// The kernel keeps 15 bytes of a program's name.
+	owner := fmt.Sprintf("%.15s (pid %d)", filepath.Base(os.Args[0]), os.Getpid())
+	wantExit(t, err, 3, "which tablet-zone1-101 needs, is in use by "+owner)
 	if left := c.Running(); len(left) > 0 {
 		t.Errorf("the rejected start left %v running", left)
 	}
