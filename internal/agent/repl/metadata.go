@@ -9,15 +9,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// errMasterInfo is ER_MASTER_INFO, MariaDB's only error for broken replication metadata.
-const errMasterInfo = 1201
-
 // hasBrokenMetadata reports whether err means that the server could not load its replication
 // metadata. On MySQL, a crash during RESET REPLICA or a source change leaves metadata that names a
 // deleted relay log. On MariaDB, the cause is a damaged index of the relay log.
 func (r *Repl) hasBrokenMetadata(err error) bool {
 	if r.fl.IsMariaDB() {
-		return errno.Is(err, errMasterInfo)
+		return errno.Is(err, errno.ReplicaMetadata)
 	}
 	return errno.Is(err, errno.ReplicaNotConfigured, errno.ConnectionMetadata, errno.ApplierMetadata)
 }

@@ -267,9 +267,9 @@ func (c server) redirectKeys(ctx context.Context, child, parent table, keys []*t
 	for _, t := range locked {
 		clauses = append(clauses, t.sql()+" WRITE")
 	}
-	// The server refuses the lock if a trigger of the child is broken, which also keeps clients from
-	// writing it. MySQL also does if the parent's database is being dropped, which leaves the child
-	// without any parents.
+	// The server refuses the lock if a trigger of the child is broken, which also keeps clients
+	// from writing it. MySQL also does if the parent's database is being dropped, which leaves the
+	// child without any parents.
 	if err := c.Exec(ctx, "LOCK TABLES "+strings.Join(clauses, ", ")); err != nil && !isRefusal(err) {
 		return err
 	}

@@ -169,6 +169,7 @@ const (
 	InvalidConditionNumber = 1758 // ER_DA_INVALID_CONDITION_NUMBER
 	CascadeDuplicate       = 1761 // ER_FOREIGN_DUPLICATE_KEY_WITH_CHILD_INFO
 	ReadOnlyTransaction    = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+	ReplicaMetadata        = 1201 // ER_MASTER_INFO
 	ReplicaNotConfigured   = 1794 // ER_REPLICA_CONFIGURATION
 	OnlineLogTooBig        = 1799 // ER_INNODB_ONLINE_LOG_TOO_BIG: writes during an index build
 	MustChangePassword     = 1820 // ER_MUST_CHANGE_PASSWORD
