@@ -150,7 +150,13 @@ func (j *joined) outliveCertificates() {
 // upgrade installs a patch release, which is this binary with another version of the same length.
 func (j *joined) upgrade() {
 	next := version.Version[:len(version.Version)-1] + "9"
-	patched := bytes.ReplaceAll(j.read(j.db1, "/usr/bin/pelorus"), []byte(version.Version), []byte(next))
+	// The embedded time zones have rules such as M10.5.0, which must stay as they are.
+	rule := []byte("M1" + version.Version)
+	parts := bytes.Split(j.read(j.db1, "/usr/bin/pelorus"), rule)
+	for i := range parts {
+		parts[i] = bytes.ReplaceAll(parts[i], []byte(version.Version), []byte(next))
+	}
+	patched := bytes.Join(parts, rule)
 	must(j.t, os.WriteFile(j.dir+"/next", patched, 0o755))
 	j.run(j.db4, "install ../next /usr/bin/pelorus")
 	before := j.processes(j.db3)
