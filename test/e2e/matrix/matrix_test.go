@@ -80,7 +80,9 @@ func TestUntestedVersionWarns(t *testing.T) {
 	for name, script := range map[string]string{
 		"mariadbd": fmt.Sprintf(`[ "$1" != --version ] || exec echo Ver %s; exec %s "$@" --version=%[1]s`,
 			version, genuine.Path),
-		"mariadb-install-db": fmt.Sprintf(`exec %s "$@"`, installDB),
+		// The agent refuses data that a newer series has written.
+		"mariadb-install-db": fmt.Sprintf(`%s "$@" || exit; for arg; do case $arg in --datadir=*) `+
+			`printf %s >"${arg#*=}/mysql_upgrade_info";; esac; done`, installDB, version),
 	} {
 		must(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 	}
