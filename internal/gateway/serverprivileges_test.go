@@ -73,7 +73,7 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 	root := connect(t, b.addr, "main")
 	expectAll(t, root, "CREATE TABLE pay (v TEXT)", "INSERT INTO pay VALUES ('secret')", "USE `shop:-80`",
 		"CREATE TABLE w (id INT PRIMARY KEY, v INT)", "INSERT INTO w VALUES (1, 0)",
-		"CREATE FUNCTION writes() RETURNS INT DETERMINISTIC BEGIN UPDATE w SET v = 2; RETURN 1; END",
+		"CREATE FUNCTION writes() RETURNS INT MODIFIES SQL DATA BEGIN UPDATE w SET v = 2; RETURN 1; END",
 		"/*!50001 CREATE ALGORITHM=UNDEFINED */ /*!50013 DEFINER=`root`@`localhost` SQL SECURITY DEFINER */ "+
 			"/*!50001 VIEW lends AS SELECT writes() AS x */")
 	reader := b.confinedUser(t, "peeker", "shop:-80", "SELECT ON shop.*", "SHARD_ADMIN ON *.*")
