@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -48,6 +49,11 @@ func (h *hold) stop() {
 func (j *job) awaitLocks(ctx context.Context, w *run.Work) error {
 	for attempt := 1; ; attempt++ {
 		err := j.tryTables(ctx, w)
+		// The statement alone has just got its tables, and may not need their ancestors.
+		isForTrash := j.plan.MayRename && j.first != nil && ctx.Err() == nil
+		if err != nil && isForTrash {
+			return j.failKeeping(err)
+		}
 		if !errno.IsLockConflict(err) {
 			return err
 		}
@@ -177,6 +183,11 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 				isLocked := o.IsTarget || o.IsParent && !c.IsMariaDB()
 				if o.IsTable && isLocked {
 					locks = append(locks, o.sql()+" WRITE")
+				}
+			}
+			for _, ancestor := range j.plan.Ancestors {
+				if ancestor.Database == t.Database {
+					locks = append(locks, value.Ident(ancestor.Table)+" WRITE")
 				}
 			}
 			// The session's own locks would be in the way. It can alter only the locked tables.

@@ -155,7 +155,7 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 	}
 	request := &busv1.KeepTables{
 		Id: new(trash.ID(w.ID())), User: &user, SkipForeignKeyChecks: new(!j.plan.ChecksKeys), Parts: parts,
-		MayHaveBegun: new(j.mayBeKept()),
+		MayHaveBegun: new(j.mayBeKept()), OnlyCopies: new(!j.plan.MayRename),
 	}
 	kept := new(busv1.TablesKept)
 	err := callTrash(ctx, func(ctx context.Context) error {
@@ -173,17 +173,30 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 	j.hasCalledKeep = true
 	j.isReturned = kept.Refusal != nil
 	if err != nil {
-		if j.first != nil {
-			j.first.Progress.keepFailures = append(j.first.Progress.keepFailures, err.Error())
+		return j.failKeeping(err)
+	}
+	if kept.GetNeedsRename() {
+		// A control node cannot plan the statement again, and must not drop the rows for good.
+		if j.first == nil {
+			return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "its first owner has stopped"))
 		}
-		// The cause is kept as text, because a server's error is no response to the statement.
-		return fmt.Errorf("%w: keep the tables in the trash: %s", errStale, err.Error())
+		j.first.Progress.needsRename = true
+		return fmt.Errorf("%w: %s", errStale, kept.GetRefusal())
 	}
 	if kept.Refusal != nil {
 		j.log.Warn("tables_not_kept", "workflow", w.ID(), "error", kept.GetRefusal())
 		j.result.Notices = append(j.result.Notices, errcode.New(errcode.NotKept, kept.GetRefusal()))
 	}
 	return w.Point("kept")
+}
+
+// failKeeping returns the error with which a statement starts again after the trash has failed.
+func (j *job) failKeeping(cause error) error {
+	if j.first != nil {
+		j.first.Progress.keepFailures = append(j.first.Progress.keepFailures, cause.Error())
+	}
+	// The cause is kept as text, because a server's error is no response to the statement.
+	return fmt.Errorf("%w: keep the tables in the trash: %s", errStale, cause.Error())
 }
 
 // mayBeKept reports whether this owner or an earlier one may have left tables in the trash.

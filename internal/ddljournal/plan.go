@@ -62,6 +62,10 @@ type plan struct {
 	Edits            []edit
 	// Redefined has the tables on whose old definitions no write may rely afterward.
 	Redefined []name `json:",omitempty"`
+	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
+	// Ancestors are those of Redefined that are listed only because of foreign keys.
+	MayRename bool   `json:",omitempty"`
+	Ancestors []name `json:",omitempty"`
 	// Reverts takes the entry of a table away again, if Fills.
 	Reverts     []edit
 	Fences      []gatewayfence.Change
@@ -181,6 +185,11 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		return nil, err
 	}
 	d.describeRows(p, x)
+	if o.keeps && o.Progress.needsRename {
+		if err := o.planRenames(ctx, p); err != nil {
+			return nil, err
+		}
+	}
 	// One server fills all rows of a new column with one time. The copies of a reference table must
 	// also agree on the less obvious uses of the clock, such as the date of a TIME that becomes a
 	// DATETIME.

@@ -98,8 +98,9 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 		return nil
 	}
 	j.stopped = &writeStop{workflow: w.ID(), owns: w.Fence()}
-	for _, c := range changes {
-		r := &topov1.Redefinition{Workflow: new(w.ID()), Tables: c.Tables, Open: new(true)}
+	for i, c := range changes {
+		changes[i].AllWrites = j.plan.MayRename
+		r := &topov1.Redefinition{Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &j.plan.MayRename}
 		if err := j.topo.Redefine(ctx, c.Database, r, w.Fence()...); err != nil {
 			return err
 		}
@@ -132,7 +133,9 @@ func (j *job) resumeWrites(ctx context.Context) {
 	// Gateways enforce a unique key only once all shards have it. Until then, the check of the rows
 	// holds only while nothing writes them, however long a shard is down.
 	protectsCheck := j.plan != nil && j.plan.ChecksRows && j.isChecked
-	if j.stopped == nil || protectsCheck {
+	// Rows that may return from the trash must find their parents and their keys as they were.
+	protectsKeptRows := j.plan != nil && j.plan.MayRename && j.mayBeKept()
+	if j.stopped == nil || protectsCheck || protectsKeptRows {
 		return
 	}
 	ctx, cancel := j.topo.WithTimeout(context.WithoutCancel(ctx), topoTimeout, 3*len(j.plan.Redefined))

@@ -20,6 +20,7 @@ const (
 	PartialDDL         Code = 1021 // shards, failed shards, next step
 	UnsafeDefault      Code = 1022
 	DuplicateColumn    Code = 1023 // column, table
+	UnsafeForReplicas  Code = 1024 // feature, workaround
 )
 
 func statementErrors() []Info {
@@ -104,5 +105,9 @@ func statementErrors() []Info {
 			Text: "duplicate column name '%s' in %s", Args: []string{"column", "table"},
 			Cause: "A derived table or a WITH query has two columns with the same name.",
 			Hint:  "Give one of the columns an alias, or list the columns instead of using a star."},
+		{Code: UnsafeForReplicas, Errno: errno.NotSupportedYet, RPC: Unimplemented,
+			Text: "%s is not supported on MariaDB; %s", Args: []string{"feature", "workaround"},
+			Cause: "MariaDB would run the function on each replica too, whose rows could then differ.",
+			Hint:  "Use the workaround in the message."},
 	}
 }

@@ -74,6 +74,8 @@ type Change struct {
 	// only the running writes whose plans depend on them, because a server makes DDL wait for open
 	// transactions by itself. It must be the same in all changes of a fence.
 	Redefined bool
+	// AllWrites extends Redefined to the running writes that go unchanged to a server.
+	AllWrites bool
 	// IndexTables are new tables of global indexes of Tables, which exist on all shards.
 	IndexTables []string
 	// OldShards are serving shards to which an older vschema sent statements, and which no longer
@@ -153,7 +155,7 @@ func (f Fence) require(ctx context.Context, changes []Change) error {
 		databases = append(databases, d)
 		request.Databases = append(request.Databases, &busv1.Fence_Database{
 			Name: &d.Name, Generation: &d.Generation, Tables: c.Tables, AllTables: &c.AllTables, Ddl: &c.DDL,
-			IndexTables: c.IndexTables, Redefined: &c.Redefined,
+			IndexTables: c.IndexTables, Redefined: &c.Redefined, AllWrites: &c.AllWrites,
 		})
 	}
 	servers, err := f.findServers(ctx, changes, databases)

@@ -46,7 +46,8 @@ type Stop struct {
 
 // IsStop reports whether r belongs to a Stop, and not to a workflow.
 func IsStop(r *topov1.Redefinition) bool {
-	return strings.HasPrefix(r.GetWorkflow(), topo.DirectDDLOwner) || topo.StopsAllWrites(r)
+	owner := r.GetWorkflow()
+	return strings.HasPrefix(owner, topo.DirectDDLOwner) || strings.HasPrefix(owner, topo.VSchemaOwner)
 }
 
 // HasOwner reports whether the owner of r, for which IsStop is true, has its lock on a server.

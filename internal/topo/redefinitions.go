@@ -104,9 +104,9 @@ const (
 	VSchemaOwner = "vschema-change:"
 )
 
-// StopsAllWrites reports whether r belongs to a VSchemaOwner.
+// StopsAllWrites reports whether r also stops the writes whose plans do not use the catalog.
 func StopsAllWrites(r *topov1.Redefinition) bool {
-	return strings.HasPrefix(r.GetWorkflow(), VSchemaOwner)
+	return r.GetAllWrites() || strings.HasPrefix(r.GetWorkflow(), VSchemaOwner)
 }
 
 // ReplaceVSchema stores the document after and closes the open redefinition of owner, in one write.

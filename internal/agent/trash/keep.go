@@ -3,6 +3,7 @@ package trash
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -20,11 +21,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/trash"
 )
 
+// errNeedsRename is the refusal of a request that allows only copies.
+var errNeedsRename = errors.New("a table must be renamed, and its writes have not been stopped")
+
 // KeepTables implements the API.
 func (s *Service) KeepTables(
 	ctx context.Context, req *connect.Request[tabletv1.KeepTablesRequest],
 ) (*connect.Response[tabletv1.KeepTablesResponse], error) {
 	wanted := req.Msg.GetRecord()
+	mayRename := !req.Msg.GetOnlyCopies()
 	err := s.change(ctx, wanted.GetDatabase().GetName(), func(ctx context.Context, c server) error {
 		r, err := c.load(ctx, wanted.GetId(), wanted.GetDatabase().GetName())
 		if err == nil && r == nil {
@@ -32,6 +37,9 @@ func (s *Service) KeepTables(
 			err = admit(s.recentSummaries(), r.GetUser())
 			if err == nil {
 				err = c.describe(ctx, r, !req.Msg.GetSkipForeignKeyChecks())
+			}
+			if err == nil && !mayRename && slices.ContainsFunc(r.GetTables(), isRenamed) {
+				return errNeedsRename
 			}
 			if err == nil {
 				err = c.save(ctx, r)
@@ -45,18 +53,23 @@ func (s *Service) KeepTables(
 			return err
 		}
 		for _, t := range r.GetTables() {
-			if err := c.keepTable(ctx, r, t); err != nil {
+			if err := c.keepTable(ctx, r, t, mayRename); err != nil {
 				return err
 			}
 		}
 		r.Complete = new(true)
 		return c.save(ctx, r)
 	})
-	if isRefusal(err) {
-		return connect.NewResponse(&tabletv1.KeepTablesResponse{Refusal: new(err.Error())}), nil
+	needsRename := errors.Is(err, errNeedsRename)
+	if needsRename || isRefusal(err) {
+		refusal := &tabletv1.KeepTablesResponse{Refusal: new(err.Error()), NeedsRename: &needsRename}
+		return connect.NewResponse(refusal), nil
 	}
 	return connect.NewResponse(new(tabletv1.KeepTablesResponse)), err
 }
+
+// isRenamed reports whether the agent keeps a table by taking it away from its database.
+func isRenamed(t *tabletv1.KeptTable) bool { return t.GetHasRows() && !t.GetIsCopy() }
 
 // describe completes the tables of a new record, which have only names. It leaves out those that
 // the statement will not remove: missing ones, views, and with checksKeys the parents of others.
@@ -109,8 +122,7 @@ func (c server) describe(ctx context.Context, r *tabletv1.TrashRecord, checksKey
 			return !isRemoved(childOf(key))
 		})
 	})
-	// MySQL then drops none of the tables. Clients could delete the parents of rows that have been
-	// in the trash only until the statement has failed.
+	// MySQL then drops none of the tables.
 	if len(r.GetTables()) < len(described) && r.GetKind() == trash.DropTable && !c.isMariaDB() {
 		r.Tables = nil
 	}
@@ -173,7 +185,7 @@ func (c server) begin(ctx context.Context, r *tabletv1.TrashRecord) error {
 
 // keepTable puts the rows of a table into the holding database. If the server refuses the chosen
 // method, it tries the other one.
-func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) error {
+func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable, mayRename bool) error {
 	if !t.GetHasRows() {
 		return nil
 	}
@@ -181,6 +193,9 @@ func (c server) keepTable(ctx context.Context, r *tabletv1.TrashRecord, t *table
 	refusal := c.useMethod(ctx, r, t)
 	if !isRefusal(refusal) || !t.GetMayCopy() {
 		return refusal
+	}
+	if !mayRename {
+		return errNeedsRename
 	}
 	if t.GetIsCopy() {
 		// Once the record says that the table is renamed, a kept table counts as the original.
@@ -229,6 +244,9 @@ func (c server) prepare(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv
 		return err
 	}
 	if err := c.tryDependents(ctx, r, live, staying(r, t)); err != nil || r.GetKind() == trash.DropDatabase {
+		return err
+	}
+	if err := c.checkUnstoppedCode(ctx, live); err != nil {
 		return err
 	}
 	if err := c.write(ctx, unseen+"CREATE DATABASE IF NOT EXISTS "+value.Ident(spare.database)); err != nil {
@@ -308,8 +326,7 @@ func (s *Service) ReturnTables(
 func (c server) giveBack(ctx context.Context, r *tabletv1.TrashRecord, t *tabletv1.KeptTable) (bool, error) {
 	live := table{r.GetDatabase().GetDbName(), t.GetName()}
 	liveType, err := c.typeOf(ctx, live)
-	wasLeftAlone := !t.GetHasRows() || t.GetIsCopy()
-	if err != nil || liveType == "" || wasLeftAlone {
+	if err != nil || liveType == "" || !isRenamed(t) {
 		return liveType != "", err
 	}
 	// A stream may have read the empty table, so it must see this statement and copy the table
@@ -345,7 +362,7 @@ func (s *Service) KeepDatabase(ctx context.Context, wanted *tabletv1.TrashRecord
 			return err
 		}
 		for _, t := range r.GetTables() {
-			err := c.keepTable(ctx, r, t)
+			err := c.keepTable(ctx, r, t, true)
 			if isRefusal(err) {
 				t.Problem = new(err.Error())
 				t.HasRows = new(false)

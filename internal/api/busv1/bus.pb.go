@@ -1069,6 +1069,7 @@ type Fence_Database struct {
 	Ddl           *bool    `protobuf:"varint,5,opt,name=ddl" json:"ddl,omitempty"`
 	IndexTables   []string `protobuf:"bytes,6,rep,name=index_tables,json=indexTables" json:"index_tables,omitempty"`
 	Redefined     *bool    `protobuf:"varint,7,opt,name=redefined" json:"redefined,omitempty"`
+	AllWrites     *bool    `protobuf:"varint,8,opt,name=all_writes,json=allWrites" json:"all_writes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1148,6 +1149,13 @@ func (x *Fence_Database) GetIndexTables() []string {
 func (x *Fence_Database) GetRedefined() bool {
 	if x != nil && x.Redefined != nil {
 		return *x.Redefined
+	}
+	return false
+}
+
+func (x *Fence_Database) GetAllWrites() bool {
+	if x != nil && x.AllWrites != nil {
+		return *x.AllWrites
 	}
 	return false
 }
@@ -1442,10 +1450,10 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\n" +
 	"IndexBuild\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
-	"\x06tables\x18\x02 \x03(\tR\x06tables\"\xa5\x03\n" +
+	"\x06tables\x18\x02 \x03(\tR\x06tables\"\xc4\x03\n" +
 	"\x05Fence\x12<\n" +
 	"\tdatabases\x18\x01 \x03(\v2\x1e.pelorus.bus.v1.Fence.DatabaseR\tdatabases\x12<\n" +
-	"\auptimes\x18\x02 \x03(\v2\".pelorus.bus.v1.Fence.UptimesEntryR\auptimes\x1a\xc8\x01\n" +
+	"\auptimes\x18\x02 \x03(\v2\".pelorus.bus.v1.Fence.UptimesEntryR\auptimes\x1a\xe7\x01\n" +
 	"\bDatabase\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1456,7 +1464,9 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"all_tables\x18\x04 \x01(\bR\tallTables\x12\x10\n" +
 	"\x03ddl\x18\x05 \x01(\bR\x03ddl\x12!\n" +
 	"\findex_tables\x18\x06 \x03(\tR\vindexTables\x12\x1c\n" +
-	"\tredefined\x18\a \x01(\bR\tredefined\x1aU\n" +
+	"\tredefined\x18\a \x01(\bR\tredefined\x12\x1d\n" +
+	"\n" +
+	"all_writes\x18\b \x01(\bR\tallWrites\x1aU\n" +
 	"\fUptimesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
 	"\x05value\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05value:\x028\x01\"\x8b\x02\n" +

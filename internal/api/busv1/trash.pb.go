@@ -34,7 +34,9 @@ type KeepTables struct {
 	Parts []*DoomedTables `protobuf:"bytes,4,rep,name=parts" json:"parts,omitempty"`
 	// may_have_begun is false if no agent has got this request yet. An agent that does not answer is
 	// then a refusal, and otherwise an error.
-	MayHaveBegun  *bool `protobuf:"varint,5,opt,name=may_have_begun,json=mayHaveBegun" json:"may_have_begun,omitempty"`
+	MayHaveBegun *bool `protobuf:"varint,5,opt,name=may_have_begun,json=mayHaveBegun" json:"may_have_begun,omitempty"`
+	// only_copies forbids renames, because clients can still write the tables or their parents.
+	OnlyCopies    *bool `protobuf:"varint,6,opt,name=only_copies,json=onlyCopies" json:"only_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +102,13 @@ func (x *KeepTables) GetParts() []*DoomedTables {
 func (x *KeepTables) GetMayHaveBegun() bool {
 	if x != nil && x.MayHaveBegun != nil {
 		return *x.MayHaveBegun
+	}
+	return false
+}
+
+func (x *KeepTables) GetOnlyCopies() bool {
+	if x != nil && x.OnlyCopies != nil {
+		return *x.OnlyCopies
 	}
 	return false
 }
@@ -186,7 +195,9 @@ func (x *DoomedTables) GetShards() []string {
 type TablesKept struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// refusal, if present, says why nothing is kept. The tables are then as they were.
-	Refusal       *string `protobuf:"bytes,1,opt,name=refusal" json:"refusal,omitempty"`
+	Refusal *string `protobuf:"bytes,1,opt,name=refusal" json:"refusal,omitempty"`
+	// needs_rename is true if only_copies is the cause of the refusal.
+	NeedsRename   *bool `protobuf:"varint,2,opt,name=needs_rename,json=needsRename" json:"needs_rename,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +237,13 @@ func (x *TablesKept) GetRefusal() string {
 		return *x.Refusal
 	}
 	return ""
+}
+
+func (x *TablesKept) GetNeedsRename() bool {
+	if x != nil && x.NeedsRename != nil {
+		return *x.NeedsRename
+	}
+	return false
 }
 
 // ReturnTables reverses KeepTables after a statement has failed. It is answered with Done.
@@ -285,23 +303,26 @@ var File_pelorus_bus_v1_trash_proto protoreflect.FileDescriptor
 
 const file_pelorus_bus_v1_trash_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/bus/v1/trash.proto\x12\x0epelorus.bus.v1\"\xc1\x01\n" +
+	"\x1apelorus/bus/v1/trash.proto\x12\x0epelorus.bus.v1\"\xe2\x01\n" +
 	"\n" +
 	"KeepTables\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x125\n" +
 	"\x17skip_foreign_key_checks\x18\x03 \x01(\bR\x14skipForeignKeyChecks\x122\n" +
 	"\x05parts\x18\x04 \x03(\v2\x1c.pelorus.bus.v1.DoomedTablesR\x05parts\x12$\n" +
-	"\x0emay_have_begun\x18\x05 \x01(\bR\fmayHaveBegun\"\x8c\x01\n" +
+	"\x0emay_have_begun\x18\x05 \x01(\bR\fmayHaveBegun\x12\x1f\n" +
+	"\vonly_copies\x18\x06 \x01(\bR\n" +
+	"onlyCopies\"\x8c\x01\n" +
 	"\fDoomedTables\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1c\n" +
 	"\tstatement\x18\x03 \x01(\tR\tstatement\x12\x16\n" +
 	"\x06tables\x18\x04 \x03(\tR\x06tables\x12\x16\n" +
-	"\x06shards\x18\x05 \x03(\tR\x06shards\"&\n" +
+	"\x06shards\x18\x05 \x03(\tR\x06shards\"I\n" +
 	"\n" +
 	"TablesKept\x12\x18\n" +
-	"\arefusal\x18\x01 \x01(\tR\arefusal\"R\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\x12!\n" +
+	"\fneeds_rename\x18\x02 \x01(\bR\vneedsRename\"R\n" +
 	"\fReturnTables\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
 	"\x05parts\x18\x02 \x03(\v2\x1c.pelorus.bus.v1.DoomedTablesR\x05partsB7Z5github.com/pelorusdb/pelorus/internal/api/busv1;busv1b\beditionsp\xe8\a"

@@ -505,8 +505,10 @@ type KeepTablesRequest struct {
 	// record needs only the names of its tables.
 	Record               *TrashRecord `protobuf:"bytes,1,opt,name=record" json:"record,omitempty"`
 	SkipForeignKeyChecks *bool        `protobuf:"varint,2,opt,name=skip_foreign_key_checks,json=skipForeignKeyChecks" json:"skip_foreign_key_checks,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// only_copies forbids renames, because clients can still write the tables or their parents.
+	OnlyCopies    *bool `protobuf:"varint,3,opt,name=only_copies,json=onlyCopies" json:"only_copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeepTablesRequest) Reset() {
@@ -553,10 +555,19 @@ func (x *KeepTablesRequest) GetSkipForeignKeyChecks() bool {
 	return false
 }
 
+func (x *KeepTablesRequest) GetOnlyCopies() bool {
+	if x != nil && x.OnlyCopies != nil {
+		return *x.OnlyCopies
+	}
+	return false
+}
+
 type KeepTablesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// refusal, if present, says why the server cannot keep the tables. ReturnTables must follow.
-	Refusal       *string `protobuf:"bytes,1,opt,name=refusal" json:"refusal,omitempty"`
+	Refusal *string `protobuf:"bytes,1,opt,name=refusal" json:"refusal,omitempty"`
+	// needs_rename is true if only_copies is the cause of the refusal.
+	NeedsRename   *bool `protobuf:"varint,2,opt,name=needs_rename,json=needsRename" json:"needs_rename,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -596,6 +607,13 @@ func (x *KeepTablesResponse) GetRefusal() string {
 		return *x.Refusal
 	}
 	return ""
+}
+
+func (x *KeepTablesResponse) GetNeedsRename() bool {
+	if x != nil && x.NeedsRename != nil {
+		return *x.NeedsRename
+	}
+	return false
 }
 
 type ReturnTablesRequest struct {
@@ -1071,12 +1089,15 @@ const file_pelorus_tablet_v1_trash_proto_rawDesc = "" +
 	"\n" +
 	"dependents\x18\x03 \x01(\v2\".pelorus.tablet.v1.TableDependentsR\n" +
 	"dependents\x12\x12\n" +
-	"\x04done\x18\x04 \x01(\bR\x04done\"\x82\x01\n" +
+	"\x04done\x18\x04 \x01(\bR\x04done\"\xa3\x01\n" +
 	"\x11KeepTablesRequest\x126\n" +
 	"\x06record\x18\x01 \x01(\v2\x1e.pelorus.tablet.v1.TrashRecordR\x06record\x125\n" +
-	"\x17skip_foreign_key_checks\x18\x02 \x01(\bR\x14skipForeignKeyChecks\".\n" +
+	"\x17skip_foreign_key_checks\x18\x02 \x01(\bR\x14skipForeignKeyChecks\x12\x1f\n" +
+	"\vonly_copies\x18\x03 \x01(\bR\n" +
+	"onlyCopies\"Q\n" +
 	"\x12KeepTablesResponse\x12\x18\n" +
-	"\arefusal\x18\x01 \x01(\tR\arefusal\"A\n" +
+	"\arefusal\x18\x01 \x01(\tR\arefusal\x12!\n" +
+	"\fneeds_rename\x18\x02 \x01(\bR\vneedsRename\"A\n" +
 	"\x13ReturnTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"\x16\n" +

@@ -2390,7 +2390,9 @@ type Redefinition struct {
 	// generation is that of the vschema in which it was opened or closed.
 	Generation *uint64 `protobuf:"varint,4,opt,name=generation" json:"generation,omitempty"`
 	// schema_change is the ID of the online schema change, if the change is its cutover.
-	SchemaChange  *string `protobuf:"bytes,5,opt,name=schema_change,json=schemaChange" json:"schema_change,omitempty"`
+	SchemaChange *string `protobuf:"bytes,5,opt,name=schema_change,json=schemaChange" json:"schema_change,omitempty"`
+	// all_writes is true if writes must wait even if their plans do not depend on the definitions.
+	AllWrites     *bool `protobuf:"varint,6,opt,name=all_writes,json=allWrites" json:"all_writes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2458,6 +2460,13 @@ func (x *Redefinition) GetSchemaChange() string {
 		return *x.SchemaChange
 	}
 	return ""
+}
+
+func (x *Redefinition) GetAllWrites() bool {
+	if x != nil && x.AllWrites != nil {
+		return *x.AllWrites
+	}
+	return false
 }
 
 // RoutingRules are the cluster's routing rules in JSON form.
@@ -3230,7 +3239,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\rredefinitions\x18\x04 \x01(\v2\x1e.pelorus.topo.v1.RedefinitionsR\rredefinitions\"`\n" +
 	"\rRedefinitions\x121\n" +
 	"\x04list\x18\x01 \x03(\v2\x1d.pelorus.topo.v1.RedefinitionR\x04list\x12\x1c\n" +
-	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\"\x9b\x01\n" +
+	"\tforgotten\x18\x02 \x01(\x04R\tforgotten\"\xba\x01\n" +
 	"\fRedefinition\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x16\n" +
 	"\x06tables\x18\x02 \x03(\tR\x06tables\x12\x12\n" +
@@ -3238,7 +3247,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x04 \x01(\x04R\n" +
 	"generation\x12#\n" +
-	"\rschema_change\x18\x05 \x01(\tR\fschemaChange\"\"\n" +
+	"\rschema_change\x18\x05 \x01(\tR\fschemaChange\x12\x1d\n" +
+	"\n" +
+	"all_writes\x18\x06 \x01(\bR\tallWrites\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +

@@ -181,9 +181,9 @@ func (f *Fence) openRedefinitions(
 }
 
 // writesTo selects the writes whose plans depend on the definitions of some tables. With
-// all, it selects every statement that uses the tables.
+// all, it selects every write that uses the tables.
 func writesTo(snap *discovery.Snapshot, database string, tables []string, all bool) selection {
-	return newSelection(snap, gatewayfence.Change{Database: database, Tables: tables, Redefined: !all})
+	return newSelection(snap, gatewayfence.Change{Database: database, Tables: tables, Redefined: true, AllWrites: all})
 }
 
 // reloadClosed reads the tables of the closed redefinitions in db that the catalog may lack. It may

@@ -199,7 +199,8 @@ func (s *Session) checkVSchemas(ctx context.Context) error {
 }
 
 func (x selection) includesPlan(p *plan.Plan) bool {
-	if x.Redefined && !dependsOnDefinitions(p) {
+	isStopped := dependsOnDefinitions(p) || x.AllWrites && mayChangeRows(p)
+	if x.Redefined && !isStopped {
 		return false
 	}
 	coversDatabase := x.AllTables || x.DDL && p.Class == plan.DDL

@@ -95,7 +95,7 @@ func (s *Session) checkViewFunction(database, name string) error {
 	if function == nil || !function.Deterministic || !schema.Routine(db, function).Writes {
 		return nil
 	}
-	return errcode.New(errcode.Unsupported, "a view that calls a DETERMINISTIC function which writes, on MariaDB",
+	return errcode.New(errcode.UnsafeForReplicas, "a view that calls a DETERMINISTIC function which writes",
 		"create function "+name+" as NOT DETERMINISTIC")
 }
 

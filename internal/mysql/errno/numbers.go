@@ -73,6 +73,7 @@ const (
 	LockedTablesActive     = 1192 // ER_LOCK_OR_ACTIVE_TRANSACTION
 	UnknownVariable        = 1193 // ER_UNKNOWN_SYSTEM_VARIABLE
 	TransactionCacheFull   = 1197 // ER_TRANS_CACHE_FULL
+	ReplicaMetadata        = 1201 // ER_MASTER_INFO
 	TooManyUserConnections = 1203 // ER_TOO_MANY_USER_CONNECTIONS
 	LockWaitTimeout        = 1205 // ER_LOCK_WAIT_TIMEOUT: also MariaDB's answer to NOWAIT
 	LockTableFull          = 1206 // ER_LOCK_TABLE_FULL
@@ -169,7 +170,6 @@ const (
 	InvalidConditionNumber = 1758 // ER_DA_INVALID_CONDITION_NUMBER
 	CascadeDuplicate       = 1761 // ER_FOREIGN_DUPLICATE_KEY_WITH_CHILD_INFO
 	ReadOnlyTransaction    = 1792 // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
-	ReplicaMetadata        = 1201 // ER_MASTER_INFO
 	ReplicaNotConfigured   = 1794 // ER_REPLICA_CONFIGURATION
 	OnlineLogTooBig        = 1799 // ER_INNODB_ONLINE_LOG_TOO_BIG: writes during an index build
 	MustChangePassword     = 1820 // ER_MUST_CHANGE_PASSWORD

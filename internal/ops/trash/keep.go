@@ -97,21 +97,26 @@ func (s Service) keep(ctx context.Context, req *busv1.KeepTables) (*busv1.Tables
 			record.Shards = append(record.Shards, primary.Shard)
 		}
 
-		refusals := make([]string, len(primaries))
+		responses := make([]*tabletv1.KeepTablesResponse, len(primaries))
 		if err := each(primaries, func(i int, primary schema.Primary) error {
-			resp, err := s.Trash(primary.Tablet).KeepTables(ctx, connect.NewRequest(
-				&tabletv1.KeepTablesRequest{Record: record, SkipForeignKeyChecks: req.SkipForeignKeyChecks}))
+			resp, err := s.Trash(primary.Tablet).KeepTables(ctx, connect.NewRequest(&tabletv1.KeepTablesRequest{
+				Record: record, SkipForeignKeyChecks: req.SkipForeignKeyChecks, OnlyCopies: req.OnlyCopies,
+			}))
 			if err != nil {
 				return fmt.Errorf("shard %s: %w", primary.Shard, err)
 			}
-			refusals[i] = resp.Msg.GetRefusal()
+			responses[i] = resp.Msg
 			return nil
 		}); err != nil {
 			return nil, err
 		}
-		if at := slices.IndexFunc(refusals, func(refusal string) bool { return refusal != "" }); at >= 0 {
+		for at, resp := range responses {
+			if resp.Refusal == nil {
+				continue
+			}
 			_, err := s.giveBack(ctx, &busv1.ReturnTables{Id: req.Id, Parts: req.Parts})
-			return &busv1.TablesKept{Refusal: new("shard " + primaries[at].Shard + " reports: " + refusals[at])}, err
+			refusal := "shard " + primaries[at].Shard + " reports: " + resp.GetRefusal()
+			return &busv1.TablesKept{Refusal: &refusal, NeedsRename: resp.NeedsRename}, err
 		}
 	}
 	return new(busv1.TablesKept), nil

@@ -132,7 +132,7 @@ func checkTokens(sql []byte, tokens parse.Cursor, mode parse.Mode) error {
 			}
 		}
 		if intervalCallsFunction(statement) {
-			return errcode.New(errcode.Unsupported, "a function in PARTITION BY SYSTEM_TIME INTERVAL",
+			return errcode.New(errcode.UnsafeForReplicas, "a function in PARTITION BY SYSTEM_TIME INTERVAL",
 				"write the interval and its start as literals")
 		}
 	}

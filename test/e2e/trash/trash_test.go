@@ -52,6 +52,8 @@ func TestTrash(t *testing.T) {
 		{"damaged table", (*fixture).damagedTable},
 		{"spread database", (*fixture).spreadDatabase},
 		{"gateway dies", (*fixture).gatewayDies},
+		{"rows return", (*fixture).rowsReturn},
+		{"event on a parent", (*fixture).eventOnParent},
 		{"agent is down", (*fixture).agentIsDown},
 		{"first database", (*fixture).firstDatabase},
 		{"purge", (*fixture).purge},
