@@ -171,8 +171,8 @@ type Progress struct {
 	lockWait *time.Duration
 	// keepFailures has the reason of each attempt that could not put the tables into the trash.
 	keepFailures []string
-	// needsRename is true once an agent has reported a table that it cannot keep as a copy.
-	needsRename bool
+	// needsRenameSince is when an agent reported a table that it cannot keep as a copy, or zero.
+	needsRenameSince time.Time
 }
 
 // Result is the outcome of a statement that has succeeded, or that is left to the caller.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -49,11 +48,6 @@ func (h *hold) stop() {
 func (j *job) awaitLocks(ctx context.Context, w *run.Work) error {
 	for attempt := 1; ; attempt++ {
 		err := j.tryTables(ctx, w)
-		// The statement alone has just got its tables, and may not need their ancestors.
-		isForTrash := j.plan.MayRename && j.first != nil && ctx.Err() == nil
-		if err != nil && isForTrash {
-			return j.failKeeping(err)
-		}
 		if !errno.IsLockConflict(err) {
 			return err
 		}
@@ -122,6 +116,10 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 	holdsWrites := j.plan.ReadsRows || j.plan.main().Keeps
 	// A merged binlog cannot have rows of the old format after those of the new one.
 	holdsWrites = holdsWrites || j.plan.Log != nil && j.plan.Log.ChangesFormat
+	renewed := bus.HoldWrites
+	if j.plan.MayRename { // a reader must not see the empty table of a statement that then fails
+		renewed = bus.Hold
+	}
 	h.wg.Go(func() {
 		for retry.Sleep(holding, maxHoldTime) == nil {
 			if !holdsWrites {
@@ -129,7 +127,7 @@ func (j *job) tryLocks(ctx context.Context, targets []*target) error {
 				h.hasEnded = true
 				return
 			}
-			j.announcePhase(holding, bus.HoldWrites)
+			j.announcePhase(holding, renewed)
 		}
 	})
 	return nil
@@ -185,9 +183,9 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 					locks = append(locks, o.sql()+" WRITE")
 				}
 			}
-			for _, ancestor := range j.plan.Ancestors {
-				if ancestor.Database == t.Database {
-					locks = append(locks, value.Ident(ancestor.Table)+" WRITE")
+			for _, a := range j.plan.Ancestors {
+				if a.Database == t.Database {
+					locks = append(locks, a.lockClause(c.IsMariaDB()))
 				}
 			}
 			// The session's own locks would be in the way. It can alter only the locked tables.

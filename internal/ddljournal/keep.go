@@ -180,7 +180,7 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 		if j.first == nil {
 			return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "its first owner has stopped"))
 		}
-		j.first.Progress.needsRename = true
+		j.first.Progress.needsRenameSince = time.Now()
 		return fmt.Errorf("%w: %s", errStale, kept.GetRefusal())
 	}
 	if kept.Refusal != nil {

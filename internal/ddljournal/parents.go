@@ -1,16 +1,40 @@
 package ddljournal
 
 import (
-	"cmp"
 	"context"
 	"slices"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/placement"
 )
 
 // An agent keeps a large table by exchanging it for an empty one, and returns it if the statement
 // then fails. In between, a client could delete the parents of its rows, or insert their keys
 // again. This file extends a plan so that no gateway runs such a write, even if the owner dies.
+
+// maxRenameWait is how long a statement waits for transactions that only the trash needs to end. It
+// then runs without the trash.
+const maxRenameWait = time.Minute
+
+// ancestor is a parent of a table that a statement removes, or a table from which a cascade leads
+// to such a parent.
+type ancestor struct {
+	name
+	// IsLocalParent is true if a removed table has a key to it on the servers.
+	IsLocalParent bool `json:",omitempty"`
+}
+
+// lockClause returns the clause of LOCK TABLES that waits for the transactions that are in the way
+// of a rename. MySQL needs a parent for itself to change a key. Otherwise, readers do no harm.
+func (a ancestor) lockClause(isMariaDB bool) string {
+	if a.IsLocalParent && !isMariaDB {
+		return value.Ident(a.Table) + " WRITE"
+	}
+	return value.Ident(a.Table) + " READ"
+}
 
 // planRenames makes p stop all writes to the statement's tables and to their ancestors.
 func (o *firstOwner) planRenames(ctx context.Context, p *plan) error {
@@ -22,39 +46,71 @@ func (o *firstOwner) planRenames(ctx context.Context, p *plan) error {
 	}
 	doomed := len(family)
 	for i := 0; i < len(family); i++ {
-		schema, err := o.client.Schema(ctx, []string{family[i].Database}, nil)
+		schema, err := o.schemaWithParents(ctx, family[i])
 		if err != nil {
 			return err
 		}
-		// A write to a more distant ancestor reaches a parent only through cascades.
-		for _, parent := range parentsOf(schema, family[i], i >= doomed) {
-			if !slices.Contains(family, parent) && schema.VSchema.Database(parent.Database) != nil {
-				family = append(family, parent)
+		for _, parent := range parentsOf(schema, family[i], i < doomed) {
+			if slices.Contains(family, parent.name) || schema.VSchema.Database(parent.Database) == nil {
+				continue
 			}
+			family = append(family, parent.name)
+			p.Ancestors = append(p.Ancestors, parent)
+			p.bufferAncestor(parent, schema.Catalog.Database(parent.Database))
 		}
 	}
 	p.MayRename = true
-	p.Ancestors = family[doomed:]
 	p.Redefined = distinct(slices.Concat(p.Redefined, family))
-	// Open transactions on the ancestors must end first. Otherwise their next write would wait for
-	// the statement, and the statement for their metadata locks.
-	p.Buffered = distinct(slices.Concat(p.Buffered, p.Ancestors))
 	return nil
 }
 
-// parentsOf returns the tables to which the local and remote foreign keys of child refer.
-func parentsOf(schema constraint.Schema, child name, onlyCascading bool) (parents []name) {
-	if def := schema.Catalog.Table(child.Database, child.Table); def != nil {
-		for _, key := range def.ForeignKeys {
-			if key.Cascades() || !onlyCascading {
-				parents = append(parents, name{cmp.Or(key.ParentDatabase, child.Database), key.ParentTable})
-			}
+// bufferAncestor has the open transactions on an ancestor end first, and keeps new ones waiting.
+// Otherwise their next write would wait for the statement, and the statement for their locks.
+func (p *plan) bufferAncestor(a ancestor, db *catalog.Database) {
+	// Gateways identify a hold by its first table, which must be one of the statement's own.
+	if !slices.ContainsFunc(p.Buffered, func(n name) bool { return n.Database == a.Database }) {
+		return
+	}
+	p.Buffered = append(p.Buffered, a.name)
+	if !a.IsLocalParent {
+		return
+	}
+	// A write to another child locks the parent too.
+	for _, sibling := range db.Children(a.Table) {
+		p.Buffered = append(p.Buffered, name{a.Database, sibling.Table})
+	}
+}
+
+// schemaWithParents returns a schema with the catalogs of a table and of its local parents.
+func (o *firstOwner) schemaWithParents(ctx context.Context, child name) (constraint.Schema, error) {
+	schema, err := o.client.Schema(ctx, []string{child.Database}, nil)
+	if err != nil {
+		return schema, err
+	}
+	def := schema.Catalog.Table(child.Database, child.Table)
+	leavesDatabase := func(key catalog.ForeignKey) bool { return key.ParentDatabase != "" }
+	if def == nil || !slices.ContainsFunc(def.ForeignKeys, leavesDatabase) {
+		return schema, nil
+	}
+	// A key has the servers' name of the other database, which only its catalog translates.
+	return o.client.Schema(ctx, placement.Related(schema.VSchema, child.Database), nil)
+}
+
+// parentsOf returns all parents of a table that is being removed. For an ancestor, it returns those
+// from which a server cascades to it. A gateway's plan already names the tables of remote cascades.
+func parentsOf(schema constraint.Schema, child name, isRemoved bool) (parents []ancestor) {
+	db, def := schema.VSchema.Database(child.Database), schema.Catalog.Table(child.Database, child.Table)
+	if db == nil || def == nil {
+		return nil
+	}
+	for _, key := range def.ForeignKeys {
+		if isRemoved || key.Cascades() {
+			parents = append(parents, ancestor{name{schema.ParentDatabase(db, &key), key.ParentTable}, isRemoved})
 		}
 	}
-	// A gateway's plan names every table that its own cascades reach.
-	if t := schema.VSchema.Database(child.Database).Table(child.Table); t != nil && !onlyCascading {
+	if t := db.Table(child.Table); t != nil && isRemoved {
 		for _, key := range t.ForeignKeys {
-			parents = append(parents, name{key.Parent.Database.Name, key.Parent.Name})
+			parents = append(parents, ancestor{name: name{key.Parent.Database.Name, key.Parent.Name}})
 		}
 	}
 	return parents

@@ -64,8 +64,8 @@ type plan struct {
 	Redefined []name `json:",omitempty"`
 	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
 	// Ancestors are those of Redefined that are listed only because of foreign keys.
-	MayRename bool   `json:",omitempty"`
-	Ancestors []name `json:",omitempty"`
+	MayRename bool       `json:",omitempty"`
+	Ancestors []ancestor `json:",omitempty"`
 	// Reverts takes the entry of a table away again, if Fills.
 	Reverts     []edit
 	Fences      []gatewayfence.Change
@@ -185,7 +185,7 @@ func (o *firstOwner) makePlan(ctx context.Context) (*plan, error) {
 		return nil, err
 	}
 	d.describeRows(p, x)
-	if o.keeps && o.Progress.needsRename {
+	if o.keeps && !o.Progress.needsRenameSince.IsZero() {
 		if err := o.planRenames(ctx, p); err != nil {
 			return nil, err
 		}

@@ -197,7 +197,11 @@ func (j *job) lockDeadline(ctx context.Context) time.Time {
 	if j.first == nil {
 		return j.plan.Planned.Add(resumeWindow)
 	}
-	return j.first.lockDeadline(ctx)
+	deadline := j.first.lockDeadline(ctx)
+	if limit := j.first.Progress.needsRenameSince.Add(maxRenameWait); j.plan.MayRename && limit.Before(deadline) {
+		return limit
+	}
+	return deadline
 }
 
 // load reads the plan and the baselines from the journal, unless this owner has them.
@@ -297,6 +301,10 @@ func (j *job) prepare(ctx context.Context, w *run.Work) error {
 	waiting, cancel := j.interruptible(ctx)
 	defer cancel()
 	if err := j.awaitLocks(waiting, w); err != nil {
+		// The first attempt got the statement's own tables, so only the trash may need these locks.
+		if j.plan.MayRename && j.first != nil && waiting.Err() == nil {
+			return j.failKeeping(err)
+		}
 		return err
 	}
 	if err := j.checkRowsAgain(waiting); err != nil {

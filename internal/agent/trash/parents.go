@@ -82,25 +82,22 @@ func (c server) codeWithAccessTo(ctx context.Context, tables []table) (code []st
 	if err != nil {
 		return nil, err
 	}
-	for _, source := range []struct{ view, database, columns, condition string }{
-		{"EVENTS", "EVENT_SCHEMA", "EVENT_NAME, EVENT_DEFINITION", "STATUS <> 'DISABLED'"},
-		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME, ROUTINE_DEFINITION", "TRUE"},
-		{"TRIGGERS", "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE, ACTION_STATEMENT", "TRUE"},
+	for _, source := range []struct{ view, database, columns string }{
+		// Disabled events count too. A server disables an event when its last execution begins.
+		{"EVENTS", "EVENT_SCHEMA", "EVENT_NAME, EVENT_DEFINITION"},
+		{"VIEWS", "TABLE_SCHEMA", "TABLE_NAME, VIEW_DEFINITION"},
+		{"ROUTINES", "ROUTINE_SCHEMA", "ROUTINE_NAME, ROUTINE_DEFINITION"},
+		{"TRIGGERS", "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE, ACTION_STATEMENT"},
 	} {
 		query := "SELECT " + source.database + ", " + source.columns + " FROM information_schema." + source.view +
-			" WHERE " + source.condition +
-			" AND (" + source.database + inDatabases + " OR DEFINER IN (" + strings.Join(definers, ", ") + "))"
+			" WHERE " + source.database + inDatabases + " OR DEFINER IN (" + strings.Join(definers, ", ") + ")"
 		if err := c.EachRow(ctx, query, func(row []string) {
 			code = append(code, storedCode{table{row[0], row[1]}, source.view == "EVENTS", row[2]})
 		}); err != nil {
 			return nil, err
 		}
 	}
-	// MariaDB can run a view's functions when it reads the definition, so only names are read.
-	err = c.EachRow(ctx, "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES "+
-		"WHERE TABLE_TYPE = 'VIEW' AND TABLE_SCHEMA"+inDatabases,
-		func(row []string) { code = append(code, storedCode{table: table{row[0], row[1]}}) })
-	return code, err
+	return code, nil
 }
 
 // findUnstopped returns an event that reaches one of the tables, or code that reaches one from

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -44,8 +45,11 @@ func dependsOnDefinitions(p *plan.Plan) bool {
 	return p.Class == plan.Write && !isOnItsOnlyShard
 }
 
-// mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL.
-func mayChangeRows(p *plan.Plan) bool { return p.Writes() && p.Class != plan.DDL }
+// mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL and a query
+// that calls a stored function.
+func mayChangeRows(p *plan.Plan) bool {
+	return p.Class != plan.DDL && (p.Writes() || p.Uses&props.CallsStored != 0)
+}
 
 // definitions records which redefinitions the gateway's catalog includes.
 type definitions struct {

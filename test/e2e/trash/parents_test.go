@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // renamedBytes is a size from which an agent renames a table.
@@ -41,7 +43,7 @@ func (fx *fixture) rowsReturn() {
 			writer := bind(fx.t, fx.Cluster)
 			writer.exec("USE " + database)
 			writers.Go(func() {
-				for !isDone.Load() && fx.t.Context().Err() == nil {
+				for !isDone.Load() && retry.Sleep(fx.t.Context(), 5*time.Millisecond) == nil {
 					if _, err := writer.conn.Exec(fx.t.Context(), sql); err == nil {
 						fx.t.Errorf("%s has succeeded in %s", sql, database)
 						return
@@ -65,7 +67,7 @@ func (fx *fixture) eventOnParent() {
 		"CREATE PROCEDURE sweep() BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO SLEEP(0.005); "+
 			"INSERT INTO running VALUES (1); "+
 			"WHILE EXISTS (SELECT 1 FROM running) DO DELETE FROM grand; END WHILE; END",
-		"CREATE EVENT sweeper ON SCHEDULE EVERY 1 DAY DO CALL sweep()")
+		"CREATE EVENT sweeper ON SCHEDULE AT NOW() DO CALL sweep()")
 	fx.WaitFor("the event", func() error {
 		if fx.rows("SELECT id FROM running") == "" {
 			return fmt.Errorf("it has not started")
@@ -75,4 +77,32 @@ func (fx *fixture) eventOnParent() {
 	fx.failRemovals()
 	fx.exec("DELETE FROM running")
 	fx.run("trash restore " + fx.remove("TRUNCATE child"))
+}
+
+// busyParents removes large tables while transactions use their parents. The trash must keep the
+// tables, and the transactions must succeed.
+func (fx *fixture) busyParents() {
+	other := bind(fx.t, fx.Cluster)
+	fx.createFamily("reported", " SHARD BY (id)")
+	other.exec("BEGIN")
+	other.want("SELECT id FROM reported.parent", "4")
+	fx.remove("TRUNCATE child")
+	other.exec("COMMIT")
+
+	fx.createFamily("busy", "")
+	other.exec("USE busy", "CREATE TABLE sibling (id INT, FOREIGN KEY (id) REFERENCES parent (id))")
+	var isDone atomic.Bool
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer isDone.Store(true)
+	writer.Go(func() {
+		for !isDone.Load() {
+			if err := other.conn.ExecAll(fx.t.Context(), "BEGIN", "INSERT INTO sibling VALUES (4)", "DO SLEEP(0.05)",
+				"UPDATE parent SET id = id", "COMMIT"); err != nil {
+				fx.t.Errorf("a transaction on the parent: %v", err)
+				return
+			}
+		}
+	})
+	fx.remove("TRUNCATE child")
 }

@@ -54,6 +54,7 @@ func TestTrash(t *testing.T) {
 		{"gateway dies", (*fixture).gatewayDies},
 		{"rows return", (*fixture).rowsReturn},
 		{"event on a parent", (*fixture).eventOnParent},
+		{"busy parents", (*fixture).busyParents},
 		{"agent is down", (*fixture).agentIsDown},
 		{"first database", (*fixture).firstDatabase},
 		{"purge", (*fixture).purge},
