@@ -290,7 +290,7 @@ const scenarios = {
     await dialog.locator(".plan").getByText("2020-01-01T00:00:00.000Z is out of range").waitFor();
     assert(await button("Start restore", dialog).isDisabled());
     await screenshot("restore");
-    await button("Close", dialog).click();
+    await button("Close", dialog).last().click(); // the dialog's header has one too
   },
 
   async migration() {
