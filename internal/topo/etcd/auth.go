@@ -75,6 +75,7 @@ func (c Config) dialer(log *slog.Logger) (dialFunc, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", strings.TrimPrefix(path, "//"))
 		}
 		d := base
+		d.Timeout = acceptTimeout
 		d.HTTP2, d.Fallback = true, !c.demandsTLS() && c.Node.AllowsPlaintext(addr)
 		conn, err := d.Dial(ctx, addr)
 		if transport.Rejected(err) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {

@@ -42,6 +42,12 @@ const (
 	listAttempts = 3
 	// maxDescribedKeys limits the keys that the error of a conflict names.
 	maxDescribedKeys = 8
+	// acceptTimeout limits the wait for a TCP connection, which the kernel accepts even for a slow
+	// member. It is short, because a new attempt notices the end of a partition sooner.
+	acceptTimeout = 3 * time.Second
+	// connectTimeout adds the round trips of TLS and HTTP/2. With less, a process that lost its
+	// connection could not open another for as long as etcd stayed slow.
+	connectTimeout = acceptTimeout + 3*topo.MaxLatency
 )
 
 // Config holds the etcd connection settings.
@@ -133,7 +139,7 @@ func Open(cfg Config) (*Store, error) {
 			Backoff: backoff.Config{
 				BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
 			},
-			MinConnectTimeout: 3 * time.Second,
+			MinConnectTimeout: connectTimeout,
 		})},
 	}
 	config.DialOptions = append(config.DialOptions, cfg.credentials())
