@@ -59,6 +59,13 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 		}
 	}
 	s.hiddenLocks = s.hiddenLocksOf(snap, named, locks[:len(locks)-len(named)])
+	byName := locksByName(named)
+	s.lockedByAlias = nil
+	for _, l := range byName {
+		table := grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)}
+		s.lockedByAlias = append(s.lockedByAlias, table)
+	}
+	locks = append(locks, byName...)
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
 	}
@@ -188,6 +195,9 @@ type tableLock struct {
 	table    string
 	text     string // with the database, any alias and the type of the lock
 	shards   []*discovery.Shard
+	// alias is the name by which the client may use the table, and isWrite the type of its lock.
+	alias   string
+	isWrite bool
 	// isChild is true if the gateway has added the lock for the child of a remote foreign key.
 	isChild bool
 }
@@ -211,16 +221,40 @@ func (s *Session) tableLocksOf(
 		for len(tokens) > 0 && tokens[0].Start < t.End {
 			tokens = tokens[1:]
 		}
+		alias, isWrite := t.Name.Name, false
 		for ; len(tokens) > 0 && tokens[0].Word != ","; tokens = tokens[1:] {
 			words = append(words, string(tokens[0].Text(sql)))
+			isWrite = isWrite || tokens[0].Word == "WRITE"
+			precedesType := slices.Contains([]string{"READ", "WRITE", "LOW_PRIORITY"}, tokens.At(1).Word)
+			if precedesType && tokens[0].Word != "LOW_PRIORITY" {
+				alias = tokens[0].Name
+			}
 		}
 		table := t.Name.Name
 		if known := snap.VSchema.Database(name); known != nil {
 			table = semantics.DeclaredName(snap.Catalog, known, table)
 		}
-		locks = append(locks, tableLock{database: db, table: table, text: strings.Join(words, " ")})
+		locks = append(locks, tableLock{
+			database: db, table: table, text: strings.Join(words, " "), alias: alias, isWrite: isWrite,
+		})
 	}
 	return locks, nil
+}
+
+// locksByName returns a lock for each table of a spread database that the client has locked for
+// writing only under an alias. The gateway uses the table's own name when it takes a write apart.
+func locksByName(named []tableLock) (added []tableLock) {
+	for _, l := range named {
+		hasName := func(other tableLock) bool {
+			return other.database == l.database && strings.EqualFold(other.alias, l.table)
+		}
+		isLocked := slices.ContainsFunc(named, hasName) || slices.ContainsFunc(added, hasName)
+		if l.isWrite && len(l.database.Shards) > 1 && !isLocked {
+			text := value.Ident(l.database.Name) + "." + value.Ident(l.table) + " WRITE"
+			added = append(added, tableLock{database: l.database, table: l.table, text: text, alias: l.table})
+		}
+	}
+	return added
 }
 
 // lookupLocks returns the locks for the lookup tables of the locked tables, because a connection

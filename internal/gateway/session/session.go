@@ -171,6 +171,8 @@ type Session struct {
 	// hiddenLocks has the tables that are locked on some shards, although a single server would not
 	// let the client use them.
 	hiddenLocks []grant.Object
+	// lockedByAlias has the tables of locksByName, which the client may use only with an alias.
+	lockedByAlias []grant.Object
 	// lastDropped is the record of the last database that the session has dropped, or nil.
 	lastDropped *topov1.Database
 	// registration is the client's COM_REGISTER_SLAVE, or nil.

@@ -84,8 +84,20 @@ func (s *Session) checkLocked(st *statement) error {
 		if needsTableLock(snap, n) && s.isUnlocked(snap, n, p.Class == plan.DDL) {
 			return notLocked(n.Table)
 		}
+		if p.Class != plan.DDL && s.lacksLockedAlias(st, n.Object) {
+			return notLocked(n.Table)
+		}
 	}
 	return nil
+}
+
+// lacksLockedAlias reports whether st gives no alias to a table that the client has locked only
+// under one. The shards would accept that, because of locksByName.
+func (s *Session) lacksLockedAlias(st *statement, table grant.Object) bool {
+	if !slices.Contains(s.lockedByAlias, table) || s.temporary.index(table.Database, table.Table) >= 0 {
+		return false
+	}
+	return s.parse(st.text) == nil && aliasesOf(st.tree, s.back.Route.Scope.Database)[table] == ""
 }
 
 // checkLockedByName is checkLocked for a query or write that the locked connections do not get,
