@@ -14,6 +14,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/api/migrationv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1"
 	"github.com/pelorusdb/pelorus/internal/api/undov1/undov1connect"
@@ -101,7 +102,11 @@ func (s *Service) reverse(
 	if err != nil {
 		return err
 	}
-	var notes []string
+	changes, err := s.Movement.Topo.SchemaChanges(ctx)
+	if err != nil {
+		return err
+	}
+	notes := revertNotes(tables, changes)
 	var incomplete error
 	if len(unrecorded) > 0 {
 		lost := "a foreign key may have changed rows of " + prose.List(unrecorded, 5) + " that were not recorded"
@@ -129,6 +134,22 @@ func (s *Service) reverse(
 		res.Notes = slices.Concat(notes, r.notes)
 		return cmp.Or(incomplete, err)
 	}
+}
+
+// revertNotes warns of the migrations of the tables that can still be reverted. The transaction has
+// also removed its rows' values from a migration's old table, and the undo does not write that.
+func revertNotes(tables []*table, changes []*migrationv1.SchemaChange) (notes []string) {
+	for _, change := range changes {
+		database := cmp.Or(change.GetDatabaseName(), change.GetKeyspace())
+		isChanged := func(t *table) bool { return t.database == database && t.name == change.GetTable() }
+		hasSwitched := change.GetGeneration() > 1
+		if hasSwitched && slices.ContainsFunc(tables, isChanged) {
+			notes = append(notes, fmt.Sprintf("migration %s treats the restored rows of %s.%s as new writes, so its "+
+				"revert will not give them the original values of dropped or converted columns; a backup has those",
+				change.GetWorkflow(), database, change.GetTable()))
+		}
+	}
+	return notes
 }
 
 // cluster caches the topology for one request.
