@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -14,6 +16,11 @@ import (
 // An agent keeps a large table by exchanging it for an empty one, and returns it if the statement
 // then fails. In between, a client could delete the parents of its rows, or insert their keys
 // again. This file extends a plan so that no gateway runs such a write, even if the owner dies.
+// Because events write without a gateway, it also keeps the statement from failing after a rename.
+
+// maxDecisionAttempts is how often an owner tries a statement whose tables may have been renamed,
+// before it has them returned after all. Their writes wait meanwhile.
+const maxDecisionAttempts = 10
 
 // maxRenameWait is how long a statement waits for transactions that only the trash needs to end. It
 // then runs without the trash.
@@ -38,29 +45,29 @@ func (a ancestor) lockClause(isMariaDB bool) string {
 
 // planRenames makes p stop all writes to the statement's tables and to their ancestors.
 func (o *firstOwner) planRenames(ctx context.Context, p *plan) error {
-	var family []name
+	var related []name
 	for _, part := range p.doomedTables() {
 		for _, table := range part.GetTables() {
-			family = append(family, name{part.GetDatabase(), table})
+			related = append(related, name{part.GetDatabase(), table})
 		}
 	}
-	doomed := len(family)
-	for i := 0; i < len(family); i++ {
-		schema, err := o.schemaWithParents(ctx, family[i])
+	doomed := len(related)
+	for i := 0; i < len(related); i++ {
+		schema, err := o.schemaWithParents(ctx, related[i])
 		if err != nil {
 			return err
 		}
-		for _, parent := range parentsOf(schema, family[i], i < doomed) {
-			if slices.Contains(family, parent.name) || schema.VSchema.Database(parent.Database) == nil {
+		for _, parent := range parentsOf(schema, related[i], i < doomed) {
+			if slices.Contains(related, parent.name) || schema.VSchema.Database(parent.Database) == nil {
 				continue
 			}
-			family = append(family, parent.name)
+			related = append(related, parent.name)
 			p.Ancestors = append(p.Ancestors, parent)
 			p.bufferAncestor(parent, schema.Catalog.Database(parent.Database))
 		}
 	}
 	p.MayRename = true
-	p.Redefined = distinct(slices.Concat(p.Redefined, family))
+	p.Redefined = distinct(slices.Concat(p.Redefined, related))
 	return nil
 }
 
@@ -114,4 +121,37 @@ func parentsOf(schema constraint.Schema, child name, isRemoved bool) (parents []
 		}
 	}
 	return parents
+}
+
+// mustComplete reports whether the statement goes on despite a KILL, a timeout or the death of its
+// owner. Others may have seen its tables empty. No write through a gateway has reached them since,
+// so even a late owner removes no new rows.
+func (j *job) mustComplete() bool {
+	mayHaveRenamed := j.plan.MayRename && (j.hasCalledKeep || j.first == nil)
+	return mayHaveRenamed && !isRefusal(j.failure) && j.failedDecisions < maxDecisionAttempts
+}
+
+// willBeRefused reports whether the first shard will refuse the whole statement. The gateway has
+// checked the privileges, chooseFirst the missing tables, and the agents check for children.
+func (j *job) willBeRefused(ctx context.Context) (bool, error) {
+	t := j.chosen.target
+	_, readOnly, err := t.conn.QueryAll(ctx, "SHOW SESSION VARIABLES "+
+		"WHERE Variable_name IN ('transaction_read_only', 'tx_read_only') AND Value = 'ON'")
+	if err != nil || len(readOnly) > 0 {
+		return err == nil, err
+	}
+	// MariaDB skips a view in DROP TABLE. So does MySQL, but only with IF EXISTS.
+	isRequiredView := func(o object) bool { return o.MustExist == fact.True && o.IsView && !o.IsTemporary }
+	if !t.conn.IsMariaDB() && slices.ContainsFunc(t.Objects, isRequiredView) {
+		return true, nil
+	}
+	// Preparing the statement has the server parse it. Any other error is about preparing it.
+	prepared, err := t.conn.Prepare(ctx, string(t.SQL))
+	switch {
+	case isAnswer(err):
+		return errno.Is(err, errno.Syntax, errno.NonUniqueTable), nil
+	case err != nil:
+		return false, err
+	}
+	return false, prepared.Close(ctx)
 }

@@ -100,6 +100,7 @@ type object struct {
 	// IsTable is true for a base table that exists before the statement, unless that only finds its
 	// name taken.
 	IsTable bool
+	IsView  bool `json:",omitempty"`
 	// IsTemporary is true if the statement removes a temporary table of this name instead.
 	IsTemporary bool `json:",omitempty"`
 	// IsParent is true for the parent of a new foreign key that the servers get.
@@ -351,6 +352,7 @@ func (d *decision) shardStatement(sql ShardSQL, x *parse.DDLStmt, database strin
 			listed.Name = d.nameOf(o).Table
 			isInTheWay := o.IsTarget && onlyCreates(x)
 			listed.IsTable = def != nil && def.View == nil && !isInTheWay
+			listed.IsView = def != nil && def.View != nil
 			listed.Home = d.homeOf(name{o.Database, listed.Name}, def != nil)
 		}
 		s.Objects = append(s.Objects, listed)

@@ -109,6 +109,10 @@ type job struct {
 	// hasCalledKeep is true if this owner has asked for the tables to be kept, and isReturned if
 	// they are known to be back.
 	hasCalledKeep, isReturned bool
+	// keepFailures has the reason of each of this owner's calls that has failed.
+	keepFailures []string
+	// failedDecisions counts this owner's failed attempts of the second step.
+	failedDecisions int
 
 	decided bool
 	// isPublished is true once the vschemas are stored and the gateways know all.
@@ -295,14 +299,15 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 
 // prepare does all that must directly precede the first shard, and sets j.chosen.
 func (j *job) prepare(ctx context.Context, w *run.Work) error {
-	if j.first == nil && time.Since(j.plan.Planned) > resumeWindow && !j.mayHaveRunUnseen() {
+	isLate := j.first == nil && time.Since(j.plan.Planned) > resumeWindow
+	if isLate && !j.mayHaveRunUnseen() && !j.mustComplete() {
 		return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "no control node took it over in time"))
 	}
 	waiting, cancel := j.interruptible(ctx)
 	defer cancel()
 	if err := j.awaitLocks(waiting, w); err != nil {
 		// The first attempt got the statement's own tables, so only the trash may need these locks.
-		if j.plan.MayRename && j.first != nil && waiting.Err() == nil {
+		if j.plan.MayRename && !j.mustComplete() && waiting.Err() == nil {
 			return j.failKeeping(err)
 		}
 		return err
@@ -459,6 +464,9 @@ func (j *job) isDecided(ctx context.Context, w *run.Work) fact.Truth {
 		return fact.Unknown
 	}
 	_ = j.inspectDecision(ctx) // the step reports the error
+	if j.hasRun() == fact.False && j.mustComplete() {
+		return fact.Unknown // the journal then repeats the step, and does not roll back
+	}
 	return j.hasRun()
 }
 
@@ -482,8 +490,13 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 	}
 	defer func() {
 		j.failure = err
+		if err == nil {
+			return
+		}
+		j.failedDecisions++
 		switch {
-		case err == nil:
+		case j.hasRun() == fact.False && j.mustComplete():
+			j.stop(ctx)
 		case j.hasRun() == fact.False:
 			// The gateways still hold the tables. The rollback repeats this if it fails.
 			_ = j.giveBack(ctx, w)
@@ -525,7 +538,7 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 // runFirst runs the statement on the shard that decides. It returns nil if that has had an effect.
 func (j *job) runFirst(ctx context.Context, w *run.Work, t *target) error {
 	stopWatching := func() {}
-	if t.conn.Watch != nil {
+	if t.conn.Watch != nil && !j.mustComplete() {
 		stopWatching = t.conn.Watch()
 	}
 	err := j.exec(ctx, t)

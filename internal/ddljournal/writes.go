@@ -100,7 +100,9 @@ func (j *job) stopWrites(ctx context.Context, w *run.Work) error {
 	j.stopped = &writeStop{workflow: w.ID(), owns: w.Fence()}
 	for i, c := range changes {
 		changes[i].AllWrites = j.plan.MayRename
-		r := &topov1.Redefinition{Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &j.plan.MayRename}
+		r := &topov1.Redefinition{
+			Workflow: new(w.ID()), Tables: c.Tables, Open: new(true), AllWrites: &j.plan.MayRename,
+		}
 		if err := j.topo.Redefine(ctx, c.Database, r, w.Fence()...); err != nil {
 			return err
 		}
@@ -134,7 +136,7 @@ func (j *job) resumeWrites(ctx context.Context) {
 	// holds only while nothing writes them, however long a shard is down.
 	protectsCheck := j.plan != nil && j.plan.ChecksRows && j.isChecked
 	// Rows that may return from the trash must find their parents and their keys as they were.
-	protectsKeptRows := j.plan != nil && j.plan.MayRename && j.mayBeKept()
+	protectsKeptRows := j.plan != nil && j.plan.MayRename && j.isChecked
 	if j.stopped == nil || protectsCheck || protectsKeptRows {
 		return
 	}

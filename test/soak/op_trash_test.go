@@ -2,7 +2,6 @@ package soak
 
 import (
 	"context"
-	"database/sql/driver"
 	"fmt"
 	"slices"
 	"strings"
@@ -65,9 +64,9 @@ func (operations) UndoDrop() operation {
 	}}
 }
 
-// FailedTruncate has the trash rename a large child table for a statement that then fails. Another
-// session keeps trying to delete the parent of its row.
-func (operations) FailedTruncate() operation {
+// KilledTruncate kills the TRUNCATE of a large child table at a random moment, while another
+// session keeps trying to delete the parent of its row. The row must not outlive that parent.
+func (operations) KilledTruncate() operation {
 	return operation{lane: "schema", run: func(s *soak) {
 		parent := s.uniqueName(scratch)
 		child := parent + "_child"
@@ -76,7 +75,7 @@ func (operations) FailedTruncate() operation {
 			s.execute(depot, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (id int PRIMARY KEY, pad longblob, "+
 				"FOREIGN KEY (id) REFERENCES %s (id)) SHARD BY %s", child, parent, pick(s.rng, "(id)", "NONE")))
 		})
-		rows := s.fill(depot, parent)
+		s.fill(depot, parent)
 		s.execute(depot, "REPLACE INTO "+child+" VALUES (1, REPEAT('x', 5 << 20))")
 
 		// A point-in-time restore may show the empty table.
@@ -89,31 +88,40 @@ func (operations) FailedTruncate() operation {
 				_, _ = s.gateways[1].ExecContext(s.ctx, "DELETE FROM "+depot+"."+parent+" WHERE id = 1")
 			}
 		})
-		if s.truncateReadOnly(depot+"."+child) == nil {
-			s.t.Errorf("a read-only session has truncated %s", child)
-		}
+		s.runAndKill("TRUNCATE "+depot+"."+child, time.Duration(s.rng.Int64N(int64(8*time.Second))))
 		stop()
 		deleter.Wait()
-		// This waits for a control node that is still returning the table after a fault.
+		// This waits for a control node that is still working on the statement.
 		s.execute(depot, "UPDATE "+child+" SET pad = '1'")
 		end()
-		s.wantRows(depot+"."+parent, rows)
-		s.wantRows(depot+"."+child, []string{"1\t1"})
+		orphans := fmt.Sprintf("SELECT id FROM %s.%s WHERE id NOT IN (SELECT id FROM %[1]s.%[3]s)",
+			depot, child, parent)
+		if rows := s.rows(s.gateways[0], orphans); len(rows) > 0 {
+			s.t.Fatalf("%s has the orphans %q", child, rows)
+		}
 		s.moment(func() { s.execute(depot, "DROP TABLE IF EXISTS "+child+", "+parent) })
 	}}
 }
 
-// truncateReadOnly sends a TRUNCATE that only the server refuses.
-func (s *soak) truncateReadOnly(table string) error {
+// runAndKill runs a statement, and kills it after a delay. The statement may have any outcome.
+func (s *soak) runAndKill(statement string, delay time.Duration) {
 	conn, err := s.gateways[0].Conn(s.ctx)
 	if err != nil {
-		return err
+		return
 	}
-	// The error makes the pool close the connection, which no other user may get.
-	defer conn.Raw(func(any) error { return driver.ErrBadConn })
-	if _, err := conn.ExecContext(s.ctx, "SET SESSION TRANSACTION READ ONLY"); err != nil {
-		return err
+	defer conn.Close()
+	var id string
+	if conn.QueryRowContext(s.ctx, "SELECT CONNECTION_ID()").Scan(&id) != nil {
+		return
 	}
-	_, err = conn.ExecContext(s.ctx, "TRUNCATE "+table)
-	return err
+	// The connection must not return to the pool before the KILL has ended.
+	var killer sync.WaitGroup
+	defer killer.Wait()
+	killer.Go(func() {
+		if retry.Sleep(s.ctx, delay) == nil {
+			_, _ = s.gateways[0].ExecContext(s.ctx, "KILL QUERY "+id)
+		}
+	})
+	_, err = conn.ExecContext(s.ctx, statement)
+	s.t.Logf("%s, killed after %s: %v", statement, delay, err)
 }

@@ -45,9 +45,9 @@ func (c server) checkUnstoppedCode(ctx context.Context, live table) error {
 
 // ancestorsOf returns the parents of a table, their parents, and so on.
 func (c server) ancestorsOf(ctx context.Context, t table) ([]table, error) {
-	family := []table{t}
-	for i := 0; i < len(family); i++ {
-		def, err := c.definition(ctx, family[i])
+	related := []table{t}
+	for i := 0; i < len(related); i++ {
+		def, err := c.definition(ctx, related[i])
 		if err != nil {
 			return nil, err
 		}
@@ -55,13 +55,13 @@ func (c server) ancestorsOf(ctx context.Context, t table) ([]table, error) {
 			continue
 		}
 		for _, key := range parse.ElementsOf[*parse.ForeignKeyDef](def.Elements) {
-			parent := table{cmp.Or(key.Parent.Schema.Name, family[i].database), key.Parent.Name.Name}
-			if !slices.Contains(family, parent) {
-				family = append(family, parent)
+			parent := table{cmp.Or(key.Parent.Schema.Name, related[i].database), key.Parent.Name.Name}
+			if !slices.Contains(related, parent) {
+				related = append(related, parent)
 			}
 		}
 	}
-	return family[1:], nil
+	return related[1:], nil
 }
 
 // codeWithAccessTo returns the code in the databases of some tables, and the code elsewhere whose
@@ -97,7 +97,12 @@ func (c server) codeWithAccessTo(ctx context.Context, tables []table) (code []st
 			return nil, err
 		}
 	}
-	return code, nil
+	// An event goes on running after DROP EVENT. Its thread's command stays Connect.
+	err = c.EachRow(ctx, "SELECT DB FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' "+
+		"AND USER NOT IN ('system user', 'unauthenticated user') AND DB"+inDatabases, func(row []string) {
+		code = append(code, storedCode{table: table{row[0], "(a running event)"}, isEvent: true})
+	})
+	return code, err
 }
 
 // findUnstopped returns an event that reaches one of the tables, or code that reaches one from

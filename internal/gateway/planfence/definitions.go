@@ -45,8 +45,8 @@ func dependsOnDefinitions(p *plan.Plan) bool {
 	return p.Class == plan.Write && !isOnItsOnlyShard
 }
 
-// mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL and a query
-// that calls a stored function.
+// mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL and a
+// query that calls a stored function.
 func mayChangeRows(p *plan.Plan) bool {
 	return p.Class != plan.DDL && (p.Writes() || p.Uses&props.CallsStored != 0)
 }

@@ -55,6 +55,8 @@ func TestTrash(t *testing.T) {
 		{"rows return", (*fixture).rowsReturn},
 		{"event on a parent", (*fixture).eventOnParent},
 		{"busy parents", (*fixture).busyParents},
+		{"killed late", (*fixture).killedLate},
+		{"refused early", (*fixture).refusedEarly},
 		{"agent is down", (*fixture).agentIsDown},
 		{"first database", (*fixture).firstDatabase},
 		{"purge", (*fixture).purge},
