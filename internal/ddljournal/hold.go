@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -183,9 +184,10 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 					locks = append(locks, o.sql()+" WRITE")
 				}
 			}
-			for _, a := range j.plan.Ancestors {
-				if a.Database == t.Database {
-					locks = append(locks, a.lockClause(c.IsMariaDB()))
+			// It also does when the trash drops and adds a key.
+			for _, parent := range j.plan.LocalParents {
+				if parent.Database == t.Database && !c.IsMariaDB() {
+					locks = append(locks, value.Ident(parent.Table)+" WRITE")
 				}
 			}
 			// The session's own locks would be in the way. It can alter only the locked tables.
@@ -194,7 +196,8 @@ func (j *job) probe(ctx context.Context, targets []*target) error {
 			}
 			// If this process hangs while it has the locks, the server frees the tables by ending
 			// the idle connection.
-			err := c.ExecAll(ctx, "SET SESSION wait_timeout = 2", "LOCK TABLES "+strings.Join(locks, ", "))
+			statements := append([]string{"SET SESSION wait_timeout = 2"}, j.plan.drainSQL(t.Database)...)
+			err := c.ExecAll(ctx, append(statements, "LOCK TABLES "+strings.Join(locks, ", "))...)
 			if c.ExecAll(ctx, "UNLOCK TABLES", "SET SESSION wait_timeout = DEFAULT") != nil {
 				_ = c.Close() // this releases the locks too, and the pool discards a closed connection
 			}

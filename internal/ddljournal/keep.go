@@ -154,11 +154,6 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	// Only a statement that must complete gets here. Any other starts again without the trash.
-	if len(j.keepFailures) >= maxKeepFailures {
-		j.warnNotKept(w, j.keepFailures[0])
-		return j.giveBack(ctx, w)
-	}
 	user := j.plan.By
 	if account := j.spec.GetUser(); account != nil {
 		user = account.GetName()
@@ -194,20 +189,16 @@ func (j *job) keep(ctx context.Context, w *run.Work) error {
 		return fmt.Errorf("%w: %s", errStale, kept.GetRefusal())
 	}
 	if kept.Refusal != nil {
-		j.warnNotKept(w, kept.GetRefusal())
+		j.log.Warn("tables_not_kept", "workflow", w.ID(), "error", kept.GetRefusal())
+		j.result.Notices = append(j.result.Notices, errcode.New(errcode.NotKept, kept.GetRefusal()))
 	}
 	return w.Point("kept")
 }
 
-func (j *job) warnNotKept(w *run.Work, reason string) {
-	j.log.Warn("tables_not_kept", "workflow", w.ID(), "error", reason)
-	j.result.Notices = append(j.result.Notices, errcode.New(errcode.NotKept, reason))
-}
-
 // failKeeping returns the error with which a statement starts again after the trash has failed.
 func (j *job) failKeeping(cause error) error {
-	j.keepFailures = append(j.keepFailures, cause.Error())
 	if j.first != nil {
+		j.cannotComplete = true
 		j.first.Progress.keepFailures = append(j.first.Progress.keepFailures, cause.Error())
 	}
 	// The cause is kept as text, because a server's error is no response to the statement.

@@ -30,17 +30,20 @@ const maxRenameWait = time.Minute
 // to such a parent.
 type ancestor struct {
 	name
-	// IsLocalParent is true if a removed table has a key to it on the servers.
-	IsLocalParent bool `json:",omitempty"`
+	// isLocalParent is true if a removed table has a key to it on the servers.
+	isLocalParent bool
 }
 
-// lockClause returns the clause of LOCK TABLES that waits for the transactions that are in the way
-// of a rename. MySQL needs a parent for itself to change a key. Otherwise, readers do no harm.
-func (a ancestor) lockClause(isMariaDB bool) string {
-	if a.IsLocalParent && !isMariaDB {
-		return value.Ident(a.Table) + " WRITE"
+// drainSQL returns the statements that wait for the open writers of the buffered tables in a
+// database. Each takes one shared lock, so it cannot make such a writer lose a deadlock.
+func (p *plan) drainSQL(database string) (statements []string) {
+	if !p.MayRename {
+		return nil
 	}
-	return value.Ident(a.Table) + " READ"
+	for _, table := range byDatabase(distinct(slices.Clone(p.Buffered)))[database] {
+		statements = append(statements, "LOCK TABLES "+value.Ident(table)+" READ")
+	}
+	return statements
 }
 
 // planRenames makes p stop all writes to the statement's tables and to their ancestors.
@@ -62,7 +65,6 @@ func (o *firstOwner) planRenames(ctx context.Context, p *plan) error {
 				continue
 			}
 			related = append(related, parent.name)
-			p.Ancestors = append(p.Ancestors, parent)
 			p.bufferAncestor(parent, schema.Catalog.Database(parent.Database))
 		}
 	}
@@ -75,13 +77,15 @@ func (o *firstOwner) planRenames(ctx context.Context, p *plan) error {
 // Otherwise their next write would wait for the statement, and the statement for their locks.
 func (p *plan) bufferAncestor(a ancestor, db *catalog.Database) {
 	// Gateways identify a hold by its first table, which must be one of the statement's own.
-	if !slices.ContainsFunc(p.Buffered, func(n name) bool { return n.Database == a.Database }) {
+	hasHold := slices.ContainsFunc(p.Buffered, func(n name) bool { return n.Database == a.Database })
+	if !hasHold || db.Table(a.Table) == nil {
 		return
 	}
 	p.Buffered = append(p.Buffered, a.name)
-	if !a.IsLocalParent {
+	if !a.isLocalParent {
 		return
 	}
+	p.LocalParents = append(p.LocalParents, a.name)
 	// A write to another child locks the parent too.
 	for _, sibling := range db.Children(a.Table) {
 		p.Buffered = append(p.Buffered, name{a.Database, sibling.Table})
@@ -127,8 +131,8 @@ func parentsOf(schema constraint.Schema, child name, isRemoved bool) (parents []
 // owner. Others may have seen its tables empty. No write through a gateway has reached them since,
 // so even a late owner removes no new rows.
 func (j *job) mustComplete() bool {
-	mayHaveRenamed := j.plan.MayRename && (j.hasCalledKeep || j.first == nil)
-	return mayHaveRenamed && !isRefusal(j.failure) && j.failedDecisions < maxDecisionAttempts
+	mayHaveRenamed := j.plan.MayRename && j.mayBeKept()
+	return mayHaveRenamed && !j.cannotComplete && j.failedDecisions < maxDecisionAttempts
 }
 
 // willBeRefused reports whether the first shard will refuse the whole statement. The gateway has

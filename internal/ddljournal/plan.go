@@ -63,9 +63,9 @@ type plan struct {
 	// Redefined has the tables on whose old definitions no write may rely afterward.
 	Redefined []name `json:",omitempty"`
 	// MayRename is true if all writes to Redefined stop, so that the trash may rename the tables.
-	// Ancestors are those of Redefined that are listed only because of foreign keys.
-	MayRename bool       `json:",omitempty"`
-	Ancestors []ancestor `json:",omitempty"`
+	// LocalParents then has the tables to which those have foreign keys on the servers.
+	MayRename    bool   `json:",omitempty"`
+	LocalParents []name `json:",omitempty"`
 	// Reverts takes the entry of a table away again, if Fills.
 	Reverts     []edit
 	Fences      []gatewayfence.Change

@@ -109,8 +109,8 @@ type job struct {
 	// hasCalledKeep is true if this owner has asked for the tables to be kept, and isReturned if
 	// they are known to be back.
 	hasCalledKeep, isReturned bool
-	// keepFailures has the reason of each of this owner's calls that has failed.
-	keepFailures []string
+	// cannotComplete is true if a server has refused the statement, or if it must be planned again.
+	cannotComplete bool
 	// failedDecisions counts this owner's failed attempts of the second step.
 	failedDecisions int
 
@@ -299,9 +299,8 @@ func (j *job) check(ctx context.Context, w *run.Work) (err error) {
 
 // prepare does all that must directly precede the first shard, and sets j.chosen.
 func (j *job) prepare(ctx context.Context, w *run.Work) error {
-	isLate := j.first == nil && time.Since(j.plan.Planned) > resumeWindow
-	if isLate && !j.mayHaveRunUnseen() && !j.mustComplete() {
-		return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "no control node took it over in time"))
+	if err := j.checkInTime(w); err != nil {
+		return err
 	}
 	waiting, cancel := j.interruptible(ctx)
 	defer cancel()
@@ -361,6 +360,15 @@ func (j *job) prepare(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	j.chosen = &chosen
+	return nil
+}
+
+// checkInTime abandons a statement that a control node has taken over after resumeWindow.
+func (j *job) checkInTime(w *run.Work) error {
+	isLate := j.first == nil && time.Since(j.plan.Planned) > resumeWindow
+	if isLate && !j.mayHaveRunUnseen() && !j.mustComplete() {
+		return run.Permanent(errcode.New(errcode.DDLAbandoned, w.ID(), "no control node took it over in time"))
+	}
 	return nil
 }
 
@@ -522,7 +530,14 @@ func (j *job) decide(ctx context.Context, w *run.Work) (err error) {
 		if err := j.keep(ctx, w); err != nil {
 			return err
 		}
+		// The rows would be gone for good, and the agents may have taken long to refuse them.
+		if j.isReturned {
+			if err := cmp.Or(j.interruption(), j.checkInTime(w)); err != nil {
+				return err
+			}
+		}
 		if err := j.runFirst(ctx, w, t); err != nil {
+			j.cannotComplete = isRefusal(err)
 			return err
 		}
 	}

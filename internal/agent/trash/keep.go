@@ -303,6 +303,13 @@ func (s *Service) ReturnTables(
 		if err != nil || r == nil {
 			return err
 		}
+		// If this call is interrupted, another KeepTables must keep the returned tables again.
+		wasComplete := r.Complete
+		r.Complete = new(false)
+		if err := c.save(ctx, r); err != nil {
+			return err
+		}
+		r.Complete = wasComplete
 		var remaining []*tabletv1.KeptTable
 		for _, t := range r.GetTables() {
 			isBack, err := c.giveBack(ctx, r, t)

@@ -59,12 +59,8 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 		}
 	}
 	s.hiddenLocks = s.hiddenLocksOf(snap, named, locks[:len(locks)-len(named)])
-	byName := locksByName(named)
-	s.lockedByAlias = nil
-	for _, l := range byName {
-		table := grant.Object{Database: l.database.Name, Table: strings.Clone(l.table)}
-		s.lockedByAlias = append(s.lockedByAlias, table)
-	}
+	byName := s.locksByName(named)
+	s.lockedByAlias = s.hiddenLocksOf(snap, named, byName)
 	locks = append(locks, byName...)
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
@@ -243,15 +239,17 @@ func (s *Session) tableLocksOf(
 
 // locksByName returns a lock for each table of a spread database that the client has locked for
 // writing only under an alias. The gateway uses the table's own name when it takes a write apart.
-func locksByName(named []tableLock) (added []tableLock) {
+func (s *Session) locksByName(named []tableLock) (added []tableLock) {
 	for _, l := range named {
 		hasName := func(other tableLock) bool {
 			return other.database == l.database && strings.EqualFold(other.alias, l.table)
 		}
 		isLocked := slices.ContainsFunc(named, hasName) || slices.ContainsFunc(added, hasName)
-		if l.isWrite && len(l.database.Shards) > 1 && !isLocked {
-			text := value.Ident(l.database.Name) + "." + value.Ident(l.table) + " WRITE"
-			added = append(added, tableLock{database: l.database, table: l.table, text: text, alias: l.table})
+		mayBeTakenApart := len(l.database.Shards) > 1 && s.temporary.index(l.database.Name, l.table) < 0
+		if l.isWrite && mayBeTakenApart && !isLocked {
+			table := strings.Clone(l.table) // the session keeps it beyond the statement's buffer
+			text := value.Ident(l.database.Name) + "." + value.Ident(table) + " WRITE"
+			added = append(added, tableLock{database: l.database, table: table, text: text, alias: table})
 		}
 	}
 	return added

@@ -84,7 +84,7 @@ func (s *Session) checkLocked(st *statement) error {
 		if needsTableLock(snap, n) && s.isUnlocked(snap, n, p.Class == plan.DDL) {
 			return notLocked(n.Table)
 		}
-		if p.Class != plan.DDL && s.lacksLockedAlias(st, n.Object) {
+		if p.Class != plan.DDL && needsTableLock(snap, n) && s.lacksLockedAlias(st, n.Object) {
 			return notLocked(n.Table)
 		}
 	}
