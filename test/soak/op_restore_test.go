@@ -20,7 +20,7 @@ const clockMargin = time.Second
 // RestoreAnyTime restores the whole cluster to a random time.
 func (operations) RestoreAnyTime() operation {
 	return operation{lane: "backups", run: func(s *soak) {
-		s.restore(func() span { return span{s.began.Add(15 * time.Second), time.Now()} })
+		s.restore(func() span { return span{s.firstRestoreTime, time.Now()} })
 	}}
 }
 
@@ -31,7 +31,7 @@ func (operations) RestoreIntoChange() operation {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if len(s.moments) == 0 {
-				return span{s.began.Add(15 * time.Second), time.Now()}
+				return span{s.firstRestoreTime, time.Now()}
 			}
 			// A command verifies and waits first, and changes the cluster last.
 			end := pick(s.rng, s.moments...).to

@@ -79,6 +79,8 @@ type shared struct {
 	ctx   context.Context
 	abort context.CancelFunc
 	began time.Time
+	// firstRestoreTime is a time from which the archive has the tables of all clients.
+	firstRestoreTime time.Time
 	// gateways has a pool for each gateway, with the bank as its default database.
 	gateways []*sql.DB
 	// backupDir is the backup storage, and backupKey the file with its key.
@@ -195,6 +197,8 @@ func start(t *testing.T) *soak {
 	for _, m := range methods[func(*soak) client](clients{}) {
 		s.clients[m.name] = m.call(s)
 	}
+	// A restore can end some seconds before the requested time.
+	sh.firstRestoreTime = time.Now().Add(15 * time.Second)
 	s.outside.start(s)
 	s.WaitFor("the schema to be read", func() (err error) {
 		s.tables, err = s.uniformTables()
