@@ -110,7 +110,7 @@ none='^$'
 # would only slow them down.
 pure='^./internal/(orch/(analysis|decision)|sql/.*)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/manyshards|e2e/matrix|e2e/slow|e2e/upgrade|e2e/txn)$'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;
