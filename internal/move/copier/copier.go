@@ -228,6 +228,8 @@ type copier struct {
 	lastJob *writeJob
 	// inTxn is true if only part of the last transaction has been read.
 	inTxn bool
+	// departures counts the departing rows that this transaction has yet to delete, by table.
+	departures map[int]int
 	// targetTables holds the tables under their names on the targets.
 	targetTables []*move.Table
 	// startPositions holds the position of each target when the run started. A target skips the

@@ -202,6 +202,9 @@ func (c *copier) collect(
 				}
 			}
 		}
+		if err := c.checkDepartures(txn.Rows, txn.More); err != nil {
+			return err
+		}
 		for i := range c.Targets {
 			if txn.ID.In(c.startPositions[i]) { // this target was ahead when the run started
 				continue

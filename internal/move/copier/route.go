@@ -60,8 +60,8 @@ const changeOverheadBytes = 600
 // size estimates the memory that the change uses until it is written, in bytes.
 func (c *Change) size() int { return changeOverheadBytes + c.Before.Size() + c.After.Size() }
 
-// allTargets and noTarget are special target indexes.
-const allTargets, noTarget = -1, -2
+// These are special target indexes. departing is for a row that is on its way to another shard.
+const allTargets, noTarget, departing = -1, -2, -3
 
 // ErrUnroutable indicates that a row is outside the key ranges of all targets.
 var ErrUnroutable = errors.New("the row belongs to no target")
@@ -118,17 +118,8 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		if c.Before, c.After, err = r.encoders[at].EncodeChange(before, after); err != nil {
 			return nil, 0, err
 		}
-		if c.To, err = r.routeRow(t, after); err != nil {
+		if c.From, c.To, err = r.routeChange(t, rows); err != nil {
 			return nil, 0, err
-		}
-		c.From = c.To
-		// An update that keeps the sharding key needs no second evaluation of the vindex.
-		isUpdate := before != nil && after != nil
-		sameTarget := isUpdate && (t.Placement == nil || t.Placement.SameShardingKey(before, after))
-		if !sameTarget {
-			if c.From, err = r.routeRow(t, before); err != nil {
-				return nil, 0, err
-			}
 		}
 		if c.From != c.To || t.TargetName != "" { // a staging table may have triggers that rely on full rows
 			c.After = c.After.WithoutEdit()
@@ -172,11 +163,8 @@ func (r *Router) idOf(t *event.Table) string {
 	return t.Name
 }
 
-// routeRow returns the target index for a row, which may be nil.
+// routeRow returns the target index for a row.
 func (r *Router) routeRow(t Table, row *event.Row) (int, error) {
-	if row == nil {
-		return noTarget, nil
-	}
 	if t.Placement == nil {
 		return t.fixedTarget(), nil
 	}
