@@ -318,7 +318,9 @@ func (r recopyRule) covers(l *link, changed move.ColumnSet) bool {
 	}
 	p := l.child.Placement
 	mayChangeTarget := p != nil && p.Columns().Overlaps(changed)
-	if r.moved && mayChangeTarget {
+	// The stream of the child's new shard may already have written it, or deleted it again.
+	mayChangeSource := l.child.Owner != nil && l.child.Owner.Placement.Columns().Overlaps(changed)
+	if r.moved && (mayChangeTarget || mayChangeSource) {
 		return true
 	}
 	return r.rekeyed && changed.OverlapsKey()

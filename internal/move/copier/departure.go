@@ -16,32 +16,32 @@ import (
 // routeChange returns the targets of the two images of the current row of an event.
 func (r *Router) routeChange(t Table, rows *event.Rows) (from, to int, err error) {
 	before, after := rows.Before(), rows.After()
-	// Rows without a key are only counted, so the order of two streams does not matter for them.
-	sharesTargets := t.Owner != nil && t.HasKey()
+	sharesTargets := t.Owner != nil
 	switch {
 	case before == nil:
 		to, err = r.routeRow(t, after)
 		return noTarget, to, err
 	case after == nil:
-		from, err = r.routeOrDepart(t, before, sharesTargets && rows.NoForeignKeyChecks)
+		// If the source's sharding key cannot be decoded, a move stops the stream at its update.
+		mayBeMove := sharesTargets && rows.NoForeignKeyChecks && t.Owner.Placement.CheckStreamable() == nil
+		from, err = r.routeOrDepart(t, before, mayBeMove)
 		return from, noTarget, err
 	}
 	mayChangeSource := sharesTargets && !t.Owner.Placement.SameShardingKey(before, after)
 	to, err = r.routeOrDepart(t, after, mayChangeSource)
 	// An update that keeps the sharding key needs no second evaluation of the vindex.
 	keepsTarget := t.Placement == nil || t.Placement.SameShardingKey(before, after)
-	if err != nil || keepsTarget && to != departing {
+	if err != nil || keepsTarget && !mayChangeSource {
 		return to, to, err
 	}
-	from, err = r.routeOrDepart(t, before, false)
+	from, err = r.routeOrDepart(t, before, mayChangeSource)
 	return from, to, err
 }
 
 // routeOrDepart is like routeRow, but returns departing for a row that belongs to no target. With
 // checksOwner, it also does for a row that belongs to another source.
 func (r *Router) routeOrDepart(t Table, row *event.Row, checksOwner bool) (int, error) {
-	// The source's sharding column can have a character set that only a server decodes.
-	if checksOwner && t.Owner.Placement.CheckStreamable() == nil {
+	if checksOwner {
 		id, ok, err := t.Owner.Placement.KeyspaceIDFromEvent(row, r.buffer[:])
 		if err != nil || ok && !t.Owner.Range.Contains(id) {
 			return departing, err
@@ -72,7 +72,7 @@ func (c *copier) checkDepartures(changes []Change, more bool) error {
 			c.departures[table]--
 		// The binlog lacks the update of a child that follows its parent. The stream's own cascade
 		// removes such a child from its target, but only if it has a key.
-		case !c.Tables[table].HasKey():
+		case !c.Tables[table].HasKey(), !c.Cascades.changes(c.Tables[table].ID()):
 			return fmt.Errorf("table %s: %w", c.Tables[table], ErrUnroutable)
 		}
 	}

@@ -40,14 +40,18 @@ func (b *fixture) checkDeparture() {
 	}
 	// The stream of the row's new shard is ahead.
 	b.run(b.dial(b.targets[1]), "INSERT INTO shop.item (id) VALUES (4)", "COMMIT")
-	b.run(b.from, "BEGIN", "UPDATE item SET id = 4 WHERE id = 1", "SET foreign_key_checks = 0",
-		"DELETE FROM item WHERE id = 4", "COMMIT")
+	remove := "DELETE /*+ SET_VAR(foreign_key_checks = OFF) */"
+	if b.source.Flavor == servers.MariaDB {
+		remove = "SET STATEMENT foreign_key_checks = OFF FOR DELETE"
+	}
+	b.run(b.from, "SET foreign_key_checks = 1", "BEGIN", "UPDATE item SET id = 4 WHERE id = 1",
+		remove+" FROM item WHERE id = 4", "COMMIT")
 	if _, err := b.copy(2, func(p copier.Progress) bool { return p.Changes >= 2 }); !errors.Is(err, errStop) {
 		b.t.Fatal(err)
 	}
 	for i, id := range []string{"2", "4"} {
 		if rows := b.read(b.dial(b.targets[i]), b.tables[0]); len(rows) != 1 || rows[id] == "" {
-			b.t.Errorf("target %d has %v, want only row %s", i, rows, id)
+			b.t.Fatalf("target %d has %v, want only row %s", i, rows, id)
 		}
 	}
 
