@@ -46,9 +46,12 @@ func dependsOnDefinitions(p *plan.Plan) bool {
 }
 
 // mayChangeRows also covers what dependsOnDefinitions leaves to a server, including CALL and a
-// query that calls a stored function.
+// query that calls a stored function. New code counts too, because an event can run it at once.
 func mayChangeRows(p *plan.Plan) bool {
-	return p.Class != plan.DDL && (p.Writes() || p.Uses&props.CallsStored != 0)
+	if p.Class == plan.DDL {
+		return len(p.CodeReaches) > 0
+	}
+	return p.Writes() || p.Uses&props.CallsStored != 0
 }
 
 // definitions records which redefinitions the gateway's catalog includes.

@@ -98,3 +98,19 @@ func TestOpenRedefinition(t *testing.T) {
 		}
 	})
 }
+
+// TestNewCodeWaitsForStoppedWrites covers an event that would delete the parents of a table while
+// that is in the trash.
+func TestNewCodeWaitsForStoppedWrites(t *testing.T) {
+	for _, stopsAll := range []bool{false, true} {
+		g := newRedefining(t, true)
+		g.Current().Databases["shop"].Redefinitions.List[0].AllWrites = &stopsAll
+		for _, database := range []string{"shop", "crm"} {
+			event := &plan.Plan{Class: plan.DDL, CodeReaches: []string{"other", database}}
+			err := g.CheckDefinitions(t.Context(), g.Current(), event)
+			if mustWait := stopsAll && database == "shop"; mustWait != (err != nil) {
+				t.Errorf("code for %s got %v; all writes are stopped: %v", database, err, stopsAll)
+			}
+		}
+	}
+}

@@ -73,6 +73,9 @@ func findDatabase(p *plan.Plan, match func(database string) bool) string {
 			return database
 		}
 	}
+	if i := slices.IndexFunc(p.CodeReaches, match); i >= 0 {
+		return p.CodeReaches[i]
+	}
 	// Databases lacks those that a statement only describes, as SHOW CREATE TABLE does.
 	for _, qualified := range p.Tables {
 		if database, _, _ := strings.Cut(qualified, "."); match(database) {
@@ -199,6 +202,9 @@ func (s *Session) checkVSchemas(ctx context.Context) error {
 }
 
 func (x selection) includesPlan(p *plan.Plan) bool {
+	if x.AllWrites && slices.Contains(p.CodeReaches, x.Database) {
+		return true
+	}
 	isStopped := dependsOnDefinitions(p) || x.AllWrites && mayChangeRows(p)
 	if x.Redefined && !isStopped {
 		return false

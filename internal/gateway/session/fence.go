@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -15,6 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/ddl"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -162,4 +165,24 @@ func planIsStale(err error) bool {
 func (s *Session) requireVSchemas(ctx context.Context, changes ...gatewayfence.Change) error {
 	s.back.LeaveFence() // the fence would wait for this statement
 	return s.shared.Fence.Require(ctx, changes...)
+}
+
+// databasesOfNewCode returns plan.Plan.CodeReaches.
+func databasesOfNewCode(t *text, env plan.Env) []string {
+	x := ddl.Of(t.tree)
+	if x == nil || x.Verb == "DROP" {
+		return nil
+	}
+	if !slices.Contains([]string{"EVENT", "PROCEDURE", "FUNCTION", "TRIGGER", "VIEW"}, x.Object) {
+		return nil
+	}
+	var reached dependencies
+	reached.addDatabase(env.Database, env)
+	for _, token := range parse.Lexemes(t.sql, env.Mode) {
+		// A tenant must not delay the DDL of another one by naming its database.
+		if token.Name != "" && (env.Visible == nil || env.Visible(token.Name)) {
+			reached.addDatabase(token.Name, env)
+		}
+	}
+	return reached.databases
 }

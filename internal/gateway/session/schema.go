@@ -46,6 +46,7 @@ func (s *Session) planWithCatalog(t *text, needs []plan.Need, env plan.Env) (*pl
 		} else {
 			d = dependenciesOfPlan(p, needs, env)
 			p.Databases = d.databases
+			p.CodeReaches = databasesOfNewCode(t, env)
 		}
 		if err := s.loadDatabases(d.databases, d.required); err != nil {
 			return nil, err

@@ -106,8 +106,8 @@ func (s *Service) reverse(
 	if err != nil {
 		return err
 	}
-	notes := revertNotes(tables, changes)
-	var incomplete error
+	var notes []string
+	incomplete := checkRevertWindows(tables, changes)
 	if len(unrecorded) > 0 {
 		lost := "a foreign key may have changed rows of " + prose.List(unrecorded, 5) + " that were not recorded"
 		if req.GetWithoutCascades() {
@@ -136,20 +136,21 @@ func (s *Service) reverse(
 	}
 }
 
-// revertNotes warns of the migrations of the tables that can still be reverted. The transaction has
-// also removed its rows' values from a migration's old table, and the undo does not write that.
-func revertNotes(tables []*table, changes []*migrationv1.SchemaChange) (notes []string) {
+// checkRevertWindows refuses an undo while a migration of one of its tables can be reverted. The
+// transaction has also removed its rows' values from the migration's old table, and the undo does
+// not write that.
+func checkRevertWindows(tables []*table, changes []*migrationv1.SchemaChange) error {
 	for _, change := range changes {
 		database := cmp.Or(change.GetDatabaseName(), change.GetKeyspace())
 		isChanged := func(t *table) bool { return t.database == database && t.name == change.GetTable() }
 		hasSwitched := change.GetGeneration() > 1
 		if hasSwitched && slices.ContainsFunc(tables, isChanged) {
-			notes = append(notes, fmt.Sprintf("migration %s treats the restored rows of %s.%s as new writes, so its "+
-				"revert will not give them the original values of dropped or converted columns; a backup has those",
-				change.GetWorkflow(), database, change.GetTable()))
+			return refusef("a revert of migration %s would not give the restored rows of %s.%s their original "+
+				"values of dropped or converted columns; first end its revert window with "+
+				"`pelorus migration complete %[1]s --wait`", change.GetWorkflow(), database, change.GetTable())
 		}
 	}
-	return notes
+	return nil
 }
 
 // cluster caches the topology for one request.

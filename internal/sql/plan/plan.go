@@ -39,6 +39,9 @@ type Plan struct {
 	Needs   []Need    // set by planner.Require
 	// Databases are those whose schemas the plan depends on. The gateway sets it.
 	Databases []string
+	// CodeReaches is set for DDL that defines a view or stored code. It has the databases that the
+	// code may use directly. The gateway sets it.
+	CodeReaches []string
 	// Related lists those of Tables that the plan uses only because of remote foreign keys. The
 	// user needs no privileges on them.
 	Related []string
