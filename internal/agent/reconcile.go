@@ -371,6 +371,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	a.loadTimeZones(ctx, fl)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	rp.WithSecurity(sourceSecurity{a})
+	rp.WithCommitDrainer(a.redo)
 	if a.cfg.MaxApplierWait > 0 {
 		rp.WithUnblocker(a.unblocker)
 	}

@@ -258,6 +258,9 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, pers
 		return false, nil, connect.NewError(connect.CodeUnavailable, err)
 	}
 	defer end()
+	if a.isPrimary() && !a.serverDown() {
+		defer a.redo.Drain(ctx)()
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fastStopTimeout)
 	defer cancel()
 	if !a.srv.ShuttingDown() && !a.serverDown() {

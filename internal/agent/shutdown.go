@@ -231,6 +231,7 @@ func (a *Agent) disconnectForExit(ctx context.Context) error {
 		rp = repl.New(a.db, a.srv.Binary().Flavor, a.creds, a.log)
 	}
 	if a.isPrimary() {
+		defer a.redo.Drain(ctx)()
 		// Gateways buffer a write that a read-only server refuses, while one that is cut off has
 		// an unknown outcome.
 		bounded, cancel := context.WithTimeout(ctx, primaryDrainTime)

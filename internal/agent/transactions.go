@@ -36,7 +36,7 @@ func (s *service) ListTransactions(
 func (s *service) RetryTransaction(
 	ctx context.Context, req *connect.Request[tabletv1.RetryTransactionRequest],
 ) (*connect.Response[tabletv1.RetryTransactionResponse], error) {
-	if err := s.agent.redo.Retry(ctx, req.Msg.GetTxnId()); err != nil {
+	if err := s.agent.redo.Retry(ctx, req.Msg.GetTxnId(), req.Msg.GetAcceptDifference()); err != nil {
 		return nil, transactionError(err)
 	}
 	return connect.NewResponse(&tabletv1.RetryTransactionResponse{}), nil

@@ -100,6 +100,7 @@ func (a *app) transactionShow() *cobra.Command {
 }
 
 func (a *app) transactionRetry() *cobra.Command {
+	var acceptDifference bool
 	cmd := &cobra.Command{
 		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Retry the recovery of a transaction immediately",
 		Example: "  pelorus transaction retry commerce/-80 $TXN_ID",
@@ -109,7 +110,9 @@ func (a *app) transactionRetry() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.RetryTransactionRequest{Keyspace: &keyspace, Shard: &shard, TxnId: &args[1]}
+			req := &controlv1.RetryTransactionRequest{
+				Keyspace: &keyspace, Shard: &shard, TxnId: &args[1], AcceptDifference: &acceptDifference,
+			}
 			res, err := call(cmd.Context(), a, a.control().Shards.RetryTransaction, req)
 			if err != nil {
 				return err
@@ -117,6 +120,8 @@ func (a *app) transactionRetry() *cobra.Command {
 			return a.printOutcome(res, "retrying transaction %s; see `pelorus transaction list %s`", args[1], args[0])
 		},
 	}
+	cmd.Flags().BoolVar(&acceptDifference, "accept-difference", false,
+		"commit the statements although others have changed their rows (may overwrite those changes)")
 	a.jsonFlag(cmd)
 	return cmd
 }

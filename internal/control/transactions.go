@@ -38,7 +38,7 @@ func (s shardService) RetryTransaction(
 		return nil, err
 	}
 	_, err = s.Agents.Agent(primary).RetryTransaction(ctx,
-		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId}))
+		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId, AcceptDifference: m.AcceptDifference}))
 	if err != nil && !resolvedEarlier(ctx, err) {
 		return nil, agentError(primary, err)
 	}

@@ -77,13 +77,12 @@ func txnErrors() []Info {
 		{Code: NotReplayable, Errno: errno.Unknown, RPC: FailedPrecondition,
 			Text: "a transaction cannot be unsafe for replay on both %s (%s) and %s (%s)",
 			Args: []string{"shard", "reason", "other shard", "other reason"},
-			Cause: "Atomic commit stores the statements of a cross-shard transaction so that recovery can replay " +
-				"them. A statement that depends on random values, row order or stored routines can produce a " +
-				"different result on replay. So can a trigger or default whose values the transaction has read. " +
-				"Only one shard of a transaction may run such statements, and the gateway could not rewrite this " +
-				"one. The statement had no effect, and the transaction stays open.",
-			Hint: "Select nondeterministic values first and write them as constants, read generated values after " +
-				"the COMMIT, or give up atomicity with SET transaction_mode = 'multi'."},
+			Cause: "Atomic commit stores the writes of a cross-shard transaction so that recovery can replay " +
+				"them. All shards but one must get writes by key with known values. The gateway could not rewrite " +
+				"this statement into that form, usually because of a trigger or a stored routine. The statement " +
+				"had no effect, and the transaction stays open.",
+			Hint: "Have stored code address its rows by a unique key, read generated values after the COMMIT, or " +
+				"give up atomicity with SET transaction_mode = 'multi'."},
 		{Code: SessionLost, Errno: errno.ServerShutdown, RPC: Aborted, Retry: true, Closes: true,
 			Text: "this session's named locks, table locks or temporary tables were lost with their server; reconnect",
 			Cause: "This session state exists on a single server, which was fenced, has failed or is no longer the " +

@@ -24,7 +24,7 @@ const (
 	PartLifetime = time.Hour
 
 	// manifestVersion is the first byte of a record that has a Manifest.
-	manifestVersion = 4
+	manifestVersion = 6
 )
 
 // Manifest takes the place of the statements in a record that has parts.
@@ -78,21 +78,22 @@ func (m *Manifest) Check(seq int, data []byte) error {
 // The flags of a statement in a stream.
 const (
 	foundFlag = 1 << iota
-	removesFlag
+	unlockedFlag
 )
 
-// AppendStatement adds a statement to a stream. It is encoded as six varints, followed by SQL and
-// Database. The varints are the flags, InsertID, UnixMicro, Affected + 1, and the two lengths.
+// AppendStatement adds a statement to a stream. It is encoded as eight varints, followed by SQL and
+// Database. The varints are the flags, Kind, Digest, InsertID, UnixMicro, Affected + 1, and the two
+// lengths.
 func AppendStatement(stream []byte, s *Statement) []byte {
 	var flags uint64
 	if s.Found {
 		flags |= foundFlag
 	}
-	if s.RemovesNewRows {
-		flags |= removesFlag
+	if s.MayBeUnlocked {
+		flags |= unlockedFlag
 	}
 	for _, n := range [...]uint64{
-		flags, s.InsertID, uint64(max(0, s.UnixMicro)), uint64(max(-1, s.Affected) + 1),
+		flags, uint64(s.Kind), s.Digest, s.InsertID, uint64(max(0, s.UnixMicro)), uint64(max(-1, s.Affected) + 1),
 		uint64(len(s.SQL)), uint64(len(s.Database)),
 	} {
 		stream = binary.AppendUvarint(stream, n)
@@ -119,8 +120,8 @@ func ReadStatement(r Stream) (Statement, error) {
 	if errors.Is(err, io.EOF) { // ReadUvarint returns it only if it has read no byte
 		return Statement{}, io.EOF
 	}
-	var insertID, micros, affected, sqlLength, nameLength uint64
-	for _, n := range [...]*uint64{&insertID, &micros, &affected, &sqlLength, &nameLength} {
+	var kind, digest, insertID, micros, affected, sqlLength, nameLength uint64
+	for _, n := range [...]*uint64{&kind, &digest, &insertID, &micros, &affected, &sqlLength, &nameLength} {
 		if err == nil {
 			*n, err = binary.ReadUvarint(r)
 		}
@@ -129,7 +130,7 @@ func ReadStatement(r Stream) (Statement, error) {
 		return Statement{}, truncated(err)
 	}
 	const maxLength = 1 << 30 // the upper limit of max_allowed_packet
-	if max(sqlLength, nameLength) > maxLength || max(micros, affected) > 1<<62 {
+	if max(sqlLength, nameLength) > maxLength || max(micros, affected) > 1<<62 || kind > uint64(Unchecked) {
 		return Statement{}, fmt.Errorf("%w: a number is out of range", ErrInvalidEncoding)
 	}
 	// The buffer grows with the data, so that a damaged length allocates nothing.
@@ -144,7 +145,7 @@ func ReadStatement(r Stream) (Statement, error) {
 	return Statement{
 		SQL: text[:sqlLength:sqlLength], Database: string(text[sqlLength:]),
 		InsertID: insertID, UnixMicro: int64(micros), Affected: int64(affected) - 1,
-		Found: flags&foundFlag != 0, RemovesNewRows: flags&removesFlag != 0,
+		Found: flags&foundFlag != 0, Kind: Kind(kind), Digest: digest, MayBeUnlocked: flags&unlockedFlag != 0,
 	}, nil
 }
 

@@ -22,8 +22,9 @@
 package redo
 
 import (
+	"bytes"
 	"cmp"
-	"encoding/binary"
+	"crypto/sha256"
 	enchex "encoding/hex"
 	"errors"
 	"fmt"
@@ -33,9 +34,32 @@ import (
 	"strings"
 )
 
-// Statement is one write with the context needed to replay it.
+// Kind says what a replay does with a Statement.
+type Kind uint8
+
+// The kinds. Checks follow all other statements of a record.
+const (
+	// Execute is for a write or a setting.
+	Execute Kind = iota
+	// RemoveNewRows is for a query that returns a DELETE statement for each row of a table. A
+	// replay runs those of the rows that it has added itself, at most Affected of them.
+	RemoveNewRows
+	// CheckBefore and CheckAfter are for a query whose rows must have the statement's Digest, as
+	// they are committed and as the replay has left them. See package rowcheck.
+	CheckBefore
+	CheckAfter
+	// Unchecked has no SQL. It says that the checks do not cover all rows of the transaction, which
+	// may therefore be replayed only if no other could write since its locks were lost.
+	Unchecked
+)
+
+// IsCheck reports whether a statement of this kind changes nothing.
+func (k Kind) IsCheck() bool { return k >= CheckBefore }
+
+// Statement is one step of a replay, with the context that it needs.
 type Statement struct {
-	SQL []byte
+	Kind Kind
+	SQL  []byte
 	// Database is the default database, or "" for that of the Record.
 	Database string
 	// InsertID is the first auto-increment value generated, or 0. A replay sets insert_id to it.
@@ -43,14 +67,14 @@ type Statement struct {
 	// UnixMicro is the gateway's time at the start of the statement, in microseconds, or 0. A
 	// replay sets timestamp to it.
 	UnixMicro int64
-	// Affected is the number of rows changed, or matched if Found (CLIENT_FOUND_ROWS) is set. -1
-	// means unknown.
+	// Affected is the number of rows changed, or matched if Found is set, which is for an UPDATE
+	// with CLIENT_FOUND_ROWS. -1 means unknown.
 	Affected int64
 	Found    bool
-	// RemovesNewRows is true if SQL is a query that returns a DELETE statement for each row of a
-	// table. A replay runs those of the rows that it has added itself, at most Affected of them.
-	// Only a record with parts can have such a statement.
-	RemovesNewRows bool
+	// Digest is the original result of a check. MayBeUnlocked is true if that covers rows which the
+	// transaction has not locked, so that a difference proves nothing while its locks have held.
+	Digest        uint64
+	MayBeUnlocked bool
 }
 
 // SetupSQL returns the SET statements that a replay runs before the statement.
@@ -69,11 +93,10 @@ func (s *Statement) SetupSQL() []string {
 // and info must come from a connection without CLIENT_FOUND_ROWS. A mismatch means that other
 // transactions changed the rows in between.
 func (s *Statement) MatchesReplay(affected uint64, info string) bool {
-	var matched uint64
-	if s.Found {
-		if _, err := fmt.Sscanf(info, "Rows matched: %d", &matched); err == nil {
-			affected = matched
-		}
+	// The words of an UPDATE's info string depend on lc_messages, but the matched rows come first.
+	counts := strings.FieldsFunc(info, func(r rune) bool { return r < '0' || r > '9' })
+	if s.Found && len(counts) > 0 {
+		affected, _ = strconv.ParseUint(counts[0], 10, 64) // it has only digits
 	}
 	return s.Affected < 0 || uint64(s.Affected) == affected
 }
@@ -314,14 +337,9 @@ func SelectTransaction(connID uint64, ageMicros int64) string {
 		" AND TIMESTAMPDIFF(MICROSECOND, trx_started, NOW(6)) >= %d", connID, ageMicros)
 }
 
-// packVersion is the first byte of the encoding. Each statement follows as packNumbers varints and
-// then its SQL. The varints are InsertID, UnixMicro, (Affected + 1) * 2 with Found as the lowest
-// bit, and the length of SQL.
-const packVersion, packNumbers = 2, 4
-
-// databasesVersion replaces packVersion if a statement names its database. Each statement then ends
-// with the length of that name as a varint, and the name.
-const databasesVersion = 3
+// packVersion is the first byte of a record that has its statements in its own row. They follow in
+// the encoding of AppendStatement.
+const packVersion = 5
 
 // ErrInvalidEncoding means that a record's statements cannot be decoded.
 var ErrInvalidEncoding = errors.New("cannot decode the redo record's statements")
@@ -331,78 +349,41 @@ func Pack(statements []Statement) []byte { return pack(statements, "") }
 
 // pack omits the database of the statements for which it is the record's.
 func pack(statements []Statement, recordDatabase string) []byte {
-	size := 1
-	version := byte(packVersion)
+	b := []byte{packVersion}
 	for _, s := range statements {
-		size += (packNumbers+1)*binary.MaxVarintLen64 + len(s.SQL)
-		if s.Database != "" && s.Database != recordDatabase {
-			size += len(s.Database)
-			version = databasesVersion
+		if s.Database == recordDatabase {
+			s.Database = ""
 		}
-	}
-	b := append(make([]byte, 0, size), version)
-	for _, s := range statements {
-		b = binary.AppendUvarint(b, s.InsertID)
-		b = binary.AppendUvarint(b, uint64(max(0, s.UnixMicro)))
-		counted := uint64(max(-1, s.Affected)+1) << 1
-		if s.Found {
-			counted |= 1
-		}
-		b = binary.AppendUvarint(b, counted)
-		b = binary.AppendUvarint(b, uint64(len(s.SQL)))
-		b = append(b, s.SQL...)
-		if version == databasesVersion {
-			if s.Database == recordDatabase {
-				s.Database = ""
-			}
-			b = binary.AppendUvarint(b, uint64(len(s.Database)))
-			b = append(b, s.Database...)
-		}
+		b = AppendStatement(b, &s)
 	}
 	return b
 }
 
-// Unpack decodes the output of Pack. The statements share memory with b.
+// Unpack decodes the output of Pack.
 func Unpack(b []byte) ([]Statement, error) {
-	if len(b) == 0 || b[0] != packVersion && b[0] != databasesVersion {
+	if len(b) == 0 || b[0] != packVersion {
 		return nil,
 			fmt.Errorf("%w: the data is empty or was written by another release; resolve the transaction with an "+
 				"agent of that release", ErrInvalidEncoding)
 	}
-	hasDatabases := b[0] == databasesVersion
-	b = b[1:]
-	var out []Statement
-	for len(b) > 0 {
-		var v [packNumbers]uint64
-		for i := range v {
-			x, n := binary.Uvarint(b)
-			if n <= 0 {
-				return nil, fmt.Errorf("%w: truncated number", ErrInvalidEncoding)
-			}
-			v[i], b = x, b[n:]
-		}
-		text := v[packNumbers-1]
-		if v[1] > 1<<62 || text > uint64(len(b)) {
-			return nil, fmt.Errorf("%w: truncated statement", ErrInvalidEncoding)
-		}
-		out = append(out, Statement{
-			InsertID: v[0], UnixMicro: int64(v[1]), Affected: int64(v[2]>>1) - 1, Found: v[2]&1 != 0,
-			SQL: b[:text:text],
-		})
-		b = b[text:]
-		if !hasDatabases {
-			continue
-		}
-		length, n := binary.Uvarint(b)
-		if n <= 0 || length > uint64(len(b)-n) {
-			return nil, fmt.Errorf("%w: truncated database name", ErrInvalidEncoding)
-		}
-		b = b[n:]
-		out[len(out)-1].Database = string(b[:length])
-		b = b[length:]
+	statements, err := ReadStatements(bytes.NewReader(b[1:]))
+	if err != nil && !errors.Is(err, ErrInvalidEncoding) { // a varint has overflowed
+		return nil, fmt.Errorf("%w: %w", ErrInvalidEncoding, err)
 	}
-	return out, nil
+	return statements, err
 }
+
+// lostLocksID names the row of the decision table which says that other transactions could write
+// while a record had no locks. Like any abort, the row is deleted when it is an hour old.
+func lostLocksID(txnID string) string { return fmt.Sprintf("lost-%x", sha256.Sum224([]byte(txnID))) }
+
+// MarkLostLocks returns the statement that stores that fact for the shard's later primaries.
+func MarkLostLocks(txnID string) string {
+	return InsertDecision(lostLocksID(txnID), Abort, nil) + " ON DUPLICATE KEY UPDATE state = state"
+}
+
+// SelectLostLocks returns a query that has a row if MarkLostLocks has run.
+func SelectLostLocks(txnID string) string { return SelectDecision(lostLocksID(txnID)) }
 
 func whereTxn(txnID string) string { return " WHERE txn_id = " + hex(txnID) }
 

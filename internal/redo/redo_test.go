@@ -36,7 +36,7 @@ func TestPack(t *testing.T) {
 func TestOneDatabaseKeepsTheEncoding(t *testing.T) {
 	sql := []byte("DELETE FROM t")
 	got := pack([]Statement{{SQL: sql, Database: "shop"}}, "shop")
-	if want := append([]byte{2, 0, 0, 2, byte(len(sql))}, sql...); !bytes.Equal(got, want) {
+	if want := Pack([]Statement{{SQL: sql}}); !bytes.Equal(got, want) {
 		t.Errorf("packed %q, want %q", got, want)
 	}
 }
@@ -45,8 +45,8 @@ func TestUnpackRejectsInvalidInput(t *testing.T) {
 	whole := Pack([]Statement{{SQL: []byte("UPDATE t SET a = 1"), InsertID: 300}})
 	for name, in := range map[string][]byte{
 		"empty":            {},
-		"other version":    {databasesVersion + 1},
-		"truncated name":   {databasesVersion, 0, 0, 0, 0, 2, 'x'},
+		"other version":    {packVersion - 1},
+		"truncated name":   {packVersion, 0, 0, 0, 0, 0, 0, 0, 2, 'x'},
 		"truncated text":   whole[:len(whole)-1],
 		"truncated number": whole[:2],
 		"endless number":   append([]byte{packVersion}, bytes.Repeat([]byte{0xff}, 20)...),

@@ -117,7 +117,27 @@ func ProofDefinition(mariaDB bool) string {
 		read = "IF step = '" + RoutineStep + "' THEN SET k = (SELECT MAX(value) FROM " + meta + " WHERE name = '" +
 			KeysRow + "'); ELSE " + readKeys + "; END IF"
 	}
-	return stepParameters + body + read + "; " + requireProof() + " END"
+	return stepParameters + body + read + "; " + requireProof() + " " + refuseWhileDraining() + " END"
+}
+
+// drainName follows the key in the name of the lock that an agent holds before a planned fence.
+const drainName = "drain"
+
+// Drain returns the statement after which no participant can be prepared, for as long as its
+// connection stays open. keys must be all that the server accepts.
+func Drain(keys ...[]byte) string {
+	names := make([]string, len(keys))
+	for i, key := range keys {
+		names[i] = fmt.Sprintf("%x", sha256.Sum256([]byte(string(key)+drainName)))
+	}
+	return ChangeLocks(names, nil)
+}
+
+// refuseWhileDraining returns a statement that fails a hold step after Drain, with the error of a
+// fenced server. The variable k must have the keys.
+func refuseWhileDraining() string {
+	return "IF step = 'hold' AND IS_USED_LOCK(SHA2(CONCAT(LEFT(k, 32), '" + drainName + "'), 256)) THEN " +
+		signal(errno.OptionPrevents, "The server is about to become read-only") + " END IF;"
 }
 
 // RoutineStep is the first argument of ProofProcedure for a statement that changes a routine.

@@ -39,7 +39,8 @@ var pure = []string{
 	"internal/mysql/errno", "internal/mysql/capacity",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
-	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/constraint",
+	"internal/sql/semantics", "internal/sql/logical", "internal/sql/props", "internal/sql/keyed",
+	"internal/sql/constraint",
 	"internal/sql/grant", "internal/sql/ddl", "internal/sql/suggest", "internal/sql/schemadiff",
 	"internal/sql/shardschema", "internal/sql/param", "internal/sql/effort",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact", "internal/sql/planner",
@@ -57,7 +58,7 @@ var impureBelow = []string{
 	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
 	"internal/move/tabledef", "internal/move/chunk", "internal/move/keycheck",
 	"internal/move/applier", "internal/move/diff", "internal/move/blockers", "internal/move/shadow",
-	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/ops/reconcile/loop",
+	"internal/agent/lease/keeper", "internal/redo/newrows", "internal/redo/rowcheck", "internal/ops/reconcile/loop",
 }
 
 // maxFileLines limits files. Functions have no limit: a long one that reads from top to bottom is

@@ -352,6 +352,15 @@ func (r *Repl) FenceOnLeaseLoss(ctx context.Context, db *dba.DB) error {
 	return own.fence(ctx, false)
 }
 
+// CommitDrainer lets the cross-shard commits in progress finish, and admits no others until the
+// caller calls end.
+type CommitDrainer interface {
+	Drain(ctx context.Context) (end func())
+}
+
+// WithCommitDrainer makes a planned demotion wait for d.
+func (r *Repl) WithCommitDrainer(d CommitDrainer) { r.commits = d }
+
 // Demote ends a primary term. Open application transactions get the drain time to finish. Then the
 // server is made read-only and all clients are disconnected. If commits are blocked waiting for an
 // ACK, it returns ErrTimeout and leaves the server without clients but not read-only.
@@ -371,6 +380,9 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 			wait = plannedWriteGracePeriod
 			if err := r.drain(ctx, drain); err != nil {
 				return out, err
+			}
+			if r.commits != nil {
+				defer r.commits.Drain(ctx)()
 			}
 		}
 		bounded, cancel := context.WithTimeout(ctx, fenceTimeout)

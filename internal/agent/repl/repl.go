@@ -112,6 +112,7 @@ type Repl struct {
 	securedAt        time.Time     // the last attempt to change them
 	identity         Identity      // nil: server_id is never changed
 	unblocker        Unblocker     // nil: no session is ended for holding a lock
+	commits          CommitDrainer // nil: no planned fence waits for cross-shard commits
 	relayFiles       RelayLogFiles // nil: no relay log recovery
 	relayRecovery    atomic.Pointer[relayRecovery]
 	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last

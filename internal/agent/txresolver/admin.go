@@ -102,6 +102,9 @@ func (r *Resolver) Find(ctx context.Context, txnID string) (Transaction, error) 
 		if err != nil {
 			return t, err
 		}
+		if st.Kind.IsCheck() {
+			break
+		}
 		t.Statements = append(t.Statements, st)
 		size += len(st.SQL)
 		if t.record.manifest != nil && size > maxShown*maxShownBytes {
@@ -111,14 +114,18 @@ func (r *Resolver) Find(ctx context.Context, txnID string) (Transaction, error) 
 	return t, nil
 }
 
-// Retry clears a transaction's backoff, so that the next poll retries it.
-func (r *Resolver) Retry(ctx context.Context, txnID string) error {
+// Retry clears a transaction's backoff, so that the next poll retries it. With acceptDifference,
+// this agent commits it even if its rows differ from the original's.
+func (r *Resolver) Retry(ctx context.Context, txnID string, acceptDifference bool) error {
 	if _, err := r.Find(ctx, txnID); err != nil && !errors.Is(err, redo.ErrInvalidEncoding) {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.retries, txnID)
+	r.retries[txnID] = &retryState{acceptsDifference: acceptDifference}
+	if acceptDifference {
+		r.cfg.Log.Warn("txn_difference_accepted", "txn", txnID)
+	}
 	return nil
 }
 
@@ -203,11 +210,14 @@ func (r *Resolver) saveDiscarded(ctx context.Context, rec *record) (string, erro
 		if err != nil {
 			return "", err
 		}
+		if st.Kind.IsCheck() {
+			break
+		}
 		if next := cmp.Or(st.Database, rec.database); next != current {
 			_, _ = fmt.Fprintf(out, "USE %s;\n", value.Ident(next))
 			current = next
 		}
-		if st.RemovesNewRows {
+		if st.Kind == redo.RemoveNewRows {
 			_, _ = out.WriteString("-- The rows below replace those that the triggers have added.\n")
 			continue
 		}

@@ -144,12 +144,8 @@ func (j *job) signal(ctx context.Context, v redo.Decision) error {
 // signal sends a decision to the hold step on c, and waits for the step to end.
 func (r *Resolver) signal(ctx context.Context, c *client.Conn, txnID string, v redo.Decision) error {
 	const waitSeconds = 2 // the step checks for signals at least once a second
-	var keys [][]byte
-	for _, password := range r.cfg.App.Accepted() {
-		keys = append(keys, redo.Key(password))
-	}
 	var rows [][]string
-	_, err := c.Exec(ctx, redo.Signal(txnID, v, keys...))
+	_, err := c.Exec(ctx, redo.Signal(txnID, v, r.keys()...))
 	if err == nil {
 		rows, err = query(ctx, c, redo.AwaitHold(txnID, waitSeconds))
 	}

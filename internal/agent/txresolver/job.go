@@ -49,9 +49,10 @@ type job struct {
 	// deferred is true if the replay must wait until the server is writable. The record has no
 	// valid signature, or the server refused a write as read-only.
 	deferred bool
-	// changed describes the first replayed statement that affected a different number of rows than
-	// it did originally.
-	changed string
+	// isRestored is true if no client has written since the backup's moment.
+	isRestored bool
+	// acceptsDifference is true if an operator has asked for a replay without checks.
+	acceptsDifference bool
 	// decision is set once it has been signaled to the hold step.
 	decision redo.Decision
 }
@@ -81,7 +82,8 @@ func (r *Resolver) startJob(h header, owner *takeover) *job {
 	}
 	j := &job{
 		r: r, header: h, login: r.cfg.App, opening: opening, takeover: owner,
-		ready: make(chan struct{}), done: make(chan struct{}),
+		acceptsDifference: t != nil && t.acceptsDifference,
+		ready:             make(chan struct{}), done: make(chan struct{}),
 	}
 	if opening {
 		j.login = r.cfg.Admin
@@ -128,18 +130,14 @@ func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) 
 	case err == nil && v != "":
 		r.metrics.finished(v)
 		log.Info("txn_resolved", "age", j.header.ageNow().Round(time.Millisecond))
-		if v == redo.Commit && j.changed != "" {
-			r.metrics.changed.Inc()
-			log.Error("txn_replayed_on_changed_rows", "statement", j.changed,
-				"hint",
-				"other sessions changed its rows after its connection was lost; the transaction is fully committed, "+
-					"but verify that the result is correct")
-		}
 	case err == nil, canceled, errors.Is(err, errBusy):
 	case t.replayFailed:
 		r.metrics.failed()
+		if errors.Is(err, errDiffers) {
+			r.metrics.changed.Inc()
+		}
 		log.Error("txn_replay_failed", "error", err, "attempts", t.attempts,
-			"hint", "the record stays in _pelorus.redo until its statements succeed")
+			"hint", "the record stays in _pelorus.redo; see docs/runbooks/unresolved-transaction.md")
 	default:
 		r.metrics.failed()
 		log.Warn("txn_not_resolved_yet", "error", err, "attempts", t.attempts)
@@ -192,12 +190,17 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		}
 	}
 	if v != redo.Abort {
-		if j.changed, err = j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
+		if err := j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
 			// The server is still read-only for this account.
 			j.deferred = errno.Is(err, errno.OptionPrevents)
+			_, isPermanent := errors.AsType[*replayError](err)
 			// The next attempt must find the record unlocked, however long the rollback takes.
-			if needsProxy(err) {
+			if isPermanent || needsProxy(err) {
 				_, _ = c.Exec(ctx, "ROLLBACK") // closing the connection has the same effect, later
+			}
+			// A transaction that was rolled back can leave its record, and others can change its rows.
+			if isPermanent && !needsProxy(err) && v == "" {
+				return j.dropUnreadable(ctx, err)
 			}
 			return v, err
 		}
@@ -216,19 +219,15 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 // markLostLocks tells a merged binlog if other sessions could write before the replay on c had its
 // row locks.
 func (j *job) markLostLocks(ctx context.Context, c *client.Conn) {
-	if j.takeover != nil {
-		select {
-		case <-j.takeover.done: // the server has opened without waiting for this replay
-		default:
-			return
-		}
+	if !j.mayFollowWrites() {
+		return
 	}
 	// The transaction must commit even without the mark, and a broken connection fails that anyway.
 	_, _ = c.Exec(ctx, stamp.Savepoint{Kind: stamp.LostLocks}.SQL(marker.KeyOf(j.r.cfg.App.Secret())))
 }
 
-// dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision
-// is abort.
+// dropUnreadable deletes a redo record that cannot be replayed, provided that the decision is
+// abort.
 func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, error) {
 	j.markReady() // there are no locks to wait for
 	v, err := j.r.resolveDecision(ctx, &j.header)
@@ -294,12 +293,7 @@ var errUnsigned = errors.New("the redo record has no valid gateway signature, so
 // read returns the columns of redo.SelectRecord, or nil if there is no record. Records never
 // change. A record needs a signature to be replayed on a fenced server.
 func (j *job) read(ctx context.Context) ([]string, error) {
-	c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, time.Second)
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-	rows, err := query(ctx, c, redo.SelectRecord(j.header.txnID))
+	rows, err := j.queryAsLogin(ctx, redo.SelectRecord(j.header.txnID))
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
@@ -322,6 +316,11 @@ func (j *job) dialReplay(ctx context.Context) (*client.Conn, error) {
 	if j.proxy != nil {
 		return dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, *j.proxy, lockWaitSeconds*time.Second)
 	}
+	return j.dialKeyspace(ctx)
+}
+
+// dialKeyspace connects with the account of a replay that needs no proxy.
+func (j *job) dialKeyspace(ctx context.Context) (*client.Conn, error) {
 	account := flavor.OwnerAccount
 	if j.opening {
 		account = flavor.RecoveryAccount
@@ -349,7 +348,7 @@ func (j *job) killHolder(ctx context.Context) error {
 
 // startTransaction gives a session the settings of a redo record, and starts a transaction.
 func (j *job) startTransaction(ctx context.Context, c *client.Conn, settings string) error {
-	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"}
+	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, time_zone = DEFAULT"}
 	if settings != "" {
 		setup = append(setup, settings)
 	}
@@ -359,6 +358,9 @@ func (j *job) startTransaction(ctx context.Context, c *client.Conn, settings str
 		// not fail the replay of a transaction that is already decided.
 		setup = append(setup, "SET SESSION "+redo.NoSnapshotIsolation)
 	}
+	// Two replays can run in another order than their originals, and must not wait for each other's
+	// gap locks. The session's access mode may have been overridden by START TRANSACTION.
+	setup = append(setup, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
 	for _, sql := range setup {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			return &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}
@@ -401,77 +403,81 @@ func transientErrnos() []uint16 {
 	}
 }
 
-// replay executes the statements, by default in recordDatabase. changed describes the first one
-// that affected a different number of rows than it did originally.
+// replay executes the statements, by default in recordDatabase. If their effect is not the original
+// one, the error wraps errDiffers.
 func (j *job) replay(
 	ctx context.Context, c *client.Conn, recordDatabase string, statements iter.Seq2[redo.Statement, error],
-) (changed string, _ error) {
+) error {
 	var used *mentions // nil under a proxy, which may use any view
 	if j.proxy == nil {
 		var err error
 		if used, err = newMentions(ctx, c); err != nil {
-			return "", err
+			return err
 		}
 	}
+	checks := checker{job: j}
+	defer checks.close()
 	database := "" // the last one selected here
 	for st, err := range statements {
 		if errors.Is(err, redo.ErrInvalidEncoding) {
-			return "", &replayError{err}
+			return &replayError{err}
 		}
 		if err != nil {
-			return "", err
-		}
-		st.Database = cmp.Or(st.Database, recordDatabase)
-		difference, err := j.replayStatement(ctx, c, &st, st.Database != database)
-		if err != nil {
-			return "", err
+			return err
 		}
 		if j.takeover != nil {
 			j.takeover.statements.Add(1)
 		}
+		if st.Kind.IsCheck() {
+			if err := checks.run(ctx, &st); err != nil {
+				return err
+			}
+			continue
+		}
+		st.Database = cmp.Or(st.Database, recordDatabase)
+		if err := j.replayStatement(ctx, c, &st, st.Database != database); err != nil {
+			return err
+		}
 		database = st.Database
-		changed = cmp.Or(changed, difference)
 		if used != nil {
 			used.add(&st)
 		}
 	}
 	if used != nil {
-		return changed, used.check(ctx, c)
+		return used.check(ctx, c)
 	}
-	return changed, nil
+	return nil
 }
 
 // replayStatement is replay for one statement.
-func (j *job) replayStatement(
-	ctx context.Context, c *client.Conn, st *redo.Statement, selectDatabase bool,
-) (changed string, _ error) {
+func (j *job) replayStatement(ctx context.Context, c *client.Conn, st *redo.Statement, selectDatabase bool) error {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
 	if selectDatabase {
 		if err := c.InitDBUTF8(ctx, st.Database); err != nil {
-			return "", classifyReplayError("USE "+value.Ident(st.Database), err)
+			return classifyReplayError("USE "+value.Ident(st.Database), err)
 		}
 	}
-	if st.RemovesNewRows {
+	if st.Kind == redo.RemoveNewRows {
 		if err := j.removeNewRows(ctx, c, st); err != nil {
-			return "", classifyReplayError(string(st.SQL), err)
+			return classifyReplayError(string(st.SQL), err)
 		}
-		return "", nil
+		return nil
 	}
 	for _, sql := range st.SetupSQL() {
 		if _, err := c.Exec(ctx, sql); err != nil {
-			return "", classifyReplayError(sql, err)
+			return classifyReplayError(sql, err)
 		}
 	}
 	ok, err := c.Exec(ctx, string(st.SQL))
 	if err != nil {
-		return "", classifyReplayError(string(st.SQL), err)
+		return classifyReplayError(string(st.SQL), err)
 	}
-	if st.MatchesReplay(ok.Affected, ok.Info) {
-		return "", nil
+	if j.acceptsDifference || st.MatchesReplay(ok.Affected, ok.Info) {
+		return nil
 	}
-	return fmt.Sprintf("%q affected %d rows instead of the original %d",
-		abbreviate(string(st.SQL)), ok.Affected, st.Affected), nil
+	return &replayError{rowdata.Errorf("%w: %q affected %d rows instead of %d",
+		errDiffers, abbreviate(string(st.SQL)), ok.Affected, st.Affected)}
 }
 
 // classifyReplayError wraps err in a replayError unless it is transient.

@@ -28,8 +28,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		changed: prometheus.NewCounter(prometheus.CounterOpts{
 			Namespace: namespace, Subsystem: subsystem, Name: "changed_rows_total",
-			Help: "Cross-shard transactions whose replay affected a different number of rows because other sessions " +
-				"had changed them.",
+			Help: "Replays that were rolled back because their rows differed from the original transaction's.",
 		}),
 		working: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: "working",
 			Help: "Cross-shard transactions that recovery is resolving or holding row locks for."}),

@@ -127,7 +127,7 @@ func (p *partReader) Read(to []byte) (int, error) {
 	return n, nil
 }
 
-// removeNewRows runs a statement that has RemovesNewRows, in the replay on c.
+// removeNewRows runs a statement of the kind redo.RemoveNewRows, in the replay on c.
 func (j *job) removeNewRows(ctx context.Context, c *client.Conn, st *redo.Statement) error {
 	other, err := j.dialReplay(ctx)
 	if err != nil {
@@ -192,7 +192,7 @@ func (j *job) reserveKeys(ctx context.Context) error {
 	if _, err := c.Exec(ctx, "START TRANSACTION"); err != nil {
 		return err
 	}
-	if _, err := j.replay(ctx, c, rec.database, listed(rec.manifest.Reserve)); err != nil {
+	if err := j.replay(ctx, c, rec.database, listed(rec.manifest.Reserve)); err != nil {
 		return err
 	}
 	// A rollback does not lower a counter.

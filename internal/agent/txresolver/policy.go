@@ -87,6 +87,7 @@ func settle(log decisionLog) (redo.Decision, error) {
 func (t retryState) after(err error, now time.Time) retryState {
 	_, replayFailed := errors.AsType[*replayError](err)
 	next := retryState{attempts: t.attempts + 1, err: err, replayFailed: replayFailed}
+	next.acceptsDifference = t.acceptsDifference
 	// A locked record is not a failure. Its gateway may die at any moment, and the rows are
 	// unprotected from then until the next job, so the delay must not grow.
 	if errors.Is(err, errBusy) {

@@ -28,8 +28,8 @@ func TestReplayChangesDatabases(t *testing.T) {
 			statements = append(statements,
 				redo.Statement{SQL: []byte("INSERT INTO t VALUES ('\xe9')"), Database: database, Affected: 1})
 		}
-		if changed, err := new(job).replay(ctx, c, "", listed(statements)); changed != "" || err != nil {
-			t.Fatal(changed, err)
+		if err := new(job).replay(ctx, c, "", listed(statements)); err != nil {
+			t.Fatal(err)
 		}
 		if err := c.ExecAll(ctx, "SET NAMES utf8mb4"); err != nil {
 			t.Fatal(err)
@@ -65,7 +65,7 @@ func TestReplayChangesDatabases(t *testing.T) {
 				t.Fatal(err)
 			}
 			insert := redo.Statement{SQL: []byte("INSERT INTO " + test.table + " VALUES ('x')"), Affected: 1}
-			_, err := new(job).replay(ctx, replayer, test.database, listed([]redo.Statement{insert}))
+			err := new(job).replay(ctx, replayer, test.database, listed([]redo.Statement{insert}))
 			if needsProxy(err) != test.needsProxy || err != nil && !test.needsProxy {
 				t.Errorf("%+v: %v", test, err)
 			}

@@ -144,9 +144,10 @@ const (
 
 // retryState tracks a transaction that could not be resolved yet.
 type retryState struct {
-	attempts int
-	next     time.Time
-	err      error
+	acceptsDifference bool // see Resolver.Retry
+	attempts          int
+	next              time.Time
+	err               error
 	// replayFailed is true if the decision is commit but the replay fails. This requires manual
 	// intervention.
 	replayFailed bool

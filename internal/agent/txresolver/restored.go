@@ -34,7 +34,7 @@ func (r *Resolver) commitEach(ctx context.Context, db *dba.DB, commit func(*job)
 			if h.coordinator != h.participant {
 				return committed, fmt.Errorf("transaction %s was not left by a restore", h.txnID)
 			}
-			j := &job{r: r, header: h, login: r.cfg.Admin}
+			j := &job{r: r, header: h, login: r.cfg.Admin, isRestored: true}
 			if err := j.withProxyIfNeeded(ctx, func() error { return commit(j) }); err != nil {
 				return committed, fmt.Errorf("commit the restored transaction %s: %w", h.txnID, err)
 			}
@@ -50,7 +50,7 @@ func (j *job) commitDecided(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
-	if _, err := j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
+	if err := j.replay(ctx, c, rec.database, j.r.statements(ctx, j.login, rec)); err != nil {
 		return err
 	}
 	return j.commit(ctx, c)
@@ -79,7 +79,7 @@ func CommitInScratch(ctx context.Context, db *dba.DB, socket string, admin crede
 		if err := j.startTransaction(ctx, c, row[1]); err != nil {
 			return err
 		}
-		if _, err := j.replay(ctx, c, rec.database, r.statements(ctx, admin, rec)); err != nil {
+		if err := j.replay(ctx, c, rec.database, r.statements(ctx, admin, rec)); err != nil {
 			return err
 		}
 		if _, err := c.Exec(ctx, "COMMIT"); err != nil {

@@ -4017,12 +4017,14 @@ func (x *ListTransactionsResponse) GetTransactions() []*tabletv1.Transaction {
 }
 
 type RetryTransactionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keyspace      *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
-	Shard         *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
-	TxnId         *string                `protobuf:"bytes,3,opt,name=txn_id,json=txnId" json:"txn_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Shard    *string                `protobuf:"bytes,2,opt,name=shard" json:"shard,omitempty"`
+	TxnId    *string                `protobuf:"bytes,3,opt,name=txn_id,json=txnId" json:"txn_id,omitempty"`
+	// accept_difference commits the replay even if its rows differ from those of the original.
+	AcceptDifference *bool `protobuf:"varint,4,opt,name=accept_difference,json=acceptDifference" json:"accept_difference,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RetryTransactionRequest) Reset() {
@@ -4074,6 +4076,13 @@ func (x *RetryTransactionRequest) GetTxnId() string {
 		return *x.TxnId
 	}
 	return ""
+}
+
+func (x *RetryTransactionRequest) GetAcceptDifference() bool {
+	if x != nil && x.AcceptDifference != nil {
+		return *x.AcceptDifference
+	}
+	return false
 }
 
 type RetryTransactionResponse struct {
@@ -7407,11 +7416,12 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x15\n" +
 	"\x06txn_id\x18\x03 \x01(\tR\x05txnId\"^\n" +
 	"\x18ListTransactionsResponse\x12B\n" +
-	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TransactionR\ftransactions\"b\n" +
+	"\ftransactions\x18\x01 \x03(\v2\x1e.pelorus.tablet.v1.TransactionR\ftransactions\"\x8f\x01\n" +
 	"\x17RetryTransactionRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x15\n" +
-	"\x06txn_id\x18\x03 \x01(\tR\x05txnId\"\x1a\n" +
+	"\x06txn_id\x18\x03 \x01(\tR\x05txnId\x12+\n" +
+	"\x11accept_difference\x18\x04 \x01(\bR\x10acceptDifference\"\x1a\n" +
 	"\x18RetryTransactionResponse\"d\n" +
 	"\x19DiscardTransactionRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +

@@ -475,10 +475,12 @@ func (x *Transaction) GetStatements() [][]byte {
 }
 
 type RetryTransactionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TxnId         *string                `protobuf:"bytes,1,opt,name=txn_id,json=txnId" json:"txn_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	TxnId *string                `protobuf:"bytes,1,opt,name=txn_id,json=txnId" json:"txn_id,omitempty"`
+	// accept_difference commits the replay even if its rows differ from those of the original.
+	AcceptDifference *bool `protobuf:"varint,2,opt,name=accept_difference,json=acceptDifference" json:"accept_difference,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RetryTransactionRequest) Reset() {
@@ -516,6 +518,13 @@ func (x *RetryTransactionRequest) GetTxnId() string {
 		return *x.TxnId
 	}
 	return ""
+}
+
+func (x *RetryTransactionRequest) GetAcceptDifference() bool {
+	if x != nil && x.AcceptDifference != nil {
+		return *x.AcceptDifference
+	}
+	return false
 }
 
 type RetryTransactionResponse struct {
@@ -6435,9 +6444,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\bdatabase\x18\b \x01(\tR\bdatabase\x12\x1e\n" +
 	"\n" +
 	"statements\x18\t \x03(\fR\n" +
-	"statements\"0\n" +
+	"statements\"]\n" +
 	"\x17RetryTransactionRequest\x12\x15\n" +
-	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\"\x1a\n" +
+	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12+\n" +
+	"\x11accept_difference\x18\x02 \x01(\bR\x10acceptDifference\"\x1a\n" +
 	"\x18RetryTransactionResponse\"2\n" +
 	"\x19DiscardTransactionRequest\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\"\x1c\n" +

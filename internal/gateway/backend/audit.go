@@ -153,7 +153,7 @@ func (b *Backend) saveImagesOf(p *ShardSession, a *auditRows) error {
 		return err
 	}
 	p.appendRedo(redo.Statement{
-		SQL: []byte(query), Database: database, RemovesNewRows: true, Affected: int64(len(deletes)),
+		SQL: []byte(query), Database: database, Kind: redo.RemoveNewRows, Affected: int64(len(deletes)),
 	})
 	const batchRows = 100
 	last := ""

@@ -8,7 +8,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -189,10 +188,6 @@ func (b *Backend) markBegun(p *ShardSession) {
 		return
 	}
 	p.begun = true
-	// The redo log gets any later ROLLBACK TO, so a replay needs the savepoints.
-	for _, sp := range b.Tx.savepoints {
-		p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + sp)})
-	}
 }
 
 // PipelineBegin writes the statements that begin the transaction without flushing, so that they

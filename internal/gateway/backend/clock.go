@@ -56,7 +56,13 @@ func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
 	}
 	writesTime := pl.UsesClock && pl.Class == plan.Write || pl.RepeatableCall
 	// A time that the client has set is among the settings, which a replay restores.
-	return writesTime && b.mayBeReplayed(p, pl) && !b.setsTimestamp()
+	if !writesTime || b.setsTimestamp() {
+		return false
+	}
+	// With its own clock, the first shard would have to be the coordinator. In a database with
+	// several shards, a later statement may need that role more.
+	mayYieldRole := b.Tx.checksReplay() && p.unsafeReason == "" && len(p.shard.Database.Shards) > 1
+	return mayYieldRole || b.mayBeReplayed(p, pl)
 }
 
 // PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error

@@ -183,20 +183,17 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		return err
 	}
 	b.stampBranches(writers)
+	if err := b.completeLogs(writers[1:]); err != nil {
+		b.Rollback()
+		return err
+	}
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
 			Conn: p.Conn, BeforeDecision: b.Tx.countArrivalsSQL(p)}
 		// The coordinator is never replayed.
 		if i > 0 {
-			var err error
-			if p.showsAudits {
-				err = b.saveImages(p)
-			}
-			if err == nil {
-				err = b.setRedo(&list[i], p)
-			}
-			if err != nil {
+			if err := b.setRedo(&list[i], p); err != nil {
 				b.Rollback()
 				return errcode.Wrap(errcode.PrepareFailed, err, p.name())
 			}

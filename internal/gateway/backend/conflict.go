@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -45,15 +46,29 @@ func (t *Txn) IsUnsafeBesides(sh *discovery.Shard) bool {
 }
 
 // isUnsafeWrite reports whether the text of a write can make its shard unsafe for replay.
-func isUnsafeWrite(pl *plan.Plan) bool { return pl.ReplayUnsafeReason != "" || pl.OrderDependentKeys }
+func (b *Backend) isUnsafeWrite(pl *plan.Plan) bool {
+	return !pl.Nontransactional.Only && b.unsafeAtLevel(&pl.Replay, pl) != ""
+}
+
+// mayWriteSeveral reports whether more than one shard may get the client's own expressions.
+func mayWriteSeveral(pl *plan.Plan) bool {
+	insert, isInsert := pl.Root.(*plan.Insert)
+	isOneRow := isInsert && len(insert.Rows) == 1 && insert.Copies == nil
+	return pl.Fast == nil && !isOneRow
+}
 
 // MayConflict reports whether pl is a write for which the caller must find the shard, and call
 // PrefersReplayable and NeedsGuard. It is false for most statements.
-func (t *Txn) MayConflict(pl *plan.Plan) bool {
-	if pl.Class != plan.Write || !t.checksReplay() {
+func (b *Backend) MayConflict(pl *plan.Plan) bool {
+	t := &b.Tx
+	if pl.Class != plan.Write || t.Mode != txn.Atomic || t.locked {
 		return false
 	}
-	if isUnsafeWrite(pl) || showsVolatile(pl) {
+	isWholeTxn := !t.clientControlled() && t.implicit == 0
+	if isWholeTxn && !mayWriteSeveral(pl) {
+		return false
+	}
+	if b.isUnsafeWrite(pl) || showsVolatile(pl) {
 		return true
 	}
 	// These two can conflict between the shards of one statement.
@@ -73,27 +88,24 @@ func dependsOnResponses(pl *plan.Plan) bool {
 	// One query of the plan can promise images of audit rows, and the next can break that promise.
 	capture := pl.Volatility.Capture
 	promisesImages := pl.Fast == nil && capture != nil && capture.NeedsAudits
-	return promisesImages || pl.Volatility.TakesInsertID
+	// Only the executor reads the number of matched rows.
+	lacksMatches := pl.Fast != nil && pl.Replay.NeedsMatches
+	return promisesImages || lacksMatches || pl.Volatility.TakesInsertID
 }
 
 // showsVolatile reports whether a write may show the client values that it has just generated.
 func showsVolatile(pl *plan.Plan) bool {
-	return len(pl.Volatility.Causes) > 0 && (pl.Volatility.Returned || assignsVariables(pl))
+	return len(pl.Volatility.Causes) > 0 && (pl.Volatility.Returned || exposesValues(pl))
 }
 
 // PrefersReplayable reports whether a write on sh should be planned with plan.Env.Replayable. That
 // costs round trips, which a transaction does not pay while sh can be its coordinator.
-func (t *Txn) PrefersReplayable(sh *discovery.Shard, pl *plan.Plan) bool {
-	isUnsafe := isUnsafeWrite(pl)
-	if isUnsafe && sh == nil { // it could conflict with itself
+func (b *Backend) PrefersReplayable(sh *discovery.Shard, pl *plan.Plan) bool {
+	t := &b.Tx
+	// The client could not read volatile defaults on two shards.
+	isUnsafe := b.isUnsafeWrite(pl) || pl.Volatility.NeedsStaging && b.seesUncommitted(pl)
+	if isUnsafe && sh == nil && mayWriteSeveral(pl) { // it could conflict with itself
 		return true
-	}
-	// The client could not read such defaults on two shards. A single row has only one shard.
-	if pl.Volatility.NeedsStaging {
-		if insert, ok := pl.Root.(*plan.Insert); sh == nil && (!ok || len(insert.Rows) != 1) {
-			return true
-		}
-		isUnsafe = true
 	}
 	hasRival := false
 	for _, p := range t.shardSessions {
@@ -109,9 +121,12 @@ func (t *Txn) PrefersReplayable(sh *discovery.Shard, pl *plan.Plan) bool {
 
 // NeedsGuard reports whether a write on sh must run under GuardReplay.
 func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
+	if !b.Tx.checksReplay() { // a refused commit undoes only this statement
+		return false
+	}
 	hasRival := b.Tx.unsafeBesides(sh) != nil
-	if isUnsafeWrite(pl) || showsVolatile(pl) {
-		return hasRival || sh == nil
+	if b.isUnsafeWrite(pl) || showsVolatile(pl) {
+		return hasRival || sh == nil && mayWriteSeveral(pl)
 	}
 	// The statement is harmless by itself, but not in the state that earlier ones have left.
 	endangered := 0
@@ -171,7 +186,7 @@ func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Pla
 	if checks && err == nil {
 		err = b.claimCoordinator(p, pl)
 	}
-	hasAudits := checks && err == nil && len(pl.Volatility.Audits) > 0
+	hasAudits := (checks || pl.Replay.StoresSession) && err == nil && len(pl.Volatility.Audits) > 0
 	mayBeReplayed := hasAudits && (several || b.mayBeReplayed(p, pl))
 	b.txMu.Unlock()
 	if hasAudits {
@@ -222,11 +237,11 @@ func (b *Backend) unsafeReasonOf(p *ShardSession, pl *plan.Plan) string {
 	case pl.Class == plan.DDL && pl.Uses&props.UsesTempTable == 0: // it commits first
 		return ""
 	case pl.Class != plan.Write && !pl.RepeatableCall:
-		return pl.Class.String() + " statement"
+		return cmp.Or(pl.Replay.Reason, pl.Class.String()+" statement")
 	case p.mayUseTemporary(pl):
 		return "temporary tables"
 	}
-	return pl.ReplayUnsafeReason
+	return b.unsafeAtLevel(&pl.Replay, pl)
 }
 
 func nontransactionalReason(pl *plan.Plan) string {

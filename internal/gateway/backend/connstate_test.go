@@ -24,9 +24,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 type allowAll struct{}
@@ -168,7 +168,7 @@ func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*d
 // An autocommitted write is not part of the next transaction on its connection.
 func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 	b, r, shards := newTwoShardBackend(t, newFake(t))
-	r.plan = &plan.Plan{Class: plan.Write, Properties: props.Properties{ReplayUnsafeReason: "LIMIT"}}
+	r.plan = &plan.Plan{Class: plan.Write, Replay: keyed.Verdict{Reason: "LIMIT"}}
 	for _, sh := range shards {
 		rows, err := r.Query(t.Context(), exec.ShardRef{Database: "k", Shard: sh.Name},
 			exec.Query{SQL: []byte("UPDATE t SET v = 1 LIMIT 1"), Write: true})

@@ -18,19 +18,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/rowcheck"
 	"github.com/pelorusdb/pelorus/internal/retry"
-	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// peekSQL limits the wait for a table, because DDL in the queue may wait for the session itself.
-const peekSQL = "SET " + exact.StoreSettings + ", autocommit = 1, lock_wait_timeout = 1, " +
-	"SESSION /*!80000 transaction_isolation */ /*M! tx_isolation */ = "
-
 // Locking reads take no gap locks at these isolation levels.
 var (
-	peekUncommitted = &pool.Settings{SQL: peekSQL + "'READ-UNCOMMITTED'", Key: "peek uncommitted"}
-	peekCommitted   = &pool.Settings{SQL: peekSQL + "'READ-COMMITTED'", Key: "peek committed"}
+	peekUncommitted = &pool.Settings{SQL: rowcheck.Uncommitted, Key: "peek uncommitted"}
+	peekCommitted   = &pool.Settings{SQL: rowcheck.Committed, Key: "peek committed"}
 )
 
 // Peek implements dml.Session. It uses a scratch connection, so that the shard does not join the

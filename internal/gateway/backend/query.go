@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 )
 
 // Query runs one statement on one shard. Calls for different shards may be concurrent.
@@ -162,7 +163,7 @@ func (x *shardQuery) send() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := b.AdmitReplay(waitCtx, p, r.plan, r.depth > 0); err != nil {
+	if err := b.AdmitReplay(waitCtx, p, r.plan, r.depth > 0 || b.Tx.implicit > 0); err != nil {
 		return err
 	}
 	if q.SeeksChildren {
@@ -352,6 +353,7 @@ func (x *shardQuery) recordSuccess(rows *client.Rows) {
 			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
 			Temporary: x.q.Temporary,
+			Known:     keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
 		})
 	}
 }

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -20,11 +21,40 @@ type redoLog struct {
 	// hasImages is true if it has row images, and reserve is then redo.Manifest.Reserve.
 	hasImages bool
 	reserve   []redo.Statement
+	checks    pendingChecks
+	// savepoints has the ends of the log at the client's savepoints, by their names in lower case.
+	// settings has the changes of the session's settings, which no rollback undoes.
+	savepoints map[string]logPosition
+	settings   []string
+}
+
+// logPosition is an earlier end of a redoLog. The zero value is its beginning.
+type logPosition struct {
+	statements, checks int64
+	settings           int
+}
+
+func (l *redoLog) position() logPosition {
+	return logPosition{l.Size(), l.checks.conditions.Size(), len(l.settings)}
+}
+
+// cutRedo removes the writes that a rollback to a savepoint has undone. The server has released the
+// keys that they inserted, so a replay could not even repeat them.
+func (p *ShardSession) cutRedo(to logPosition) {
+	if p.redo.dropped {
+		return
+	}
+	p.redo.Truncate(to.statements)
+	p.redo.checks.conditions.Truncate(to.checks)
+	for _, sql := range p.redo.settings[min(to.settings, len(p.redo.settings)):] {
+		p.appendRedo(redo.Statement{SQL: []byte(sql)})
+	}
 }
 
 // clear deletes the log with its file.
 func (l *redoLog) clear() {
 	l.Reset()
+	l.checks.conditions.Reset()
 	*l = redoLog{}
 }
 
@@ -55,7 +85,7 @@ const tooLargeToSave = "more statements than a gateway keeps for a single shard"
 // redoMemory returns the bytes of all redo logs that are not in files.
 func (t *Txn) redoMemory() (size int) {
 	for _, p := range t.shardSessions {
-		size += len(p.redo.Tail)
+		size += len(p.redo.Tail) + len(p.redo.checks.conditions.Tail)
 	}
 	return size
 }
@@ -90,7 +120,7 @@ func (b *Backend) spillRedo() error {
 		return nil
 	}
 	for _, p := range t.shardSessions {
-		if err := p.redo.Spill(); err != nil {
+		if err := cmp.Or(p.redo.Spill(), p.redo.checks.conditions.Spill()); err != nil {
 			t.redoIsFull = true
 			return errcode.Wrap(errcode.RedoTooLarge, err, inMemory, b.cfg.MaxRedoBytes)
 		}

@@ -1,19 +1,24 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/dml"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -43,6 +48,8 @@ type WriteRecord struct {
 	Lookup bool
 	// Temporary is exec.Query.Temporary. Other statements of Plan may write permanent tables.
 	Temporary bool
+	// Known has what the executor knows about its own statement.
+	Known keyed.Statement
 }
 
 // changesOnlyTemporary reports whether a crash of the server would leave nothing of w to repeat.
@@ -89,6 +96,11 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.rowLocks = true
 		return
 	}
+	write := b.analyze(p, &w)
+	if write.HasNoEffect {
+		p.rowLocks = true
+		return
+	}
 	// This matters in every mode: the commit treats writers and readers differently.
 	p.wrote = true
 	p.written.noteWrite(&w)
@@ -107,12 +119,15 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		return
 	}
 	// A replay repeats the generated ID and the time, and checks that it affects as many rows.
+	countsMatches := b.Class&pool.FoundRows != 0
+	_, isUpdate := props.Body(w.Known.Tree).(*parse.UpdateStmt)
 	st := redo.Statement{
-		SQL: w.SQL, InsertID: b.generatedID(&w), UnixMicro: w.Began.UnixMicro(),
-		Affected: int64(w.OK.Affected), Found: b.Class&pool.FoundRows != 0, Database: p.database,
+		SQL: w.SQL, InsertID: write.InsertID, UnixMicro: w.Began.UnixMicro(),
+		Affected: int64(w.OK.Affected), Found: countsMatches && isUpdate, Database: p.database,
 	}
 	// With RETURNING or CALL, the response has no count for a replay to compare.
-	if w.Rows || w.Plan != nil && w.Plan.RepeatableCall {
+	hasNoCount := w.Rows || w.Plan != nil && w.Plan.RepeatableCall
+	if hasNoCount || countsMatches && (write.HasVagueCount || w.Lookup) {
 		st.Affected = -1
 	}
 	if clock := p.Conn.Clock(); clock != 0 { // the gateway has pinned NOW(), so the time is exact
@@ -122,7 +137,8 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		st.UnixMicro = 0 // the settings contain the client's own timestamp
 	}
 	if w.Plan != nil {
-		p.markReplayUnsafe(b.replayUnsafeReason(p, &w, st.InsertID))
+		p.markReplayUnsafe(b.replayUnsafeReason(p, &w, &write))
+		p.redo.addChecks(&write, w.Plan)
 	}
 	// The statement reads variables, which a replay's connection must get first.
 	if w.Plan != nil && w.Plan.Effects != nil && p.pushed != "" {
@@ -136,52 +152,128 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	b.limitRedoMemory(p)
 }
 
-// generatedID returns the first key that the server has generated for a write, or 0.
-//
-// The response also reports a key that the statement has given. A replay must not set insert_id to
-// that one. The value would stay unused until a trigger inserts into a table with AUTO_INCREMENT,
-// where it is probably a duplicate.
-func (b *Backend) generatedID(w *WriteRecord) uint64 {
+// analyze describes the statement that a shard has run, and sets w.Known.Tree. The plan could only
+// predict whether it is on the list of package keyed, and the text and its response decide.
+func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	pl := w.Plan
-	if pl == nil || w.OK.InsertID == 0 {
-		return w.OK.InsertID
+	mayBeReplayed := b.Tx.Mode == txn.Atomic && p.unsafeReason == ""
+	// A statement on a lookup table has only the keys of its rows, which follow from their owners.
+	if !mayBeReplayed || pl == nil || w.Lookup || pl.Nontransactional.Table != "" {
+		return keyed.Write{}
 	}
-	if !pl.Inserts { // as in UPDATE ... SET n = LAST_INSERT_ID(n + 1)
-		return 0
+	if mayBeOnList := pl.Class == plan.Write || pl.RepeatableCall; !mayBeOnList || p.mayUseTemporary(pl) {
+		return keyed.Write{}
 	}
-	if pl.KeyedTable == nil {
-		return w.OK.InsertID
+	tree, err := parse.Parse(w.SQL, b.Mode)
+	if err != nil {
+		return keyed.Write{Verdict: keyed.Verdict{Reason: "a statement that the gateway cannot parse"}}
 	}
-	// The gateway fills its own column in every row, so the statement need not be parsed.
-	insert, ok := pl.Root.(*plan.Insert)
-	filledByGateway := ok && strings.EqualFold(pl.Env.AutoColumn(insert.Table), pl.KeyedTable.AutoIncrement().Name)
-	if filledByGateway || props.GivesKeys(pl.KeyedTable, w.SQL, b.Mode) {
-		return 0
+	w.Known.Src = w.SQL
+	w.Known.Tree = tree
+	w.Known.Response = b.responseOf(p, w)
+	if insert, ok := pl.Root.(*plan.Insert); ok {
+		column := pl.Env.Catalog.Table(insert.Table.Database.Name, insert.Table.Name).AutoIncrement()
+		w.Known.KeysGiven = column != nil && strings.EqualFold(pl.Env.AutoColumn(insert.Table), column.Name)
 	}
-	return w.OK.InsertID
+	database := func(qualifier string) *catalog.Database { return b.schemaOn(p, pl, cmp.Or(qualifier, p.database)) }
+	return keyed.Env{Database: database, Mode: b.Mode, Charset: b.Settings.Charset()}.Analyze(w.Known)
 }
 
-// replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe.
-// Nondeterministic functions are safe if no client sees their results before the commit.
-func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, generatedID uint64) string {
-	// A replay cannot stop where a failed procedure has, or guess the time that its results show.
-	hasFixedClock := p.Conn.Clock() != 0 || b.setsTimestamp()
-	repeatsCall := w.Plan.RepeatableCall && !w.Failed && hasFixedClock
+// schemaOn returns the database of a plan that has the name dbName on the server of p, or nil.
+func (b *Backend) schemaOn(p *ShardSession, pl *plan.Plan, dbName string) *catalog.Database {
+	snap := b.cfg.Targets.Current()
+	for _, name := range append([]string{dbName, p.shard.Database.Name}, pl.Databases...) {
+		db := snap.Databases[name]
+		if db != nil && db.DBName == dbName && db.Keyspace.Name == p.shard.Keyspace.Name {
+			return snap.Catalog.Database(name)
+		}
+	}
+	return nil
+}
+
+// responseOf returns the counts of a write. A forwarded response comes without its info string.
+func (b *Backend) responseOf(p *ShardSession, w *WriteRecord) *keyed.Response {
+	r := &keyed.Response{InsertID: w.OK.InsertID, Affected: int64(w.OK.Affected), Matched: -1, Duplicates: -1}
+	first, second, hasInfo := exec.InfoCounts(w.OK.Info)
+	insert, isInsert := props.Body(w.Known.Tree).(*parse.InsertStmt)
+	_, isDelete := props.Body(w.Known.Tree).(*parse.DeleteStmt)
 	switch {
-	case w.Plan.Class != plan.Write && !repeatsCall:
-		return w.Plan.Class.String() + " statement"
-	case p.mayUseTemporary(w.Plan):
-		return "temporary tables"
-	case w.Plan.Nontransactional.Table != "" && !w.Lookup:
-		return nontransactionalReason(w.Plan)
-	case !b.seesUncommitted(w.Plan):
+	case w.Rows:
+		r.Affected = -1
+		if !w.Empty {
+			r.Matched = 1
+		}
+		isPlainInsert := isInsert && !insert.Ignore && len(insert.OnDuplicate) == 0
+		if isPlainInsert && len(insert.Returning) > 0 && w.Plan.Env.Replayable {
+			r.InsertID = b.readInsertID(p)
+		}
+	case isInsert && hasInfo:
+		r.Duplicates = int64(second)
+	case isInsert:
+	case hasInfo:
+		r.Matched = int64(first)
+		r.Affected = int64(second)
+	case isDelete:
+		r.Matched = r.Affected
+	case b.Class&pool.FoundRows != 0:
+		r.Matched = r.Affected
+		r.Affected = -1
+	case r.Affected > 0:
+		r.Matched = r.Affected
+	}
+	return r
+}
+
+// readInsertID returns the generated key that a result set does not report, or 0.
+func (b *Backend) readInsertID(p *ShardSession) uint64 {
+	_, rows, err := QueryAll(b.ctx, p.Conn, "SELECT CAST(LAST_INSERT_ID() AS BINARY) LIMIT 1", 1)
+	if err != nil || len(rows) == 0 {
+		return 0
+	}
+	id, _ := strconv.ParseUint(string(rows[0][0]), 10, 64)
+	return id
+}
+
+// locksGaps reports whether the transaction's isolation level takes gap locks in all databases of a
+// plan.
+func (b *Backend) locksGaps(pl *plan.Plan) bool {
+	hasGaps := func(level string) bool { return level != levelCommitted && level != levelUncommitted }
+	if level := b.chosenLevel(); level != "" {
+		return hasGaps(level)
+	}
+	return !slices.ContainsFunc(pl.Databases, func(name string) bool {
+		schema := b.cfg.Targets.Current().Catalog.Database(name)
+		return schema == nil || !hasGaps(schema.Isolation)
+	})
+}
+
+// unsafeAtLevel returns why a verdict on a statement of pl rules out its replay, or "".
+func (b *Backend) unsafeAtLevel(v *keyed.Verdict, pl *plan.Plan) string {
+	return v.Unsafe(v.NeedsGaps == "" || b.locksGaps(pl))
+}
+
+// replayUnsafeReason returns why a write that has run is unsafe for replay, or "" if it is safe.
+func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, write *keyed.Write) string {
+	pl := w.Plan
+	hasFixedClock := p.Conn.Clock() != 0 || b.setsTimestamp()
+	switch {
+	case w.Lookup:
 		return ""
-	case w.Plan.OrderDependentKeys && w.OK.InsertID != 0:
-		return "auto-increment values that depend on a query's row order"
-	case w.Plan.Volatility.TakesInsertID && generatedID != 0:
+	// A replay cannot stop where a failed procedure has.
+	case pl.Class != plan.Write && (!pl.RepeatableCall || w.Failed):
+		return cmp.Or(pl.Replay.Reason, pl.Class.String()+" statement")
+	case p.mayUseTemporary(pl):
+		return "temporary tables"
+	case pl.Nontransactional.Table != "":
+		return nontransactionalReason(pl)
+	case pl.Volatility.TakesInsertID && write.InsertID != 0:
 		return "a BEFORE trigger that generates auto-increment values"
 	}
-	return w.Plan.ReplayUnsafeReason
+	reason := b.unsafeAtLevel(&write.Verdict, pl)
+	if reason == "" && (pl.UsesClock || pl.RepeatableCall) && !hasFixedClock {
+		return "the server's clock"
+	}
+	return reason
 }
 
 // markReplayUnsafe marks p as unsafe for replay. Only the first reason is kept.
@@ -230,10 +322,9 @@ func (p *ShardSession) name() string { return shardName(p.shard) }
 const maxPreEvaluatedCalls = 1000
 
 // NeedsPreEvaluation reports whether nondeterministic calls such as UUID() must be evaluated before
-// the statement runs. The client can read their results in the same transaction and write them to
-// another shard, so a replay must use the same values.
+// the statement runs. That is the cheapest way to put an INSERT on the list of package keyed.
 func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
-	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && b.seesUncommitted(p)
+	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && (b.Tx.clientControlled() || mayWriteSeveral(p))
 }
 
 // PreEvaluate returns the statement with its nondeterministic calls replaced by literals. A server

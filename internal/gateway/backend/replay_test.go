@@ -115,9 +115,9 @@ func TestUnchangedShardIsNoWriter(t *testing.T) {
 	} {
 		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic, explicit: true}}
 		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
-		properties := props.Properties{UnchangedIf: c.evidence, ReplayUnsafeReason: "LIMIT"}
+		properties := props.Properties{UnchangedIf: c.evidence}
 		b.RecordWrite(p, WriteRecord{
-			Plan: &plan.Plan{Class: plan.Write, Properties: properties}, SQL: []byte("UPDATE t SET v = 1 LIMIT 1"),
+			Plan: &plan.Plan{Class: plan.Write, Properties: properties}, SQL: []byte("UPDATE t, u SET v = 1"),
 			OK: wire.OK{Info: c.info}, Empty: c.empty,
 		})
 		recorded := []bool{p.wrote, p.redo.Size() > 0, p.unsafeReason != "", b.Tx.firstWriter == p, !p.rowLocks}

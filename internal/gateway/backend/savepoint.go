@@ -6,7 +6,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
 // maxSavepoints limits the savepoints per transaction, because all of them are sent to each shard
@@ -29,7 +28,10 @@ func (b *Backend) Savepoint(name string) error {
 			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
 				return err
 			}
-			p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
+			if p.redo.savepoints == nil {
+				p.redo.savepoints = map[string]logPosition{}
+			}
+			p.redo.savepoints[strings.ToLower(q)] = p.redo.position()
 		}
 	}
 	// As on a server, a savepoint replaces an older one of the same name, in any case.
@@ -43,6 +45,10 @@ func (b *Backend) RollbackTo(name string) error {
 	i, err := b.onSavepoint("ROLLBACK TO ", name)
 	if err == nil {
 		b.Tx.savepoints = b.Tx.savepoints[:i+1] // it stays, and the later ones go
+		for _, p := range b.Tx.shardSessions {
+			// A shard that has joined after the savepoint returns to the beginning.
+			p.cutRedo(p.redo.savepoints[strings.ToLower(b.Tx.savepoints[i])])
+		}
 	}
 	return err
 }
@@ -51,6 +57,9 @@ func (b *Backend) RollbackTo(name string) error {
 func (b *Backend) ReleaseSavepoint(name string) error {
 	i, err := b.onSavepoint("RELEASE SAVEPOINT ", name)
 	if err == nil {
+		for _, p := range b.Tx.shardSessions {
+			delete(p.redo.savepoints, strings.ToLower(b.Tx.savepoints[i]))
+		}
 		b.Tx.savepoints = b.Tx.savepoints[:i] // the later ones go with it
 	}
 	return err
@@ -78,8 +87,6 @@ func (b *Backend) onSavepoint(verb, name string) (int, error) {
 			return 0, err
 		}
 		hasTakenEffect = true
-		// The redo log keeps the undone statements, so a replay must undo them too.
-		p.appendRedo(redo.Statement{SQL: []byte(verb + q)})
 	}
 	return i, nil
 }

@@ -183,7 +183,7 @@ func (r *Statement) runOperators(ctx context.Context, p *plan.Plan, in exec.Inpu
 	}
 	// A Modify turns RAND() and LIMIT into writes by key, so that the transaction can still commit
 	// if it does the same on another shard.
-	keepsReplay := p.ReplayUnsafeReason == "" && p.Shortcut.Plan.ReplayUnsafeReason != ""
+	keepsReplay := !r.b.isUnsafeWrite(p) && r.b.isUnsafeWrite(p.Shortcut.Plan)
 	if keepsReplay && r.InTransaction() && p.Shortcut.Otherwise == nil {
 		return r.runContended(ctx, p, in, sink)
 	}

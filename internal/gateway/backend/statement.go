@@ -386,7 +386,7 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) error, error) {
 	b := r.b
 	type replayState struct {
-		logSize      int64
+		log          logPosition
 		unsafeReason string
 		volatile     map[string][]volatileValues
 		rewritten    []string
@@ -398,7 +398,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 		if p.mayBeInTxn() {
 			b.beforeSavepoint(p)
 			requests = append(requests, request{p, p.Conn.Send(ctx, []byte("SAVEPOINT "+name))})
-			saved[p] = replayState{p.redo.Size(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
+			saved[p] = replayState{p.redo.position(), p.unsafeReason, maps.Clone(p.volatile), p.rewritten}
 		}
 	}
 	var failure error
@@ -440,7 +440,7 @@ func (r *Statement) setSavepoint(ctx context.Context, name string) (func(error) 
 				p.clearTxn()
 				continue
 			}
-			p.redo.Truncate(state.logSize)
+			p.cutRedo(state.log)
 			// A query may have shown volatile values before it failed, and a dropped log stays so.
 			wasQuery := r.plan != nil && r.plan.Class == plan.Read
 			if !wasQuery && !p.redo.dropped {

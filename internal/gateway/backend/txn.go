@@ -241,6 +241,9 @@ func (b *Backend) ApplySettings(sql, older string) error {
 		// A replay must run the later statements with the same settings.
 		if p.mayBeInTxn() {
 			p.appendRedo(redo.Statement{SQL: []byte(sql)})
+			if len(b.Tx.savepoints) > 0 {
+				p.redo.settings = append(p.redo.settings, sql)
+			}
 			p.hasEffects = true // a new transaction could get another level or access mode
 		}
 		p.Conn.MarkSettings(b.Settings)

@@ -27,6 +27,8 @@ type volatileValues struct {
 	cause   string
 	reach   reach
 	columns []string // for inColumns
+	// mayBeKey is false if the values are known to be outside the key of their row.
+	mayBeKey bool
 }
 
 // reach says which parts of a table may have volatile values.
@@ -41,10 +43,10 @@ const (
 // storedBy describes the volatile values that a write stores in one of its tables.
 func storedBy(v *props.Volatility, table, cause string) volatileValues {
 	if columns, ok := v.Logged[table]; ok {
-		return volatileValues{cause: cause, reach: inColumns, columns: columns}
+		return volatileValues{cause: cause, reach: inColumns, columns: columns, mayBeKey: true}
 	}
 	if v.Confined {
-		return volatileValues{cause: cause, reach: inServerFilled}
+		return volatileValues{cause: cause, reach: inServerFilled, mayBeKey: v.Capture == nil}
 	}
 	return volatileValues{cause: cause}
 }
@@ -54,10 +56,19 @@ func (v volatileValues) isReadBy(pl *plan.Plan) bool {
 	switch {
 	case pl == nil || v.reach == anywhere:
 		return true
+	case v.mayBeKey && selectsKeys(pl):
+		return true
 	case v.reach == inServerFilled:
 		return pl.ReadsServerFilled
 	}
 	return pl.ReadColumns.HasAny(v.columns)
+}
+
+// selectsKeys reports whether a write reads rows, and puts their keys into its statements.
+func selectsKeys(pl *plan.Plan) bool {
+	_, isModify := pl.Root.(*plan.Modify)
+	insert, isInsert := pl.Root.(*plan.Insert)
+	return isModify || isInsert && insert.Searches
 }
 
 // seesUncommitted reports whether the client can see values of pl's writes before they are
@@ -67,8 +78,13 @@ func (b *Backend) seesUncommitted(pl *plan.Plan) bool {
 		return true
 	}
 	// A single-shard statement has committed by the time it responds.
-	return pl.Fast == nil && (pl.Volatility.Returned || assignsVariables(pl))
+	return pl.Fast == nil && (pl.Volatility.Returned || exposesValues(pl))
 }
+
+// exposesValues reports whether all volatile values of a write must be repeated, although the
+// client reads no table. A variable may have one. And whereas any UUID() is as good as another, the
+// USER() of a replay would be wrong.
+func exposesValues(pl *plan.Plan) bool { return assignsVariables(pl) || pl.Replay.StoresSession }
 
 func assignsVariables(pl *plan.Plan) bool { return pl.Effects != nil && len(pl.Effects.Assigned) > 0 }
 
@@ -94,23 +110,12 @@ func (b *Backend) noteVolatile(p *ShardSession, w *WriteRecord) {
 			p.markVolatile(table, storedBy(v, table, cause))
 		}
 	}
-	// Without a pinned clock, the redo log has only the gateway's estimate of NOW(). An error names
-	// the first cause, so this follows those that the user can do something about.
-	if pl.UsesClock && p.Conn.Clock() == 0 && !b.setsTimestamp() {
-		for _, table := range v.Written {
-			times := storedBy(v, table, "the server's clock")
-			if times.reach == inColumns { // a trigger can also use the time to decide what it logs
-				times = volatileValues{cause: times.cause}
-			}
-			p.markVolatile(table, times)
-		}
-	}
 	// This comes last, because it can depend on the marks of the audit tables.
 	if c := v.Capture; c != nil && !b.capture(p, c, w) {
 		p.markVolatile(c.Table, storedBy(v, c.Table, v.Causes[c.Table]))
 	}
 	// Variables and RETURNING show the new values to the client at once.
-	if assignsVariables(pl) {
+	if exposesValues(pl) {
 		p.markRead(pl, p.unsafeRead(v.Written, nil))
 	} else if w.Rows {
 		p.markRead(pl, p.unsafeRead(pl.OwnTables(), pl))
@@ -249,7 +254,7 @@ func (b *Backend) volatileReads(p *ShardSession, pl *plan.Plan) (tables []string
 		tables = slices.Collect(maps.Keys(p.volatile))
 	}
 	// A write shows nothing to the client, but it can take values off this shard.
-	mayCopyToOtherShard := pl.Fast == nil && len(own) > 1
+	mayCopyToOtherShard := pl.Fast == nil && (len(own) > 1 || selectsKeys(pl))
 	copiesToSession := pl.Uses&props.SetsUserVars != 0 || pl.WritesTemporary
 	return tables, pl.Class != plan.Write || mayCopyToOtherShard || copiesToSession
 }

@@ -302,24 +302,14 @@ func (a *action) otherKeys() []*vschema.ForeignKey {
 	return slices.DeleteFunc(slices.Clone(a.env.ForeignKeys(a.table)), isOwn)
 }
 
-// writeAll changes the children with one statement for each shard, however many there are.
+// writeAll changes the children in place, one page at a time.
 func (a *action) writeAll(ctx context.Context, shards []childShard) error {
-	table := qualifiedName(a.table)
-	for _, s := range shards {
-		// Only DELETE's syntax for several tables accepts an index hint.
-		sql := fmt.Appendf(nil, "%s %s FROM %[2]s%s WHERE %s", a.verbWith("DELETE", noSafeUpdates), table, a.hint,
-			s.where)
-		if !a.deletesChildren() {
-			var err error
-			if sql, err = a.updateSQL(a.hint, s.where); err != nil {
-				return err
-			}
-		}
-		if err := a.writeCopies(ctx, s.shard, sql, a.role()); err != nil {
+	return a.forEachPage(ctx, shards, func(page []*storedRow) error {
+		if err := a.writeByKey(ctx, page); err != nil {
 			return a.asParentError(err)
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // noSafeUpdates keeps the client's setting from refusing a statement that the client has not sent.
@@ -334,7 +324,7 @@ func (a *action) newValues() [][]byte {
 }
 
 // updateSQL returns the statement that updates the children for which where holds.
-func (a *action) updateSQL(hint string, where []byte) ([]byte, error) {
+func (a *action) updateSQL(where []byte) ([]byte, error) {
 	var set []string
 	for i, v := range a.newValues() {
 		literal, err := exact.AppendLiteral(nil, v, &a.from.def.Columns[a.assigned.sources[i]].Type)
@@ -355,8 +345,8 @@ func (a *action) updateSQL(hint string, where []byte) ([]byte, error) {
 	if a.session.MariaDB() { // its cascades skip CHECK, and MySQL allows none on these columns
 		settings = append(settings, "check_constraint_checks = OFF")
 	}
-	return fmt.Appendf(nil, "%s %s%s SET %s WHERE %s",
-		a.verbWith("UPDATE", settings...), qualifiedName(a.table), hint, strings.Join(set, ", "), where), nil
+	return fmt.Appendf(nil, "%s %s SET %s WHERE %s",
+		a.verbWith("UPDATE", settings...), qualifiedName(a.table), strings.Join(set, ", "), where), nil
 }
 
 // lockPage locks up to limit children on a shard, and returns their keys.
@@ -371,11 +361,16 @@ func (a *action) lockPage(ctx context.Context, s childShard, limit int) ([]*stor
 
 // deleteInPages deletes the children and their descendants, one page at a time.
 func (a *action) deleteInPages(ctx context.Context, shards []childShard) error {
+	return a.forEachPage(ctx, shards, func(page []*storedRow) error { return a.delete(ctx, page) })
+}
+
+// forEachPage locks the children and passes them to write, after which they must no longer match.
+func (a *action) forEachPage(ctx context.Context, shards []childShard, write func([]*storedRow) error) error {
 	for _, s := range shards {
 		for more := true; more; {
 			page, err := a.lockPage(ctx, s, childPageRows)
 			if err == nil && len(page) > 0 {
-				err = a.delete(ctx, page)
+				err = write(page)
 			}
 			if err != nil {
 				return err
@@ -386,24 +381,40 @@ func (a *action) deleteInPages(ctx context.Context, shards []childShard) error {
 	return nil
 }
 
-// delete deletes locked children of one shard, and continues the cascade with them.
-func (a *action) delete(ctx context.Context, rows []*storedRow) error {
-	var changes []rowChange
+// writeByKey deletes or updates locked children of one shard.
+func (a *action) writeByKey(ctx context.Context, rows []*storedRow) error {
 	for batch := range slices.Chunk(rows, maxBatchRows) {
 		var keys [][][]byte
 		for _, row := range batch {
 			keys = append(keys, pick(row.values, a.rowKey))
-			changes = append(changes, rowChange{before: row})
 		}
 		where, err := a.match(a.rowKey, keys...)
 		if err != nil {
 			return err
 		}
+		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", qualifiedName(a.table), where)
+		if !a.deletesChildren() {
+			if sql, err = a.updateSQL(where); err != nil {
+				return err
+			}
+		}
 		// Without a unique key, the condition also matches identical rows of a later batch.
-		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s LIMIT %d", qualifiedName(a.table), where, len(batch))
-		if err := a.writeCopies(ctx, rows[0].shard, sql, a.role()); err != nil {
+		sql = fmt.Appendf(sql, " LIMIT %d", len(batch))
+		if err := a.writeCopies(ctx, rows[0].shard, ownWrite{sql, where}, a.role()); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// delete deletes locked children of one shard, and continues the cascade with them.
+func (a *action) delete(ctx context.Context, rows []*storedRow) error {
+	if err := a.writeByKey(ctx, rows); err != nil {
+		return err
+	}
+	changes := make([]rowChange, len(rows))
+	for i, row := range rows {
+		changes[i].before = row
 	}
 	if err := a.followChanges(ctx, changes); err != nil {
 		return err
@@ -493,11 +504,11 @@ func (a *action) writeRow(ctx context.Context, found *storedRow, isChild []byte)
 // update updates one locked child, which where selects, and does all that an UPDATE of it would do
 // except for its own children.
 func (a *action) update(ctx context.Context, row *storedRow, where []byte) (change rowChange, _ error) {
-	sql, err := a.updateSQL("", where)
+	sql, err := a.updateSQL(where)
 	if err != nil {
 		return change, err
 	}
-	if err := a.writeCopies(ctx, row.shard, append(sql, " LIMIT 1"...), a.role()); err != nil {
+	if err := a.writeCopies(ctx, row.shard, ownWrite{append(sql, " LIMIT 1"...), where}, a.role()); err != nil {
 		return change, err
 	}
 	// The columns of the foreign key can be part of the key that identifies the row.

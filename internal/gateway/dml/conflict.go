@@ -26,6 +26,8 @@ import (
 type conflict struct {
 	*storedRow
 	where []byte // selects the row on its shard
+	// inFirstKey is true if it conflicts in the key that a server checks first.
+	inFirstKey bool
 }
 
 // locate returns the shards on which one of the rows may meet an existing value of a key. It takes
@@ -97,7 +99,7 @@ func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflic
 				return c.shard == shard && slices.EqualFunc(c.values, rows[0].values, sameValue)
 			})
 			if !known {
-				conflicts = append(conflicts, conflict{rows[0], where})
+				conflicts = append(conflicts, conflict{rows[0], where, i == 0})
 			}
 		}
 	}
@@ -151,6 +153,10 @@ func (ins *inserter) resolve(ctx context.Context, row *insertRow) error {
 	}
 	row.shard = existing.shard
 	ins.keepCopiedID(row)
+	if ins.needsAddress(existing) && row.generated != 0 {
+		at := ins.def.ColumnIndex(ins.auto.column)
+		row.texts[indexOfName(ins.columns, ins.auto.column)] = existing.values[at]
+	}
 	before := ins.insertTotals
 	if _, err := ins.send(ctx, []*insertRow{row}); err != nil {
 		return err
@@ -178,10 +184,42 @@ func (ins *inserter) needsUpdate(row *insertRow, existing conflict) bool {
 	if upsert.Remote || upsert.Changes {
 		return true
 	}
+	if ins.needsAddress(existing) && !ins.canTakeID(row) {
+		return true
+	}
 	// The common k = VALUES(k) changes no key if both rows have the same k.
 	return slices.ContainsFunc(upsert.Copied, func(at int) bool {
 		return !sameValue(row.values[at], existing.values[at])
 	})
+}
+
+// needsAddress reports whether a replay of an upsert could meet another row than existing. Another
+// transaction may by then have taken the new row's value of an earlier key.
+func (ins *inserter) needsAddress(existing conflict) bool {
+	return ins.env.Replayable && ins.op.Upsert != nil && !existing.inFirstKey
+}
+
+// canTakeID reports whether an upsert has the same effect if row gets the ID of the existing row in
+// the place of a generated one. A replay does that through insert_id if the server generates it.
+func (ins *inserter) canTakeID(row *insertRow) bool {
+	first := ins.op.Keys[0].Columns
+	if len(first) != 1 || !ins.def.Columns[first[0]].AutoIncrement || ins.op.Upsert.SetsCounter {
+		return false
+	}
+	isRead := slices.ContainsFunc(ins.op.Upsert.Parts, func(p plan.UpsertPart) bool { return p.Inserted == first[0] })
+	// After LAST_INSERT_ID(x), the response has x instead of the row's ID.
+	isReported := ins.serverGenerates(row) && !ins.changesState
+	return !isRead && (row.generated != 0 || isReported)
+}
+
+// serverGenerates reports whether the shard generates an AUTO_INCREMENT value for row.
+func (ins *inserter) serverGenerates(row *insertRow) bool {
+	column := ins.def.AutoIncrement()
+	if column == nil || ins.auto != nil {
+		return false
+	}
+	given := row.values[ins.def.ColumnIndex(column.Name)]
+	return given == nil || string(given) == "0"
 }
 
 // keepCopiedID prevents the reuse of a duplicate row's generated value if a shard runs an upsert
@@ -235,11 +273,11 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 			continue
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
-		query := exec.Query{SQL: sql, Write: true, Serial: true, Role: role | ins.firstCopyRole()}
+		query := exec.Query{SQL: sql, Write: true, Serial: true, Locked: c.where, Role: role | ins.firstCopyRole()}
 		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
 			return err
 		}
-		if err := ins.writeOtherCopies(ctx, sql); err != nil {
+		if err := ins.writeOtherCopies(ctx, ownWrite{sql, c.where}); err != nil {
 			return err
 		}
 		// To a search by the key, the row has moved.

@@ -297,6 +297,9 @@ func (ins *inserter) tracksOutcomes(rows []*insertRow) bool {
 	case op.Resolves() && ins.refersToItself():
 		// A row that was not inserted may have been taken for the parent of a later one.
 		return true
+	case op.Ignore && ins.env.Replayable:
+		// A redo record must omit the skipped rows, which a replay might be able to insert.
+		return true
 	case op.Ignore && !op.Returning.Empty():
 		// The returned rows are matched to the sent rows by position, which a skipped row shifts.
 		return true
@@ -311,6 +314,11 @@ func (ins *inserter) tracksOutcomes(rows []*insertRow) bool {
 // coveredRows returns how many of the rows, at least one, need no AUTO_INCREMENT reservation but
 // that of the first. A later one would leave a different gap if an earlier row is not inserted.
 func (ins *inserter) coveredRows(ctx context.Context, rows []*insertRow) (int, error) {
+	// Only among rows that all get generated values does the first value determine the others.
+	differs := func(row *insertRow) bool { return ins.serverGenerates(row) != ins.serverGenerates(rows[0]) }
+	if ins.env.Replayable && slices.ContainsFunc(rows, differs) {
+		return slices.IndexFunc(rows, differs), nil
+	}
 	// A sequence makes no promise about its gaps.
 	if ins.auto == nil || ins.table.AutoIncrement != nil {
 		return len(rows), nil

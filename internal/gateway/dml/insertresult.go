@@ -88,6 +88,7 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 	for _, part := range parts {
 		group.Go(func() error {
 			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true, Role: role}
+			query.Searched = ins.env.Replayable && ins.op.Searches
 			result, err := ins.session.Query(ctx, part.shard, query)
 			mu.Lock()
 			defer mu.Unlock()
@@ -162,6 +163,7 @@ func (ins *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 		// The client sees the counts and warnings of the first copy only.
 		query := exec.Query{SQL: ins.insertSQL(table, rows), Write: true, Internal: true, Role: stamp.Copy}
 		query.Role |= rows[0].role
+		query.Searched = ins.env.Replayable && ins.op.Searches
 		err := ins.onShards(table, func(shard exec.ShardRef) error {
 			if table == ins.table && shard == ins.firstShard() { // send has written it
 				return nil

@@ -46,13 +46,8 @@ type totals struct {
 	statements                           uint64 // writes that shards have answered
 }
 
-const (
-	// batchOverhead estimates the bytes that a rowWriter needs for each selected row.
-	batchOverhead = 200
-	// maxCopiedRows is the number of rows of a reference table above which plan.Modify.Direct runs.
-	// The keys would otherwise fill the redo record once for each copy.
-	maxCopiedRows = 10_000
-)
+// batchOverhead estimates the bytes that a rowWriter needs for each selected row.
+const batchOverhead = 200
 
 var errTooManyRows = errors.New("too many rows to change by key")
 
@@ -61,11 +56,6 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok w
 	m := &modification{run: r, op: op}
 	defer m.overflow.Reset()
 	r.targets = op.Targets
-	// A statement such as SET a = RAND() is a Modify only because a client's transaction must be
-	// able to replay it. Outside one, the shards can run it as it is.
-	if op.Direct != nil && !m.canWriteCopiesDirectly() && !r.session.InTransaction() {
-		return r.executor.Write(ctx, op.Direct, sink)
-	}
 	if op.Unchanged != nil {
 		dropWarnings := r.session.MarkWarnings()
 		ok, err = r.executor.Write(ctx, op.Unchanged, nil)
@@ -79,14 +69,9 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok w
 	err = r.executor.Atomic(ctx, true, func() error {
 		err := m.selectAndWrite(ctx)
 		ok = m.response()
-		if !errors.Is(err, errTooManyRows) {
-			return err
-		}
-		if !m.canWriteCopiesDirectly() {
+		if errors.Is(err, errTooManyRows) {
 			return errcode.New(errcode.WriteRowLimit, len(m.selected.rows))
 		}
-		// Nothing has been written yet, because all rows are selected first.
-		ok, err = r.executor.Write(ctx, op.Direct, nil)
 		return err
 	})
 	if err != nil {
@@ -102,12 +87,6 @@ func (r *run) modify(ctx context.Context, op *plan.Modify, sink exec.Sink) (ok w
 		return ok, nil
 	}
 	return m.returned.send(ok.Warnings, sink)
-}
-
-// canWriteCopiesDirectly reports whether the target is a reference table, on each copy of which the
-// original statement can run.
-func (m *modification) canWriteCopiesDirectly() bool {
-	return m.op.Direct != nil && m.op.Direct.CountOnce
 }
 
 func (m *modification) response() wire.OK {
@@ -280,9 +259,6 @@ func (m *modification) selectRows(ctx context.Context) error {
 	}
 	m.selected.cols = slices.Clone(result.Columns())
 	for result.Next() {
-		if m.canWriteCopiesDirectly() && len(m.selected.rows) == maxCopiedRows {
-			return exec.CloseWithError(result, errTooManyRows)
-		}
 		if err := m.keepSelected(result.Values()); err != nil {
 			return exec.CloseWithError(result, err)
 		}

@@ -8,7 +8,6 @@ import (
 	"io"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 const (
@@ -79,10 +78,8 @@ func (m *modification) canOverflow() bool {
 	if len(m.op.Targets) != 1 || m.op.Joined {
 		return false
 	}
-	// The rows of RETURNING stay in memory until the commit, and a reference table would multiply
-	// the statements by its copies.
-	target := m.op.Targets[0]
-	return target.Returning.Empty() && plan.Copies(target.Table) == nil
+	// The rows of RETURNING stay in memory until the commit.
+	return m.op.Targets[0].Returning.Empty()
 }
 
 // keepSelected adds a row of op.Select. Once memory is full, all rows move to m.overflow if the

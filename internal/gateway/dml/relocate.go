@@ -159,7 +159,7 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	// match too, and only one of them moves.
 	remove := fmt.Appendf(nil, "%s FROM %s WHERE %s LIMIT 1",
 		t.verbWith("DELETE", noForeignKeyChecks), t.sqlName(), where)
-	ok, err := t.writeOwn(ctx, row.shard, remove, stamp.Implied)
+	ok, err := t.writeOwn(ctx, row.shard, ownWrite{remove, where}, stamp.Implied)
 	if err != nil {
 		return t.explainSignal(err)
 	}
@@ -174,7 +174,7 @@ func (t *storedTable) reinsert(ctx context.Context, row *storedRow, to exec.Shar
 	row.shard = to
 	insert := fmt.Appendf(nil, "%s INTO %s (%s) VALUES (%s)", t.verbWith("INSERT", stored.settings...),
 		t.sqlName(), strings.Join(stored.names, ","), strings.Join(stored.values, ","))
-	if _, err := t.writeOwn(ctx, to, insert, stamp.Implied); err != nil {
+	if _, err := t.writeOwn(ctx, to, ownWrite{sql: insert}, stamp.Implied); err != nil {
 		return t.explainSignal(err)
 	}
 	if !mayBeEdited {
@@ -247,7 +247,7 @@ func (t *storedTable) undoEdits(ctx context.Context, row *storedRow, stored rowC
 	}
 	update := fmt.Appendf(nil, "%s %s SET %s WHERE %s", t.verbWith("UPDATE", stored.settings...),
 		t.sqlName(), strings.Join(assignments, ", "), where)
-	if _, err := t.writeOwn(ctx, row.shard, update, stamp.Implied); err != nil {
+	if _, err := t.writeOwn(ctx, row.shard, ownWrite{update, where}, stamp.Implied); err != nil {
 		return t.explainSignal(err)
 	}
 	if intact, err := isIntact(); intact || err != nil {

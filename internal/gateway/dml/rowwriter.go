@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -541,6 +542,10 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	query := exec.Query{SQL: statementFor(cmp.Or(w.target.View, w.table.Name)), Write: true, Serial: true}
 	query.Role = w.firstCopyRole()
 	query.Temporary = w.target.Temporary
+	query.Target = keyed.Target{Database: w.env.Catalog.Database(w.table.Database.Name), Table: w.def}
+	if query.Locked, err = w.match(w.rowKey, batch.keys...); err != nil {
+		return err
+	}
 	// A replica has the parent that this shard lacks, and must pass the change on to the children.
 	if slices.Contains(settings, noForeignKeyChecks) {
 		query.Role |= stamp.Checked
@@ -565,7 +570,9 @@ func (w *rowWriter) send(ctx context.Context, batch *keyBatch, settings ...strin
 	}
 	for _, other := range w.copies {
 		group.Go(func() error {
-			ok, err := exec.WriteInternal(ctx, w.session, other.shard, statementFor(other.name), stamp.Copy)
+			ok, err := exec.WriteShard(ctx, w.session, other.shard, exec.Query{
+				SQL: statementFor(other.name), Write: true, Internal: true, Role: stamp.Copy, Locked: query.Locked,
+			})
 			if err != nil {
 				return err
 			}

@@ -102,9 +102,14 @@ func (t *storedTable) ownQuery(sql []byte) exec.Query {
 	return query
 }
 
+// ownWrite is a statement of the gateway. For an UPDATE or DELETE, where is its condition, which
+// has the keys of locked rows.
+type ownWrite struct{ sql, where []byte }
+
 // writeOwn runs a write of ownQuery. If the table is linked, the response may have no counts.
-func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []byte, role stamp.Role) (wire.OK, error) {
-	query := t.ownQuery(sql)
+func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, w ownWrite, role stamp.Role) (wire.OK, error) {
+	query := t.ownQuery(w.sql)
+	query.Locked = w.where
 	query.Write = true
 	query.Role = role
 	result, err := t.session.Query(ctx, shard, query)
@@ -115,11 +120,11 @@ func (t *storedTable) writeOwn(ctx context.Context, shard exec.ShardRef, sql []b
 }
 
 // writeCopies is writeOwn, but also writes the other copies of a reference table.
-func (t *storedTable) writeCopies(ctx context.Context, shard exec.ShardRef, sql []byte, role stamp.Role) error {
-	if _, err := t.writeOwn(ctx, shard, sql, role|t.firstCopyRole()); err != nil {
+func (t *storedTable) writeCopies(ctx context.Context, shard exec.ShardRef, w ownWrite, role stamp.Role) error {
+	if _, err := t.writeOwn(ctx, shard, w, role|t.firstCopyRole()); err != nil {
 		return err
 	}
-	return t.writeOtherCopies(ctx, sql)
+	return t.writeOtherCopies(ctx, w)
 }
 
 // firstCopyRole returns the role of a write that other copies of the table may repeat.
@@ -132,13 +137,13 @@ func (t *storedTable) firstCopyRole() stamp.Role {
 
 // writeOtherCopies repeats a write of the first copy of a reference table on the other shards of
 // its database. It does nothing for any other table.
-func (t *storedTable) writeOtherCopies(ctx context.Context, sql []byte) error {
+func (t *storedTable) writeOtherCopies(ctx context.Context, w ownWrite) error {
 	if t.table.Placement() != vschema.Reference {
 		return nil
 	}
 	return t.onShards(t.table, func(shard exec.ShardRef) (err error) {
 		if shard != t.firstShard() {
-			_, err = t.writeOwn(ctx, shard, sql, stamp.Copy)
+			_, err = t.writeOwn(ctx, shard, w, stamp.Copy)
 		}
 		return err
 	})

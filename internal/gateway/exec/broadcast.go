@@ -29,7 +29,7 @@ func (e *Executor) broadcast(ctx context.Context, op *plan.Broadcast) (wire.OK, 
 	group.SetLimit(MaxParallel)
 	for i := range shards {
 		group.Go(func() error {
-			oks[i], errs[i] = writeShard(ctx, e.session, ShardRef{op.Database, shards[i].Name}, query)
+			oks[i], errs[i] = WriteShard(ctx, e.session, ShardRef{op.Database, shards[i].Name}, query)
 			return errs[i]
 		})
 	}

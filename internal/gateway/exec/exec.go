@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -74,6 +75,10 @@ type Query struct {
 	ChecksKey bool
 	// SeeksChildren is true if that read looks for the children of rows, and not for their parents.
 	SeeksChildren bool
+	// Locked, Target and Searched are the fields of keyed.Statement, for the redo log.
+	Locked   []byte
+	Target   keyed.Target
+	Searched bool
 	// Role tells a merged binlog what to do with the rows of a write.
 	Role stamp.Role
 }

@@ -122,11 +122,11 @@ func (e *Executor) writeAll(ctx context.Context, targets []Target, role stamp.Ro
 
 // WriteInternal runs a write whose warnings the client must not see.
 func WriteInternal(ctx context.Context, s Querier, shard ShardRef, sql []byte, role stamp.Role) (wire.OK, error) {
-	return writeShard(ctx, s, shard, Query{SQL: sql, Write: true, Internal: true, Role: role})
+	return WriteShard(ctx, s, shard, Query{SQL: sql, Write: true, Internal: true, Role: role})
 }
 
-// writeShard runs a write on one shard and discards any rows.
-func writeShard(ctx context.Context, s Querier, shard ShardRef, q Query) (wire.OK, error) {
+// WriteShard runs a write on one shard and discards any rows.
+func WriteShard(ctx context.Context, s Querier, shard ShardRef, q Query) (wire.OK, error) {
 	rows, err := s.Query(ctx, shard, q)
 	if err != nil {
 		return wire.OK{}, err

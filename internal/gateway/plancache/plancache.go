@@ -24,6 +24,7 @@ type Key struct {
 	Mode        parse.Mode
 	Conversion  shardkey.Session
 	SelectLimit plan.SelectLimit
+	Replayable  bool // see plan.Env
 }
 
 // Entry is a cached plan, or a parsed statement without literals that the session handles itself

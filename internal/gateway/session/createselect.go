@@ -137,7 +137,7 @@ func (s *Session) attemptStep(sql []byte) (_ wire.OK, _ *backend.Statement, err 
 		return wire.OK{}, nil, err
 	}
 	// As in LOAD DATA ... SET token = UUID(), whose rows can go to any shard.
-	if q.plan.ReplayUnsafeReason != "" && s.back.Tx.MayConflict(q.plan) {
+	if s.prefersReplayable(q.plan) {
 		if q, err = s.compileAs(query{snap: planned, replayable: true}, sql); err != nil {
 			return wire.OK{}, nil, err
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/planner"
@@ -111,11 +112,9 @@ func (s *Session) loadData(running *statement, st *parse.LoadDataStmt) error {
 	}
 	running.plan = &plan.Plan{
 		Class: plan.Write, Fast: fast, Databases: []string{db.Name},
-		Tables: []string{db.Name + "." + st.Table.Name.Name},
-		Properties: props.Properties{
-			Uses:               props.SetsUserVars, // the column list may assign them
-			ReplayUnsafeReason: "LOAD DATA",        // the redo log does not have the file
-		},
+		Tables:     []string{db.Name + "." + st.Table.Name.Name},
+		Properties: props.Properties{Uses: props.SetsUserVars}, // the column list may assign them
+		Replay:     keyed.Verdict{Reason: "LOAD DATA"},         // the redo log does not have the file
 	}
 	if st.Charset == "" { // the server then reads the file in the database's character set
 		running.plan.Uses |= props.UsesDatabaseCharset

@@ -307,7 +307,12 @@ func (s *Session) runPlan(r *backend.Statement, q *query, sink exec.Sink) (wire.
 	}
 	env := s.env(r.Snapshot())
 	env.Unbound = true
+	env.Replayable = q.replayable
 	p, err := s.authorizedPlan(q.text, env)
+	if err == nil && !env.Replayable && s.prefersReplayable(p) {
+		env.Replayable = true
+		p, err = s.authorizedPlan(q.text, env)
+	}
 	if err != nil {
 		return wire.OK{}, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -15,11 +16,11 @@ import (
 // replay; see backend/conflict.go. It returns errRestart if the write needs another plan.
 func (s *Session) avoidReplayConflict(st *statement) error {
 	st.guarded = false
-	if !s.back.Tx.MayConflict(st.plan) {
+	if !s.back.MayConflict(st.plan) {
 		return nil
 	}
 	sh := s.onlyShardOf(st)
-	if !st.wantsReplayable && s.back.Tx.PrefersReplayable(sh, st.plan) {
+	if !st.wantsReplayable && s.back.PrefersReplayable(sh, st.plan) {
 		st.wantsReplayable = true
 		return errRestart
 	}
@@ -34,6 +35,7 @@ func (s *Session) avoidReplayConflict(st *statement) error {
 			st.plan = &own
 		}
 	}
+	st.hasRival = s.back.Tx.IsUnsafeBesides(sh)
 	st.guarded = s.back.NeedsGuard(sh, st.plan)
 	return nil
 }
@@ -41,6 +43,13 @@ func (s *Session) avoidReplayConflict(st *statement) error {
 // onlyShardOf returns the one shard that runs st, or nil if there may be several.
 func (s *Session) onlyShardOf(st *statement) *discovery.Shard {
 	if st.plan.Fast == nil {
+		if len(st.plan.Databases) != 1 {
+			return nil
+		}
+		// A sharded database can still have all its rows on one shard.
+		if db := st.snap.Databases[st.plan.Databases[0]]; db != nil && len(db.Shards) == 1 {
+			return db.Shards[0]
+		}
 		return nil
 	}
 	// Running the statement meets the same errors, and reports them.
@@ -85,4 +94,9 @@ func (s *Session) runGuarded(r *backend.Statement, st *statement, out *rowWriter
 	}
 	ok, err := s.runClientPlan(r, &st.query, out)
 	return ok, leave(err)
+}
+
+// prefersReplayable is backend.Backend.PrefersReplayable for a statement that may use any shards.
+func (s *Session) prefersReplayable(p *plan.Plan) bool {
+	return s.back.MayConflict(p) && s.back.PrefersReplayable(nil, p)
 }

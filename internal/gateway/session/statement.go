@@ -65,6 +65,7 @@ type statement struct {
 	// See avoidReplayConflict.
 	wantsReplayable bool // the following attempts set query.replayable
 	guarded         bool // it runs behind a savepoint, so it cannot be forwarded
+	hasRival        bool // another shard is unsafe for replay, so the types of its parameters matter
 
 	changesRoutine bool // see checkRoutineDDL
 
@@ -282,7 +283,7 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.avoidReplayConflict(st); err != nil {
 		return s.fail(err)
 	}
-	if needsExecutor := st.guarded || st.changesRoutine; needsExecutor && st.prepared != nil {
+	if needsText := st.guarded || st.hasRival || st.changesRoutine; needsText && st.prepared != nil {
 		return s.restartAsText(st)
 	}
 	// A forwarded response would bypass the filter of errors and warnings.
@@ -354,7 +355,7 @@ func (s *Session) admit(st *statement) error {
 	}
 	st.key = plancache.Key{
 		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
-		SelectLimit: s.vars.SelectLimit(),
+		SelectLimit: s.vars.SelectLimit(), Replayable: st.replayable,
 	}
 
 	// Later attempts keep the digest of the client's text, and its share of a concurrency limit.
@@ -369,7 +370,8 @@ func (s *Session) admit(st *statement) error {
 func (s *Session) reusePlan(st *statement) bool {
 	var p *plan.Plan
 	switch {
-	case st.replayable: // such a plan is never kept
+	// A prepared statement has only its usual plan, and writesTemporary needs the tree.
+	case st.replayable && (st.prepared != nil || s.back.Tx.HasCreatedTemporary()):
 		return false
 	case st.prepared != nil:
 		p = s.preparedPlan(st)

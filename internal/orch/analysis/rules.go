@@ -60,6 +60,7 @@ const (
 	ReplicaLagging                 Code = "replica_lagging"
 	ReplicaDelayed                 Code = "replica_delayed"
 	TabletUnfit                    Code = "tablet_unfit"
+	ReplayFailing                  Code = "replay_failing"
 	EventsFailing                  Code = "events_failing"
 	ReplicaServerDown              Code = "replica_server_down"
 	TabletAgentGone                Code = "tablet_agent_gone"

@@ -39,6 +39,16 @@ func fitnessRules() []rule {
 			advice: "set SOURCE_DELAY to 0, or make the tablet rdonly or spare with \"pelorus tablet set-type\"",
 		},
 		{
+			code: ReplayFailing, scope: TabletScope,
+			description: "a cross-shard transaction is committed on other shards, and cannot be replayed on this one",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.And(s.responding(t),
+					fact.EqualTo(use(s, t.Alias, "redo.failing", t.Status.Redo.Failing), 0).Not())
+			},
+			cause:  func(t *evidence.Tablet) string { return t.Status.Redo.LastError.OrElse("") },
+			advice: "follow docs/runbooks/unresolved-transaction.md at once",
+		},
+		{
 			code: EventsFailing, scope: TabletScope, description: "the agent cannot start or stop scheduled events",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.responding(t),

@@ -534,6 +534,11 @@ func replicaExamples() []example {
 			unknown: func(s testShard) { s.Status(et.Near).Replication.Delay = nil },
 		},
 		{
+			code: analysis.ReplayFailing, tablet: et.Primary, no: healthy,
+			yes:     func(s testShard) { s.Status(et.Primary).Redo.Failing = new(uint32(1)) },
+			unknown: func(s testShard) { s.Status(et.Primary).Redo.Failing = nil },
+		},
+		{
 			code: analysis.EventsFailing, tablet: et.Primary, no: healthy,
 			yes:     func(s testShard) { s.Status(et.Primary).EventsError = new("access denied") },
 			unknown: func(s testShard) { s.Status(et.Primary).EventsError = nil },

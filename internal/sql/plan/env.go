@@ -1,10 +1,13 @@
 package plan
 
 import (
+	"cmp"
+
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/effort"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
@@ -44,7 +47,7 @@ type Env struct {
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
 	Unindexed   bool   // do not route by global indexes, because some rows may lack their entries
 	// Replayable asks that the shards get a write as keys and constants, even if one could run it
-	// as it is. A replay then has the same effect; see docs/design/atomic-commit.md.
+	// as it is. A replay then has the same effect; see docs/design/replay.md.
 	Replayable bool
 	// FillsNewTable is true for the INSERT that stands for the query of CREATE TABLE ... SELECT.
 	FillsNewTable bool
@@ -96,4 +99,10 @@ func (e Env) Schema() constraint.Schema {
 // Props returns the inputs of package props.
 func (e Env) Props() props.Env {
 	return props.Env{Catalog: e.Catalog, Database: e.Database, Mode: e.Mode, BoundToShard: e.ForcedShard != ""}
+}
+
+// Keyed returns the inputs of package keyed.
+func (e Env) Keyed() keyed.Env {
+	database := func(qualifier string) *catalog.Database { return e.Catalog.Database(cmp.Or(qualifier, e.Database)) }
+	return keyed.Env{Database: database, Mode: e.Mode}
 }

@@ -18,9 +18,6 @@ type Modify struct {
 	// Describe is a query without rows that has the columns of RETURNING, for the shard of Check.
 	// It is nil unless Select computes a part of them.
 	Describe *Text
-	// Direct is the original statement, if the shards can also run it. For a reference table, it is
-	// used if many rows match. For other tables, it is used outside transactions.
-	Direct *Route
 	// Unchanged is tried first if it is set. It is the original UPDATE of one row, with the further
 	// condition that the columns of remote foreign keys already have the values that it assigns.
 	Unchanged *Route

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -73,6 +74,10 @@ type Plan struct {
 	TextBytes int
 	// LiteralCopies is the highest number of times that this SQL may contain one literal.
 	LiteralCopies int
+
+	// Replay says whether a redo record may hold the statements that the shards get for a write or
+	// a CALL. Their responses can still show that it may.
+	Replay keyed.Verdict
 
 	props.Properties
 }

@@ -117,9 +117,9 @@ func (p *assignmentPlanner) placementOf(e parse.Node) (place placement) {
 			if !x.System && !p.changesState() { // it is the same for every row and server
 				break
 			}
-			if copied { // the copies must not each read their own
+			if copied || x.System { // no copy and no replay may read its own
 				place.needsSelect = true
-			} else if !x.System { // an earlier row or a trigger may have assigned it
+			} else { // an earlier row or a trigger may have assigned it
 				place.needsShard = true
 			}
 		case *parse.Binary:

@@ -38,8 +38,7 @@ type builder struct {
 	sizeColumns      []string          // the columns of information_schema.TABLES that need sizes
 	variesByShard    bool              // it calls a function that has opted out of the checks
 	meansTemporary   map[string]bool   // by name of a temporary table; see noteTemporary
-	exactLimit       bool              // see props.Statement
-	keptCalls        []*parse.FuncCall // likewise
+	keptCalls        []*parse.FuncCall // the calls of stored functions that a Modify leaves to the shards
 	write            *selectForWrite   // set while Modify.Select is being planned
 	claimsByKey      bool              // src is a query of a plan.OrderedLock
 

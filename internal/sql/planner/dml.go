@@ -277,7 +277,6 @@ func (d *dmlPlanner) raisesCounter(t *dmlTarget) bool {
 // plan sends the statement to the shards if each can run it alone, and otherwise returns a Modify.
 func (d *dmlPlanner) plan() (*plan.Plan, error) {
 	shards := d.route()
-	d.b.exactLimit = d.limitIsDeterministic()
 	needsRows := false // the gateway must see the rows that change
 	var copied *dmlTarget
 	for _, t := range d.targets {
@@ -319,19 +318,19 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		// This comes before routing, which would choose just any one copy.
 		return d.reference(copied, needsRows)
 	case needsRows:
-		p, err := d.modify(nil, "keys or lookup vindexes must be maintained")
+		p, err := d.modify("keys or lookup vindexes must be maintained")
 		if err != nil {
 			return nil, err
 		}
-		if op := p.Root.(*plan.Modify); op.Select != nil { // otherwise the statement is invalid
+		if op := p.Root.(*plan.Modify); !isInvalid(p) && !d.b.env.Replayable {
 			op.Unchanged = d.unchangedRoute(shards)
 		}
 		return p, nil
 	case shards == nil || d.outdatesFacts():
 		// No shard has all the rows that its own changes depend on.
-		return d.modify(nil, "the statement combines rows of several shards")
+		return d.modify("the statement combines rows of several shards")
 	case d.b.env.Replayable:
-		return d.modify(nil, "a transaction must be able to replay the statement")
+		return d.modify("a transaction must be able to replay the statement")
 	case shards.singleShard():
 		return d.b.push(plan.Write, shards, d.qualify().rewrite(d.b.statementSpan())), nil
 	}
@@ -357,37 +356,10 @@ func (d *dmlPlanner) planForEach(shards *routing) (*plan.Plan, error) {
 		// The lookup finds one shard, so the cases below do not arise.
 	case d.Root.Limit != nil || len(d.returns) > 0 || d.changesState():
 		// Each shard would apply LIMIT 10 to its own rows, and have its own @n in @n := @n + 1.
-		return d.modify(nil, "the order of rows matters across shards")
-	case d.b.env.Props().ReplayUnsafeReason(d.Root.Node, false) != "":
-		// A Modify turns RAND() into constants. Without one, the statement is still correct, and
-		// only loses its replay.
-		if p, err := d.modify(direct, "a transaction must be able to replay the statement"); err == nil {
-			return p, nil
-		}
+		return d.modify("the order of rows matters across shards")
 	}
 	direct.Ordered = d.orderWriteLocks(shards)
 	return &plan.Plan{Class: plan.Write, Root: direct, Reason: shards.reason}, nil
-}
-
-// limitIsDeterministic reports whether the conditions and ORDER BY together fix a unique key, so
-// that LIMIT selects the same rows in a replay.
-func (d *dmlPlanner) limitIsDeterministic() bool {
-	block := d.Root.Block
-	// Rows of a join are not identified by the key of one table.
-	if d.Root.Limit == nil || len(block.Sources) != 1 {
-		return false
-	}
-	s := block.Sources[0]
-	if !s.Stored() || s.Def == nil {
-		return false
-	}
-	// With the key (a, b), WHERE a = 1 ORDER BY b leaves no ties.
-	key, unique := plan.RowKey(s.Def)
-	return unique && all(key, func(i int) bool {
-		_, fixed := d.Constant(s.Columns[i])
-		sorted := slices.ContainsFunc(block.Order, func(t semantics.Term) bool { return t.Column == s.Columns[i] })
-		return fixed || sorted
-	})
 }
 
 // outdatesFacts reports whether a subquery on a sharded table uses the new value of a column that a

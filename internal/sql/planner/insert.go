@@ -61,13 +61,16 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	shardSuffices := onOneShard && b.env.AutoColumn(target.Table) == "" || throughPlainView
 	// Staging turns the rows into constants. It needs the definition, which a temporary table
 	// lacks.
-	mustStage := b.env.Replayable && target.Def != nil
+	isRewritten := b.env.Replayable && target.Def != nil
+	// A statement that is off the list only for its duplicates needs just a search for those.
+	resolvesDuplicates := x.Ignore || len(x.OnDuplicate) > 0
+	mustStage := isRewritten && !(resolvesDuplicates && b.hasKnownRows(x, target.Def))
 	hasClientList := len(x.Columns) > 0 && !b.env.FillsNewTable
 	omitsColumns := b.env.Mode.MariaDB && x.Query != nil && !hasClientList
 	// CREATE TABLE ... SELECT has added the column list, which only a staging table can do without.
 	hasAddedList := omitsColumns && len(x.Columns) > 0 && target.Def != nil
 	mustStage = mustStage || hasAddedList && a.insertsExpressions()
-	if shardSuffices && !mustStage {
+	if shardSuffices && !mustStage && !isRewritten {
 		if shard := a.route(); shard.singleShard() {
 			return b.push(plan.Write, shard, a.qualify().rewrite(b.statementSpan())), nil
 		}
@@ -93,7 +96,7 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p := ins.pushDown(); p != nil && stagingShard == nil && !mustStage {
+	if p := ins.pushDown(); p != nil && stagingShard == nil && !mustStage && !isRewritten {
 		return p, nil
 	}
 	if err := ins.planSource(); err != nil {
@@ -349,7 +352,10 @@ func (ins *insertPlanner) findNeeded() {
 		mayBecomeUpdate := upsert.Remote || upsert.Changes || len(upsert.Copied) > 0
 		// A result set does not show whether a generated key was stored.
 		hidesOutcome := !op.Returning.Empty() && autoColumn != ""
-		op.Searches = op.Searches || mayBecomeUpdate || hidesOutcome
+		// A replay must meet the same row, although the keys before its own are not locked.
+		serverGenerates := ins.def.AutoIncrement() != nil && autoColumn == ""
+		needsAddress := ins.b.env.Replayable && (len(op.Keys) > 1 || serverGenerates)
+		op.Searches = op.Searches || mayBecomeUpdate || hidesOutcome || needsAddress
 	}
 
 	// A search tries all keys in the server's order, including the local ones.

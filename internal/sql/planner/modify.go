@@ -40,8 +40,8 @@ func (d *dmlPlanner) invalidPlan() *plan.Plan {
 	return d.modifyPlan(&plan.Modify{Check: d.check()}, "a server reports why the statement is invalid")
 }
 
-// modify plans the statement as a Modify. direct may be nil.
-func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, err error) {
+// modify plans the statement as a Modify.
+func (d *dmlPlanner) modify(reason string) (_ *plan.Plan, err error) {
 	// A write allows no aggregates, windows or ORDER BY 1. The query for its rows would accept
 	// them.
 	block := d.Root.Block
@@ -57,7 +57,7 @@ func (d *dmlPlanner) modify(direct *plan.Route, reason string) (_ *plan.Plan, er
 
 	m := &modifier{dmlPlanner: d, ed: d.b.uncommented(), exposed: map[*semantics.Source][]string{}}
 	m.op = &plan.Modify{
-		Check: d.check(), Simple: oneTable && resolved && unordered, Direct: direct,
+		Check: d.check(), Simple: oneTable && resolved && unordered,
 		Delete: d.verb == "DELETE", Ignore: d.ignores(), Unrestricted: d.unrestricted(),
 	}
 	lockNested(m.ed, d.Root.Node)
@@ -252,7 +252,9 @@ func (m *modifier) lower(t *dmlTarget) *plan.ModifyTarget {
 		}
 	}
 	// Identical rows of a table without a key can only be changed with LIMIT 1.
-	out.Stepwise = !unique || m.needsRowOrder(t, out)
+	// A redo record must omit a row that IGNORE has skipped, because its parent may arrive later.
+	maySkipOrphan := m.op.Ignore && !m.op.Delete && len(t.Def.ForeignKeys) > 0
+	out.Stepwise = !unique || maySkipOrphan || m.needsRowOrder(t, out)
 
 	(&assignmentPlanner{modifier: m, target: t, out: out}).planAssignments()
 	for i := range out.Values {

@@ -66,6 +66,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 
 	// The operators are final, so the properties describe what the servers will run.
 	p.Properties = b.env.Props().Derive(b.describe(p, stmt))
+	b.judgeReplay(p, stmt)
 	p.Offset = b.offsetOf(props.Body(stmt))
 	p.NeedsSettings = p.NeedsSettings || b.needsSettings(p, stmt)
 	p.AvoidsTemporary = b.avoidsTemporary(p, stmt)
@@ -75,6 +76,7 @@ func (b *builder) build(stmt parse.Statement, env plan.Env) (*plan.Plan, error) 
 		single.Tables = p.Tables
 		single.Offset = p.Offset
 		single.Properties = b.env.Props().Derive(b.describe(single, stmt))
+		b.judgeReplay(single, stmt)
 		single.AvoidsTemporary = b.avoidsTemporary(single, stmt)
 	}
 	// This follows the properties. The statements for a remote key fire no trigger and use no
@@ -118,9 +120,7 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 	if body := props.Body(stmt); props.IsRowStatement(body) {
 		stmt = body
 	}
-	s := props.Statement{
-		Src: b.src, Tree: stmt, Class: p.Class, Tables: p.Tables, Locks: p.Locks, ExactLimit: b.exactLimit,
-	}
+	s := props.Statement{Src: b.src, Tree: stmt, Class: p.Class, Tables: p.Tables, Locks: p.Locks}
 	if p.Fast != nil {
 		s.SingleShard = true
 		s.Database = p.Fast.Database
@@ -129,11 +129,9 @@ func (b *builder) describe(p *plan.Plan, stmt parse.Statement) props.Statement {
 	switch op := p.Root.(type) {
 	case *plan.Modify:
 		s.Form = props.ByKey
-		s.KeptCalls = b.keptCalls
 	case *plan.Insert:
 		if op.Staged {
 			s.Form = props.StagedRows
-			s.StagesUpsert = op.Upsert != nil && len(op.Upsert.Calls) > 0
 		}
 	}
 	return s

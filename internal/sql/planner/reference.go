@@ -48,20 +48,17 @@ func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error)
 	}
 	const reason = "every copy of a reference table must be written"
 
-	// For many rows, each copy runs the statement itself, if all are certain to do the same. With
-	// LIMIT or IGNORE, the order in which a server visits the rows decides which ones change.
+	// Rows that cannot be changed by key are left to each copy, if all are certain to do the same.
+	// With LIMIT or IGNORE, the order in which a server visits the rows decides which ones change.
 	readsSettings := props.UsesOf(d.Root.Node, d.b.env.Mode)&props.UsesSystemVars != 0
 	sameInputs := len(d.Sources) == 1 && d.Effect == logical.Pure && !readsSettings
 	sameRows := d.Root.Limit == nil && !d.ignores()
 	returnsRows := needsRows || len(d.returns) > 0
-	if !sameInputs || !sameRows || returnsRows {
-		return d.modify(nil, reason)
+	hasKeys := t.Def != nil && !d.history
+	if hasKeys || !sameInputs || !sameRows || returnsRows {
+		return d.modify(reason)
 	}
-	direct := d.onAllCopies(t.Source)
-	if t.Def == nil || d.history { // these cannot be changed by key
-		return &plan.Plan{Class: plan.Write, Root: direct, Reason: reason}, nil
-	}
-	return d.modify(direct, reason)
+	return &plan.Plan{Class: plan.Write, Root: d.onAllCopies(t.Source), Reason: reason}, nil
 }
 
 // checkNewColumns refuses to add a column whose default would differ between the copies of a table.

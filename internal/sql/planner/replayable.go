@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -14,13 +15,72 @@ import (
 func buildReplayable(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
 	if env.Props().CanEvaluateFirst(stmt, src) {
 		p, err := build(src, slots, stmt, env)
-		if err == nil && p.ReplayUnsafeReason == "" {
-			p.NoCache = true // the same text normally has a cheaper plan
+		if err == nil && p.Replay.Reason == "" && !isInvalid(p) {
 			return p, nil
 		}
 	}
 	env.Replayable = false
 	return build(src, slots, stmt, env)
+}
+
+// isInvalid reports whether a plan can only have a server report an error.
+func isInvalid(p *plan.Plan) bool {
+	op, isModify := p.Root.(*plan.Modify)
+	return isModify && op.Select == nil
+}
+
+// judgeReplay sets Replay for a plan that has its properties.
+func (b *builder) judgeReplay(p *plan.Plan, stmt parse.Statement) {
+	if p.Class != plan.Write && !p.RepeatableCall {
+		return
+	}
+	env := b.env.Keyed()
+	targetOf := func(database, table string) keyed.Target {
+		db := b.env.Catalog.Database(database)
+		return keyed.Target{Database: db, Table: db.Table(table)}
+	}
+	written := keyed.Statement{Src: b.src, Tree: stmt}
+	if len(p.Tables) == 1 { // a routing rule may have replaced the table that the text names
+		database, table, _ := strings.Cut(p.Tables[0], ".")
+		written.Target = targetOf(database, table)
+	}
+
+	switch op := p.Root.(type) {
+	case *plan.Modify:
+		if op.Unchanged != nil { // it is the client's statement with further conditions
+			break
+		}
+		var targets []keyed.Target
+		for _, t := range op.Targets {
+			if !t.Temporary {
+				targets = append(targets, targetOf(t.Table.Database.Name, t.Table.Name))
+			}
+		}
+		event := "UPDATE"
+		if op.Delete {
+			event = "DELETE"
+		}
+		p.Replay = env.Rewritten(targets, []string{event}, b.keptCalls)
+		return
+	case *plan.Insert:
+		written.Target = targetOf(op.Table.Database.Name, op.Table.Name)
+		written.Staged = op.Staged
+		written.KeysGiven = b.env.AutoColumn(op.Table) != ""
+		if insert, ok := props.Body(stmt).(*parse.InsertStmt); ok && b.env.Replayable {
+			p.Replay = env.Rewritten([]keyed.Target{written.Target}, keyed.Events(insert), nil)
+			return
+		}
+	}
+	p.Replay = env.Analyze(written).Verdict
+	p.RepeatableCall = p.RepeatableCall && p.Replay.Reason == ""
+}
+
+// hasKnownRows reports whether a replay of an INSERT into t computes the same new rows.
+func (b *builder) hasKnownRows(x *parse.InsertStmt, t *catalog.Table) bool {
+	if x.Query != nil || len(props.UpsertCalls(x)) > 0 || b.env.Props().HasVolatileDefault(t) {
+		return false
+	}
+	return b.env.Keyed().IsKnownValue(&parse.InsertStmt{Rows: x.Rows, Set: x.Set}, nil)
 }
 
 // avoidsTemporary returns plan.Plan.AvoidsTemporary for a plan that has its properties.

@@ -20,7 +20,7 @@ func TestReplayable(t *testing.T) {
 	}{
 		{"shop", "update event set label = uuid() where id = 1", true},
 		{"shop", "update orders set qty = 1 where customer_id = 1 and country = 4 limit 1", true},
-		{"shop", "update event set label = (select 'a' limit 1) where id = 1", true},
+		{"shop", "update event set label = (select max(note) from visit where customer_id = 1) where id = 1", true},
 		{"shop", "delete from visit where customer_id = 1 limit 1", true},
 		{"shop", "insert into event (id, label) values (1, random_bytes(1 + 1))", true},
 		{"shop", "insert into visit select customer_id, uuid() from orders where customer_id = 1", true},
@@ -50,8 +50,8 @@ func TestReplayable(t *testing.T) {
 				t.Errorf("%s: %v", test.sql, err)
 				continue
 			}
-			safe := p.ReplayUnsafeReason == "" && !p.OrderDependentKeys
-			if safe != (env.Replayable && test.safe) || safe && !p.NoCache {
+			safe := p.Replay.Unsafe(false) == ""
+			if safe != (env.Replayable && test.safe) {
 				t.Errorf("%s, replayable %t: safe is %t\n%s", test.sql, env.Replayable, safe, p.Explain())
 			}
 		}

@@ -235,12 +235,7 @@ func (s *codePlacer) runsWithRows(writes bool) bool {
 	if profile, ok := p.Root.(*plan.Profile); ok { // EXPLAIN ANALYZE runs this one
 		p = profile.Plan
 	}
-	switch op := p.Root.(type) {
-	case *plan.Modify:
-		if op.Direct != nil {
-			p.Root = op.Direct
-		}
-	case *plan.Spill: // its fallback gathers
+	if op, ok := p.Root.(*plan.Spill); ok { // its fallback gathers
 		p.Root = op.Input
 	}
 	if route, ok := p.Root.(*plan.Route); p.Fast != nil || ok && route.Write {

@@ -206,7 +206,6 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 			printIf(out, u.Sources > 0, "upsert: reads %d columns of the query", u.Sources)
 		}
 	case *plan.Modify:
-		printIf(out, op.Direct != nil, "can run directly")
 		printIf(out, op.Unrestricted, "unrestricted")
 		for _, target := range op.Targets {
 			printIf(out, target.View != "", "writes through %s", target.View)
@@ -242,9 +241,8 @@ func printExecution(out *strings.Builder, p *plan.Plan) {
 func printProperties(out *strings.Builder, p *plan.Plan) {
 	printIf(out, p.ReplicaSafe, "replica-safe")
 	printIf(out, p.UsesClock, "uses the clock")
-	printIf(out, p.ReplayUnsafeReason != "", "replay-unsafe: %s", p.ReplayUnsafeReason)
+	printIf(out, p.Replay.Unsafe(false) != "", "replay-unsafe: %s", p.Replay.Unsafe(false))
 	printIf(out, p.HasNondeterministicValues, "values can be precomputed")
-	printIf(out, p.OrderDependentKeys, "order-dependent keys")
 	printIf(out, p.ReadsServerFilled, "reads server-filled columns")
 	printIf(out, p.Volatility.Causes != nil, "volatile: %v", p.Volatility.Causes)
 	printIf(out, p.Volatility.Capture != nil, "can be captured")

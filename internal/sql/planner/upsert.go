@@ -233,6 +233,10 @@ func (ins *insertPlanner) classifyAssignments(upsert *plan.Upsert) {
 	}
 
 	upsert.Remote = hasSubquery && !ins.subqueriesLocal(*x)
+	if ins.b.env.Replayable { // the UPDATE selects such values first
+		assignments := &parse.InsertStmt{OnDuplicate: x.OnDuplicate}
+		upsert.Remote = upsert.Remote || !ins.b.env.Keyed().IsKnownValue(assignments, props.UpsertCalls(x))
+	}
 	if ins.op.Copies != nil { // each copy would compute its own value
 		const varies = props.UsesNondeterminism | props.CallsStored | props.SetsUserVars
 		uses := props.UsesOf(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, ins.b.env.Mode)

@@ -242,7 +242,7 @@ func (c *Capture) query(from, where string, minRows, maxRows int) CaptureQuery {
 
 // queryInserted finds the rows by their keys, which the statement must contain or have generated.
 func (c *Capture) queryInserted(x *parse.InsertStmt, w *ExecutedWrite) CaptureQuery {
-	names, tuples := valuesOf(c.table, x)
+	names, tuples := ValuesOf(c.table, x)
 	listsRows := x.Query == nil && len(x.Bulk) == 0
 	skippedRows := x.Ignore && w.Affected != uint64(len(tuples))
 	if skippedRows || !listsRows || len(tuples) > maxCapturedRows {
@@ -395,8 +395,8 @@ func listedColumn(e parse.Expr) string {
 	return column.Name.Name
 }
 
-// valuesOf returns the columns and rows of an INSERT into t.
-func valuesOf(t *catalog.Table, x *parse.InsertStmt) (names []string, tuples [][]parse.Expr) {
+// ValuesOf returns the columns and rows of an INSERT into t.
+func ValuesOf(t *catalog.Table, x *parse.InsertStmt) (names []string, tuples [][]parse.Expr) {
 	if len(x.Set) > 0 {
 		var row []parse.Expr
 		for _, a := range x.Set {

@@ -32,23 +32,17 @@ type Properties struct {
 	UsesClock bool
 
 	// The remaining properties matter to cross-shard transactions, whose writes may be replayed
-	// during recovery. See docs/design/atomic-commit.md.
+	// during recovery. See docs/design/replay.md.
 
 	// UnchangedIf says which response to a write proves that the shard has nothing to commit.
 	UnchangedIf Evidence
-	// ReplayUnsafeReason names the construct in a write that could make a replay differ, or is "".
-	ReplayUnsafeReason string
-	// HasNondeterministicValues is true if the gateway can remove such constructs by evaluating the
-	// NondeterministicCalls in advance.
+	// HasNondeterministicValues is true if the gateway should evaluate the NondeterministicCalls of
+	// an INSERT in advance.
 	HasNondeterministicValues bool
-	// OrderDependentKeys is true if server-generated keys depend on the row order of a query.
-	OrderDependentKeys bool
-	// Inserts is true for INSERT and REPLACE. KeyedTable is their table if a shard may get values
-	// for its AUTO_INCREMENT column; see GivesKeys.
-	Inserts    bool
-	KeyedTable *catalog.Table
-	// RepeatableCall is true for a CALL that has the same effects whenever it runs on the same rows
-	// at the same time, provided that it succeeds.
+	// Inserts is true for INSERT and REPLACE.
+	Inserts bool
+	// RepeatableCall is true for a CALL that generates no values, and uses no connection state that
+	// a replay lacks. The planner clears it unless package keyed accepts the procedure's statements.
 	RepeatableCall bool
 	// Nontransactional describes the writes that no rollback undoes.
 	Nontransactional Nontransactional
@@ -109,11 +103,7 @@ type Statement struct {
 	SingleShard bool   // one server runs the whole statement
 	Database    string // of that server; "" if any will do
 
-	Form       Form
-	ExactLimit bool              // the LIMIT of this UPDATE or DELETE always selects the same rows
-	KeptCalls  []*parse.FuncCall // ByKey: the calls of stored functions that the shards evaluate
-	// StagesUpsert is true if staging has also evaluated the UpsertCalls of an INSERT.
-	StagesUpsert bool
+	Form Form
 }
 
 // Derive returns the properties of a statement.
@@ -135,11 +125,8 @@ func (e Env) Derive(s Statement) Properties {
 	if s.Class == Write {
 		// Only writes enter the redo record.
 		p.UnchangedIf = e.unchangedIf(s, uses)
-		p.ReplayUnsafeReason = e.replayedUnsafeReason(s)
-		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(s.Tree)) > 0
-		p.OrderDependentKeys = e.hasOrderDependentKeys(s)
+		p.HasNondeterministicValues = s.Form == Verbatim && len(NondeterministicCalls(s.Tree)) > 0
 		_, p.Inserts = s.Tree.(*parse.InsertStmt)
-		p.KeyedTable = e.keyedTable(s)
 		p.Volatility = e.volatility(s, p.ReadsServerFilled)
 	}
 	p.CallsWriter = s.Class == Read && uses&CallsStored != 0 && e.callsWriter(s)

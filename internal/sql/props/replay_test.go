@@ -7,24 +7,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-func TestReplaySafety(t *testing.T) {
-	for _, c := range []struct{ sql, reason, calls string }{
-		{"INSERT INTO t VALUES (1, NOW(6), CONCAT('a', 'b'))", "", ""},
-		{"INSERT INTO t VALUES (1, UUID()), (2, CONCAT('x', UUID(), RAND()))", "UUID()", "UUID() UUID() RAND()"},
-		{"INSERT INTO t SET a = UUID_TO_BIN(UUID(), 1), b = SYSDATE(6)", "UUID()", "UUID() SYSDATE(6)"},
-		{"INSERT INTO t VALUES (RAND(3))", "", ""},
-		{"INSERT INTO t VALUES (RANDOM_BYTES(1 + 1))", "RANDOM_BYTES()", ""},
-		{"INSERT INTO t VALUES (GET_LOCK('a', 1))", "GET_LOCK()", ""},
-		{"INSERT INTO t VALUES (1, (SELECT a FROM u WHERE b = RAND()))", "RAND()", ""},
-		{"INSERT INTO t VALUES (1, 2) ON DUPLICATE KEY UPDATE b = UUID()", "UUID()", "UUID()"},
-		{"INSERT INTO t VALUES (1, 2), (1, 3) ON DUPLICATE KEY UPDATE b = UUID()", "UUID()", ""},
-		{"INSERT INTO t SELECT a, b FROM u", "", ""},
-		{"INSERT INTO t SELECT a, b FROM u ORDER BY a LIMIT 3", "LIMIT", ""},
-		{"UPDATE t SET a = a + 1 WHERE b = 2", "", ""},
-		{"UPDATE t SET a = RAND() WHERE b = 2", "RAND()", ""},
-		{"UPDATE t SET a = 1 ORDER BY a LIMIT 1", "LIMIT", ""},
-		{"DELETE FROM t WHERE a = 1 LIMIT 1", "LIMIT", ""},
-		{"DELETE FROM t WHERE a = other.f(1)", "the stored function F", ""},
+func TestNondeterministicCalls(t *testing.T) {
+	for _, c := range []struct{ sql, calls string }{
+		{"INSERT INTO t VALUES (1, NOW(6), CONCAT('a', 'b'))", ""},
+		{"INSERT INTO t VALUES (1, UUID()), (2, CONCAT('x', UUID(), RAND()))", "UUID() UUID() RAND()"},
+		{"INSERT INTO t SET a = UUID_TO_BIN(UUID(), 1), b = SYSDATE(6)", "UUID() SYSDATE(6)"},
+		{"INSERT INTO t VALUES (RAND(3))", ""},
+		{"INSERT INTO t VALUES (RANDOM_BYTES(1 + 1))", ""},
+		{"INSERT INTO t VALUES (GET_LOCK('a', 1))", ""},
+		{"INSERT INTO t VALUES (1, (SELECT a FROM u WHERE b = RAND()))", ""},
+		{"INSERT INTO t VALUES (1, 2) ON DUPLICATE KEY UPDATE b = UUID()", "UUID()"},
+		{"INSERT INTO t VALUES (1, 2), (1, 3) ON DUPLICATE KEY UPDATE b = UUID()", ""},
 	} {
 		stmt, err := parse.Parse([]byte(c.sql), parse.Mode{})
 		if err != nil {
@@ -34,8 +27,8 @@ func TestReplaySafety(t *testing.T) {
 		for _, f := range NondeterministicCalls(stmt) {
 			calls = append(calls, string(f.Range().Text([]byte(c.sql))))
 		}
-		if got := (Env{}).ReplayUnsafeReason(stmt, false); got != c.reason || strings.Join(calls, " ") != c.calls {
-			t.Errorf("%s: %q, calls %v; want %q, calls %s", c.sql, got, calls, c.reason, c.calls)
+		if strings.Join(calls, " ") != c.calls {
+			t.Errorf("%s: calls %v, want %s", c.sql, calls, c.calls)
 		}
 	}
 }

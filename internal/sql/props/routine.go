@@ -77,7 +77,7 @@ func (e Env) callsWriter(s Statement) bool {
 // isRepeatableCall returns Properties.RepeatableCall. effects are those of the statement.
 func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 	call, ok := s.Tree.(*parse.CallStmt)
-	if !ok || e.ReplayUnsafeReason(call, false) != "" {
+	if !ok {
 		return false
 	}
 	if effects != nil {
@@ -98,68 +98,9 @@ func (e Env) isRepeatableCall(s Statement, effects *Effects) bool {
 			return false
 		}
 	}
-	if !e.hasRepeatableBody(db, procedure, map[*catalog.Routine]bool{}) {
-		return false
-	}
 	// The tables that it writes can add generated keys, defaults and triggers.
 	f := newVolatilityFinder(db, e.Mode)
 	summary := f.summarize(tokensOf(procedure.Body, procedure.SQLMode, e.Mode))
 	f.addNested(summary.writes, "")
 	return summary.source == "" && len(f.causes) == 0
-}
-
-// hasRepeatableBody reports whether a routine, and those that it calls, depend only on their
-// arguments, the session, the clock and rows that they lock.
-func (e Env) hasRepeatableBody(db *catalog.Database, r *catalog.Routine, seen map[*catalog.Routine]bool) bool {
-	if r == nil || seen[r] {
-		return true
-	}
-	seen[r] = true
-	// A LIMIT or a cursor depends on the order of rows, and a handler on errors such as a timeout.
-	// The others end the transaction, or may.
-	unsafeWords := []string{
-		"LIMIT", "CURSOR", "HANDLER", "COMMIT", "ROLLBACK", "TRANSACTION", "CREATE", "ALTER", "DROP", "RENAME",
-		"TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "FLUSH", "GRANT", "REVOKE",
-	}
-	code := tokensOf(r.Body, r.SQLMode, e.Mode)
-	for i, x := range code {
-		varies := Function(x.Word).Is(Nondeterministic | ConnectionID | ClientUser | Account)
-		if varies || slices.Contains(unsafeWords, x.Word) || e.namesOtherDatabase(db, code, i) {
-			return false
-		}
-		if x.Word == "SELECT" && usesUnlockedRows(code, i) {
-			return false
-		}
-		if !e.hasRepeatableBody(db, db.Function(x.Name), seen) || !e.hasRepeatableBody(db, db.Procedure(x.Name), seen) {
-			return false
-		}
-	}
-	return r.Body != ""
-}
-
-// usesUnlockedRows reports whether the SELECT at token i may pass rows to the code that other
-// transactions can change before a replay.
-func usesUnlockedRows(code parse.Cursor, i int) bool {
-	// The query ends with its statement, or with the parenthesis around it.
-	end := i
-	for depth := 0; end < len(code) && code[end].Word != ";" && depth >= 0; end++ {
-		switch code[end].Word {
-		case "(":
-			depth++
-		case ")":
-			depth--
-		}
-	}
-	query := code[i:end]
-	if !query.Has("FROM") || query.Has("UPDATE", "SHARE") { // FOR UPDATE, FOR SHARE or IN SHARE MODE
-		return false
-	}
-	// A write locks the rows of its queries. Its verb comes after the last word of control flow.
-	start := i
-	for start > 0 && !code[start-1:].Is(";", "BEGIN", "THEN", "ELSE", "DO", "LOOP", "REPEAT") {
-		start--
-	}
-	inWrite := isWrite(code[start])
-	goesToClient := start == i && !query.Has("INTO")
-	return !inWrite && !goesToClient
 }

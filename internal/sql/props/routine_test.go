@@ -1,7 +1,6 @@
 package props
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -47,46 +46,6 @@ func TestAuditTables(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%s: %q, want %q", trigger, got, want)
-		}
-	}
-}
-
-func TestRepeatableBody(t *testing.T) {
-	for body, want := range map[string]bool{
-		"UPDATE t SET a = NOW() WHERE t.id = x":                                     true,
-		"BEGIN SELECT a INTO v FROM t FOR UPDATE; UPDATE t SET a = v; END":          true,
-		"BEGIN UPDATE t SET a = (SELECT n FROM log); SELECT a FROM t; END":          true,
-		"BEGIN SELECT a INTO v FROM t; UPDATE t SET a = v; END":                     false,
-		"BEGIN IF (SELECT a FROM t) THEN UPDATE t SET a = 1; END IF; END":           false,
-		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO 0; DELETE FROM t; END ": false,
-		"UPDATE t SET a = UUID()":                                                   false,
-		"DELETE FROM t LIMIT 1":                                                     false,
-		"DELETE FROM other.t":                                                       false,
-		"BEGIN DELETE FROM t; COMMIT; END":                                          false,
-		"":                                                                          false,
-	} {
-		r := &catalog.Routine{Name: "p", Kind: catalog.Procedure, Body: body}
-		if got := (Env{}).hasRepeatableBody(codeDatabase("", r), r, map[*catalog.Routine]bool{}); got != want {
-			t.Errorf("%s: %t", body, got)
-		}
-	}
-}
-
-func TestGivesKeys(t *testing.T) {
-	table := codeDatabase("").Table("log")
-	for sql, want := range map[string]bool{
-		"INSERT INTO log VALUES (10, 0), ('20', NULL)": true,
-		"INSERT INTO log SET id = CAST(5 AS SIGNED)":   true,
-		"INSERT INTO log (n) VALUES (5)":               false,
-		"INSERT INTO log VALUES (1, 1), (NULL, 1)":     false,
-		"INSERT INTO log (n, id) VALUES (1, '0')":      false,
-		"INSERT INTO log VALUES (DEFAULT, 1)":          false,
-		"INSERT INTO log VALUES ()":                    false,
-
-		"INSERT INTO log VALUES (1, 1)" + strings.Repeat(", (2, 2)", 40_000): true,
-	} {
-		if got := GivesKeys(table, []byte(sql), parse.Mode{}); got != want {
-			t.Errorf("%.60s: %t", sql, got)
 		}
 	}
 }

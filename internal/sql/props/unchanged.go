@@ -35,7 +35,7 @@ func (e Env) unchangedIf(s Statement, uses Uses) Evidence {
 		return NoRowAffected
 	}
 	// IGNORE skips a row after its BEFORE trigger has run, and keeps the trigger's writes.
-	if ignoresErrors(s.Tree) {
+	if IgnoresErrors(s.Tree) {
 		return NoEvidence
 	}
 	switch s.Tree.(type) {

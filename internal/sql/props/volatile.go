@@ -138,7 +138,7 @@ func (e Env) volatility(s Statement, readsServerFilled bool) Volatility {
 		// The statement could copy a volatile value to a column that the triggers log. With IGNORE,
 		// such a value in a unique key could decide whether they add a row.
 		mayCopy := len(columns) > 0 && readsServerFilled
-		isSimple := len(s.Tables) == 1 && !mayCopy && !ignoresErrors(s.Tree)
+		isSimple := len(s.Tables) == 1 && !mayCopy && !IgnoresErrors(s.Tree)
 		if isSimple && len(f.written) > 1 {
 			v.Logged = f.logged(database, t, w.events)
 		}
@@ -186,8 +186,8 @@ func returningOf(n parse.Node) []parse.SelectItem {
 	return nil
 }
 
-// ignoresErrors reports whether a write has IGNORE, which also applies inside its triggers.
-func ignoresErrors(stmt parse.Statement) bool {
+// IgnoresErrors reports whether a write has IGNORE, which also applies inside its triggers.
+func IgnoresErrors(stmt parse.Statement) bool {
 	isIgnore := func(o parse.SelectOption) bool { return o.Name == "IGNORE" }
 	switch x := stmt.(type) {
 	case *parse.InsertStmt:
@@ -484,10 +484,20 @@ func assignedColumns(body parse.Cursor) (columns []string) {
 
 // TriggerAssigns reports whether a BEFORE UPDATE trigger of t may assign the column.
 func (e Env) TriggerAssigns(t *catalog.Table, column string) bool {
+	return e.TriggerAssignsOn("UPDATE", t, column)
+}
+
+// TriggerAssignsOn is TriggerAssigns for the event INSERT or UPDATE.
+func (e Env) TriggerAssignsOn(event string, t *catalog.Table, column string) bool {
 	return slices.ContainsFunc(t.Triggers, func(trigger catalog.Trigger) bool {
-		if trigger.Timing != "BEFORE" || trigger.Event != "UPDATE" {
+		if trigger.Timing != "BEFORE" || trigger.Event != event {
 			return false
 		}
 		return indexFold(assignedColumns(tokensOf(trigger.Body, trigger.SQLMode, e.Mode)), column) >= 0
 	})
+}
+
+// HasVolatileDefault reports whether a column of t has a default such as (UUID()).
+func (e Env) HasVolatileDefault(t *catalog.Table) bool {
+	return newVolatilityFinder(nil, e.Mode).hasVolatileDefault(t, tableWrite{usesDefault: allColumns})
 }

@@ -1,0 +1,302 @@
+package keyed
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// Stored code is on the list if each of its statements is. The parser has no tree for control flow,
+// so this file divides a body into conditions and simple statements, and parses those that use
+// tables.
+
+// body is a trigger or routine that is being read.
+type body struct {
+	name     string
+	database *catalog.Database
+	// table and rows are those of a trigger. rows may be nil.
+	table *catalog.Table
+	rows  *selection
+	// variables has the parameters and local variables, by their names in lower case. The value is
+	// true if one may have got a volatile value.
+	variables map[string]bool
+	// arguments has the results of render for the parameters that the body does not assign.
+	arguments map[string]string
+	// tracksVolatile is true in the triggers of a write, whose volatile values props.Volatility
+	// follows.
+	tracksVolatile bool
+	// isPure is true in a function. It may use no table, because a server can call it for any rows.
+	isPure bool
+	// callsVolatile is true once the code has called a volatile function.
+	callsVolatile bool
+}
+
+// isVariable reports whether a name belongs to the code, which may be nil, and not to a table.
+func (b *body) isVariable(ref *parse.ColumnRef) bool {
+	if b == nil {
+		return false
+	}
+	if qualifier := ref.Table.Name.Name; qualifier != "" {
+		return b.table != nil && isRowName(qualifier)
+	}
+	_, isDeclared := b.variables[strings.ToLower(ref.Name.Name)]
+	return isDeclared
+}
+
+// maxBodies limits the work for code that calls itself, or that is nested very deeply.
+const maxBodies = 64
+
+// followTriggers reads the triggers that fire for some rows, which may be nil.
+func (s *scope) followTriggers(t Target, events []string, rows *selection) {
+	for _, version := range t.Table.Versions() {
+		for _, trigger := range version.Triggers {
+			if !slices.Contains(events, trigger.Event) {
+				continue
+			}
+			b := &body{
+				name: "trigger " + trigger.Name, database: t.Database, table: t.Table,
+				tracksVolatile: s.code == nil || s.code.tracksVolatile,
+			}
+			if rows != nil {
+				b.rows = new(*rows)
+				b.rows.only = cmp.Or(rows.only, map[string]Version{"INSERT": After, "DELETE": Before}[trigger.Event])
+			}
+			s.read(b, nil, trigger.Body, trigger.SQLMode)
+		}
+	}
+}
+
+// storedFunction reads a function, and reports whether its result may be volatile.
+func (s *scope) storedFunction(qualifier, name string) bool {
+	db := s.database(qualifier)
+	routine := db.Function(name)
+	if routine == nil {
+		s.reject("the function " + name)
+		return false
+	}
+	b := &body{name: "function " + routine.Name, database: db, isPure: true}
+	b.tracksVolatile = s.code != nil && s.code.tracksVolatile
+	s.read(b, routine.Params, routine.Body, routine.SQLMode)
+	return b.callsVolatile
+}
+
+func (s *scope) call(x *parse.CallStmt) {
+	db := s.database(x.Name.Schema.Name)
+	routine := db.Procedure(x.Name.Name.Name)
+	if routine == nil || len(routine.Params) != len(x.Args) {
+		s.reject("the procedure " + x.Name.Name.Name)
+		return
+	}
+	b := &body{name: "procedure " + routine.Name, database: db, arguments: map[string]string{}}
+	if s.code != nil {
+		b.table = s.code.table
+		b.rows = s.code.rows
+		b.tracksVolatile = s.code.tracksVolatile
+		b.isPure = s.code.isPure
+	}
+	for i, arg := range x.Args {
+		s.value(arg)
+		b.arguments[strings.ToLower(routine.Params[i].Name)] = s.render(arg)
+	}
+	s.read(b, routine.Params, routine.Body, routine.SQLMode)
+}
+
+// read reads the text of b.
+func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
+	mode := parse.Mode{MariaDB: s.mode.MariaDB, Version: s.mode.Version}.WithSQLMode(sqlMode)
+	inner := &scope{analysis: s.analysis, src: []byte(text), mode: mode, charset: "utf8mb4", code: b}
+	s.bodies++
+	if text == "" || s.bodies > maxBodies || !parse.Tokenizes(inner.src, mode) {
+		s.reject(b.name)
+		return
+	}
+	b.variables = map[string]bool{}
+	for _, param := range params {
+		b.variables[strings.ToLower(param.Name)] = false
+	}
+	for code := parse.Lexemes(inner.src, mode); !code.Empty() && s.Reason == ""; {
+		inner.step(&code)
+	}
+}
+
+// step consumes one keyword of control flow with its condition, or one simple statement.
+func (s *scope) step(code *parse.Cursor) {
+	switch {
+	case code.At(1).Word == ":": // a label
+		code.Take(2)
+	case code.Is(";", "BEGIN", "ELSE"):
+		code.Next()
+	case code.Is("LOOP", "REPEAT"):
+		clear(s.code.arguments) // a later statement can assign them for the next pass
+		code.Next()
+	case code.Accept("WHILE"):
+		clear(s.code.arguments)
+		s.condition(code.Until("DO"))
+		code.Next()
+	case code.Is("IF", "ELSEIF", "WHEN"):
+		code.Next()
+		s.condition(code.Until("THEN"))
+		code.Next()
+	case code.Accept("CASE"):
+		s.condition(code.Until("WHEN"))
+	case code.Is("END", "UNTIL", "LEAVE", "ITERATE"):
+		s.condition(code.Until(";"))
+	default:
+		s.statement(code.Until(";"))
+	}
+}
+
+func (s *scope) condition(tokens parse.Cursor) {
+	if s.expression(tokens) {
+		s.reject("a decision by a random value")
+	}
+}
+
+func (s *scope) statement(tokens parse.Cursor) {
+	switch {
+	case tokens.Is("DECLARE") && tokens.Has("HANDLER", "CURSOR"):
+		s.reject("a handler or cursor")
+	case tokens.Accept("DECLARE"):
+		s.assign(tokens.Items(), s.expression(tokens))
+	case tokens.Starts("SET", "STATEMENT"):
+		s.reject("SET STATEMENT")
+	case tokens.Accept("SET"):
+		for _, item := range tokens.Items() {
+			s.assign([]parse.Cursor{item}, s.expression(item))
+		}
+	case tokens.Is("SIGNAL", "RETURN", "DO"):
+		s.expression(tokens)
+	case tokens.Is("SELECT") && tokens.Has("INTO"):
+		query := tokens.Until("INTO")
+		tokens.Next()
+		if tokens.Is("OUTFILE", "DUMPFILE") {
+			s.reject("a file")
+		}
+		targets := tokens.Until("FROM", "FOR", "LOCK")
+		s.query(query.Text(s.src)+" "+tokens.Text(s.src), query.Has("FROM") || tokens.Has("FROM"))
+		s.assign(targets.Items(), s.calls(slices.Concat(query, tokens)))
+	case tokens.Is("SELECT"): // its rows go to the client
+		s.calls(tokens)
+	case tokens.Is("CALL"):
+		if inner, call := parseAs[*parse.CallStmt](s, tokens.Text(s.src)); inner != nil {
+			inner.call(call)
+			clear(s.code.arguments) // they may have been passed as OUT parameters
+		}
+	case tokens.Is("INSERT", "REPLACE", "UPDATE", "DELETE") && !s.code.isPure:
+		// Only new rows may get volatile values.
+		if !tokens.Is("INSERT") || tokens.Has("DUPLICATE", "IGNORE") {
+			s.condition(tokens)
+		}
+		if inner, write := parseAs[parse.Statement](s, tokens.Text(s.src)); inner != nil {
+			inner.write(write)
+		}
+	default:
+		s.reject(cmp.Or(tokens.At(0).Word, "a statement"))
+	}
+}
+
+// assign records that the variable at the start of each item gets a value.
+func (s *scope) assign(items []parse.Cursor, isVolatile bool) {
+	for _, item := range items {
+		name := variableAt(item, 0)
+		s.code.variables[name] = s.code.variables[name] || isVolatile
+		delete(s.code.arguments, name)
+	}
+}
+
+// variableAt returns the name of the variable, or the column of NEW, that starts at token i.
+func variableAt(tokens parse.Cursor, i int) string {
+	x := tokens.At(i)
+	switch {
+	case x.Variable != "":
+		return "@" + strings.ToLower(x.Variable)
+	case tokens.At(i+1).Word == ".":
+		return strings.ToLower(x.Name + "." + tokens.At(i+2).Name)
+	}
+	return strings.ToLower(x.Name)
+}
+
+// parseAs parses one statement of the code, and returns its scope. That is nil if it is rejected.
+func parseAs[T parse.Statement](s *scope, text string) (_ *scope, stmt T) {
+	inner := *s
+	inner.src = []byte(text)
+	tree, err := parse.Parse(inner.src, s.mode)
+	stmt, ok := tree.(T)
+	if err != nil || !ok {
+		s.reject("a statement of unknown form")
+		return nil, stmt
+	}
+	return &inner, stmt
+}
+
+// expression is calls, but also reads the subqueries.
+func (s *scope) expression(tokens parse.Cursor) (isVolatile bool) {
+	for i := range tokens {
+		if tokens[i:].Is("SELECT", "TABLE") && tokens.At(i-1).Word != "." {
+			rest := tokens[i:]
+			query := rest.Until(")")
+			s.query(query.Text(s.src), query.Has("FROM", "TABLE"))
+		}
+	}
+	return s.calls(tokens)
+}
+
+// calls reads the functions and variables among some tokens, and reports whether any is volatile.
+func (s *scope) calls(tokens parse.Cursor) (isVolatile bool) {
+	for i, x := range tokens {
+		isCall := x.Name != "" && tokens.At(i+1).Word == "("
+		followsDot := tokens.At(i-1).Word == "."
+		isTable := tokens.At(i-1).Word == "INTO" || followsDot && tokens.At(i-3).Word == "INTO"
+		var found bool
+		switch {
+		case isTable:
+		case strings.HasPrefix(x.Word, "@@"):
+			if name := strings.TrimPrefix(strings.ToLower(string(x.Text(s.src))), "@@"); !isRestoredSetting("", name) {
+				s.reject("a system variable")
+			}
+		case isCall && followsDot:
+			found = s.storedFunction(tokens.At(i-2).Name, x.Name)
+		case isCall && s.code.database.Function(x.Name) != nil:
+			found = s.storedFunction("", x.Name)
+		case isCall, props.Function(x.Word).Is(props.Account):
+			found = s.builtin(x.Word, props.Function(x.Word))
+		case tokens[i:].Starts("VALUE", "FOR"):
+			found = s.builtin("NEXT VALUE FOR", props.Sequence)
+		case !followsDot:
+			name := variableAt(tokens, i)
+			found = name != "" && s.code.variables[name]
+		}
+		isVolatile = isVolatile || found
+	}
+	s.code.callsVolatile = s.code.callsVolatile || isVolatile
+	return isVolatile
+}
+
+// query reads a SELECT whose result the code uses. It must lock its rows, and select them by key.
+func (s *scope) query(text string, mayHaveTables bool) {
+	if !mayHaveTables {
+		return
+	}
+	inner, x := parseAs[*parse.SelectStmt](s, text)
+	if inner == nil {
+		return
+	}
+	for _, item := range x.Items {
+		inner.value(item.Expr)
+	}
+	inner.value(x.Having)
+	switch {
+	case len(x.From) == 0:
+		inner.value(x.Where)
+	case s.code.isPure:
+		s.reject("a query")
+	case x.Lock == nil || parse.Lexemes(x.Lock.Text(inner.src), s.mode).Has("SKIP"):
+		s.reject("a query without FOR UPDATE")
+	default:
+		inner.change(&change{event: "SELECT", from: x.From, where: x.Where, order: x.OrderBy, hasLimit: x.Limit != nil})
+	}
+}

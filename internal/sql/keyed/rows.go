@@ -1,0 +1,187 @@
+package keyed
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// Version selects the values of a row that an open transaction has written.
+type Version uint8
+
+// The versions.
+const (
+	Before Version = iota + 1 // the committed values
+	After                     // the transaction's own
+)
+
+// Source is a query that lacks its innermost condition. The conditions of equal Sources can share
+// one query.
+type Source struct {
+	Target
+	Version Version
+	// MayBeUnlocked is true if the query can also return rows that the transaction has not locked.
+	// Other transactions may change those without harm.
+	MayBeUnlocked bool
+
+	from, end string
+}
+
+// Rows names the rows of a Source that satisfy any of the conditions.
+type Rows struct {
+	Source
+	Conditions []string
+}
+
+// Query returns a query for the stored values of the rows that satisfy any of the conditions. It
+// needs exact.StoreSettings, and no default database.
+func (s *Source) Query(conditions []string) string {
+	var items []string
+	for i := range s.Table.Columns {
+		c := &s.Table.Columns[i]
+		name := value.Ident(c.Name)
+		switch {
+		case c.Generated != "":
+		case strings.HasSuffix(c.Base, "blob"), strings.HasSuffix(c.Base, "text"), c.Kind == value.KindJSON:
+			items = append(items, "SHA2("+name+", 224)")
+		case c.Kind == value.KindFloat: // its text is rounded
+			items = append(items, name+" + 0e0")
+		default:
+			items = append(items, name)
+		}
+	}
+	return "SELECT " + strings.Join(items, ", ") + " FROM " + s.from + strings.Join(conditions, " OR ") + s.end
+}
+
+// selection is a set of rows. A nil selection is unknown.
+type selection struct {
+	Target
+	from, end     string
+	conditions    []string
+	mayBeUnlocked bool
+	// isPartial is true if it lacks some new rows.
+	isPartial bool
+	// only is the one version in which the rows can be found, or 0.
+	only Version
+}
+
+func (t Target) sql() string { return value.Ident(t.Database.DBName) + "." + value.Ident(t.Table.Name) }
+
+func selectionOf(t Target, conditions []string) *selection {
+	// A scan would also find the uncommitted row of an INSERT that waits for one of these keys.
+	var names []string
+	for _, index := range t.Table.Indexes {
+		if index.Unique && !index.Invisible {
+			names = append(names, value.Ident(index.Name))
+		}
+	}
+	from := t.sql()
+	if len(names) > 0 {
+		from += " FORCE INDEX (" + strings.Join(names, ", ") + ")"
+	}
+	return &selection{Target: t, from: from + " WHERE ", conditions: conditions}
+}
+
+// follow returns the rows of t whose columns equal some expressions on the rows of s.
+func (s *selection) follow(t Target, columns, expressions []string) *selection {
+	if s == nil || s.isPartial {
+		return nil
+	}
+	from := fmt.Sprintf("%s WHERE (%s) IN (SELECT %s FROM %s",
+		t.sql(), strings.Join(columns, ", "), strings.Join(expressions, ", "), s.from)
+	return &selection{
+		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions), mayBeUnlocked: true, only: s.only,
+	}
+}
+
+// rowsOf returns the rows with some keys, or nil if their values are unknown.
+func (s *scope) rowsOf(t Target, keys []key) *selection {
+	inTrigger := s.code != nil && s.code.table != nil
+	if !s.hasRun() || inTrigger && len(keys) > 1 {
+		return nil
+	}
+	conditions := make([]string, len(keys))
+	for n, k := range keys {
+		var columns, values, terms []string
+		for i, column := range k.columns {
+			v := s.keyValue(column, k.values[i])
+			if v == "" {
+				return nil
+			}
+			columns = append(columns, value.Ident(column.Name))
+			values = append(values, v)
+			terms = append(terms, columns[i]+" = "+v)
+		}
+		if inTrigger {
+			return s.code.rows.follow(t, columns, values)
+		}
+		conditions[n] = strings.Join(terms, " AND ")
+	}
+	rows := selectionOf(t, conditions)
+	rows.mayBeUnlocked = s.code != nil // the code may not have reached the statement
+	return rows
+}
+
+// maxChecks limits the queries that compare the rows of one write.
+const maxChecks = 64
+
+// check has a replay compare one version of some rows, unless they are unknown.
+func (a *analysis) check(rows *selection, version Version) {
+	if rows == nil {
+		return
+	}
+	if len(a.Rows) == maxChecks {
+		a.Unchecked = true
+		return
+	}
+	source := Source{
+		Target: rows.Target, Version: cmp.Or(rows.only, version), MayBeUnlocked: rows.mayBeUnlocked,
+		from: rows.from, end: rows.end,
+	}
+	a.Rows = append(a.Rows, Rows{source, rows.conditions})
+}
+
+// maxCascadeDepth is the depth at which InnoDB fails a cascade.
+const maxCascadeDepth = 15
+
+// followCascades checks the children that a server changes if it deletes some rows, or assigns
+// their columns. The lock on a parent keeps other transactions from giving it further children.
+func (a *analysis) followCascades(parent Target, deletes bool, assigned []string, rows *selection, depth int) {
+	if !a.hasRun() || depth == maxCascadeDepth {
+		return
+	}
+	for _, child := range parent.Database.Children(parent.Table.Name) {
+		rule := child.Key.OnDelete
+		if !deletes {
+			rule = child.Key.OnUpdate
+		}
+		isAssigned := func(name string) bool { return indexFold(assigned, name) >= 0 }
+		isAffected := deletes || slices.ContainsFunc(child.Key.ParentColumns, isAssigned)
+		changesChildren := rule == "CASCADE" || strings.HasPrefix(rule, "SET ")
+		if !isAffected || !changesChildren {
+			continue
+		}
+		t := Target{parent.Database, parent.Database.Table(child.Table)}
+		children := rows.follow(t, quoted(child.Key.Columns), quoted(child.Key.ParentColumns))
+		if children == nil || a.Unchecked {
+			a.Unchecked = true
+			return
+		}
+		a.check(children, Before)
+		// The queries for a tree of unknown depth would cost more than the write.
+		if t.Table == parent.Table && deletes && rule == "CASCADE" {
+			a.Unchecked = true
+		}
+		a.followCascades(t, deletes && rule == "CASCADE", child.Key.Columns, children, depth+1)
+	}
+}
+
+func quoted(names []string) (list []string) {
+	for _, name := range names {
+		list = append(list, value.Ident(name))
+	}
+	return list
+}
