@@ -11,15 +11,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 )
 
-// splitFlags holds the read/write splitting flags of "user set".
+// splitFlags holds the flags of "user set" that say how the user reads.
 type splitFlags struct {
-	mode   string
-	maxLag time.Duration
+	mode      string
+	atomicity string
+	maxLag    time.Duration
 }
 
 func (f *splitFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.mode, "read-splitting", replicaread.Off.String(),
 		"send reads to replicas: off, eventual or read-your-writes")
+	cmd.Flags().StringVar(&f.atomicity, "read-atomicity", "",
+		"which reads see whole transactions: off, statement, transaction, or \"\" for the database's setting")
 	cmd.Flags().DurationVar(&f.maxLag, "max-replica-lag", replicaread.DefaultMaxLag,
 		"send no split reads to a replica that lags by more than this")
 }
@@ -31,6 +34,7 @@ func (f *splitFlags) apply(cmd *cobra.Command, req *controlv1.SetUserRequest) er
 		return usagef("%v", err)
 	}
 	req.ReadSplitting = flagIfSet(cmd, "read-splitting", mode.String())
+	req.ReadAtomicity = flagIfSet(cmd, "read-atomicity", f.atomicity)
 	req.MaxReplicaLagSeconds = flagIfSet(cmd, "max-replica-lag", uint32(f.maxLag.Seconds()))
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/replicaread"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/bus"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -84,6 +85,7 @@ func (s userService) SetUser(
 			e.Find(name).Grants = users.BasicGrants(name.User, nil, false)
 		}
 		a := e.Find(name)
+		a.ReadAtomicity = cmp.Or(m.ReadAtomicity, a.ReadAtomicity)
 		a.ReadSplitting = cmp.Or(m.ReadSplitting, a.ReadSplitting)
 		a.MaxReplicaLagSeconds = cmp.Or(m.MaxReplicaLagSeconds, a.MaxReplicaLagSeconds)
 		return setGrants(a, m)
@@ -135,6 +137,9 @@ func checkSplitting(m *controlv1.SetUserRequest) error {
 	if _, err := replicaread.ParseMode(m.GetReadSplitting()); m.ReadSplitting != nil && err != nil {
 		return err
 	}
+	if err := vschema.ReadAtomicity(m.GetReadAtomicity()).Check(); err != nil {
+		return err
+	}
 	if m.MaxReplicaLagSeconds == nil {
 		return nil
 	}
@@ -179,6 +184,7 @@ func userInfo(a *users.Account) *controlv1.UserInfo {
 		Keyspaces: keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.Grants.Statements(a.Name),
 		Require: new(cmp.Or(a.Require, "NONE")), Locked: &a.Locked, MaxConnections: &a.MaxConnections,
 		ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
+		ReadAtomicity: a.ReadAtomicity,
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
@@ -14,6 +15,9 @@ import (
 // Config is the gateway's startup configuration. Flags, environment variables and configuration
 // files map to its fields.
 type Config struct {
+	// CommitHooks lets a test that runs a gateway in its own process inject faults. It is usually nil.
+	CommitHooks *txn.Hooks
+
 	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health
 	// checks.
 	Listen, HTTP string

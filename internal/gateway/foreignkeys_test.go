@@ -425,7 +425,7 @@ func (b *fixture) foreignKeyCosts(t *testing.T) {
 	})
 	lookups := 0
 	for _, s := range got.Statements(tally.Foreground) {
-		if strings.Contains(s.SQL, "FORCE INDEX") {
+		if strings.Contains(s.SQL, "`p` FORCE INDEX") {
 			lookups++
 		}
 	}

@@ -410,7 +410,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		return err
 	}
 	reg, plans := clients.New(), plancache.New()
-	committer := txn.NewCommitter(g.log, commitHooks())
+	committer := txn.NewCommitter(g.log, *cmp.Or(g.cfg.CommitHooks, new(commitHooks())))
 	committer.Clock = g.clock
 	g.shared = &session.Shared{
 		KeepsEngines: g.cfg.KeepEngines,

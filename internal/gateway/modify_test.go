@@ -350,9 +350,12 @@ func (b *fixture) largeModify(t *testing.T) {
 		{"UPDATE customer a JOIN customer b ON a.id = b.id + 1 SET a.name = b.id WHERE b.id >= 1000", "affected 4999 "},
 		{"UPDATE customer SET id = id + 10000 WHERE id >= 5000", "affected 1000 "},
 		{"DELETE FROM customer ORDER BY id DESC LIMIT 5000", "affected 5000 "},
-		{"UPDATE rate SET v = RAND()", "error 1104"},
-		// The keys of a sharded table go to a file instead.
+		// These keys do not fit in memory, and go to a file.
+		{"UPDATE rate SET v = v + 1 WHERE id >= 1000", "affected 22500 "},
 		{"INSERT INTO customer (id) SELECT id FROM rate WHERE id >= 1000", "affected 22500 "},
+		// The join returns each row twice.
+		{"UPDATE customer c JOIN rate r ON r.id IN (1000, 1001) SET c.name = CONCAT_WS('', c.name, 'x') " +
+			"WHERE c.id >= 1000", "affected 22500 "},
 		{"DELETE FROM customer WHERE id >= 1000 ORDER BY id DESC LIMIT 22500", "affected 22500 "},
 		{"DELETE FROM rate WHERE id >= 1000", "affected 22500 "},
 	} {

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -258,6 +259,10 @@ func (f Fence) findServers(ctx context.Context, changes []Change, databases []*t
 			s = cmp.Or(byPath[s.path()], s)
 			byPath[s.path()] = s
 			s.databases = append(s.databases, d)
+			s.changed = append(s.changed, footprint.Named(changes[i].Tables...)...)
+			if changes[i].AllTables {
+				s.changed = footprint.Everything()
+			}
 			if len(changes[i].IndexTables) > 0 {
 				s.indexed = append(s.indexed, changes[i].Tables...)
 			}

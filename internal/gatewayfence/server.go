@@ -15,13 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
 	processListSQL = "SELECT id, user, command, LEFT(info, 4096) FROM information_schema.processlist"
-	redoSQL        = "SELECT DISTINCT txn_id FROM " + flavor.Sidecar + ".redo WHERE seq = 0"
 )
 
 // process is a row of the process list.
@@ -89,6 +90,8 @@ type server struct {
 	databases []*topo.Database
 	// indexed names the tables that get a global index.
 	indexed []string
+	// changed has the tables of the changes.
+	changed footprint.Set
 	// err is why the server takes no further part.
 	err error
 
@@ -211,7 +214,7 @@ func (s *server) review(ctx context.Context, f Fence, killDelay time.Duration) e
 func (s *server) awaitRedoRecords(ctx context.Context) error {
 	var awaited map[string]bool
 	for round := 1; ; round++ {
-		_, rows, err := s.conn.QueryAll(ctx, redoSQL)
+		_, rows, err := s.conn.QueryAll(ctx, redo.SelectAwaited(s.changed))
 		if err != nil {
 			return fmt.Errorf("list the redo records: %w", err)
 		}

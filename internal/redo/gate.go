@@ -86,6 +86,31 @@ func SelectCoordinators() string {
 	return "SELECT txn_id, coordinator FROM " + redoTable + " WHERE seq = 0"
 }
 
+// SelectFootprints is like SelectCoordinators, but adds the footprint, and 1 if MarkFailing has run.
+func SelectFootprints() string {
+	return "SELECT txn_id, coordinator, footprint, " + isFailing + " FROM " + redoTable + " WHERE seq = 0"
+}
+
+// A transaction that writes one shard has no decision that a pause could block. If it relies on a
+// parent, or on the absence of children, on another shard, it waits for the pause's named lock
+// instead. A snapshot then cannot have it without the commit on which it relies.
+func pauseLock(shard string, key []byte) string { return TurnLock(key, "pause "+shard) }
+
+// TakePause returns a query that takes that lock, and yields 1 if it has.
+func TakePause(shard string, key []byte) string {
+	return "SELECT GET_LOCK('" + pauseLock(shard, key) + "', 1)"
+}
+
+// ReleasePause returns the statement that releases it.
+func ReleasePause(shard string, key []byte) string {
+	return ChangeLocks(nil, []string{pauseLock(shard, key)})
+}
+
+// SelectPause returns a query that has a row while it is taken.
+func SelectPause(shard string, key []byte) string {
+	return "SELECT 'pause' FROM DUAL WHERE IS_USED_LOCK('" + pauseLock(shard, key) + "')"
+}
+
 // SelectRecords returns a query that lists which of the transactions have a record. If wait is set,
 // it first waits for those that are locked. The list must not be empty.
 func SelectRecords(txnIDs []string, wait bool) string {

@@ -1,5 +1,9 @@
 package redo
 
+import (
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
+)
+
 // Mark is a suffix of a transaction's ID. It lets other transactions find the records that matter
 // to a remote foreign key, or to a search for rows that move. See "Lost locks" in
 // docs/design/foreign-keys.md.
@@ -12,13 +16,13 @@ const (
 	MovesRows      Mark = ".moves"    // it has moved a row to another shard
 )
 
-// SelectMarked returns a query for the IDs of the records that have the mark.
-func SelectMarked(m Mark) string {
-	return "SELECT txn_id FROM " + redoTable + " WHERE seq = 0 AND txn_id LIKE " + hex("%"+string(m)+"%")
+// SelectMarked is SelectAwaited for the records that have the mark.
+func SelectMarked(m Mark, tables footprint.Set) string {
+	return SelectAwaited(tables) + " AND txn_id LIKE " + hex("%"+string(m)+"%")
 }
 
 // SelectUnheld is like SelectMarked, but omits the records of hold steps that are waiting or
 // orphaned. Those have all their row locks.
-func SelectUnheld(m Mark) string {
-	return SelectMarked(m) + " AND IS_USED_LOCK(" + stateLock(waitingLock, "txn_id") + ") IS NULL"
+func SelectUnheld(m Mark, tables footprint.Set) string {
+	return SelectMarked(m, tables) + " AND IS_USED_LOCK(" + stateLock(waitingLock, "txn_id") + ") IS NULL"
 }

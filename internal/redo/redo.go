@@ -32,6 +32,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 )
 
 // Kind says what a replay does with a Statement.
@@ -123,6 +125,8 @@ type Record struct {
 	Branches int
 	// Account is the server account that has run the statements, or "" if it is not a user's.
 	Account string
+	// Footprint is the encoded footprint.Footprint of the whole transaction.
+	Footprint string
 	// Key is the signing key (see the function Key). If it is nil, the record is unsigned.
 	Key []byte
 }
@@ -163,9 +167,9 @@ func RecordValues(r *Record) []byte {
 	if r.Key != nil {
 		settings = r.sign(settings, packed)
 	}
-	b := fmt.Appendf(make([]byte, 0, 2*(len(packed)+len(settings))+256), "(%s, 0, %d, %s, %s, %d, %d, %s, %s, x'",
+	b := fmt.Appendf(make([]byte, 0, 2*(len(packed)+len(settings))+256), "(%s, 0, %d, %s, %s, %d, %d, %s, %s, %s, x'",
 		hex(r.TxnID), r.Term, hex(r.Participant), hex(r.Coordinator), r.ConnID, r.CoordConnID, hex(r.Database),
-		hex(settings))
+		hex(settings), hex(r.Footprint))
 	return append(enchex.AppendEncode(b, packed), "')"...)
 }
 
@@ -206,7 +210,8 @@ func AppendRecord(insert, values []byte) []byte {
 	separator := ", "
 	if len(insert) == 0 {
 		separator = "INSERT INTO " + redoTable +
-			" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement) VALUES "
+			" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, footprint, " +
+			"statement) VALUES "
 	}
 	return append(append(slices.Grow(insert, len(separator)+len(values)), separator...), values...)
 }
@@ -373,17 +378,34 @@ func Unpack(b []byte) ([]Statement, error) {
 	return statements, err
 }
 
-// lostLocksID names the row of the decision table which says that other transactions could write
-// while a record had no locks. Like any abort, the row is deleted when it is an hour old.
-func lostLocksID(txnID string) string { return fmt.Sprintf("lost-%x", sha256.Sum224([]byte(txnID))) }
+// failingPrefix starts the ID of a row of the decision table which says that a record cannot be
+// replayed. The rest is the SHA-224 of the record's ID. Like any abort, the row is deleted when it
+// is an hour old, and the next attempt then inserts it again.
+const failingPrefix = "failing-"
 
-// MarkLostLocks returns the statement that stores that fact for the shard's later primaries.
-func MarkLostLocks(txnID string) string {
-	return InsertDecision(lostLocksID(txnID), Abort, nil) + " ON DUPLICATE KEY UPDATE state = state"
+func failingID(txnID string) string {
+	return fmt.Sprintf("%s%x", failingPrefix, sha256.Sum224([]byte(txnID)))
 }
 
-// SelectLostLocks returns a query that has a row if MarkLostLocks has run.
-func SelectLostLocks(txnID string) string { return SelectDecision(lostLocksID(txnID)) }
+// MarkFailing returns the statement that tells gateways and later primaries that a record waits for
+// an operator, and that its rows are not locked meanwhile.
+func MarkFailing(txnID string) string {
+	return InsertDecision(failingID(txnID), Abort, nil) + " ON DUPLICATE KEY UPDATE state = state"
+}
+
+// SelectFailing returns a query that has a row if MarkFailing has run.
+func SelectFailing(txnID string) string { return SelectDecision(failingID(txnID)) }
+
+// isFailing is the same as a condition on a row of the redo table.
+const isFailing = "EXISTS (SELECT 1 FROM " + decisionTable + " d WHERE d.txn_id = CAST(CONCAT('" + failingPrefix +
+	"', SHA2(" + Table + ".txn_id, 224)) AS BINARY))"
+
+// SelectAwaited returns a query for the IDs of the records for which work on some tables must wait.
+// It omits the failing records of other tables, which may stay for long.
+func SelectAwaited(tables footprint.Set) string {
+	return "SELECT txn_id FROM " + redoTable + " WHERE seq = 0 AND (" + tables.Condition("footprint") + " OR NOT " +
+		isFailing + ")"
+}
 
 func whereTxn(txnID string) string { return " WHERE txn_id = " + hex(txnID) }
 

@@ -30,7 +30,9 @@ func tables() []string {
 			" created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), coordinator varbinary(160) NOT NULL " +
 			"DEFAULT ''," +
 			" coord_conn_id bigint unsigned NOT NULL DEFAULT 0, db varbinary(256) NOT NULL DEFAULT '', PRIMARY KEY " +
-			"(txn_id, seq), KEY (created_at))",
+			"(txn_id, seq), KEY (created_at), footprint mediumblob)",
+		"CREATE TABLE _pelorus.receipt (server_id int unsigned, number bigint unsigned, footprint mediumblob, " +
+			"PRIMARY KEY (server_id, number))",
 		"CREATE TABLE _pelorus.decision (txn_id varbinary(64) NOT NULL PRIMARY KEY, state " +
 			"enum('commit','abort') NOT NULL," +
 			" participants longblob NOT NULL, created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), KEY " +

@@ -50,6 +50,9 @@ func (s Steps) Lock(txnID string) string {
 // Delete returns the call that does the work of DeleteRecord.
 func (s Steps) Delete(txnID string) string { return s.call("delete", txnID, "") }
 
+// Snapshot returns the call that makes an open REPEATABLE READ transaction take its snapshot.
+func (s Steps) Snapshot() string { return s.call("snapshot", "", "") }
+
 // Commit returns the call that inserts a commit decision, like InsertDecision, and commits.
 func (s Steps) Commit(txnID string, participants []string) string {
 	return s.call("commit", txnID, strings.Join(participants, ","))
@@ -92,11 +95,14 @@ func StepDefinition() string {
 	const record = " FROM " + redoTable + " WHERE txn_id = id AND seq = 0"
 	const decide = "INSERT INTO " + decisionTable + " (txn_id, state, participants) VALUES (id, 'commit', shards); "
 	return stepParameters + "steps: BEGIN DECLARE n int DEFAULT 1; " +
+		// This step changes and shows nothing, so it needs no proof.
+		"IF step = 'snapshot' THEN SELECT COUNT(*) INTO n FROM " + meta + " WHERE name = '' LIMIT 1; " +
+		"LEAVE steps; END IF; " +
 		"CALL " + ProofProcedure + "(step, id, shards, proof); " +
-		"CASE step WHEN 'hold' THEN DELETE" + record + "; IF ROW_COUNT() = 1 THEN " + holdBody() +
-		" ELSE SET n = 0; END IF; " +
+		"CASE step WHEN 'hold' THEN " + insertReceipt + "DELETE" + record + "; IF ROW_COUNT() = 1 THEN " +
+		holdBody() + " ELSE SET n = 0; END IF; " +
 		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; LEAVE steps; " +
-		"WHEN 'delete' THEN DELETE" + record + "; SET n = ROW_COUNT(); " +
+		"WHEN 'delete' THEN " + insertReceipt + "DELETE" + record + "; SET n = ROW_COUNT(); " +
 		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +
 		" LIMIT 1 FOR UPDATE /*!80001 NOWAIT */; " +
 		"END CASE; IF n <> 1 THEN " + signal(NoRecord, "the redo record does not exist") + " END IF; END"

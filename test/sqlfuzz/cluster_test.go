@@ -47,6 +47,8 @@ type fleet struct {
 	creds   credentials.Credentials
 	// explains makes generate count the operators of the queries' plans.
 	explains bool
+	// replays, unless it is nil, has every participant of a commit replayed.
+	replays *replayer
 }
 
 // take returns n servers with empty databases, and replaces those that have crashed.
@@ -107,6 +109,7 @@ type cluster struct {
 	unsharded server
 	shards    []server
 	addr      string
+	topo      *topo.Topo
 	// secondAddr is the address of a second gateway, and relay is between the gateways and the
 	// shards. Only concurrent scripts have them.
 	secondAddr string
@@ -149,7 +152,9 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	}
 	_, err := top.PutUser(t.Context(), userstest.Root(), 0)
 	must(t, err)
+	f.replays.attach(t, f.creds, c)
 	c.addr = f.startGateway(t, top)
+	c.topo = top
 	t.Cleanup(c.disconnect)
 	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
 	execute(t, c.want.conn, s.Schema...)
@@ -172,6 +177,7 @@ func (f *fleet) startGatewayWith(t *testing.T, top *topo.Topo, cfg gateway.Confi
 	cfg.Listen = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
 	cfg.HTTP = "127.0.0.1:0"
 	cfg.DrainTime = 0
+	cfg.CommitHooks = f.replays.hooks()
 	cfg.StallTimeout = 0
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	done := make(chan error, 1)

@@ -45,6 +45,8 @@ func TestSQL(t *testing.T) {
 			t.Run("planted-concurrent", f.plantedConcurrent)
 			t.Run("random-concurrent", f.randomConcurrent)
 			t.Run("overlapping-ddl", f.overlappingDDL)
+			t.Run("forced-replays", f.forcedReplays)
+			t.Run("atomic-reads", f.atomicReads)
 		})
 	}
 }

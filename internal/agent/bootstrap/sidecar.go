@@ -19,7 +19,7 @@ import (
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
-const SidecarVersion = 3
+const SidecarVersion = 4
 
 // Table is the desired definition of a sidecar table.
 type Table struct {
@@ -72,7 +72,7 @@ func SidecarTables() []Table {
 				{"conn_id", "bigint unsigned NOT NULL DEFAULT 0"}, {"created_at", created},
 				{"coordinator", "varbinary(160) NOT NULL DEFAULT ''"},
 				{"coord_conn_id", "bigint unsigned NOT NULL DEFAULT 0"},
-				{"db", "varbinary(256) NOT NULL DEFAULT ''"},
+				{"db", "varbinary(256) NOT NULL DEFAULT ''"}, {"footprint", "mediumblob"},
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
 		},
@@ -83,6 +83,13 @@ func SidecarTables() []Table {
 				{"participants", "longblob NOT NULL"}, {"created_at", created},
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
+		},
+		{ // what a participant leaves when it commits, for readers of several shards
+			Name: "receipt", Primary: []string{"server_id", "number"},
+			Columns: []Column{
+				{"server_id", "int unsigned NOT NULL"}, {"number", "bigint unsigned NOT NULL"},
+				{"footprint", "mediumblob"},
+			},
 		},
 		{ // counts of the rows that have moved to this shard; package redo defines the slots
 			Name: "arrival", Primary: []string{"slot"},

@@ -36,7 +36,7 @@ type checker struct {
 	// conn is nil until a check needs it, and settings is the statement that it has run last.
 	conn     *client.Conn
 	settings string
-	// isMarked is the result of redo.SelectLostLocks, once it has been needed.
+	// isMarked is the result of redo.SelectFailing, once it has been needed.
 	isMarked *bool
 }
 
@@ -58,7 +58,7 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 		}
 	}
 	if st.Kind == redo.Unchecked {
-		return k.refuse(ctx, fmt.Errorf("%w, or may: others could write its rows, which cannot all be compared", errDiffers))
+		return &replayError{fmt.Errorf("%w, or may: its rows were unlocked, and cannot all be compared", errDiffers)}
 	}
 	digest, err := k.digest(ctx, st)
 	if err != nil {
@@ -72,8 +72,8 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 		verb = "overwrite"
 	}
 	const shown = 1000
-	return k.refuse(ctx, rowdata.Errorf("%w: it would %s other values in the rows of %q",
-		errDiffers, verb, rowdata.Statement(string(st.SQL), shown)))
+	return &replayError{rowdata.Errorf("%w: it would %s other values in the rows of %q",
+		errDiffers, verb, rowdata.Statement(string(st.SQL), shown))}
 }
 
 func (k *checker) digest(ctx context.Context, st *redo.Statement) (_ uint64, err error) {
@@ -101,23 +101,13 @@ func (k *checker) rowsWereExposed(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	if k.isMarked == nil {
-		rows, err := k.queryAsLogin(ctx, redo.SelectLostLocks(k.header.txnID))
+		rows, err := k.queryAsLogin(ctx, redo.SelectFailing(k.header.txnID))
 		if err != nil {
 			return false, err
 		}
 		k.isMarked = new(len(rows) > 0)
 	}
 	return *k.isMarked, nil
-}
-
-// refuse returns the error of a failed check. A later primary must fail it too, although its own
-// replay precedes all its clients.
-func (k *checker) refuse(ctx context.Context, cause error) error {
-	if !k.opening && !k.isRestored {
-		_, err := k.queryAsLogin(ctx, redo.MarkLostLocks(k.header.txnID))
-		cause = errors.Join(cause, err)
-	}
-	return &replayError{cause}
 }
 
 // queryAsLogin runs a statement on the tables of the commit protocol.

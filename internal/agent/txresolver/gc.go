@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -45,6 +46,9 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, localTimeout)
 		defer cancel()
 		return query(ctx, c, sql)
+	}
+	if err := collectReceipts(local); err != nil {
+		r.cfg.Log.Info("receipts_kept", "error", err)
 	}
 	seconds := func(d time.Duration) int { return int(d / time.Second) }
 	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Timings.KeepCommit),
@@ -112,4 +116,16 @@ func (r *Resolver) resolvedOn(ctx context.Context, shard string, ids []string) (
 		return nil, fmt.Errorf("query shard %s: %w", shard, err)
 	}
 	return resolved, nil
+}
+
+// collectReceipts deletes the receipts that no reader needs.
+func collectReceipts(local func(sql string) ([][]string, error)) error {
+	const perPass, perStatement = 200_000, 1000
+	old, err := local(redo.SelectOldReceipts(perPass))
+	for batch := range slices.Chunk(old, perStatement) {
+		if _, err := local(redo.DeleteReceipts(batch)); err != nil {
+			return err
+		}
+	}
+	return err
 }

@@ -161,6 +161,12 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 		decision, err = j.replayOrDrop(ctx)
 		return err
 	})
+	if _, isPermanent := errors.AsType[*replayError](err); isPermanent && !j.opening {
+		ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+		defer cancel()
+		_, markErr := j.queryAsLogin(ctx, redo.MarkFailing(j.header.txnID))
+		err = errors.Join(err, markErr)
+	}
 	return decision, err
 }
 

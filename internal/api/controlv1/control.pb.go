@@ -4999,6 +4999,7 @@ type SetUserRequest struct {
 	// The next two fields are described in pelorus.topo.v1.User. Absent means unchanged.
 	ReadSplitting        *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	ReadAtomicity        *string `protobuf:"bytes,9,opt,name=read_atomicity,json=readAtomicity" json:"read_atomicity,omitempty"`
 	// host selects the account; absent means "%".
 	Host *string `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
 	// require is "NONE", "SSL" or "X509".
@@ -5085,6 +5086,13 @@ func (x *SetUserRequest) GetMaxReplicaLagSeconds() uint32 {
 		return *x.MaxReplicaLagSeconds
 	}
 	return 0
+}
+
+func (x *SetUserRequest) GetReadAtomicity() string {
+	if x != nil && x.ReadAtomicity != nil {
+		return *x.ReadAtomicity
+	}
+	return ""
 }
 
 func (x *SetUserRequest) GetHost() string {
@@ -5249,6 +5257,7 @@ type UserInfo struct {
 	ReadOnly             *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
 	ReadSplitting        *string                `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	MaxReplicaLagSeconds *uint32                `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	ReadAtomicity        *string                `protobuf:"bytes,9,opt,name=read_atomicity,json=readAtomicity" json:"read_atomicity,omitempty"`
 	Host                 *string                `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
 	Require              *string                `protobuf:"bytes,21,opt,name=require" json:"require,omitempty"`
 	Locked               *bool                  `protobuf:"varint,22,opt,name=locked" json:"locked,omitempty"`
@@ -5331,6 +5340,13 @@ func (x *UserInfo) GetMaxReplicaLagSeconds() uint32 {
 		return *x.MaxReplicaLagSeconds
 	}
 	return 0
+}
+
+func (x *UserInfo) GetReadAtomicity() string {
+	if x != nil && x.ReadAtomicity != nil {
+		return *x.ReadAtomicity
+	}
+	return ""
 }
 
 func (x *UserInfo) GetHost() string {
@@ -7466,14 +7482,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13DeleteTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteTabletResponse\"\xbe\x03\n" +
+	"\x14DeleteTabletResponse\"\xe5\x03\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12>\n" +
 	"\tkeyspaces\x18\x03 \x01(\v2 .pelorus.control.v1.KeyspaceListR\tkeyspaces\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
 	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12\x12\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12%\n" +
+	"\x0eread_atomicity\x18\t \x01(\tR\rreadAtomicity\x12\x12\n" +
 	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
 	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
 	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +
@@ -7487,14 +7504,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x0fSetUserResponse\x120\n" +
 	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x18\n" +
 	"\acreated\x18\x14 \x01(\bR\acreated\x12\x1a\n" +
-	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\x82\x03\n" +
+	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\xa9\x03\n" +
 	"\bUserInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x1c\n" +
 	"\tkeyspaces\x18\x03 \x03(\tR\tkeyspaces\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
 	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12\x12\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12%\n" +
+	"\x0eread_atomicity\x18\t \x01(\tR\rreadAtomicity\x12\x12\n" +
 	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
 	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
 	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +

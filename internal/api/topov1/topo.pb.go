@@ -2588,7 +2588,10 @@ type Account struct {
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,11,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
 	// grants_id is random. It changes with the grants that can apply to a database other than the
 	// first of a keyspace, and is absent until they do.
-	GrantsId      *uint64 `protobuf:"fixed64,12,opt,name=grants_id,json=grantsId" json:"grants_id,omitempty"`
+	GrantsId *uint64 `protobuf:"fixed64,12,opt,name=grants_id,json=grantsId" json:"grants_id,omitempty"`
+	// read_atomicity is "off", "statement" or "transaction". If it is absent or empty, the database's
+	// setting applies.
+	ReadAtomicity *string `protobuf:"bytes,13,opt,name=read_atomicity,json=readAtomicity" json:"read_atomicity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2691,6 +2694,13 @@ func (x *Account) GetGrantsId() uint64 {
 		return *x.GrantsId
 	}
 	return 0
+}
+
+func (x *Account) GetReadAtomicity() string {
+	if x != nil && x.ReadAtomicity != nil {
+		return *x.ReadAtomicity
+	}
+	return ""
 }
 
 // Password holds only the data needed to verify a password: either salted_hash or some of the
@@ -3254,7 +3264,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04json\x18\x01 \x01(\tR\x04json\"P\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\xea\x02\n" +
+	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\"\x91\x03\n" +
 	"\aAccount\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x06R\x02id\x125\n" +
@@ -3266,7 +3276,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x0eread_splitting\x18\n" +
 	" \x01(\tR\rreadSplitting\x125\n" +
 	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\x12\x1b\n" +
-	"\tgrants_id\x18\f \x01(\x06R\bgrantsId\"\x8a\x01\n" +
+	"\tgrants_id\x18\f \x01(\x06R\bgrantsId\x12%\n" +
+	"\x0eread_atomicity\x18\r \x01(\tR\rreadAtomicity\"\x8a\x01\n" +
 	"\bPassword\x12\x1f\n" +
 	"\vsalted_hash\x18\x01 \x01(\fR\n" +
 	"saltedHash\x12\x1f\n" +

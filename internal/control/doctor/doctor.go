@@ -141,6 +141,9 @@ func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided
 			d.Code != analysis.PrimaryAgentDead { // its server still takes writes
 			severity = Failure
 		}
+		if d.Code == analysis.ReplayFailing && d.Status != analysis.Unknown { // committed rows are missing
+			severity = Failure
+		}
 		action := fmt.Sprintf("%s starts automatically", d.Action)
 		if d.Action == analysis.NoRecovery {
 			action = d.Reason

@@ -32,6 +32,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/gateway/visibility"
 	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -70,6 +71,7 @@ type Config struct {
 	// ReloadCatalog returns when Targets has the current schema of a database.
 	ReloadCatalog func(ctx context.Context, database string) error
 
+	commits     visibility.Tracker
 	counters    autoinc.Counters
 	bindings    bindings
 	collations  sync.Map // see Statement.Collations
@@ -81,17 +83,18 @@ type Config struct {
 // except for Kill and Abandon. The session owns the exported fields and changes them between
 // statements.
 type Backend struct {
-	User         string // the name with which the client logged in
-	Route        route.Router
-	Class        pool.Class
-	Settings     *pool.Settings
-	Mode         parse.Mode
-	Tx           Txn
-	State        State
-	ReplicaReads ReplicaReads
-	Visits       Visits
-	Memory       budget.Account // the session's memory reservations
-	Fence        planfence.Session
+	User          string // the name with which the client logged in
+	Route         route.Router
+	Class         pool.Class
+	Settings      *pool.Settings
+	Mode          parse.Mode
+	Tx            Txn
+	State         State
+	ReplicaReads  ReplicaReads
+	ReadAtomicity ReadAtomicity
+	Visits        Visits
+	Memory        budget.Account // the session's memory reservations
+	Fence         planfence.Session
 
 	cfg          *Config
 	id           uint32

@@ -126,7 +126,7 @@ func (t *Txn) needsBegin() bool { return t.explicit || t.implicit > 0 }
 func (t *Txn) sendsBegin() bool {
 	// With autocommit off the server would begin it implicitly, but without the savepoints and the
 	// pending characteristics.
-	hasSetup := t.next.pending() || len(t.savepoints) > 0
+	hasSetup := t.next.pending() || len(t.savepoints) > 0 || t.begin.snapshot
 	return t.needsBegin() || !t.Autocommit && hasSetup
 }
 

@@ -190,7 +190,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	list := make([]txn.Participant, len(writers))
 	for i, p := range writers {
 		list[i] = txn.Participant{Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
-			Conn: p.Conn, BeforeDecision: b.Tx.countArrivalsSQL(p)}
+			Conn: p.Conn, Written: p.footprint, BeforeDecision: b.Tx.countArrivalsSQL(p)}
 		// The coordinator is never replayed.
 		if i > 0 {
 			if err := b.setRedo(&list[i], p); err != nil {
@@ -208,6 +208,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		}
 	}
 	broken, err := b.cfg.Committer.Commit(b.ctx, list, b.Tx.marks()...)
+	b.cfg.commits.NoteCommit()
 	// A connection can break even in a commit that succeeds.
 	for _, c := range broken {
 		for _, p := range slices.Clone(b.Tx.shardSessions) {

@@ -176,6 +176,9 @@ func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Pla
 	if pl == nil {
 		return nil
 	}
+	if err := b.checkSnapshotHas(p, pl); err != nil {
+		return err
+	}
 	// The lock makes the concurrent queries of one statement see each other's marks.
 	b.txMu.Lock()
 	checks := b.Tx.checksReplay()

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -38,6 +39,9 @@ func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	p.written.noteStatement(pl)
 	if pl == nil {
 		return
+	}
+	if pl.CallsWriter || pl.Class == plan.Other {
+		p.footprint = footprint.Everything()
 	}
 	// A procedure can lock any rows.
 	p.rowLocks = p.rowLocks || pl.Locks || pl.Class == plan.Other

@@ -29,6 +29,9 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	if err := b.Tx.admitCode(sh, p); err != nil {
 		return err
 	}
+	if err := b.admitToView(p); err != nil {
+		return err
+	}
 	if err := b.extendSnapshot(p); err != nil {
 		return err
 	}

@@ -131,15 +131,20 @@ func listRecords(ctx context.Context, server *pool.Pool, query string) (ids []st
 
 // awaitRemovedParents fails if a parent that the transaction has locked may be one that a committed
 // transaction has deleted before it lost its locks. The replay of that deletion waits for the
-// shared lock, so its record is still there.
+// shared lock, so its record is still there. It also waits for a pause of commits; see
+// redo.TakePause.
 func (b *Backend) awaitRemovedParents(ctx context.Context) error {
 	var group errgroup.Group
 	for _, p := range b.Tx.shardSessions {
-		if !p.lockedParents {
+		query := redo.SelectPause(p.name(), p.server.RecordKey())
+		switch {
+		case p.lockedParents:
+			query = redo.SelectUnheld(redo.RemovesParents, b.Tx.writtenRows()) + " UNION ALL " + query
+		case !p.wrote || !b.Tx.removedParents:
 			continue
 		}
 		group.Go(func() error {
-			if err := awaitRecords(ctx, p.server, redo.SelectUnheld(redo.RemovesParents)); err != nil {
+			if err := awaitRecords(ctx, p.server, query); err != nil {
 				return errcode.Wrap(errcode.TxnRolledBack, err, "its parent rows on "+p.name()+" cannot be confirmed")
 			}
 			return nil
@@ -152,7 +157,7 @@ func (b *Backend) awaitRemovedParents(ctx context.Context) error {
 // lock on its parent. A child that has lost its own lock is invisible until its replay.
 func (r *Statement) awaitAddedChildren(ctx context.Context, p *ShardSession) error {
 	// A hold step is not enough here: it could be killed while the search waits for its row.
-	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren))
+	err := awaitRecords(ctx, p.server, redo.SelectMarked(redo.AddsChildren, r.b.rowsReadBy(r.plan, nil)))
 	switch {
 	case err == nil:
 		return nil

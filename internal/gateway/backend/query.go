@@ -49,6 +49,9 @@ func (r *Statement) queryOn(ctx context.Context, to Target, q exec.Query) (exec.
 // start sends the query, and returns the function that receives its response.
 func (x *shardQuery) start() func() (exec.Rows, error) {
 	if x.err == nil {
+		x.err = x.r.reads.beforeQuery(x)
+	}
+	if x.err == nil {
 		x.err = x.send()
 	}
 	return x.receive
@@ -71,6 +74,7 @@ type shardQuery struct {
 	endpoint  *discovery.Endpoint
 	buffering route.BufferState
 	attempts  int
+	watchedAs string // see atomicRead.beforeQuery
 
 	// These are set for a query of a read view.
 	view      *readView
@@ -252,6 +256,9 @@ func (x *shardQuery) receive() (exec.Rows, error) {
 		rows, err := x.r.receive(x.ctx, x.conn, x.q, x.pending)
 		switch {
 		case err == nil:
+			if x.watchedAs != "" {
+				x.r.reads.afterResponse(x)
+			}
 			return x.result(&shardRows{Rows: rows, b: x.r.b, conn: x.conn, done: func(err error) error {
 				return x.finish(rows, err)
 			}}, nil)
@@ -352,8 +359,8 @@ func (x *shardQuery) recordSuccess(rows *client.Rows) {
 		b.RecordWrite(p, WriteRecord{
 			Plan: r.plan, SQL: ForReplay(x.shard, x.q.SQL, x.pending.labeled), Began: x.began, OK: ok,
 			Rows: uncounted, Empty: empty, Committed: b.Autocommits(p, nil), Lookup: x.q.Lookup != nil,
-			Temporary: x.q.Temporary,
-			Known:     keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
+			Temporary: x.q.Temporary, Keys: hashKeys(x.q.KeyspaceIDs),
+			Known: keyed.Statement{Target: x.q.Target, Locked: x.q.Locked, Searched: x.q.Searched},
 		})
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -48,6 +49,8 @@ type WriteRecord struct {
 	Lookup bool
 	// Temporary is exec.Query.Temporary. Other statements of Plan may write permanent tables.
 	Temporary bool
+	// Keys has the footprint.Hash of each keyspace ID that it has written, or is nil.
+	Keys []uint32
 	// Known has what the executor knows about its own statement.
 	Known keyed.Statement
 }
@@ -111,6 +114,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if b.Tx.Mode != txn.Atomic {
 		return
 	}
+	b.noteFootprint(p, &w)
 	// The server has stored and logged such a write when the statement ends, whatever becomes of
 	// the transaction. The shard remains a writer, and a writer's redo record needs a statement.
 	if w.Plan != nil && w.Plan.Nontransactional.Only && !w.Lookup {
@@ -287,6 +291,7 @@ func (p *ShardSession) markReplayUnsafe(reason string) {
 // such as CALL, left a transaction open.
 func (b *Backend) adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardSession {
 	p := &ShardSession{shard: sh, server: c.Pool(), Conn: c, wrote: true, unsafeReason: "a procedure"}
+	p.footprint = footprint.Everything()
 	b.noteDatabases(p, sh)
 	p.begun = true
 	b.beginWrite(p, sh, nil, false) // the first write of a shard needs no statement before it

@@ -22,7 +22,7 @@ const (
 	maxHeldBytes = 128 << 10
 )
 
-// runRestartable is runOperators. If the statement is all that its transaction has done, a deadlock
+// runRestartable is runAtomic. If the statement is all that its transaction has done, a deadlock
 // makes it start again, because one server would not have had that deadlock and the client has seen
 // nothing. See docs/design/locking.md.
 func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
@@ -32,7 +32,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 	}
 	if !r.canRestart(p) {
 		in.FollowsOthers = b.Tx.OnServers()
-		return r.runOperators(ctx, p, in, sink)
+		return r.runAtomic(ctx, p, in, sink)
 	}
 	defer b.waiter.SetRestartable(false)
 	next := b.Tx.next // the rollback of an autocommit statement consumes it
@@ -42,7 +42,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 		in.TriesNoWait = attempt == 0
 		held := &heldSink{sink: sink, release: func() { b.waiter.SetRestartable(false) }}
 		b.waiter.SetRestartable(true)
-		ok, err := r.runOperators(ctx, p, in, held)
+		ok, err := r.runAtomic(ctx, p, in, held)
 		// A killed read may be incomplete even though no server has failed.
 		if err == nil && p.Class == plan.Read {
 			err = b.deadlockError()
@@ -78,7 +78,7 @@ func (r *Statement) runRestartable(ctx context.Context, p *plan.Plan, in exec.In
 	}
 	// The last attempt takes its chances with the others, in the order of their ages.
 	b.waiter.SetRestartable(false)
-	return r.runOperators(ctx, p, in, sink)
+	return r.runAtomic(ctx, p, in, sink)
 }
 
 // canRestart reports whether p takes row locks, and a rollback would undo p and nothing else.
@@ -141,6 +141,8 @@ func (b *Backend) resumeAfterDeadlock() error {
 type heldSink struct {
 	sink    exec.Sink
 	release func() // called before sink gets anything
+	// verify, unless it is nil, can refuse a flush.
+	verify  func() error
 	flushed bool
 	// memory, unless it is nil, is charged for a result that exceeds maxHeldBytes.
 	memory *exec.Memory
@@ -206,6 +208,11 @@ func (h *heldSink) RawRow(raw []byte) error {
 func (h *heldSink) flush() (err error) {
 	if h.flushed {
 		return nil
+	}
+	if h.verify != nil {
+		if err := h.verify(); err != nil {
+			return err
+		}
 	}
 	h.flushed = true
 	h.release()

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -41,6 +42,12 @@ type snapshot struct {
 	topology  *discovery.Snapshot // as of began
 	keyspaces map[string]bool     // those that have joined
 	missing   map[string]error    // why one of their shards was left out, by KEYSPACE/SHARD
+	// isLate is true if the transaction may have written before its snapshot; see takeLateSnapshot.
+	isLate bool
+	// rows is set if the snapshot is for one statement, which reads only those.
+	rows footprint.Set
+	// failing has the transactions of which the snapshot lacks a part.
+	failing []txn.Unresolved
 
 	logPositions map[string]*binlogv1.Position // see SetLogPosition
 	isKept       bool                          // see KeepSnapshot
@@ -71,6 +78,21 @@ func (s *snapshot) check(sh *discovery.Shard, p *ShardSession) error {
 	// show later commits.
 	if p == nil || !p.mayBeInTxn() {
 		return errcode.New(errcode.NoSnapshot, "the transaction has no snapshot of shard "+shardName(sh))
+	}
+	return nil
+}
+
+// checkSnapshotHas returns an error if a statement on p may read rows of a transaction that is only
+// partly in the snapshot.
+func (b *Backend) checkSnapshotHas(p *ShardSession, pl *plan.Plan) error {
+	s := b.Tx.snapshot
+	if s == nil || s.rows != nil { // Pause.Check has compared those
+		return nil
+	}
+	for _, u := range s.failing {
+		if u.Shard == p.name() && u.Footprint.Touches(u.Shard, b.rowsReadBy(pl, b.RoutedKeys(pl))) {
+			return errcode.New(errcode.NoSnapshot, u.Error())
+		}
 	}
 	return nil
 }
@@ -179,14 +201,14 @@ func (b *Backend) mayUse(keyspace string) bool {
 func (b *Backend) addToSnapshot(wanted []string) error {
 	began := time.Now()
 	for n := 1; ; n++ {
-		a := b.newSnapshotAttempt(wanted)
+		a := b.newSnapshotAttempt(wanted, b.Tx.snapshot.keyspaces)
 		err := a.run(time.Since(began))
 		if err == nil {
 			a.accept()
 			return nil
 		}
 		again, repeatable := errors.AsType[*attemptError](err)
-		if !repeatable {
+		if !repeatable || a.hasFixedSnapshot {
 			return err
 		}
 		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(n)
@@ -209,10 +231,17 @@ type snapshotAttempt struct {
 	sessions []*ShardSession  // of their shards that are up
 	down     map[string]error // their other shards, by name
 	failed   map[string]error // the sessions that got no consistent snapshot, by name
+	failing  []txn.Unresolved
+	// taken has the keyspaces that are already part of the snapshot.
+	taken map[string]bool
+	// hasFixedSnapshot is true once a shard that cannot begin again has taken its snapshot.
+	hasFixedSnapshot bool
 }
 
-func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
-	a := &snapshotAttempt{b: b, snap: b.Route.Snapshot(), down: map[string]error{}, failed: map[string]error{}}
+func (b *Backend) newSnapshotAttempt(wanted []string, taken map[string]bool) *snapshotAttempt {
+	a := &snapshotAttempt{
+		b: b, snap: b.Route.Snapshot(), taken: taken, down: map[string]error{}, failed: map[string]error{},
+	}
 	pairs := b.cfg.Committer.Peers()
 	// A lookup row must be of the same moment as its owner, even if it is committed separately.
 	for _, databases := range a.snap.Links.LookupDatabases() {
@@ -232,7 +261,7 @@ func (b *Backend) newSnapshotAttempt(wanted []string) *snapshotAttempt {
 
 // canJoin reports whether a keyspace exists and is not yet part of the snapshot.
 func (a *snapshotAttempt) canJoin(keyspace string) bool {
-	return a.snap.Keyspaces[keyspace] != nil && !a.b.Tx.snapshot.keyspaces[keyspace]
+	return a.snap.Keyspaces[keyspace] != nil && !a.taken[keyspace]
 }
 
 // groupOf returns the sorted keyspaces that pairs connect with those in start, directly or not. It
@@ -285,6 +314,9 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 		if reason == nil {
 			continue
 		}
+		if p.hasWork() {
+			return errcode.Wrap(errcode.NoSnapshot, reason, "shard "+p.name()+" cannot take part")
+		}
 		// The connection may be to a former primary.
 		if !p.reserved() {
 			b.Drop(p)
@@ -293,8 +325,9 @@ func (a *snapshotAttempt) run(waited time.Duration) error {
 		if _, answered := errors.AsType[*wire.MySQLError](reason); answered && !isTransient(reason) {
 			return reason
 		}
-		// A stalled server has already been waited for.
-		if waited < timeout && b.Route.Healthy(p.shard) {
+		// A stalled server has already been waited for, and an operator takes longer.
+		unresolved, _ := errors.AsType[txn.Unresolved](reason)
+		if waited < timeout && !unresolved.IsFailing && b.Route.Healthy(p.shard) {
 			again = &attemptError{fmt.Errorf("%s: %v", p.name(), reason)}
 		}
 	}
@@ -318,10 +351,11 @@ func (a *snapshotAttempt) shardsOf(keyspaces []string) (shards []*discovery.Shar
 // or a transaction that a statement without tables has begun.
 func (a *snapshotAttempt) endEarlierTxns() error {
 	isEarlier := func(p *ShardSession) bool {
-		return p.mayBeInTxn() && slices.Contains(a.joined, p.shard.Keyspace.Name)
+		keepsWork := p.hasWork() && a.b.Tx.snapshot.isLate
+		return p.mayBeInTxn() && !keepsWork && slices.Contains(a.joined, p.shard.Keyspace.Name)
 	}
 	for _, p := range a.b.Tx.shardSessions {
-		if isEarlier(p) && (p.wrote || p.rowLocks) {
+		if isEarlier(p) && p.hasWork() {
 			return errcode.New(errcode.NoSnapshot, "the transaction has already used shard "+p.name()+" without it")
 		}
 	}
@@ -394,6 +428,36 @@ func (a *snapshotAttempt) needsPause() bool {
 
 // beginInPause calls begin while the group's cross-shard commits are paused.
 func (a *snapshotAttempt) beginInPause() error {
+	pause, resume, err := a.quiesce()
+	if err != nil {
+		return err
+	}
+	a.begin(pause)
+	if err := resume(); err != nil {
+		return &attemptError{err}
+	}
+	return nil
+}
+
+// pauseCommits is txn.Committer.Quiesce for the keyspaces of a plan.
+func (b *Backend) pauseCommits(p *plan.Plan) (_ txn.Pause, resume func() error, _ error) {
+	var wanted []string
+	for _, database := range p.Databases {
+		if ks := b.Route.Snapshot().KeyspaceOf(database); ks != nil {
+			wanted = append(wanted, ks.Name)
+		}
+	}
+	// Each failed attempt has found a further keyspace.
+	for attempt := 1; ; attempt++ {
+		pause, resume, err := b.newSnapshotAttempt(wanted, nil).quiesce()
+		if err == nil || attempt == minViewAttempts {
+			return pause, resume, err
+		}
+	}
+}
+
+// quiesce is txn.Committer.Quiesce for the group.
+func (a *snapshotAttempt) quiesce() (_ txn.Pause, resume func() error, _ error) {
 	b := a.b
 	// A shard that the transaction does not read can still coordinate a commit on those that it
 	// does.
@@ -404,20 +468,15 @@ func (a *snapshotAttempt) beginInPause() error {
 			primaries[shardName(sh)] = sh.Primary.Pool
 		}
 	}
-	var peerErr error
-	err := b.cfg.Committer.Quiesce(b.WaitContext(), paused, primaries, func(pause txn.Pause) {
-		peerErr = a.checkPeers(pause.Peers)
-		if peerErr == nil {
-			a.begin(pause)
-		}
-	})
-	if peerErr != nil {
-		return peerErr
-	}
+	pause, resume, err := b.cfg.Committer.Quiesce(b.WaitContext(), paused, primaries)
 	if err != nil {
-		return &attemptError{err}
+		return pause, nil, &attemptError{err}
 	}
-	return nil
+	if err := a.checkPeers(pause.Peers); err != nil {
+		_ = resume() // nothing depends on this pause
+		return pause, nil, err
+	}
+	return pause, resume, nil
 }
 
 // checkPeers returns an error if transactions span the group and a keyspace outside it.
@@ -426,7 +485,7 @@ func (a *snapshotAttempt) checkPeers(pairs [][2]string) (again error) {
 		inside, peer := pair[0], pair[1]
 		// The first such transaction came after the peer's snapshot, which would have found its
 		// marker. This snapshot would show the transaction, and that one does not.
-		if a.b.Tx.snapshot.keyspaces[peer] {
+		if a.taken[peer] {
 			return errcode.New(errcode.NoSnapshot,
 				"another transaction has written to keyspaces "+peer+" and "+inside+" since this one began")
 		}
@@ -443,11 +502,19 @@ func (a *snapshotAttempt) begin(pause txn.Pause) {
 	b := a.b
 	var requests []request
 	for _, p := range a.sessions {
-		if err := pause.Check(p.name(), p.server); err != nil && !p.isSource() {
+		if err := pause.Check(p.name(), p.server, b.Tx.snapshot.rows); err != nil && !p.isSource() {
 			a.failed[p.name()] = err
 			continue
 		}
+		a.failing = append(a.failing, pause.Failing(p.name())...)
 		statements := b.beginStatements(p)
+		if p.mayBeInTxn() {
+			if p.isSource() {
+				continue
+			}
+			statements = []string{txn.SnapshotStep(p.Conn)}
+			a.hasFixedSnapshot = true
+		}
 		last := len(statements) - 1
 		// One write sends them all, so the shards take their snapshots at nearly the same time.
 		for _, sql := range statements[:last] {
@@ -458,7 +525,9 @@ func (a *snapshotAttempt) begin(pause txn.Pause) {
 	for _, sent := range requests {
 		if _, err := sent.Wait(); err != nil {
 			a.failed[sent.to.name()] = err
-			b.Drop(sent.to)
+			if !sent.to.hasWork() {
+				b.Drop(sent.to)
+			}
 		} else {
 			b.markBegun(sent.to)
 		}
@@ -473,7 +542,8 @@ func (a *snapshotAttempt) accept() {
 	}
 	maps.Copy(s.missing, a.down)
 	maps.Copy(s.missing, a.failed)
+	s.failing = append(s.failing, a.failing...)
 	for _, p := range a.sessions {
-		p.unused = true
+		p.unused = !p.hasWork()
 	}
 }

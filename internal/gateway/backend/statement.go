@@ -65,6 +65,8 @@ type Statement struct {
 	now atomic.Int64
 	// view is set while ReadInSnapshot calls its read function.
 	view *readView
+	// reads is set while runAtomic watches the statement.
+	reads *atomicRead
 	// moves is set while runWatched runs a statement that can miss a row which moves.
 	moves *moveWatch
 	// CheckTables, unless it is nil, returns an error if an online schema change may have replaced

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -45,6 +46,7 @@ type ShardSession struct {
 	rewritten   []string
 	showsAudits bool
 	written     writtenTables
+	footprint   footprint.Set
 	// With a merged binlog, lastWrite is the stamp of the last write that was sent, and unstamped
 	// that of the last one whose rows have yet to get theirs. See beginWrite.
 	lastWrite, unstamped int64
@@ -82,6 +84,7 @@ func (p *ShardSession) clearTxn() {
 	p.wrote, p.rowLocks = false, false
 	p.hasEffects = false
 	p.written = writtenTables{}
+	p.footprint = nil
 	p.lastWrite = 0
 	p.unstamped = 0
 	p.checkedKeys = false

@@ -393,7 +393,9 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 	if ins.op.Ignore {
 		verb = "UPDATE IGNORE "
 	}
+	earlierWarnings := len(*ins.session.Diagnostics())
 	response, updated, err := ins.runNested(ctx, append([]byte(verb), clauses...))
+	ins.renumberSince(earlierWarnings, err, row)
 	if err != nil {
 		return err
 	}
@@ -448,6 +450,18 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 		return errcode.New(errcode.Unsupported, "RETURNING in this upsert with IGNORE", "select the row afterwards")
 	}
 	return ins.returnUpdated(ctx, existing, updated)
+}
+
+// renumberSince gives the error of a nested UPDATE, which may be nil, and its warnings the number of
+// the row for which it has run. earlier is the number of warnings before it.
+func (ins *inserter) renumberSince(earlier int, err error, row *insertRow) {
+	warnings := *ins.session.Diagnostics()
+	for i := earlier; i < len(warnings); i++ {
+		warnings[i].Text, _ = renumber(warnings[i].Text, []*insertRow{row})
+	}
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
+		server.Message, _ = renumber(server.Message, []*insertRow{row})
+	}
 }
 
 // warnIfViolated finds out whether an UPDATE IGNORE skipped its row because of a unique or foreign

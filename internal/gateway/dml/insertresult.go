@@ -89,6 +89,7 @@ func (ins *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, 
 		group.Go(func() error {
 			query := exec.Query{SQL: ins.insertSQL(ins.table, part.rows), Write: true, Serial: true, Role: role}
 			query.Searched = ins.env.Replayable && ins.op.Searches
+			query.KeyspaceIDs = ins.keyspaceIDs(part.rows)
 			result, err := ins.session.Query(ctx, part.shard, query)
 			mu.Lock()
 			defer mu.Unlock()
@@ -434,4 +435,16 @@ func (ins *inserter) respond(sink exec.Sink) (wire.OK, error) {
 			ins.records-ins.rejected, ins.duplicates, ins.warnings)
 	}
 	return ok, nil
+}
+
+// keyspaceIDs returns exec.Query.KeyspaceIDs for the statement that inserts some rows.
+func (ins *inserter) keyspaceIDs(rows []*insertRow) (ids [][]byte) {
+	// A duplicate can be a row with another sharding key.
+	if ins.op.Resolves() || ins.table.Primary() == nil {
+		return nil
+	}
+	for _, row := range rows {
+		ids = append(ids, row.keyspaceID)
+	}
+	return ids
 }

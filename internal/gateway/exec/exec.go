@@ -79,6 +79,8 @@ type Query struct {
 	Locked   []byte
 	Target   keyed.Target
 	Searched bool
+	// KeyspaceIDs, unless it is nil, has those of all rows that the write changes in its own table.
+	KeyspaceIDs [][]byte
 	// Role tells a merged binlog what to do with the rows of a write.
 	Role stamp.Role
 }
@@ -124,6 +126,8 @@ type Input struct {
 	FollowsOthers bool
 	// Rivals may be set if the transaction has no row locks yet.
 	Rivals *Rivals
+	// Watch is set if the statement must see each transaction wholly or not at all.
+	Watch ReadWatch
 }
 
 // Executor is the state of one plan execution.

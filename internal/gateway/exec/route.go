@@ -32,6 +32,10 @@ type Target struct {
 func (e *Executor) Targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]Target, error) {
 	earlierSearches := len(e.unconfirmed)
 	targets, err := e.unwatchedTargets(ctx, route, numericKeys)
+	takesSnapshots := len(targets) > 1 && !route.Lock && !route.Write
+	if err == nil && takesSnapshots && e.input.Watch != nil {
+		err = e.input.Watch.WillRead(targets, e.listedIDs(route))
+	}
 	needsWatch := route.Lock || route.Write || e.watchesReads
 	if err != nil || !needsWatch {
 		return targets, err

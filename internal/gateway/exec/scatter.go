@@ -78,6 +78,12 @@ func (e *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+	// The client gets no row until all shards have their snapshots, which their responses prove.
+	if e.input.Watch != nil && !c.lock {
+		for i := range c.sent {
+			_, _ = c.queries[i].await() // nextResult gets the error
+		}
+	}
 	c.cols = slices.Clone(c.current.Columns()) // they outlive the first shard's connection
 	return c, nil
 }

@@ -159,6 +159,7 @@ func (e *Executor) locate(
 	if access.LocksGaps && l.hasMissingValue() {
 		l.places = nil
 	}
+	e.watchSearch(l)
 	return l, err
 }
 

@@ -6,6 +6,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/sql/globalindex"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // Snapshotter is the part of a Session that gives several queries one snapshot of each shard. See
@@ -131,4 +133,75 @@ func needsSnapshot(op *plan.Gather) bool {
 	isRecursive := func(table *plan.GatherTable) bool { return table.Recursion != 0 }
 	repeatsShards := len(op.Tables) > 1 || slices.ContainsFunc(op.Tables, isRecursive)
 	return repeatsShards && slices.ContainsFunc(op.Tables, readsSnapshot)
+}
+
+// ReadWatch learns how a statement chooses the shards that it reads without locks.
+type ReadWatch interface {
+	// WillRead precedes the queries of a route. keyspaceIDs is nil unless they select rows only by
+	// those. After an error, the executor must end the statement.
+	WillRead(targets []Target, keyspaceIDs [][]byte) error
+	// Searched follows a search of a global index.
+	Searched(Search)
+}
+
+// Search is a search of a global index that has chosen a statement's shards.
+type Search struct {
+	// Rows is the size of a result that has a row for each value, or 0 if the size proves nothing.
+	Rows int
+	// HasMissedRow reports whether a row with one of the values may since have gone to a shard on
+	// which the statement has not looked for it.
+	HasMissedRow func(ctx context.Context) (bool, error)
+}
+
+// watchSearch passes a search without locks to Input.Watch.
+func (e *Executor) watchSearch(l *Located) {
+	// With no place at all, no row had the values when the entries were read.
+	if e.input.Watch == nil || l.access.Locks || l.places == nil || len(l.Shards()) == 0 {
+		return
+	}
+	search := Search{HasMissedRow: func(ctx context.Context) (bool, error) {
+		if !l.omitsShards() {
+			return false, nil
+		}
+		now, err := e.ReadEntries(ctx, l.search.Index, l.hashes, l.access.Read, false)
+		if err != nil {
+			return false, err
+		}
+		for i, hash := range l.hashes {
+			if slices.ContainsFunc(now.Shards(hash), func(at int) bool { return !slices.Contains(l.places[i], at) }) {
+				return true, nil
+			}
+		}
+		// The row of a unique value may also have left and come back.
+		isFirstRead := l.access.Remembered == nil
+		return l.search.Index.Unique && isFirstRead && !l.hasSameEntries(now), nil
+	}}
+	if l.search.Counted {
+		search.Rows = len(l.hashes)
+	}
+	e.input.Watch.Searched(search)
+}
+
+// listedIDs returns the keyspace IDs of a route that lists its sharding keys, or nil.
+func (e *Executor) listedIDs(route *plan.Route) (ids [][]byte) {
+	dest := &route.Dest
+	if dest.Kind != plan.DestIn || dest.Vindex.NeedsLookup() {
+		return nil
+	}
+	values := make([]vindex.Value, len(dest.Values))
+	for i := range dest.Values {
+		var err error
+		if values[i], err = dest.Values[i].Resolve(e.input.Src, e.input.Slots, e.input.Params); err != nil {
+			return nil
+		}
+		found, err := vindex.Compute(dest.Vindex, values[i:i+1])
+		if err != nil || found.Kind != vindex.DestID {
+			return nil
+		}
+		ids = append(ids, found.ID)
+	}
+	if !shardkey.Separable(values) {
+		return nil
+	}
+	return ids
 }

@@ -32,6 +32,7 @@ type Values struct {
 	TxnMode       string // transaction_mode
 	DDLStrategy   string
 	ReadSplitting string
+	ReadAtomicity string
 	MaxReplicaLag time.Duration
 	Warnings      int // count for all levels
 	Errors        int // count for level Error
@@ -531,6 +532,8 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return String(v.Completion), x.Scope != "GLOBAL"
 	case "read_splitting":
 		return String(v.ReadSplitting), true
+	case "read_atomicity":
+		return String(v.ReadAtomicity), true
 	case "max_replica_lag":
 		return w.unsigned(x, uint64(v.MaxReplicaLag.Seconds())), true
 	case "ddl_strategy":

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/hotkeys"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -97,6 +98,11 @@ func SystemSchema(name string) bool {
 // Router selects shards and servers for one session. All methods except Find and SetDatabases are
 // safe for concurrent use.
 type Router struct {
+	// LastKey is the footprint.Hash of the keyspace ID by which the last call of Find has routed
+	// LastPlan. That is nil if it has used none.
+	LastPlan *plan.Fast
+	LastKey  uint32
+
 	Targets     *discovery.Watcher
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
 	ReplicaSeed uint32        // spreads sessions over shards and replicas; should differ per session
@@ -165,6 +171,7 @@ var ErrAnyShard = errors.New("any shard can run the statement")
 func (r *Router) Find(
 	snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
 ) (*discovery.Shard, error) {
+	r.LastPlan = nil
 	if f.Database == "" {
 		return nil, ErrAnyShard
 	}
@@ -196,6 +203,8 @@ func (r *Router) Find(
 	}
 	switch {
 	case d.Kind == vindex.DestID:
+		r.LastPlan = f
+		r.LastKey = footprint.Hash(d.ID)
 		return shardForID(db, d.ID)
 	case d.Kind == vindex.DestNone && f.Strict:
 		return nil, ErrNotFast // the executor names the column in its error

@@ -22,6 +22,7 @@ func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.user.login.User, Host: s.user.host, Database: s.back.Route.Scope.Database, Version: s.shared.Version,
 		ConnectionID: s.id, AccountHost: s.user.account.Name.Host, SystemTable: s.systemTables(),
+		ReadAtomicity: string(s.back.Atomicity()),
 		ReadSplitting: s.back.ReplicaReads.Mode.String(), MaxReplicaLag: s.back.ReplicaReads.MaxLag,
 		LastInsertID: s.last.insertID, FoundRows: s.last.foundRows, RowCount: s.last.rowCount,
 		TxnMode:  s.back.Tx.Mode.String(),

@@ -337,6 +337,8 @@ func (s *Session) reset() {
 		mode := *cmp.Or(a.ReadSplitting, new(string))
 		maxLag := *cmp.Or(a.MaxReplicaLagSeconds, new(uint32))
 		s.back.ReplicaReads.Reset(replicaread.UserPolicy(mode, maxLag))
+		ofUser := vschema.ReadAtomicity(*cmp.Or(a.ReadAtomicity, new(string)))
+		s.back.ReadAtomicity = backend.ReadAtomicity{OfUser: ofUser}
 	}
 	s.clearPrepared()
 	s.temporary = nil

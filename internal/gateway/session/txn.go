@@ -76,6 +76,7 @@ func (s *Session) forwardInTxn(st *statement, req request) error {
 		s.back.RecordWrite(ss, backend.WriteRecord{
 			Plan: p, SQL: sql, Began: began, Rows: scan.HadResultSet, Empty: scan.Affected == 0 && scan.Rows == 0,
 			OK: wire.OK{InsertID: scan.InsertID, Affected: scan.Affected}, Failed: scan.IsErr,
+			Keys: s.back.RoutedKeys(p),
 		})
 	}
 	err = s.back.AfterStatement(ss, p, scan.Status, scan.IsErr, scan.Errno)

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -46,8 +48,8 @@ type gate struct {
 type roundQueue struct {
 	next    *round // guarded by gate.mu
 	running bool   // guarded by gate.mu
-	// stuck has a record that outlasted the previous round on a shard. Only rounds use it.
-	stuck map[string]string
+	// stuck has the records that outlasted the previous round on each shard. Only rounds use it.
+	stuck map[string][]Unresolved
 }
 
 type round struct {
@@ -69,44 +71,75 @@ type Pause struct {
 	// pause covers the transactions between them only if it includes both. It must not be modified.
 	Peers [][2]string
 
-	primaries Primaries
-	failures  map[string]error // by shard
+	primaries  Primaries
+	failures   map[string]error // by shard
+	unresolved map[string][]Unresolved
 }
 
-// Check returns nil if no cross-shard transaction is partly committed on the shard's server, and
-// the reason otherwise.
-func (p Pause) Check(shard string, server *pool.Pool) error {
+// Unresolved is a transaction that may be committed on other shards, but is not on Shard.
+type Unresolved struct {
+	ID, Shard string
+	Footprint footprint.Footprint
+	// IsFailing is true if it waits for an operator.
+	IsFailing bool
+}
+
+func (u Unresolved) Error() string {
+	return fmt.Sprintf("transaction %s is not resolved; see `pelorus transaction list %s`", u.ID, u.Shard)
+}
+
+// Failing returns the unresolved transactions of a shard for which it is useless to wait.
+func (p Pause) Failing(shard string) []Unresolved {
+	return slices.DeleteFunc(slices.Clone(p.unresolved[shard]), func(u Unresolved) bool { return !u.IsFailing })
+}
+
+// Check returns nil if no cross-shard transaction that has written some of the rows is partly
+// committed on the shard's server, and the reason otherwise. Nil rows stand for all, except those of
+// the Failing transactions.
+func (p Pause) Check(shard string, server *pool.Pool, rows footprint.Set) error {
 	if p.primaries != nil && p.primaries[shard] != server {
 		return errors.New("its primary has changed")
+	}
+	for _, u := range p.unresolved[shard] {
+		matters := !u.IsFailing
+		if rows != nil {
+			matters = u.Footprint.Touches(shard, rows)
+		}
+		if matters {
+			return u
+		}
 	}
 	return p.failures[shard]
 }
 
-// Quiesce calls begin while every transaction among the shards of the keyspaces is committed on all
-// of them or on none. The names must be sorted, and primaries must have all of their shards that
-// have a primary. Other keyspaces are not contacted.
+// Quiesce returns when every transaction among the shards of the keyspaces is committed on all of
+// them or on none. The names must be sorted, and primaries must have all of their shards that have a
+// primary. Other keyspaces are not contacted.
 //
-// begin must be quick. If Quiesce returns an error, the snapshots that it took are not consistent.
-func (c *Committer) Quiesce(ctx context.Context, keyspaces []string, primaries Primaries, begin func(Pause)) error {
+// The caller must take its snapshots quickly, and then call resume. If that returns an error, the
+// snapshots are not consistent.
+func (c *Committer) Quiesce(
+	ctx context.Context, keyspaces []string, primaries Primaries,
+) (_ Pause, resume func() error, _ error) {
 	if c.hooks.has(NoGate) {
-		begin(Pause{})
-		return nil
+		return Pause{}, func() error { return nil }, nil
 	}
 	r := c.gate.join(strings.Join(keyspaces, "/"), primaries, c.Clock)
 	select {
 	case <-r.paused:
 	case <-ctx.Done():
 		c.gate.leave(r)
-		return context.Cause(ctx)
+		return Pause{}, nil, context.Cause(ctx)
 	}
 	c.peers.note(r.pause.Peers)
-	begin(r.pause)
-	if !c.gate.leave(r) {
-		return ErrGateLost
-	}
-	// Only the unlock shows whether the servers held their locks the whole time.
-	<-r.resumed
-	return r.err
+	return r.pause, func() error {
+		if !c.gate.leave(r) {
+			return ErrGateLost
+		}
+		// Only the unlock shows whether the servers held their locks the whole time.
+		<-r.resumed
+		return r.err
+	}, nil
 }
 
 func (g *gate) join(key string, primaries Primaries, ids *clock.Clock) *round {
@@ -206,11 +239,12 @@ func (g *gate) serve(q *roundQueue, r *round, refusal error) time.Duration {
 	}
 	forEachGated(shards, func(s *gatedShard, ctx context.Context) error { return s.drain(ctx, decided, gated) })
 	r.pause = Pause{Peers: slices.Collect(maps.Keys(peers)), primaries: r.primaries, failures: map[string]error{}}
-	q.stuck = map[string]string{}
+	q.stuck = map[string][]Unresolved{}
+	r.pause.unresolved = q.stuck
 	for _, s := range shards {
 		r.pause.failures[s.name] = s.err
 		s.err = nil // it must still be unlocked
-		if s.stuck != "" {
+		if len(s.stuck) > 0 {
 			q.stuck[s.name] = s.stuck
 		}
 	}
@@ -244,7 +278,7 @@ type gatedShard struct {
 	locked  bool            // it has been blocking decisions
 	decided map[string]bool // its commit decisions
 	peers   []string        // the keyspaces that its markers name
-	stuck   string          // a record that does not finish
+	stuck   []Unresolved    // the records that do not finish
 	err     error
 }
 
@@ -266,23 +300,17 @@ func (s *gatedShard) connect(ctx context.Context) (err error) {
 	if s.conn, err = s.server.GetOverflow(ctx); err != nil {
 		return err
 	}
-	// This comes before autocommit is turned off. It would give drain a snapshot that is too old.
-	if s.stuck != "" {
-		_, rows, err := s.conn.QueryAll(ctx, redo.SelectRecords([]string{s.stuck}, false))
-		if err != nil {
-			return err
-		}
-		if len(rows) == 0 {
-			s.stuck = ""
-		}
-	}
 	_, err = s.conn.Exec(ctx, redo.GateSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	return err
 }
 
 // lock blocks the decisions on the shard. It reads no snapshot, so that drain can.
 func (s *gatedShard) lock(ctx context.Context) error {
-	_, rows, err := s.conn.QueryAll(ctx, redo.LockDecisions(idPrefix(s.clock.Now()+time.Minute.Microseconds())))
+	_, rows, err := s.conn.QueryAll(ctx, redo.TakePause(s.name, s.server.RecordKey()))
+	if err != nil || rows[0][0].String() != "1" {
+		return cmp.Or(err, errNoTurn)
+	}
+	_, rows, err = s.conn.QueryAll(ctx, redo.LockDecisions(idPrefix(s.clock.Now()+time.Minute.Microseconds())))
 	if err != nil {
 		return fmt.Errorf("wait for the commits in progress: %w", err)
 	}
@@ -300,31 +328,37 @@ func (s *gatedShard) lock(ctx context.Context) error {
 
 // drain waits for the transactions on the shard that are or may be decided.
 func (s *gatedShard) drain(ctx context.Context, decided, gated map[string]bool) error {
-	if s.stuck == "" {
-		_, rows, err := s.conn.QueryAll(ctx, redo.SelectCoordinators())
-		var ids []string
-		for _, row := range rows {
-			// A transaction that a locked coordinator has not decided cannot commit during the
-			// round.
-			if id := row[0].String(); decided[id] || !gated[row[1].String()] {
-				ids = append(ids, id)
-			}
-		}
-		if err != nil || len(ids) == 0 {
-			return err
-		}
-		if _, rows, err = s.conn.QueryAll(ctx, redo.SelectRecords(ids, true)); err == nil && len(rows) == 0 {
-			return nil
-		}
-		if err != nil && !errno.Is(err, errno.LockWaitTimeout) {
-			_ = s.conn.Close() // a deadlock has released the locks, so unlock must fail
-		}
-		s.stuck = ids[0]
-		if len(rows) > 0 {
-			s.stuck = rows[0][0].String()
+	_, rows, err := s.conn.QueryAll(ctx, redo.SelectFootprints())
+	if err != nil {
+		return err
+	}
+	var stuck, awaited []Unresolved
+	var ids []string
+	for _, row := range rows {
+		u := Unresolved{row[0].String(), s.name, footprint.Parse(row[2].String()), row[3].String() == "1"}
+		wasStuck := slices.ContainsFunc(s.stuck, func(old Unresolved) bool { return old.ID == u.ID })
+		switch {
+		// A transaction that a locked coordinator has not decided cannot commit during the round.
+		case gated[row[1].String()] && !decided[u.ID]:
+		case u.IsFailing || wasStuck:
+			stuck = append(stuck, u)
+		default:
+			awaited = append(awaited, u)
+			ids = append(ids, u.ID)
 		}
 	}
-	return fmt.Errorf("transaction %s is not resolved; see `pelorus transaction list %s`", s.stuck, s.name)
+	s.stuck = stuck
+	if len(ids) == 0 {
+		return nil
+	}
+	_, rows, err = s.conn.QueryAll(ctx, redo.SelectRecords(ids, true))
+	if err != nil || len(rows) > 0 {
+		s.stuck = append(stuck, awaited...)
+	}
+	if err != nil && !errno.Is(err, errno.LockWaitTimeout) {
+		_ = s.conn.Close() // a deadlock has released the locks, so unlock must fail
+	}
+	return nil
 }
 
 // unlock returns nil only if the locks were held until now.
@@ -333,6 +367,7 @@ func (s *gatedShard) unlock(ctx context.Context) error {
 		return nil
 	}
 	defer s.conn.Release()
+	s.conn.Prepend(redo.ReleasePause(s.name, s.server.RecordKey()))
 	_, err := s.conn.Exec(ctx, redo.ResetSettings(s.conn.Has(flavor.SnapshotIsolation)))
 	if err != nil {
 		_ = s.conn.Close() // it may have a transaction

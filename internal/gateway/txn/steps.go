@@ -27,3 +27,6 @@ func deleteRecord(ctx context.Context, c *pool.Conn, id string) (wire.OK, error)
 	ok.Affected = 1
 	return ok, err
 }
+
+// SnapshotStep returns redo.Steps.Snapshot for a connection.
+func SnapshotStep(c *pool.Conn) string { return steps(c).Snapshot() }

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 )
 
 // Mode is the session's transaction_mode.
@@ -54,6 +55,8 @@ type Participant struct {
 	// Reserve then becomes redo.Manifest.Reserve.
 	Stream  io.Reader
 	Reserve []redo.Statement
+	// Written has the rows that it may have changed. Nil means any.
+	Written footprint.Set
 	// BeforeDecision is a statement for the gateway's own account, or "". It is committed on the
 	// shard's server when all redo records exist, and before any shard commits.
 	BeforeDecision string
@@ -112,6 +115,9 @@ func (h Hooks) has(f Fault) bool { return h.Active != nil && h.Active(f) }
 func Steps() []string {
 	return []string{"begin", "saved", "prepared", "decided", "committed"}
 }
+
+// StepLost follows the step "decided" only if a participant has failed to commit.
+const StepLost = "lost"
 
 // Committer runs atomic commits. Safe for concurrent use.
 type Committer struct {
@@ -224,6 +230,7 @@ func (c *Committer) Commit(
 	if len(failed) > 0 && !c.hooks.has(NoWait) {
 		// The decision is made, and the wait for recovery has its own limit.
 		timeout.Stop()
+		c.failpoint(StepLost)
 		if err := awaitApplied(ctx, id, failed); err != nil {
 			return broken, fmt.Errorf("%w: %s on %w", ErrNotApplied, id, err)
 		}
@@ -255,12 +262,13 @@ func idPrefix(at int64) string { return fmt.Sprintf("%012x-", at) }
 // then deletes the record inside the participant's transaction. This proves that the transaction is
 // still open, and locks the record so that recovery cannot replay it before it ends.
 func (c *Committer) prepare(ctx context.Context, id string, parts []Participant) error {
+	written := footprintOf(parts)
 	return forEachParticipant(parts[1:], func(p *Participant) error {
 		r := redo.Record{
 			TxnID: id, Participant: p.name(), Coordinator: parts[0].name(), Term: p.Term,
 			ConnID: uint64(p.Conn.ConnectionID()), CoordConnID: uint64(parts[0].Conn.ConnectionID()),
 			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Manifest: p.manifest,
-			Key: p.Conn.Pool().RecordKey(),
+			Key: p.Conn.Pool().RecordKey(), Footprint: written,
 		}
 		if id := p.Conn.Identity(); id != nil {
 			r.Account = id.Account
@@ -288,6 +296,24 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 		}
 		return nil
 	})
+}
+
+// footprintOf returns redo.Record.Footprint.
+func footprintOf(parts []Participant) string {
+	// Each record has the rows of all shards, so with many shards it names only their tables.
+	const maxShardsWithKeys = 8
+	f := footprint.Footprint{}
+	for i := range parts {
+		switch p := &parts[i]; {
+		case p.Written == nil:
+			f[p.name()] = footprint.Everything()
+		case len(parts) > maxShardsWithKeys:
+			f[p.name()] = p.Written.Tables()
+		default:
+			f[p.name()] = p.Written
+		}
+	}
+	return f.String()
 }
 
 // runBeforeDecision runs each Participant.BeforeDecision.

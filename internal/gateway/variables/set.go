@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Set runs a SET statement. It validates new settings by applying them to a server connection, and
@@ -128,6 +129,12 @@ func (v *Variables) assign(ch *pendingSet, name, value string, unscoped bool) er
 		return v.addCharacteristic(ch, name, value, unscoped)
 	case "read_splitting":
 		return v.addSplitMode(ch, value)
+	case "read_atomicity":
+		atomicity := vschema.ReadAtomicity(strings.ToLower(strings.Trim(value, `'"`)))
+		if atomicity.Check() != nil {
+			return errcode.New(errcode.BadVariableValue, name, value+" (off, statement or transaction)")
+		}
+		ch.after = append(ch.after, func() error { v.back.ReadAtomicity.OfSession = atomicity; return nil })
 	case "max_replica_lag":
 		return v.addMaxLag(ch, value)
 	case "ddl_strategy":

@@ -9,6 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/prose"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
@@ -17,9 +19,12 @@ const commitPollInterval = 5 * time.Millisecond
 
 // WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a
 // server. If their gateway has crashed, the agents complete them from the redo records. It checks
-// at least once and fails after timeout.
-func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout time.Duration) error {
-	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo WHERE seq = 0"
+// at least once and fails after timeout. A record that cannot be replayed counts only if it may have
+// written one of the tables.
+func WaitForCrossShardCommits(
+	ctx context.Context, conn *client.Conn, tables footprint.Set, timeout time.Duration,
+) error {
+	list := redo.SelectAwaited(tables)
 	_, rows, err := conn.QueryAll(ctx, list)
 	if err != nil || len(rows) == 0 {
 		return err

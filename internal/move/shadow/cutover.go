@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/ddl"
 	"github.com/pelorusdb/pelorus/internal/sql/schemadiff"
@@ -238,7 +239,8 @@ func (c *Cutover) Block(ctx context.Context) error {
 			return err
 		}
 	}
-	return applier.WaitForCrossShardCommits(ctx, c.Conn, crossShardTimeout) // replays bypass the block
+	// Replays bypass the block.
+	return applier.WaitForCrossShardCommits(ctx, c.Conn, footprint.Named(c.GetTable()), crossShardTimeout)
 }
 
 // checkAlone fails if a parent or a child of the table is being cut over too. Both cutovers would

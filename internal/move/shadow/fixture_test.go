@@ -41,7 +41,8 @@ func forServers(t *testing.T, fn func(t *testing.T, s *servers.Server)) {
 			must(t, f.dial("root").ExecAll(t.Context(), "CREATE DATABASE _pelorus",
 				"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE USER app@'127.0.0.1'", "GRANT SELECT, INSERT, UPDATE, DELETE ON *.* TO app@'127.0.0.1'",
-				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0)",
+				"CREATE TABLE _pelorus.redo (txn_id int PRIMARY KEY, seq int DEFAULT 0, footprint blob)",
+				"CREATE TABLE _pelorus.decision (txn_id varbinary(64) PRIMARY KEY)",
 				"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024))"))
 			if flavor == servers.MySQL { // as on a managed server; MariaDB logs the text by default
 				must(t, f.dial("root").ExecAll(t.Context(), "SET GLOBAL binlog_rows_query_log_events = ON"))

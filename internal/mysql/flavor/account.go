@@ -74,6 +74,7 @@ func (f *Flavor) Grants(a Account, database string) []string {
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`decision`" + to,
 			"GRANT SELECT, INSERT, UPDATE ON " + sidecar + ".`arrival`" + to,
+			"GRANT SELECT, DELETE ON " + sidecar + ".`receipt`" + to,
 			"GRANT PROCESS ON *.*" + to,
 		}
 		return out

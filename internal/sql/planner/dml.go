@@ -223,7 +223,10 @@ func (t *dmlTarget) changedKeys(keys []plan.UniqueKey) []plan.UniqueKey {
 // tracks reports whether the gateway must see the old and new values of t's rows.
 func (d *dmlPlanner) tracks(t *dmlTarget) bool {
 	work := d.keyWork(t)
-	return !work.Empty() || d.tracksPlacement(t)
+	// An UPDATE that stands for an upsert must report the row's new ID.
+	counter := t.Def.AutoIncrement()
+	changesID := d.b.env.Replayable && d.b.env.Unindexed && counter != nil && t.changes(counter.Name)
+	return !work.Empty() || d.tracksPlacement(t) || changesID
 }
 
 // tracksPlacement is tracks for vindexes, unique keys and global indexes alone.

@@ -130,7 +130,7 @@ func (p *problem) document(a assignment, tables []int) *vschema.Document {
 	doc := &vschema.Document{
 		Sharded: true, Vindexes: map[string]vschema.VindexDoc{}, Tables: map[string]vschema.TableDoc{},
 		ShardLocal: p.current.ShardLocal, ShardLocalRoutines: p.current.ShardLocalRoutines,
-		OwnNamedLocks: p.current.OwnNamedLocks,
+		OwnNamedLocks: p.current.OwnNamedLocks, ReadAtomicity: p.current.ReadAtomicity,
 	}
 	for _, i := range tables {
 		name := p.tables[i].def.Name

@@ -90,6 +90,10 @@ func (b *builder) addDatabase(name string, src *source) *Database {
 		db.RequireExplicitRouting = doc.RequireExplicitRouting
 		db.ForeignKeyMode = doc.ForeignKeyMode
 		db.OwnNamedLocks = doc.OwnNamedLocks
+		db.ReadAtomicity = doc.ReadAtomicity
+		if err := doc.ReadAtomicity.Check(); err != nil {
+			db.broken = b.problem(db, "read_atomicity", err)
+		}
 		if mustBeSpread && !db.Sharded {
 			db.broken = b.problem(db, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
 				strings.Join(in.Shards, ", ")))

@@ -51,8 +51,11 @@ type Database struct {
 	RequireExplicitRouting bool   // see preferFirst
 	ForeignKeyMode         string // "" or unspecified, disallow, unmanaged, managed
 	OwnNamedLocks          bool   // its sessions take named locks on its home shard
-	HasCopies              bool   // one of its tables is a copy or the source of a reference table
-	HasForeignKeys         bool   // one of its tables is the child or the parent of a remote foreign key
+
+	ReadAtomicity ReadAtomicity
+
+	HasCopies      bool // one of its tables is a copy or the source of a reference table
+	HasForeignKeys bool // one of its tables is the child or the parent of a remote foreign key
 
 	sharesForeignKeys bool // with another database
 	local             []Feature

@@ -26,6 +26,8 @@ type Document struct {
 	// ShardLocalRoutines opts single routines and events out, each written as "PROCEDURE name",
 	// "FUNCTION name" or "EVENT name".
 	ShardLocalRoutines []string `json:"shard_local_routines,omitempty"`
+	// ReadAtomicity applies to the sessions that have this database as their default.
+	ReadAtomicity ReadAtomicity `json:"read_atomicity,omitempty"`
 	// OwnNamedLocks keeps the named locks of the database's sessions on its home shard.
 	OwnNamedLocks bool `json:"own_named_locks,omitempty"`
 	// Changing maps the tables that a DDL statement is creating or renaming to its workflow. Their
@@ -139,6 +141,7 @@ func (d *Document) decode(n node) error {
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
 		"shard_local":              func(n node) error { return n.features(&d.ShardLocal) },
 		"shard_local_routines":     func(n node) error { return n.routines(&d.ShardLocalRoutines) },
+		"read_atomicity":           func(n node) error { return n.value(&d.ReadAtomicity, "a string") },
 		"own_named_locks":          func(n node) error { return n.value(&d.OwnNamedLocks, "true or false") },
 		"foreign_key_mode": func(n node) error {
 			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {

@@ -25,6 +25,7 @@ type Account struct {
 	MaxConnections uint32
 	// The read/write splitting policy, as in topov1.Account. Nil means the default.
 	ReadSplitting        *string
+	ReadAtomicity        *string
 	MaxReplicaLagSeconds *uint32
 }
 
@@ -47,6 +48,7 @@ func Accounts(rec *topov1.User) []Account {
 			Password: a.GetPassword(), Grants: grants, GrantsID: a.GetGrantsId(),
 			Require: a.GetRequire(), Locked: a.GetLocked(), MaxConnections: a.GetMaxConnections(),
 			ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
+			ReadAtomicity: a.ReadAtomicity,
 		})
 	}
 	return accounts
@@ -70,6 +72,7 @@ func Encode(rec *topov1.User, accounts []Account) {
 			Host: &a.Name.Host, Id: &a.ID, Password: a.Password, Require: &a.Require, Locked: &a.Locked,
 			MaxConnections: &a.MaxConnections,
 			ReadSplitting:  a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
+			ReadAtomicity: a.ReadAtomicity,
 		}
 		if a.GrantsID != 0 {
 			out.GrantsId = &a.GrantsID

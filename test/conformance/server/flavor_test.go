@@ -28,7 +28,8 @@ func createAccounts(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor
 	s := root(t, srv)
 	f := s.detect()
 	s.run(f.NoBinlog(), "CREATE DATABASE _pelorus", "CREATE TABLE _pelorus.redo (a INT PRIMARY KEY)",
-		"CREATE TABLE _pelorus.decision (a INT PRIMARY KEY)", "CREATE TABLE _pelorus.arrival (a INT PRIMARY KEY)")
+		"CREATE TABLE _pelorus.decision (a INT PRIMARY KEY)", "CREATE TABLE _pelorus.arrival (a INT PRIMARY KEY)",
+		"CREATE TABLE _pelorus.receipt (a INT PRIMARY KEY)")
 	for _, a := range accounts {
 		s.run(f.CreateAccount(a)...)
 		s.run(f.CreateAccount(a)...)

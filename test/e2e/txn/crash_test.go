@@ -275,7 +275,7 @@ func (fx *fixture) replayFails() {
 	}
 	participant.exec("RENAME TABLE bank.gone TO bank.log")
 	t := fx.onlyUnresolved()
-	if err := participant.resolver.Retry(fx.t.Context(), t.TxnID); err != nil {
+	if err := participant.resolver.Retry(fx.t.Context(), t.TxnID, false); err != nil {
 		fx.t.Error(err)
 	}
 	fx.waitResolved()
@@ -352,8 +352,7 @@ func (fx *fixture) discardAndApplyManually() {
 
 // replayOnChangedRows changes a row after an administrator has killed a decided transaction and
 // before it is replayed.
-// The replay then affects different rows. It must still commit, and a metric must
-// report the mismatch.
+// The replay then affects different rows, and must not commit until the row is back.
 func (fx *fixture) replayOnChangedRows() {
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
@@ -372,14 +371,17 @@ func (fx *fixture) replayOnChangedRows() {
 	}
 	participant.exec("UPDATE bank.account SET id = 100 WHERE id = 1")
 	participant.resolver.Start()
+	fx.waitFor("the replay is refused", func() bool {
+		return participant.counter("pelorus_redo_changed_rows_total") > 0
+	})
+	if list, err := participant.resolver.List(fx.t.Context()); err != nil || len(list) != 1 || !list[0].ReplayFailed {
+		fx.t.Errorf("the unresolved transactions are %+v: %v", list, err)
+	}
+	participant.exec("UPDATE bank.account SET id = 1 WHERE id = 100")
 	fx.waitResolved()
 	if !fx.checkAtomic("changed") {
 		fx.t.Error("the transaction is not committed everywhere")
 	}
-	if got := participant.counter("pelorus_redo_changed_rows_total"); got != 1 {
-		fx.t.Errorf("changed-rows counter is %v, want 1", got)
-	}
-	participant.exec("UPDATE bank.account SET id = 1, balance = balance + 2 WHERE id = 100")
 }
 
 // discardOrphan discards a transaction that holds its locks and cannot learn its decision.

@@ -155,7 +155,7 @@ func TestReplayMatchesOriginal(t *testing.T) {
 				"CREATE TRIGGER permit_old AFTER UPDATE ON permit FOR EACH ROW "+
 					"INSERT INTO edits (id, n) VALUES (OLD.id, OLD.n)",
 				"CREATE TRIGGER permit_new AFTER UPDATE ON permit FOR EACH ROW "+
-					"INSERT INTO edits (id, n, who) VALUES (NEW.id, NEW.n, USER())",
+					"INSERT INTO edits (id, n, who) VALUES (NEW.id, NEW.n, UUID())",
 				"CREATE FUNCTION token() RETURNS char(36) NO SQL RETURN UUID()",
 				"CREATE PROCEDURE bump(x int) UPDATE item SET n = n + 1, s = NOW(6) WHERE id = x",
 				"CREATE PROCEDURE scramble(x int) UPDATE item SET s = UUID() WHERE id = x")

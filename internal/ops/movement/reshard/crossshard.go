@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -14,9 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // A cross-shard commit keeps a redo record on every participant but one until that participant
@@ -102,7 +103,7 @@ func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards [
 func (j *job) waitForCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement, timeout time.Duration) error {
 	return j.Each(ctx, w, m.GetSources(), "wait for cross-shard commits",
 		func(ctx context.Context, _ int, _ *movement.Primary, conn *client.Conn) error {
-			return applier.WaitForCrossShardCommits(ctx, conn, timeout)
+			return applier.WaitForCrossShardCommits(ctx, conn, footprint.Everything(), timeout)
 		})
 }
 

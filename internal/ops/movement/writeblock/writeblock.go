@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/ops/movement"
+	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -53,8 +54,10 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	return b.Each(ctx, w, m.GetSources(), "block writes to these tables",
 		func(ctx context.Context, at int, p *movement.Primary, conn *client.Conn) error {
 			source := m.GetSources()[at]
+			var blocked []string
 			for database, tables := range move.TablesOn(m, source) {
 				names, err := idleFirst(ctx, conn, database, tables)
+				blocked = append(blocked, names...)
 				if err != nil {
 					return err
 				}
@@ -65,7 +68,8 @@ func (b Blocker) Block(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 			// The replay of a cross-shard commit bypasses the block, so it must precede the final
 			// position. An external server takes part in none.
 			if !movement.IsExternal(source) {
-				if err := applier.WaitForCrossShardCommits(ctx, conn, w.Stretch(crossShardCommitTimeout)); err != nil {
+				tables, timeout := footprint.Named(blocked...), w.Stretch(crossShardCommitTimeout)
+				if err := applier.WaitForCrossShardCommits(ctx, conn, tables, timeout); err != nil {
 					return err
 				}
 			}

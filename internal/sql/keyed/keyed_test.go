@@ -1,0 +1,140 @@
+package keyed
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// envWith returns a database whose table item has an AFTER UPDATE trigger, unless its body is "".
+func envWith(trigger string) Env {
+	shard := catalogtest.Shard(catalogtest.MySQL, "shop",
+		"stock (id int AUTO_INCREMENT PRIMARY KEY, sku varchar(9) UNIQUE, n int)",
+		"cart (u int, k int, n int, PRIMARY KEY (u, k))",
+		"item (id int PRIMARY KEY, stock int, n int)", "bag (n int)")
+	item := shard.Tables["item"]
+	item.ForeignKeys = []catalog.ForeignKey{
+		{Columns: []string{"stock"}, ParentTable: "stock", ParentColumns: []string{"id"}, OnDelete: "CASCADE"},
+	}
+	if trigger != "" {
+		item.Triggers = []catalog.Trigger{{Name: "tr", Timing: "AFTER", Event: "UPDATE", Body: trigger}}
+	}
+	db := catalog.Merge("shop", shard)
+	return Env{Database: func(string) *catalog.Database { return db }, Mode: parse.Mode{Version: 80400}, Charset: "latin1"}
+}
+
+func analyze(t *testing.T, env Env, sql string, response *Response) Write {
+	tree, err := parse.Parse([]byte(sql), env.Mode)
+	if err != nil {
+		t.Fatalf("%s: %v", sql, err)
+	}
+	return env.Analyze(Statement{Src: []byte(sql), Tree: tree, Response: response})
+}
+
+// The isolation levels at which a write is on the list.
+const always, withGaps, never = "always", "with gap locks", "never"
+
+func levelsOf(v Verdict) string {
+	switch {
+	case v.Unsafe(true) != "":
+		return never
+	case v.Unsafe(false) != "":
+		return withGaps
+	}
+	return always
+}
+
+func TestList(t *testing.T) {
+	const upsert = " ON DUPLICATE KEY UPDATE n = n + VALUES(n)"
+	for want, statements := range map[string][]string{
+		always: {
+			"INSERT INTO bag VALUES (1), (YEAR(NOW()) + @v)", "REPLACE INTO stock (sku) VALUES ('a'), ('b')",
+			"INSERT INTO cart VALUES (1, 1, 1), (1, 2, 1)" + upsert, "INSERT INTO stock (sku) VALUES (?)" + upsert,
+			"UPDATE cart c SET n = n + 1 WHERE (c.u = ? AND n > 0) AND '2' = k LIMIT 1",
+			"DELETE FROM stock WHERE sku = LOWER('A')",
+		},
+		withGaps: {
+			"DELETE FROM stock WHERE id IN (1, 2)", "DELETE FROM stock WHERE id = 1 OR sku = 'a'",
+			"INSERT IGNORE INTO item VALUES (1, 1, 1)",
+		},
+		never: {
+			"DELETE FROM cart WHERE u = 1", "DELETE FROM stock WHERE sku = 0", "DELETE FROM stock WHERE id = n",
+			"DELETE FROM stock WHERE sku = 'a' COLLATE latin1_german1_ci", "DELETE FROM stock WHERE id = 1 OR n = 1",
+			"DELETE FROM stock WHERE id IN (1, 2) LIMIT 1", "DELETE FROM missing WHERE id = 1",
+			"UPDATE stock SET n = (SELECT MAX(n) FROM bag) WHERE id = 1", "UPDATE stock SET n = RAND() WHERE id = 1",
+			"UPDATE stock SET n = @@server_id WHERE id = 1", "UPDATE stock SET n = f() WHERE id = 1",
+			"UPDATE stock, bag SET sku = 'a' WHERE id = 1", "INSERT INTO bag SELECT n FROM stock",
+			"INSERT INTO stock (sku) VALUES ('a'), ('b')" + upsert, "INSERT INTO stock VALUES (1, 'a', 1)" + upsert,
+			"INSERT INTO stock (sku) VALUES ('a') ON DUPLICATE KEY UPDATE n = LAST_INSERT_ID(n + 1)",
+			"INSERT INTO stock (id) VALUES (NULL), (7)",
+		},
+	} {
+		for _, sql := range statements {
+			if got := analyze(t, envWith(""), sql, nil).Verdict; levelsOf(got) != want {
+				t.Errorf("%s: %+v, want %s", sql, got, want)
+			}
+		}
+	}
+}
+
+func TestStoredCode(t *testing.T) {
+	for want, bodies := range map[string][]string{
+		always: {
+			"BEGIN DECLARE who char(9); SELECT USER() INTO who; INSERT INTO stock (sku) VALUES (who); END",
+			"b: BEGIN IF CASE WHEN NEW.n THEN 1 END THEN SIGNAL SQLSTATE '45000'; ELSE LEAVE b; END IF; END b",
+			"UPDATE stock SET n = n + NEW.n - OLD.n WHERE id = NEW.stock",
+			"INSERT INTO shop.cart VALUES (NEW.id, 1, 1) ON DUPLICATE KEY UPDATE n = n + 1",
+		},
+		withGaps: {"DELETE FROM stock WHERE id = OLD.n", "SELECT n INTO @n FROM stock WHERE id = 1 FOR UPDATE"},
+		never: {
+			"SET @n = (SELECT n FROM stock WHERE id = 1)", "SELECT n FROM stock WHERE id = 1 INTO @n",
+			"IF EXISTS (SELECT 1 FROM bag) THEN SET @n = 1; END IF", "UPDATE cart SET n = 0 WHERE u = NEW.id",
+			"BEGIN DECLARE id int DEFAULT 1; DELETE FROM stock WHERE id = 1; END", "INSERT INTO other.bag VALUES (1)",
+			"BEGIN SET @r = RAND(); IF @r < 0.5 THEN INSERT INTO bag VALUES (1); END IF; END", "SET @n = @@hostname",
+			"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO 0; END", "CALL unknown()", "ROLLBACK TO s",
+		},
+	} {
+		for _, body := range bodies {
+			if got := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", nil); levelsOf(got.Verdict) != want {
+				t.Errorf("%s: %+v, want %s", body, got.Verdict, want)
+			}
+		}
+	}
+}
+
+// TestQueriesHaveNoStringsOfTheClient matters because they run with the gateway's privileges.
+func TestQueriesHaveNoStringsOfTheClient(t *testing.T) {
+	w := analyze(t, envWith(""), `DELETE FROM stock WHERE sku = '\'' /* x */ AND n < 5`, &Response{Matched: 1})
+	const parent = "`shop`.`stock` FORCE INDEX (`PRIMARY`, `sku`) WHERE `sku` = _latin1 x'27'"
+	want := []string{
+		"SELECT `id`, `sku`, `n` FROM " + parent,
+		"SELECT `id`, `stock`, `n` FROM `shop`.`item` WHERE (`stock`) IN (SELECT `id` FROM " + parent + ")",
+	}
+	var got []string
+	for _, rows := range w.Rows {
+		got = append(got, rows.Query(rows.Conditions))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func FuzzAnalyze(f *testing.F) {
+	f.Add("UPDATE item SET n = 1 WHERE id = CAST('1' AS SIGNED)", "IF NEW.n THEN DELETE FROM stock WHERE id = OLD.n; END IF")
+	f.Add("INSERT INTO stock VALUES (0, _binary 'a', 1) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id)", "")
+	f.Fuzz(func(t *testing.T, sql, trigger string) {
+		env := envWith(trigger)
+		if _, err := parse.Parse([]byte(sql), env.Mode); err != nil {
+			return
+		}
+		for _, rows := range analyze(t, env, sql, &Response{InsertID: 1, Affected: 1, Matched: 1}).Rows {
+			isString := func(x parse.Lexeme) bool { return x.Kind == parse.LexString }
+			if query := rows.Query(rows.Conditions); slices.ContainsFunc(parse.Lexemes([]byte(query), env.Mode), isString) {
+				t.Errorf("%s has a string", query)
+			}
+		}
+	})
+}
