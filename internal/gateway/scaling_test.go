@@ -72,9 +72,9 @@ func oneRowOperations(shards int) []oneRowOperation {
 		return tally.Counts{Statements: statements, Commits: commits, Servers: servers}
 	}
 	// In an atomic commit, the first shard commits with one statement. Each other shard needs a
-	// redo record, which is a commit of its own, the hold step and a signal.
+	// redo record, which is a commit of its own, a digest of its rows, the hold step and a signal.
 	atomic := func(statements, shards int) tally.Counts {
-		return cost(statements+1+3*(shards-1), 2*shards-1, shards)
+		return cost(statements+1+4*(shards-1), 2*shards-1, shards)
 	}
 	var list []oneRowOperation
 	add := func(name, given, statement string, autocommit, transaction tally.Counts) {
@@ -121,9 +121,10 @@ func oneRowOperations(shards int) []oneRowOperation {
 		add("update by "+key.name, key.given, "UPDATE "+key.table+" SET v = 1"+where, cost(2, 1, 2), cost(4, 1, 2))
 		add("delete by "+key.name, key.given, "DELETE FROM "+key.table+where, cost(2, 1, 2), cost(4, 1, 2))
 	}
-	add("read by global index", ticketRow, "SELECT v FROM tickets WHERE tag = :other", cost(2, 0, 2), cost(4, 0, 2))
-	// A write by a non-unique index reads the entries again before it commits, because a row may
-	// have moved. Under REPEATABLE READ, a client's transaction would lock the gap on every shard.
+	// A statement by a non-unique index reads the entries again, because a row may have moved.
+	add("read by global index", ticketRow, "SELECT v FROM tickets WHERE tag = :other", cost(3, 0, 2), cost(5, 0, 2))
+	// A write first locks its rows, so that it can name them by key.
+	// Under REPEATABLE READ, a client's transaction would lock the gap on every shard.
 	// The other isolation level costs it one statement.
 	for _, write := range []struct{ name, statement string }{
 		{"update by global index", "UPDATE tickets SET v = 1 WHERE tag = :other"},
@@ -131,7 +132,7 @@ func oneRowOperations(shards int) []oneRowOperation {
 	} {
 		list = append(list, oneRowOperation{
 			name: write.name, given: ticketRow, statements: []string{write.statement},
-			readCommitted: true, autocommit: cost(5, 1, 2), transaction: cost(6, 1, 2),
+			readCommitted: true, autocommit: cost(6, 1, 2), transaction: cost(7, 1, 2),
 		})
 	}
 
@@ -149,10 +150,10 @@ func oneRowOperations(shards int) []oneRowOperation {
 	add("update that keeps the parent", "INSERT INTO docs VALUES (:id, 1, 0)",
 		"UPDATE docs SET member_id = 1, v = 1 WHERE id = :id", cost(1, 1, 1), cost(3, 1, 1))
 
-	// Each shard of an atomic commit gets BEGIN and its write.
-	add("insert with a lookup vindex", "", "INSERT INTO badges VALUES (:id, :other)", atomic(4, 2), atomic(4, 2))
-	// The first copy is locked before any is written.
-	everyCopy := atomic(2*shards+1, shards)
+	// Each shard of an atomic commit gets BEGIN and its write. A lookup row needs no digest.
+	add("insert with a lookup vindex", "", "INSERT INTO badges VALUES (:id, :other)", cost(8, 3, 2), cost(8, 3, 2))
+	// The first copy is locked before any is written. The others also get a digest of the old row.
+	everyCopy := atomic(3*shards, shards)
 	add("update of a reference table", "", "UPDATE country SET v = :id WHERE id = 1", everyCopy, everyCopy)
 
 	return append(list,

@@ -298,10 +298,11 @@ func ConfirmCommit(txnID string) string {
 
 // SelectOldDecisions returns a query for the oldest decisions: txn_id, state and participants
 // (comma-separated). It includes commits older than commitAge and aborts older than abortAge, both
-// in seconds.
+// in seconds. The row of MarkFailing stays as long as its record.
 func SelectOldDecisions(commitAge, abortAge, limit int) string {
 	return fmt.Sprintf("SELECT txn_id, state, participants FROM "+decisionTable+
-		" WHERE "+rowAgeMicros+" > IF(state = 'commit', %d, %d) * 1000000 ORDER BY created_at LIMIT %d",
+		" WHERE "+rowAgeMicros+" > IF(state = 'commit', %d, %d) * 1000000 AND txn_id NOT IN (SELECT CAST(CONCAT('"+
+		failingPrefix+"', SHA2(r.txn_id, 224)) AS BINARY) FROM "+redoTable+" r) ORDER BY created_at LIMIT %d",
 		commitAge, abortAge, limit)
 }
 
@@ -387,8 +388,8 @@ func failingID(txnID string) string {
 	return fmt.Sprintf("%s%x", failingPrefix, sha256.Sum224([]byte(txnID)))
 }
 
-// MarkFailing returns the statement that tells gateways and later primaries that a record waits for
-// an operator, and that its rows are not locked meanwhile.
+// MarkFailing returns the statement that tells gateways and later primaries that a record may
+// stay for long, and that it lacks locks of its original meanwhile.
 func MarkFailing(txnID string) string {
 	return InsertDecision(failingID(txnID), Abort, nil) + " ON DUPLICATE KEY UPDATE state = state"
 }

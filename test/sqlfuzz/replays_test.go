@@ -57,7 +57,10 @@ var shopSchema = []string{
 	`CREATE TRIGGER sold AFTER INSERT ON sale FOR EACH ROW
 		INSERT INTO price VALUES (NEW.u, NEW.k, 1) ON DUPLICATE KEY UPDATE n = n + 1`,
 	"CREATE TRIGGER changed AFTER UPDATE ON sale FOR EACH ROW INSERT INTO bag VALUES (OLD.u, OLD.k, OLD.n)",
-	"CREATE TRIGGER returned AFTER DELETE ON sale FOR EACH ROW UPDATE price SET n = n - 1 WHERE u = OLD.u AND k = OLD.k",
+	`CREATE TRIGGER returned AFTER DELETE ON sale FOR EACH ROW BEGIN
+		UPDATE price SET n = (SELECT COUNT(*) FROM cart WHERE u = OLD.u) WHERE u = OLD.u AND k = OLD.k;
+		DELETE FROM bag WHERE u = OLD.u;
+		INSERT INTO bag VALUES (OLD.u, OLD.k, (SELECT SUM(n) FROM login WHERE u = OLD.u)); END`,
 	"CREATE TABLE claim (u INT PRIMARY KEY, s CHAR(36)) /*!999999 SHARD BY (u) */",
 	"INSERT INTO claim VALUES (1, ''), (4, '')",
 }
@@ -210,6 +213,11 @@ func (s *shop) testCases(t *testing.T) {
 		{"savepoint", nothing,
 			"INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT s; INSERT INTO cart VALUES (1, 2, 0); ROLLBACK TO s",
 			"INSERT INTO cart VALUES (1, 2, 7)"},
+		{"savepoint with an accent", nothing, "INSERT INTO bag VALUES (1, 1, 0); SAVEPOINT e; " +
+			"INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT é; INSERT INTO cart VALUES (1, 2, 0); ROLLBACK TO e", nothing},
+		{"upsert of new rows", nothing,
+			"INSERT INTO stock (sku, qty) VALUES ('c', 3), ('a', 7) ON DUPLICATE KEY UPDATE qty = qty + VALUES(qty)",
+			nothing},
 		{"setting after a savepoint", nothing, "INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT s; " +
 			"SET time_zone = '+05:00'; ROLLBACK TO s; INSERT INTO login (u, k, at) VALUES (1, 1, '2030-01-01')", nothing},
 		{"listed key without a row", "INSERT INTO cart VALUES (1, 1, 0)",
@@ -221,7 +229,7 @@ func (s *shop) testCases(t *testing.T) {
 			s.empty(t)
 			execute(t, conn, c.setup, "BEGIN", claimRole)
 			execute(t, conn, strings.Split(c.transaction, "; ")...)
-			execute(t, s.others[0], c.other)
+			s.interfere(t.Context(), 0, c.other) // MariaDB keeps some locks after ROLLBACK TO
 			before := s.replays.count.Load()
 			must(t, s.commit(t, conn, "COMMIT", func() {}))
 			if s.replays.count.Load() == before {
@@ -303,6 +311,9 @@ func (s *shop) testGenerated(t *testing.T) {
 	}
 	if t.Failed() {
 		t.Log(strings.Join(log, "\n"))
+		for _, conn := range s.others {
+			must(t, conn.EachRow(t.Context(), "SELECT * FROM _pelorus.redo", func(row []string) { t.Logf("%q", row) }))
+		}
 	}
 	t.Logf("%d replays, %d refused statements", wanted, refusals)
 }

@@ -53,6 +53,7 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
 	if st.Kind == redo.Unchecked || st.MayBeUnlocked {
+		k.reliesOnLocks = true
 		if wereExposed, err := k.rowsWereExposed(ctx); err != nil || !wereExposed {
 			return err
 		}
@@ -108,6 +109,16 @@ func (k *checker) rowsWereExposed(ctx context.Context) (bool, error) {
 		k.isMarked = new(len(rows) > 0)
 	}
 	return *k.isMarked, nil
+}
+
+// markExposed makes rowsWereExposed true on later primaries. It does not start after Stop.
+func (j *job) markExposed(ctx context.Context) error {
+	j.r.commits.RLock()
+	defer j.r.commits.RUnlock()
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	_, err := j.queryAsLogin(ctx, redo.MarkFailing(j.header.txnID))
+	return err
 }
 
 // queryAsLogin runs a statement on the tables of the commit protocol.

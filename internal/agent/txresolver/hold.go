@@ -67,6 +67,13 @@ func (j *job) holdReplay(ctx context.Context, c *client.Conn) (redo.Decision, er
 	if err != nil { // it has only read
 		return "", fmt.Errorf("hold the replay of %s: %w", j.header.txnID, err)
 	}
+	// The replay has none of the original's gap locks, which a second one must not rely on.
+	if j.reliesOnLocks {
+		j.markReady() // the mark may have to wait for a replica
+		if err := j.markExposed(ctx); err != nil {
+			j.r.cfg.Log.Info("txn_not_resolved_yet", "txn", j.header.txnID, "error", err)
+		}
+	}
 	return j.endHold(ctx)
 }
 

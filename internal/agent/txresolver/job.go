@@ -53,6 +53,8 @@ type job struct {
 	isRestored bool
 	// acceptsDifference is true if an operator has asked for a replay without checks.
 	acceptsDifference bool
+	// reliesOnLocks is true if the record has checks that run only after its rows were exposed.
+	reliesOnLocks bool
 	// decision is set once it has been signaled to the hold step.
 	decision redo.Decision
 }
@@ -162,10 +164,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 		return err
 	})
 	if _, isPermanent := errors.AsType[*replayError](err); isPermanent && !j.opening {
-		ctx, cancel := context.WithTimeout(ctx, commitTimeout)
-		defer cancel()
-		_, markErr := j.queryAsLogin(ctx, redo.MarkFailing(j.header.txnID))
-		err = errors.Join(err, markErr)
+		err = errors.Join(err, j.markExposed(ctx))
 	}
 	return decision, err
 }

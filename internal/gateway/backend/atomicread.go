@@ -89,27 +89,36 @@ func (b *Backend) mayTakeSnapshot(p *plan.Plan) bool {
 		return false
 	case b.cfg.MariaDB && b.Mode.Version >= snapshotIsolationSince:
 		return true
-	case p.Class == plan.Read:
-		return !p.Locks || len(p.Tables) > 1
+	case p.Class == plan.Read && (!p.Locks || p.HasInnerQuery):
+		return true
 	}
-	return len(p.Volatility.Read) > 0
+	return len(p.Volatility.Read) > 0 || readsLookup(p.Root)
 }
 
-// admitToView must precede each statement of a transaction. With read_atomicity = 'transaction', it
-// gives all shards their snapshots when one server would take its own.
+// readsLookup reports whether a tree of operators, which may be nil, routes by a lookup vindex.
+func readsLookup(op plan.Op) bool {
+	if route, isRoute := op.(*plan.Route); isRoute {
+		return route.Dest.Lookup != nil
+	}
+	return op != nil && slices.ContainsFunc(op.Inputs(), readsLookup)
+}
+
+// hasSnapshots reports whether a REPEATABLE READ transaction may have fixed what it sees.
+func (t *Txn) hasSnapshots() bool {
+	return t.snapshot != nil || slices.ContainsFunc(t.shardSessions, func(p *ShardSession) bool {
+		return p.mayHaveSnapshot && p.mayBeInTxn()
+	})
+}
+
+// admitToView must precede each statement. With read_atomicity = 'transaction', it gives all shards
+// their snapshots when one server would take its own.
 func (b *Backend) admitToView(p *plan.Plan) error {
-	t := &b.Tx
-	t.view.hadSnapshot = t.view.hasSnapshot
-	if !t.clientControlled() || t.view.hasSnapshot || t.snapshot != nil || !b.mayTakeSnapshot(p) {
-		return nil
+	if !b.Tx.clientControlled() || b.Tx.hasSnapshots() || b.Atomicity() != vschema.AtomicTransactions {
+		return b.extendSnapshot(p)
 	}
-	wantsView := b.canCoordinateReads() && b.Atomicity() == vschema.AtomicTransactions
-	if wantsView && b.levelOf(p) == levelRepeatable {
-		if err := b.takeLateSnapshot(p, nil); err != nil {
-			return err
-		}
+	if b.canCoordinateReads() && b.mayTakeSnapshot(p) && b.levelOf(p) == levelRepeatable {
+		return b.takeLateSnapshot(p, nil)
 	}
-	t.view.hasSnapshot = true
 	return nil
 }
 
@@ -122,15 +131,18 @@ func (b *Backend) takeLateSnapshot(p *plan.Plan, rows footprint.Set) error {
 	t.snapshot.isLate = true
 	t.snapshot.rows = rows
 	err := b.extendSnapshot(p)
-	// Some shards may have a snapshot, which they cannot take again.
-	if err != nil && len(t.snapshot.keyspaces) == 0 {
-		return b.Abort(b.orInterrupted(errcode.Wrap(errcode.TxnRolledBack, err, "it could not get its snapshot")))
+	if err != nil && t.snapshot != nil { // only the statement fails, and the next one tries again
+		b.rollbackMatching(func(p *ShardSession) bool { return p.mayBeInTxn() && !p.hasWork() })
+		t.snapshot = nil
+		t.begin.snapshot = false
 	}
 	return err
 }
 
 // hasWork reports whether a rollback on p would lose more than a snapshot.
-func (p *ShardSession) hasWork() bool { return p.mayBeInTxn() && (p.wrote || p.rowLocks) }
+func (p *ShardSession) hasWork() bool {
+	return p.mayBeInTxn() && (p.wrote || p.rowLocks || p.hasEffects)
+}
 
 // watchesRead reports whether runAtomic must check a statement.
 func (r *Statement) watchesRead(p *plan.Plan) bool {
@@ -146,8 +158,7 @@ func (r *Statement) watchesRead(p *plan.Plan) bool {
 		return false
 	}
 	// The snapshots that a transaction already has cannot change.
-	hasSnapshots := b.Tx.snapshot != nil || b.Tx.view.hadSnapshot
-	return level == levelCommitted || level == levelRepeatable && !hasSnapshots
+	return level == levelCommitted || level == levelRepeatable && !b.Tx.hasSnapshots()
 }
 
 // atomicRead is the state of runAtomic.
@@ -174,8 +185,9 @@ type readAttempt struct {
 	began   time.Time
 	servers map[string]*pool.Pool
 	// unanswered has the shards that may have yet to take their snapshots.
-	unanswered map[string]bool
-	searches   []exec.Search
+	unanswered     map[string]bool
+	searches       []exec.Search
+	awaitResponses func() // see Streams
 	// isSettled is true if no query has been sent since the last call of settle.
 	isSettled bool
 	// changedServer is true if a shard has answered from two primaries.
@@ -267,6 +279,7 @@ func (a *atomicRead) attempt(ctx context.Context, pauses bool) (wire.OK, error) 
 	switch {
 	case err == nil:
 		a.isComplete = true
+		a.reads = nil // a search may read its lookup table again
 		err = a.settle()
 	case errno.Is(err, errno.SubqueryRows): // it may have seen a moving row twice
 		err = cmp.Or(a.settle(), err)
@@ -299,7 +312,7 @@ func countRoutes(op plan.Op) (n int) {
 
 // prepareAll probes the shards of a plan whose later routes depend on the rows of earlier ones.
 func (a *atomicRead) prepareAll() error {
-	if countRoutes(a.p.Root) < 2 {
+	if countRoutes(a.p.Root) < 2 && !readsLookup(a.p.Root) {
 		return nil
 	}
 	var shards []*discovery.Shard
@@ -334,7 +347,8 @@ func (a *atomicRead) prepare(ctx context.Context, shards []*discovery.Shard) err
 		return nil
 	}
 	commits := &a.b.cfg.commits
-	if commits.Prepare(ctx, read) || a.hasOneAttempt() && commits.IsBusy(read) {
+	isFutile := commits.Prepare(ctx, read) || a.hasOneAttempt() && commits.IsBusy(read)
+	if isFutile && a.resume == nil {
 		return errTornRead
 	}
 	return nil
@@ -358,7 +372,7 @@ func (a *atomicRead) WillRead(targets []exec.Target, keyspaceIDs [][]byte) error
 			a.unanswered[shardName(sh)] = true
 		}
 	}
-	if !a.began.IsZero() || a.resume != nil {
+	if !a.began.IsZero() {
 		return nil
 	}
 	if keyspaceIDs != nil && countRoutes(a.p.Root) == 1 {
@@ -379,6 +393,20 @@ func (a *atomicRead) Searched(s exec.Search) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.searches = append(a.searches, s)
+}
+
+// Streams implements exec.ReadWatch.
+func (a *atomicRead) Streams(awaitResponses func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.awaitResponses = awaitResponses
+}
+
+// forgetWrites must follow the undoing of an INSERT that will read its query again. a may be nil.
+func (a *atomicRead) forgetWrites() {
+	if a != nil {
+		a.hasWritten = false
+	}
 }
 
 // beforeQuery must precede each query of the statement. a may be nil.
@@ -425,6 +453,9 @@ func (a *atomicRead) afterResponse(x *shardQuery) {
 
 // settle returns errTornRead unless the queries so far have seen only whole transactions.
 func (a *atomicRead) settle() error {
+	if a.p.Class == plan.Read && !a.isComplete && a.awaitResponses != nil {
+		a.awaitResponses()
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.isSettled || a.hasWritten {
@@ -443,8 +474,9 @@ func (a *atomicRead) isWhole() (bool, error) {
 		return false, nil
 	}
 	read := visibility.Read{Servers: a.servers, Rows: a.b.rowsReadBy(a.p, a.keys)}
-	if a.resume != nil {
-		isWhole := a.endPause() == nil
+	// If the statement has outlasted the pause, the probes can still show that it has needed none.
+	if a.resume != nil && a.endPause() == nil {
+		isWhole := true
 		for shard, server := range a.servers {
 			isUnresolved := a.pause.Check(shard, server, read.Rows) != nil
 			isWhole = isWhole && (!isUnresolved || len(a.servers) == 1)
@@ -452,7 +484,6 @@ func (a *atomicRead) isWhole() (bool, error) {
 		return isWhole, nil
 	}
 
-	ctx := a.b.WaitContext()
 	for _, search := range a.searches {
 		isOnlySearch := a.isComplete && len(a.searches) == 1 && !a.result.flushed
 		hasAllRows := isOnlySearch && search.Rows > 0 && len(a.result.rows) == search.Rows
@@ -460,13 +491,15 @@ func (a *atomicRead) isWhole() (bool, error) {
 		case hasAllRows && search.Rows == 1 && len(a.p.Tables) == 1:
 			return true, nil // the whole result is from one shard
 		case hasAllRows:
+		// The probes cover a lookup row on another shard, and one snapshot one on the same.
+		case search.IsLookup && (len(a.servers) > 1 || a.keepsSnapshots || !a.isComplete):
 		default:
-			if hasMissed, err := search.HasMissedRow(ctx); hasMissed || err != nil {
+			if hasMissed, err := search.HasMissedRow(a.b.ctx); hasMissed || err != nil {
 				return false, err
 			}
 		}
 	}
-	return len(a.servers) < 2 || a.b.cfg.commits.IsWhole(ctx, read, a.began), nil
+	return len(a.servers) < 2 || a.b.cfg.commits.IsWhole(a.b.WaitContext(), read, a.began), nil
 }
 
 // runOnSnapshots runs the statement on a consistent snapshot of its keyspaces.

@@ -81,14 +81,19 @@ func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) 
 	batches := make([][]string, len(c.sources))
 	sizes := make([]int, len(c.sources))
 	flush := func(at int) error {
-		source, batch := &c.sources[at], batches[at]
+		source, batch := c.sources[at], batches[at]
 		batches[at] = nil
 		sizes[at] = 0
 		isVolatile := containsFold(c.volatile, source.Database.Name+"."+source.Table.Name)
-		if len(batch) == 0 || isVolatile && source.Version == keyed.After {
+		if len(batch) == 0 {
 			return nil
 		}
-		return f(source, source.Query(batch))
+		if isVolatile && source.Version == keyed.After {
+			source.Version = keyed.Before
+			// A committed read may not find the rows of a trigger.
+			c.isIncomplete = c.isIncomplete || source.MayBeUnlocked
+		}
+		return f(&source, source.Query(batch))
 	}
 	for r := bufio.NewReader(c.conditions.Reader()); ; {
 		at, err := binary.ReadUvarint(r)

@@ -59,9 +59,10 @@ func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
 	if !writesTime || b.setsTimestamp() {
 		return false
 	}
-	// With its own clock, the first shard would have to be the coordinator. In a database with
-	// several shards, a later statement may need that role more.
-	mayYieldRole := b.Tx.checksReplay() && p.unsafeReason == "" && len(p.shard.Database.Shards) > 1
+	// With its own clock, the first shard would have to be the coordinator. If there are other
+	// shards, a later statement may need that role more.
+	hasOtherShards := len(p.shard.Database.Shards) > 1 || len(b.cfg.Targets.Current().Keyspaces) > 1
+	mayYieldRole := b.Tx.checksReplay() && p.unsafeReason == "" && hasOtherShards
 	return mayYieldRole || b.mayBeReplayed(p, pl)
 }
 

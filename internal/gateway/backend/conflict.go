@@ -90,7 +90,9 @@ func dependsOnResponses(pl *plan.Plan) bool {
 	promisesImages := pl.Fast == nil && capture != nil && capture.NeedsAudits
 	// Only the executor reads the number of matched rows.
 	lacksMatches := pl.Fast != nil && pl.Replay.NeedsMatches
-	return promisesImages || lacksMatches || pl.Volatility.TakesInsertID
+	insert, isInsert := pl.Root.(*plan.Insert)
+	mayHideOutcome := isInsert && pl.Env.Replayable && (insert.Ignore || !insert.Returning.Empty())
+	return promisesImages || lacksMatches || mayHideOutcome || pl.Volatility.TakesInsertID
 }
 
 // showsVolatile reports whether a write may show the client values that it has just generated.
@@ -215,7 +217,6 @@ func (b *Backend) claimCoordinator(p *ShardSession, pl *plan.Plan) error {
 	// RecordWrite decides for the other classes, when it knows whether rows have changed.
 	if pl.Class == plan.Read {
 		p.markReplayUnsafe(reason)
-		p.wrote = p.wrote || callsWriter(pl)
 	}
 	return nil
 }

@@ -40,6 +40,8 @@ func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
 	if pl == nil {
 		return
 	}
+	p.mayHaveSnapshot = p.mayHaveSnapshot || b.mayTakeSnapshot(pl)
+	p.wrote = p.wrote || callsWriter(pl) && b.Tx.clientControlled()
 	if pl.CallsWriter || pl.Class == plan.Other {
 		p.footprint = footprint.Everything()
 	}

@@ -32,9 +32,6 @@ func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
 	if err := b.admitToView(p); err != nil {
 		return err
 	}
-	if err := b.extendSnapshot(p); err != nil {
-		return err
-	}
 	// A query that a replica could not run may write, as through a stored function.
 	b.noteWrite(!p.ReplicaSafe && p.Class != plan.Show)
 	e := p.Effects

@@ -214,6 +214,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		}
 		// The attempt was undone. Unless it regenerates, the next one reuses its generated values.
 		r.Warnings, r.stateShards = nil, nil
+		r.reads.forgetWrites()
 		r.b.effects.repeatFrom(earlier)
 	}
 }

@@ -180,7 +180,11 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 		w.Known.KeysGiven = column != nil && strings.EqualFold(pl.Env.AutoColumn(insert.Table), column.Name)
 	}
 	database := func(qualifier string) *catalog.Database { return b.schemaOn(p, pl, cmp.Or(qualifier, p.database)) }
-	return keyed.Env{Database: database, Mode: b.Mode, Charset: b.Settings.Charset()}.Analyze(w.Known)
+	env := keyed.Env{
+		Database: database, Mode: b.Mode, Charset: b.Settings.Charset(),
+		SkipsKeyChecks: b.Settings != nil && b.Settings.SkipsKeyChecks,
+	}
+	return env.Analyze(w.Known)
 }
 
 // schemaOn returns the database of a plan that has the name dbName on the server of p, or nil.

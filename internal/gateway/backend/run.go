@@ -31,6 +31,9 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	// These values do not select a single shard, although the plan's usually do. The executor
 	// then uses one shard at most, so it needs no watch for rows that move.
 	if errors.Is(err, route.ErrNotFast) {
+		if err := r.b.admitToView(p); err != nil {
+			return wire.OK{}, err
+		}
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}
 	if err == nil {

@@ -1,8 +1,14 @@
 package backend
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/text/unicode/norm"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -12,6 +18,20 @@ import (
 // that joins later.
 const maxSavepoints = 1000
 
+// savepointName returns the quoted name that the shards get. A server ignores accents in names.
+// The result has only ASCII, so that the redo log and the server agree on which names are equal.
+func savepointName(name string) string {
+	isAccent := func(r rune) bool { return unicode.Is(unicode.Mn, r) }
+	letters := slices.DeleteFunc([]rune(norm.NFD.String(name)), isAccent)
+	if !slices.ContainsFunc(letters, func(r rune) bool { return r > unicode.MaxASCII }) {
+		return value.Ident(string(letters))
+	}
+	if utf8.ValidString(name) {
+		name = strings.ToLower(string(letters))
+	}
+	return fmt.Sprintf("`%x`", sha256.Sum224([]byte(name)))
+}
+
 // Savepoint runs SAVEPOINT on every shard of the transaction.
 func (b *Backend) Savepoint(name string) error {
 	if !b.Tx.Open() && b.Tx.Autocommit {
@@ -20,7 +40,7 @@ func (b *Backend) Savepoint(name string) error {
 	if len(b.Tx.savepoints) >= maxSavepoints {
 		return errcode.New(errcode.StatementLimit, "savepoints", maxSavepoints)
 	}
-	q := value.Ident(name)
+	q := savepointName(name)
 	// A shard that joins later gets the savepoint from beginStatements.
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() {
@@ -68,7 +88,7 @@ func (b *Backend) ReleaseSavepoint(name string) error {
 // onSavepoint runs a savepoint statement on every shard of the transaction and returns the
 // savepoint's index.
 func (b *Backend) onSavepoint(verb, name string) (int, error) {
-	q := value.Ident(name)
+	q := savepointName(name)
 	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
 	// The gateway's list decides, because the transaction may have no shard yet.
 	if i < 0 {

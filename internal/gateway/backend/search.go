@@ -28,9 +28,6 @@ const (
 type txnView struct {
 	began time.Time // no shard has an earlier snapshot; zero until one has joined
 	level string    // the result of chosenLevel at that time
-	// hasSnapshot is true once a statement may have taken a snapshot, and hadSnapshot if one before
-	// the running statement may have.
-	hasSnapshot, hadSnapshot bool
 	// found has an exec.IndexAccess.Remembered for each index table.
 	found map[string]map[string][][]byte
 }

@@ -207,8 +207,11 @@ func (b *Backend) addToSnapshot(wanted []string) error {
 			a.accept()
 			return nil
 		}
+		if a.hasFixedSnapshot {
+			return b.Abort(errcode.Wrap(errcode.TxnRolledBack, err, "it could not get one snapshot of all shards"))
+		}
 		again, repeatable := errors.AsType[*attemptError](err)
-		if !repeatable || a.hasFixedSnapshot {
+		if !repeatable {
 			return err
 		}
 		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(n)
@@ -355,7 +358,7 @@ func (a *snapshotAttempt) endEarlierTxns() error {
 		return p.mayBeInTxn() && !keepsWork && slices.Contains(a.joined, p.shard.Keyspace.Name)
 	}
 	for _, p := range a.b.Tx.shardSessions {
-		if isEarlier(p) && p.hasWork() {
+		if isEarlier(p) && (p.wrote || p.rowLocks) {
 			return errcode.New(errcode.NoSnapshot, "the transaction has already used shard "+p.name()+" without it")
 		}
 	}
@@ -545,5 +548,6 @@ func (a *snapshotAttempt) accept() {
 	s.failing = append(s.failing, a.failing...)
 	for _, p := range a.sessions {
 		p.unused = !p.hasWork()
+		p.mayHaveSnapshot = true
 	}
 }

@@ -51,7 +51,8 @@ type ShardSession struct {
 	// that of the last one whose rows have yet to get theirs. See beginWrite.
 	lastWrite, unstamped int64
 	// optionalAhead is how many of the responses to PipelineBegin may be errors. They come first.
-	optionalAhead int
+	optionalAhead   int
+	mayHaveSnapshot bool // see Backend.mayTakeSnapshot
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
@@ -83,6 +84,7 @@ func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.unused = false, false, false
 	p.wrote, p.rowLocks = false, false
 	p.hasEffects = false
+	p.mayHaveSnapshot = false
 	p.written = writtenTables{}
 	p.footprint = nil
 	p.lastWrite = 0

@@ -28,6 +28,8 @@ type conflict struct {
 	where []byte // selects the row on its shard
 	// inFirstKey is true if it conflicts in the key that a server checks first.
 	inFirstKey bool
+	// locked is where, as keyed.Statement.Locked.
+	locked []byte
 }
 
 // locate returns the shards on which one of the rows may meet an existing value of a key. It takes
@@ -99,7 +101,11 @@ func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflic
 				return c.shard == shard && slices.EqualFunc(c.values, rows[0].values, sameValue)
 			})
 			if !known {
-				conflicts = append(conflicts, conflict{rows[0], where, i == 0})
+				found := conflict{storedRow: rows[0], where: where, inFirstKey: i == 0, locked: where}
+				if slices.ContainsFunc(key.Parts, func(part catalog.IndexPart) bool { return part.Expression != "" }) {
+					found.locked = []byte{}
+				}
+				conflicts = append(conflicts, found)
 			}
 		}
 	}
@@ -207,8 +213,7 @@ func (ins *inserter) canTakeID(row *insertRow) bool {
 		return false
 	}
 	isRead := slices.ContainsFunc(ins.op.Upsert.Parts, func(p plan.UpsertPart) bool { return p.Inserted == first[0] })
-	// After LAST_INSERT_ID(x), the response has x instead of the row's ID.
-	isReported := ins.serverGenerates(row) && !ins.changesState
+	isReported := ins.serverGenerates(row) && ins.op.Upsert.ReportsRow
 	return !isRead && (row.generated != 0 || isReported)
 }
 
@@ -273,11 +278,11 @@ func (ins *inserter) replace(ctx context.Context, row *insertRow, conflicts []co
 			continue
 		}
 		sql := fmt.Appendf(nil, "DELETE FROM %s WHERE %s", value.Ident(ins.table.Name), c.where)
-		query := exec.Query{SQL: sql, Write: true, Serial: true, Locked: c.where, Role: role | ins.firstCopyRole()}
+		query := exec.Query{SQL: sql, Write: true, Serial: true, Locked: c.locked, Role: role | ins.firstCopyRole()}
 		if err := exec.ForEachRow(ctx, ins.session, c.shard, query, discardRow); err != nil {
 			return err
 		}
-		if err := ins.writeOtherCopies(ctx, ownWrite{sql, c.where}); err != nil {
+		if err := ins.writeOtherCopies(ctx, ownWrite{sql, c.locked}); err != nil {
 			return err
 		}
 		// To a search by the key, the row has moved.

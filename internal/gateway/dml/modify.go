@@ -18,6 +18,9 @@ import (
 // modification is the state of one plan.Modify. See docs/design/writes.md.
 type modification struct {
 	*run
+	// joinedRows has the rows of a join in the chunks so far. It is nil if all rows are in memory.
+	joinedRows map[rowDigest]bool
+
 	op       *plan.Modify
 	selected resultSet // the result of op.Select
 	returned resultSet // the rows of RETURNING, which are sent after the commit
@@ -258,7 +261,9 @@ func (m *modification) selectRows(ctx context.Context) error {
 		return err
 	}
 	m.selected.cols = slices.Clone(result.Columns())
+	hasRows := false
 	for result.Next() {
+		hasRows = true
 		if err := m.keepSelected(result.Values()); err != nil {
 			return exec.CloseWithError(result, err)
 		}
@@ -271,6 +276,11 @@ func (m *modification) selectRows(ctx context.Context) error {
 	m.warnings = uint64(max(int(result.OK().Warnings), len(warnings)))
 	// Strict mode yields to IGNORE, and MariaDB does not apply it to DELETE.
 	if m.op.Ignore || (m.op.Delete && m.session.MariaDB()) {
+		return nil
+	}
+	// Unlike its SELECT, MariaDB's UPDATE silently converts the value that it looks up in an index.
+	route, isRoute := m.op.Select.Root.(*plan.Route)
+	if isByKey := isRoute && route.Dest.Kind == plan.DestValue; isByKey && !hasRows && m.session.MariaDB() {
 		return nil
 	}
 	return m.applyStrictMode(ctx, warnings)

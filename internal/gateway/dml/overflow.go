@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 const (
@@ -71,12 +72,18 @@ func (o *overflow) forEachChunk(columns int, f func(rows [][][]byte) error) erro
 	return nil
 }
 
-// canOverflow reports whether the selected rows can be written in chunks that know nothing of each
-// other.
+// canOverflow reports whether the selected rows can be written in chunks.
 func (m *modification) canOverflow() bool {
-	// A join returns a row once for each partner, and only its first occurrence may be written.
-	if len(m.op.Targets) != 1 || m.op.Joined {
+	if len(m.op.Targets) != 1 {
 		return false
+	}
+	// A join returns a row once for each partner. Only its first occurrence may be written, so the
+	// later chunks must recognize it by its shard and key.
+	if table := m.op.Targets[0].Table; m.op.Joined {
+		_, hasKey := plan.RowKey(m.env.Catalog.Table(table.Database.Name, table.Name))
+		if !hasKey || placedByLookup(table) {
+			return false
+		}
 	}
 	// The rows of RETURNING stay in memory until the commit.
 	return m.op.Targets[0].Returning.Empty()
@@ -116,7 +123,14 @@ func (m *modification) keepSelected(values [][]byte) error {
 
 // writeOverflow changes the rows of m.overflow.
 func (m *modification) writeOverflow(ctx context.Context) error {
+	m.joinedRows = map[rowDigest]bool{}
 	return m.overflow.forEachChunk(len(m.selected.cols), func(rows [][][]byte) error {
+		const bytesPerDigest = 64
+		if reserve := m.session.Limits().Reserve; m.op.Joined && reserve != nil {
+			if err := reserve(bytesPerDigest * len(rows)); err != nil {
+				return err
+			}
+		}
 		m.selected.rows = rows
 		w, err := m.newRowWriter(ctx, m.op.Targets[0])
 		if err != nil {

@@ -115,7 +115,10 @@ func allNull(values [][]byte) bool {
 
 // collect divides the selected rows into batches.
 func (w *rowWriter) collect(ctx context.Context) error {
-	seen := map[rowDigest]bool{}         // by key
+	seen := w.modify.joinedRows // by key
+	if seen == nil {
+		seen = map[rowDigest]bool{}
+	}
 	filling := map[rowDigest]*keyBatch{} // by assigned values
 	for i, row := range w.modify.selected.rows {
 		key := row[w.target.At:][:len(w.rowKey)]

@@ -78,11 +78,8 @@ func (e *Executor) openRoute(ctx context.Context, route *plan.Route, numericKeys
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	// The client gets no row until all shards have their snapshots, which their responses prove.
 	if e.input.Watch != nil && !c.lock {
-		for i := range c.sent {
-			_, _ = c.queries[i].await() // nextResult gets the error
-		}
+		e.input.Watch.Streams(c.awaitResponses)
 	}
 	c.cols = slices.Clone(c.current.Columns()) // they outlive the first shard's connection
 	return c, nil
@@ -130,6 +127,20 @@ func (c *concatStream) nextResult() (Rows, error) {
 	query := &c.queries[c.next]
 	c.next++
 	return query.await()
+}
+
+// awaitResponses waits until the shards that have been queried begin to answer. A transaction keeps
+// its connections anyway, so it also queries those beyond the window.
+func (c *concatStream) awaitResponses() {
+	if c.closed {
+		return
+	}
+	for ; c.sent < len(c.targets) && c.executor.session.KeepsConns(); c.sent++ {
+		c.queries[c.sent].receive = c.executor.send(c.ctx, c.targets[c.sent], c.lock, len(c.targets))
+	}
+	for i := range c.sent {
+		_, _ = c.queries[i].await() // nextResult gets the error
+	}
 }
 
 func (c *concatStream) Columns() []wire.Column { return c.cols }

@@ -140,12 +140,17 @@ type ReadWatch interface {
 	// WillRead precedes the queries of a route. keyspaceIDs is nil unless they select rows only by
 	// those. After an error, the executor must end the statement.
 	WillRead(targets []Target, keyspaceIDs [][]byte) error
-	// Searched follows a search of a global index.
+	// Streams says that rows may reach the sink before all shards have taken their snapshots. The
+	// sink can call awaitResponses to wait for that.
+	Streams(awaitResponses func())
+	// Searched follows a search.
 	Searched(Search)
 }
 
-// Search is a search of a global index that has chosen a statement's shards.
+// Search is a search of a global index or a lookup table that has chosen a statement's shards.
 type Search struct {
+	// IsLookup is true if the statement's own queries have read a lookup table.
+	IsLookup bool
 	// Rows is the size of a result that has a row for each value, or 0 if the size proves nothing.
 	Rows int
 	// HasMissedRow reports whether a row with one of the values may since have gone to a shard on

@@ -60,6 +60,8 @@ type Settings struct {
 	ReadOnly      bool   // transactions are read-only by default
 	NonUTF8Client bool   // the client's character set is not UTF-8
 	ClientCharset string // empty for utf8mb4
+	// SkipsKeyChecks is true if SQL may turn foreign_key_checks off.
+	SkipsKeyChecks bool
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.
 	SetsDatabaseCharset bool
 	// Restricted names a variable in SQL that only administrators of a server may assign, or is "".

@@ -173,11 +173,12 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	}
 	s := &pool.Settings{
 		SQL: sql, Key: sql,
-		SetsTimestamp: v.Value("timestamp") != "",
-		Isolation:     v.isolation(),
-		ReadOnly:      v.isReadOnly(),
-		NonUTF8Client: !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
-		ClientCharset: v.clientCharset(),
+		SkipsKeyChecks: !slices.Contains([]string{"", "1", "ON", "'ON'"}, v.Value("foreign_key_checks")),
+		SetsTimestamp:  v.Value("timestamp") != "",
+		Isolation:      v.isolation(),
+		ReadOnly:       v.isReadOnly(),
+		NonUTF8Client:  !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
+		ClientCharset:  v.clientCharset(),
 
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
 	}

@@ -14,6 +14,7 @@ type change struct {
 	event             string
 	from              []parse.TableExpr
 	set               []parse.Assignment
+	items             []parse.SelectItem
 	where             parse.Expr
 	order             []parse.OrderItem
 	hasLimit, ignores bool
@@ -23,6 +24,8 @@ type change struct {
 type key struct {
 	columns []*catalog.Column
 	values  []parse.Expr
+	// isStored is true if a server converts the values to their columns' types.
+	isStored bool
 }
 
 // maxKeys limits the combinations of the IN lists of one condition.
@@ -73,8 +76,10 @@ func (s *scope) change(c *change) {
 		}
 	}
 	// If the new values follow one to one from the old ones, equal results prove equal inputs.
-	if c.event != "UPDATE" || !s.isReversible(t.Table, c.set) {
+	if c.event == "SELECT" {
 		s.check(rows, Before)
+	} else if c.event == "DELETE" || !s.isReversible(t.Table, c.set) {
+		s.checkOverwritten(rows)
 	}
 	if c.event == "UPDATE" {
 		s.check(rows, After)
@@ -98,6 +103,10 @@ func assignedNames(set []parse.Assignment) (names []string) {
 // lockedRows returns the rows of Statement.Locked. Without a row key, that condition has all of
 // their values, so the count of the statement is check enough.
 func (s *scope) lockedRows(t Target) *selection {
+	if len(s.stmt.Locked) == 0 {
+		s.Unchecked = true
+		return nil
+	}
 	isRowKey := func(columns []*catalog.Column) bool {
 		return !slices.ContainsFunc(columns, func(c *catalog.Column) bool { return c == nil || c.Nullable })
 	}
@@ -112,6 +121,11 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 	keys := s.keysOf(t.Table, c.where)
 	hasAllRows := s.response().Matched == int64(len(keys))
 	switch {
+	case len(keys) == 0 && s.code != nil && s.isOrderFree(t.Table, c):
+		s.needGaps("a range of " + t.Table.Name)
+		rows := s.rangeRows(t, c.where)
+		s.Unchecked = s.Unchecked || rows == nil
+		return rows
 	case len(keys) == 0:
 		s.reject("a condition without a unique key of " + t.Table.Name)
 		return nil
@@ -199,7 +213,7 @@ func (s *scope) keysOfIndex(t *catalog.Table, columns []*catalog.Column, terms [
 		var longer []key
 		for _, prefix := range keys {
 			for _, v := range values {
-				longer = append(longer, key{columns, append(slices.Clip(prefix.values), v)})
+				longer = append(longer, key{columns: columns, values: append(slices.Clip(prefix.values), v)})
 			}
 		}
 		keys = longer
@@ -238,7 +252,7 @@ func (s *scope) valuesOf(t *catalog.Table, c *catalog.Column, terms []parse.Expr
 // isParentOfRow reports whether a trigger's condition selects exactly the parent of its row. The
 // foreign key then guarantees that the key has a row.
 func (s *scope) isParentOfRow(t *catalog.Table, k key, where parse.Expr) bool {
-	if s.code.table == nil || len(operands(where, "AND")) != len(k.columns) {
+	if s.code.table == nil || s.env.SkipsKeyChecks || len(operands(where, "AND")) != len(k.columns) {
 		return false
 	}
 	return slices.ContainsFunc(s.code.table.ForeignKeys, func(fk catalog.ForeignKey) bool {
@@ -249,7 +263,8 @@ func (s *scope) isParentOfRow(t *catalog.Table, k key, where parse.Expr) bool {
 			at := indexFold(fk.ParentColumns, column.Name)
 			ref, isRef := unparen(k.values[i]).(*parse.ColumnRef)
 			isOfRow := isRef && isRowName(ref.Table.Name.Name)
-			if at < 0 || !isOfRow || !strings.EqualFold(ref.Name.Name, fk.Columns[at]) {
+			isUnchecked := isOfRow && s.code.precedesWrite && strings.EqualFold(ref.Table.Name.Name, "NEW")
+			if at < 0 || !isOfRow || isUnchecked || !strings.EqualFold(ref.Name.Name, fk.Columns[at]) {
 				return false
 			}
 		}

@@ -21,6 +21,8 @@ type body struct {
 	// table and rows are those of a trigger. rows may be nil.
 	table *catalog.Table
 	rows  *selection
+	// precedesWrite is true in a BEFORE trigger, for whose NEW row no constraint has been checked.
+	precedesWrite bool
 	// variables has the parameters and local variables, by their names in lower case. The value is
 	// true if one may have got a volatile value.
 	variables map[string]bool
@@ -59,7 +61,7 @@ func (s *scope) followTriggers(t Target, events []string, rows *selection) {
 			}
 			b := &body{
 				name: "trigger " + trigger.Name, database: t.Database, table: t.Table,
-				tracksVolatile: s.code == nil || s.code.tracksVolatile,
+				tracksVolatile: s.code == nil || s.code.tracksVolatile, precedesWrite: trigger.Timing == "BEFORE",
 			}
 			if rows != nil {
 				b.rows = new(*rows)
@@ -150,9 +152,11 @@ func (s *scope) step(code *parse.Cursor) {
 	}
 }
 
+const randomDecision = "a decision by a random value"
+
 func (s *scope) condition(tokens parse.Cursor) {
 	if s.expression(tokens) {
-		s.reject("a decision by a random value")
+		s.reject(randomDecision)
 	}
 }
 
@@ -179,6 +183,8 @@ func (s *scope) statement(tokens parse.Cursor) {
 		targets := tokens.Until("FROM", "FOR", "LOCK")
 		s.query(query.Text(s.src)+" "+tokens.Text(s.src), query.Has("FROM") || tokens.Has("FROM"))
 		s.assign(targets.Items(), s.calls(slices.Concat(query, tokens)))
+	case tokens.Is("SELECT") && assignsVariable(tokens):
+		s.reject("a query that assigns a variable")
 	case tokens.Is("SELECT"): // its rows go to the client
 		s.calls(tokens)
 	case tokens.Is("CALL"):
@@ -188,10 +194,12 @@ func (s *scope) statement(tokens parse.Cursor) {
 		}
 	case tokens.Is("INSERT", "REPLACE", "UPDATE", "DELETE") && !s.code.isPure:
 		// Only new rows may get volatile values.
-		if !tokens.Is("INSERT") || tokens.Has("DUPLICATE", "IGNORE") {
-			s.condition(tokens)
+		onlyAddsRows := tokens.Is("INSERT") && !tokens.Has("DUPLICATE", "IGNORE")
+		if !onlyAddsRows && s.calls(tokens) {
+			s.reject(randomDecision)
 		}
 		if inner, write := parseAs[parse.Statement](s, tokens.Text(s.src)); inner != nil {
+			inner.isCodeWrite = true
 			inner.write(write)
 		}
 	default:
@@ -274,29 +282,4 @@ func (s *scope) calls(tokens parse.Cursor) (isVolatile bool) {
 	}
 	s.code.callsVolatile = s.code.callsVolatile || isVolatile
 	return isVolatile
-}
-
-// query reads a SELECT whose result the code uses. It must lock its rows, and select them by key.
-func (s *scope) query(text string, mayHaveTables bool) {
-	if !mayHaveTables {
-		return
-	}
-	inner, x := parseAs[*parse.SelectStmt](s, text)
-	if inner == nil {
-		return
-	}
-	for _, item := range x.Items {
-		inner.value(item.Expr)
-	}
-	inner.value(x.Having)
-	switch {
-	case len(x.From) == 0:
-		inner.value(x.Where)
-	case s.code.isPure:
-		s.reject("a query")
-	case x.Lock == nil || parse.Lexemes(x.Lock.Text(inner.src), s.mode).Has("SKIP"):
-		s.reject("a query without FOR UPDATE")
-	default:
-		inner.change(&change{event: "SELECT", from: x.From, where: x.Where, order: x.OrderBy, hasLimit: x.Limit != nil})
-	}
 }

@@ -35,7 +35,12 @@ func (s *scope) insert(x *parse.InsertStmt) {
 	}
 	ins := &insertion{scope: s, Target: t, x: x, keys: uniqueKeys(t.Table)}
 	ins.byKey = make([]*selection, len(ins.keys))
-	ins.isUnknown = make([]bool, len(ins.keys))
+	for _, index := range t.Table.Indexes {
+		if index.Unique { // the row that has a prefix can have another whole value
+			hasPrefix := slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Prefix > 0 })
+			ins.isUnknown = append(ins.isUnknown, hasPrefix)
+		}
+	}
 	ins.readRows()
 	for _, a := range x.OnDuplicate {
 		s.value(a.Value)
@@ -54,6 +59,18 @@ func (s *scope) insert(x *parse.InsertStmt) {
 		s.followCascades(t, x.Replace, assignedNames(x.OnDuplicate), rows, 0)
 	}
 }
+
+// ReportsRow reports whether a replay of an upsert of one row meets the same row by its insert ID,
+// provided that the server generates the key.
+func (e Env) ReportsRow(t Target, x *parse.InsertStmt) bool {
+	a := &analysis{env: e}
+	ins := &insertion{scope: a.topScope(), Target: t, x: x, keys: uniqueKeys(t.Table), rows: 1, generated: 1}
+	return ins.isAddressed()
+}
+
+// isAddressed is reportsItsRow for any outcome. A row that has not changed has no insert ID, which
+// matters only if triggers have fired.
+func (ins *insertion) isAddressed() bool { return ins.reportsItsRow() && len(ins.Table.Triggers) == 0 }
 
 // Events returns those of the triggers that an INSERT or REPLACE can fire.
 func Events(x *parse.InsertStmt) []string {
@@ -161,7 +178,7 @@ func (ins *insertion) asksForKey(row []parse.Expr) bool {
 
 // addKey adds a row to byKey[i].
 func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
-	k := key{columns: ins.keys[i]}
+	k := key{columns: ins.keys[i], isStored: true}
 	for _, column := range k.columns {
 		if column == nil || column.Generated != "" {
 			ins.isUnknown[i] = true
@@ -242,6 +259,11 @@ func (ins *insertion) judgeDuplicates() {
 	if ins.insertedAll() {
 		return
 	}
+	hasSkippedAll := ins.x.Ignore && !ins.isUpsert() && ins.response().Affected == 0
+	if hasSkippedAll && !slices.ContainsFunc(ins.Table.Triggers, ins.writesForSkippedRow) {
+		ins.HasNoEffect = true
+		return
+	}
 	if ins.x.Ignore && len(ins.Table.ForeignKeys) > 0 {
 		hasWrittenItsRow := ins.rows == 1 && ins.response().Affected > 0
 		if !hasWrittenItsRow {
@@ -258,14 +280,18 @@ func (ins *insertion) judgeDuplicates() {
 	if ins.generated == ins.rows && ins.hasCounterAsFirstKey() {
 		keys--
 	}
-	// A row that has not changed has no insert ID, which matters only if triggers have fired.
-	isAddressed := ins.reportsItsRow() && len(ins.Table.Triggers) == 0
+	isAddressed := ins.isAddressed()
 	if keys > 1 && !isAddressed && !ins.isSearched() {
 		ins.reject("an upsert of " + ins.Table.Name + ", which has several unique keys")
 	}
 	if isAddressed && ins.hasRun() && ins.response().Affected >= 0 && ins.response().InsertID == 0 {
 		ins.HasNoEffect = !ins.Table.Versioned && ins.response().Affected < 2 && !ins.givesZero()
 	}
+}
+
+func (ins *insertion) writesForSkippedRow(trigger catalog.Trigger) bool {
+	fires := trigger.Timing == "BEFORE" && trigger.Event == "INSERT"
+	return fires && !props.OnlyEditsRow(ins.Database, trigger, ins.mode)
 }
 
 // givesZero reports whether the one row has 0 as its key, which NO_AUTO_VALUE_ON_ZERO stores.
@@ -329,7 +355,7 @@ func (ins *insertion) checkRows() (rows *selection) {
 		ins.Unchecked = ins.Unchecked || hasUnknownKey
 		for i, replaced := range ins.byKey {
 			if !ins.isUnknown[i] {
-				ins.check(replaced, Before)
+				ins.checkOverwritten(replaced)
 			}
 		}
 	case ins.isUpsert():
@@ -341,7 +367,9 @@ func (ins *insertion) checkRows() (rows *selection) {
 		if rows != nil && ins.x.Ignore {
 			rows.mayBeUnlocked = true
 		}
-		ins.check(rows, Before)
+		if ins.code == nil || !ins.isReversible(ins.Table, ins.x.OnDuplicate) {
+			ins.checkOverwritten(rows)
+		}
 	case ins.x.Ignore && rows != nil: // a skipped row locks only the key of its duplicate
 		rows.mayBeUnlocked = true
 	}

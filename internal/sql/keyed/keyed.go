@@ -44,6 +44,8 @@ type Env struct {
 	Mode     parse.Mode
 	// Charset is that of the statement's strings.
 	Charset string
+	// SkipsKeyChecks is true if foreign_key_checks is off.
+	SkipsKeyChecks bool
 }
 
 // Target is a table with its database. Table is nil if the catalog lacks it.
@@ -59,7 +61,8 @@ type Statement struct {
 	// Target, if it has a table, replaces the table that the statement names.
 	Target Target
 	// Locked is the WHERE clause of an UPDATE or DELETE whose rows the gateway has locked. It must
-	// have only values in the form of package exact.
+	// have only columns, and values in the form of package exact. For any other clause, it is empty
+	// but not nil.
 	Locked []byte
 	// Staged is true if the shards will get constants in the place of the rows of an INSERT.
 	Staged bool
@@ -159,6 +162,8 @@ type scope struct {
 	charset string
 	// code is nil for the statement itself.
 	code *body
+	// isCodeWrite is true for an INSERT, UPDATE or DELETE of stored code.
+	isCodeWrite bool
 }
 
 func (s *scope) describe(construct string) string {

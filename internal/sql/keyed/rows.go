@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
 // Version selects the values of a row that an open transaction has written.
@@ -111,6 +112,9 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 			if v == "" {
 				return nil
 			}
+			if k.isStored {
+				v = asStored(v, column)
+			}
 			columns = append(columns, value.Ident(column.Name))
 			values = append(values, v)
 			terms = append(terms, columns[i]+" = "+v)
@@ -123,6 +127,29 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 	rows := selectionOf(t, conditions)
 	rows.mayBeUnlocked = s.code != nil // the code may not have reached the statement
 	return rows
+}
+
+// asStored returns an expression that rounds v as an INSERT into c does.
+func asStored(v string, c *catalog.Column) string {
+	isNumber := c.Kind == value.KindInt || c.Kind == value.KindUint || c.Kind == value.KindDecimal
+	switch {
+	case c.Base == "date":
+		return "CAST(" + v + " AS DATE)"
+	case c.Base == "datetime", c.Base == "time":
+		return fmt.Sprintf("CAST(%s AS %s(%d))", v, c.Base, c.Scale)
+	case isNumber && strings.Contains(v, "."):
+		return fmt.Sprintf("CAST(%s AS DECIMAL(65, %d))", v, c.Scale)
+	}
+	return v
+}
+
+// checkOverwritten has a replay compare the values that a write destroys.
+func (a *analysis) checkOverwritten(rows *selection) {
+	// A committed read cannot follow the new row of an INSERT to those of its trigger.
+	if rows != nil && rows.only == After {
+		a.Unchecked = true
+	}
+	a.check(rows, Before)
 }
 
 // maxChecks limits the queries that compare the rows of one write.
@@ -170,7 +197,7 @@ func (a *analysis) followCascades(parent Target, deletes bool, assigned []string
 			a.Unchecked = true
 			return
 		}
-		a.check(children, Before)
+		a.checkOverwritten(children)
 		// The queries for a tree of unknown depth would cost more than the write.
 		if t.Table == parent.Table && deletes && rule == "CASCADE" {
 			a.Unchecked = true

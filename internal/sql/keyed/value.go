@@ -18,7 +18,8 @@ func (s *scope) value(expr parse.Node) {
 		switch x := n.(type) {
 		case *parse.SelectStmt:
 			if len(x.From) > 0 {
-				s.reject("a subquery")
+				s.subquery(x)
+				return false
 			}
 		case parse.Query:
 			s.reject("a subquery")
@@ -66,6 +67,8 @@ func (s *scope) builtin(name string, traits props.Trait) (isVolatile bool) {
 	const ofSession = props.ClientUser | props.ConnectionID
 	inTrigger := s.code != nil && s.code.tracksVolatile
 	switch {
+	case s.code != nil && name == "FOUND_ROWS": // it may count the rows of an unlocked query
+		s.reject("FOUND_ROWS()")
 	case traits&^restoredTraits == 0 && !slices.Contains(varying, name):
 	case inTrigger && traits.Is(props.Account): // a trigger always runs as its definer
 	case inTrigger && traits.Is(props.Generator|props.Sequence|ofSession):
@@ -141,6 +144,10 @@ func mayBeText(expr parse.Expr) bool {
 	return false
 }
 
+// maxRendered limits the text to which an argument is added. It could otherwise double with each
+// nested call.
+const maxRendered = 8 << 10
+
 func (s *scope) render(expr parse.Expr) string {
 	text := expr.Range().Text(s.src)
 	if literal, ok := expr.(*parse.Literal); ok && literal.Kind == parse.LitInt && isDigits(text) {
@@ -173,6 +180,9 @@ func (s *scope) render(expr parse.Expr) string {
 			out.WriteString(value.Ident(tokens.Next().Name))
 		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "":
 			out.WriteString("(" + s.code.arguments[strings.ToLower(x.Name)] + ")")
+			if out.Len() > maxRendered {
+				return ""
+			}
 		case slices.Contains(words, x.Word):
 			out.WriteString(x.Word)
 		case string(x.Text(text)) == "?" && !s.hasRun():

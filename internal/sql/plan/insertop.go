@@ -113,6 +113,8 @@ type Upsert struct {
 	Copied      []int
 	SetsCounter bool // the AUTO_INCREMENT column may change
 	ValuesCalls int  // uses of VALUES()
+	// ReportsRow is the result of keyed.Env.ReportsRow. It is set only for Env.Replayable.
+	ReportsRow bool
 }
 
 // UpsertPart is a piece of the assignments of an Upsert.

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -68,11 +69,22 @@ func (b *builder) judgeReplay(p *plan.Plan, stmt parse.Statement) {
 		written.KeysGiven = b.env.AutoColumn(op.Table) != ""
 		if insert, ok := props.Body(stmt).(*parse.InsertStmt); ok && b.env.Replayable {
 			p.Replay = env.Rewritten([]keyed.Target{written.Target}, keyed.Events(insert), nil)
+			if def := written.Target.Table; op.Upsert != nil && def != nil {
+				op.Upsert.ReportsRow = env.ReportsRow(written.Target, insert)
+				if op.Searches && b.triggerAssignsKey(def, op.Keys) { // the search would use another value
+					p.Replay.Reason = "a trigger that assigns a unique key"
+				}
+			}
 			return
 		}
 	}
 	p.Replay = env.Analyze(written).Verdict
 	p.RepeatableCall = p.RepeatableCall && p.Replay.Reason == ""
+}
+
+func (b *builder) triggerAssignsKey(t *catalog.Table, keys []plan.UniqueKey) bool {
+	isAssigned := func(at int) bool { return b.env.Props().TriggerAssignsOn("INSERT", t, t.Columns[at].Name) }
+	return slices.ContainsFunc(keys, func(key plan.UniqueKey) bool { return slices.ContainsFunc(key.Columns, isAssigned) })
 }
 
 // hasKnownRows reports whether a replay of an INSERT into t computes the same new rows.

@@ -9,6 +9,7 @@ package props
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -28,6 +29,9 @@ type Properties struct {
 	// SameServer is true if the statement uses something of which each server has its own: named
 	// locks, MariaDB sequences, files, or the locks, writes and temporary tables of stored code.
 	SameServer bool
+	// HasInnerQuery is true if a locking read has a further query or a view, which its locking
+	// clause may not cover.
+	HasInnerQuery bool
 	// UsesClock is true if several servers, or a write and its replay, must see the same NOW().
 	UsesClock bool
 
@@ -129,12 +133,24 @@ func (e Env) Derive(s Statement) Properties {
 		_, p.Inserts = s.Tree.(*parse.InsertStmt)
 		p.Volatility = e.volatility(s, p.ReadsServerFilled)
 	}
+	p.HasInnerQuery = s.Locks && e.hasInnerQuery(s)
 	p.CallsWriter = s.Class == Read && uses&CallsStored != 0 && e.callsWriter(s)
 	p.RepeatableCall = e.isRepeatableCall(s, effects)
 	if s.Class == Write || p.RepeatableCall {
 		p.Nontransactional = e.nontransactional(s, uses)
 	}
 	return p
+}
+
+func (e Env) hasInnerQuery(s Statement) bool {
+	isView := func(name string) bool {
+		_, t := e.table(name)
+		return t != nil && t.View != nil
+	}
+	return slices.ContainsFunc(s.Tables, isView) || contains(s.Tree, func(n parse.Node) bool {
+		_, isQuery := n.(parse.Query)
+		return isQuery && n != parse.Node(s.Tree)
+	})
 }
 
 // table returns the definition of an entry of Statement.Tables, and its database. Both may be nil.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/gatewayfence"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -95,6 +96,7 @@ func startModel(t *testing.T) *model {
 	defer other.Close()
 	provisioner := bootstrap.NewProvisioner(own, credentials.Generate(), false)
 	must(t, provisioner.SetUp(ctx, other, server.Binary().Flavor, keyspace))
+	must(t, conn.ExecAll(ctx, "CREATE PROCEDURE "+gatewayfence.ReadProcedure+gatewayfence.ReadDefinition()))
 	_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
 	must(t, err)
 	return &model{

@@ -27,7 +27,7 @@ type Write struct {
 type Read struct {
 	Began    time.Time
 	Seen     Versions
-	Snapshot bool // in one consistent snapshot
+	Snapshot bool // by several statements on one snapshot, instead of by one statement
 }
 
 // Anomaly is a kind of violation.
@@ -39,7 +39,7 @@ const (
 	LostUpdate Anomaly = "lost update"
 	// StaleRead means that a read missed a transaction that was acknowledged before it began.
 	StaleRead Anomaly = "stale read"
-	// FracturedRead means that a snapshot has only a part of a transaction.
+	// FracturedRead means that a read has only a part of a transaction.
 	FracturedRead Anomaly = "fractured read"
 )
 
@@ -83,8 +83,8 @@ func Check(writes []Write, reads []Read) map[Anomaly][]string {
 			report(StaleRead, "a read at %s saw %v after %v was acknowledged", at, r.Seen, acknowledged)
 		}
 		for k, list := range implied {
-			if r.Snapshot && len(list) > 0 && !r.Seen.covers(list[min(r.Seen[k], len(list)-1)]) {
-				report(FracturedRead, "a snapshot at %s saw %v, but register %d implies %v", at, r.Seen, k,
+			if len(list) > 0 && !r.Seen.covers(list[min(r.Seen[k], len(list)-1)]) {
+				report(FracturedRead, "a read at %s saw %v, but register %d implies %v", at, r.Seen, k,
 					list[min(r.Seen[k], len(list)-1)])
 				break
 			}

@@ -20,10 +20,10 @@ func TestCheck(t *testing.T) {
 	}{
 		"before":             {[]Write{first}, Read{at(5), Versions{}, true}, nil},
 		"after":              {[]Write{first}, Read{at(15), Versions{1, 1}, true}, nil},
-		"part, no snapshot":  {[]Write{first}, Read{at(5), Versions{1, 0}, false}, nil},
+		"part, no snapshot":  {[]Write{first}, Read{at(5), Versions{1, 0}, false}, []Anomaly{FracturedRead}},
 		"part":               {[]Write{first}, Read{at(5), Versions{0, 1}, true}, []Anomaly{FracturedRead}},
 		"part of an earlier": {[]Write{first, later}, Read{at(5), Versions{2, 0}, true}, []Anomaly{FracturedRead}},
-		"stale":              {[]Write{first, later}, Read{at(15), Versions{1, 0}, false}, []Anomaly{StaleRead}},
+		"stale":              {[]Write{first, later}, Read{at(15), Versions{}, false}, []Anomaly{StaleRead}},
 		"rolled back":        {[]Write{first, unknown}, Read{}, nil},
 		"lost":               {[]Write{first, found}, Read{}, []Anomaly{LostUpdate}},
 	} {

@@ -2,7 +2,7 @@
 // records what the clients saw, and checks the record for isolation anomalies.
 //
 // A register is a row with a version. A transaction locks and reads registers, and stores each
-// version plus one as a constant. It also inserts a receipt, which shows afterward whether a
+// version plus one. It also inserts a receipt, which shows afterward whether a
 // transaction with an unknown outcome has committed.
 package history
 
@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -73,12 +75,13 @@ func StartPaced(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Reco
 			if err := r.write(ctx, gateways[i%len(gateways)], fmt.Sprint(i, "-", n), rng); err != nil {
 				return err
 			}
-			return r.read(ctx, gateways[(i+1)%len(gateways)], false)
+			return r.read(ctx, gateways[(i+1)%len(gateways)], nil)
 		})
 	}
+	openings := [][]string{{"START TRANSACTION WITH CONSISTENT SNAPSHOT"}, {"SET read_atomicity = 'transaction'", "BEGIN"}}
 	for _, db := range gateways {
-		r.client(ctx, func(ctx context.Context, _ int) error {
-			return errors.Join(r.read(ctx, db, true), retry.Sleep(ctx, pause))
+		r.client(ctx, func(ctx context.Context, n int) error {
+			return errors.Join(r.read(ctx, db, openings[n%len(openings)]), retry.Sleep(ctx, pause))
 		})
 	}
 	return r
@@ -107,7 +110,8 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 	if rng.IntN(50) > 0 {
 		slices.Sort(keys)
 	}
-	tx, err := db.BeginTx(ctx, nil)
+	levels := []sql.IsolationLevel{sql.LevelDefault, sql.LevelReadCommitted, sql.LevelSerializable}
+	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: levels[rng.IntN(len(levels))]})
 	if err != nil {
 		return err
 	}
@@ -117,7 +121,7 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 		err := tx.QueryRowContext(ctx, fmt.Sprintf("SELECT version + 1 FROM register WHERE id = %d FOR UPDATE", k)).
 			Scan(&w.Stored[k])
 		if err == nil {
-			_, err = tx.ExecContext(ctx, fmt.Sprintf("UPDATE register SET version = %d WHERE id = %d", w.Stored[k], k))
+			err = store(ctx, tx, k, w.Stored[k], rng)
 		}
 		if err != nil {
 			return err
@@ -135,18 +139,44 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 	return err
 }
 
-// read reads all registers. A snapshot reads each with its own statement.
-func (r *Recorder) read(ctx context.Context, db *sql.DB, snapshot bool) (err error) {
+// store gives a locked register its next version. It chooses among statements that a redo record
+// holds as they are, and others that the gateway must rewrite.
+func store(ctx context.Context, tx *sql.Tx, id, version int, rng *rand.Rand) error {
+	const update = "UPDATE register SET version = :version WHERE id = :id"
+	forms := [][]string{
+		{update},
+		{"UPDATE register SET version = version + 1 WHERE id = :id AND version < :version"},
+		{"UPDATE register SET version = :version + FLOOR(RAND()) WHERE id = :id"},
+		{"INSERT INTO register VALUES (:id, 0), (:id, 1) ON DUPLICATE KEY UPDATE version = version + VALUES(version)"},
+		{"REPLACE INTO register VALUES (:id, :version)"},
+		{"REPLACE INTO register SELECT id, version + 1 FROM register WHERE id = :id"},
+		{"DELETE FROM register WHERE id = :id", "INSERT IGNORE INTO register VALUES (:id, :version), (:id, 0)"},
+		{update, "SAVEPOINT s", "DELETE FROM register WHERE id = :id", "ROLLBACK TO s"},
+	}
+	values := strings.NewReplacer(":id", strconv.Itoa(id), ":version", strconv.Itoa(version))
+	for _, statement := range forms[rng.IntN(len(forms))] {
+		if _, err := tx.ExecContext(ctx, values.Replace(statement)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read reads all registers. If opening begins a transaction, each has its own statement.
+func (r *Recorder) read(ctx context.Context, db *sql.DB, opening []string) (err error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	read := Read{Began: time.Now(), Snapshot: snapshot}
+	read := Read{Began: time.Now(), Snapshot: opening != nil}
 	queries := []string{"SELECT id, version FROM register"}
-	if snapshot {
-		if _, err := c.ExecContext(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
-			return err
+	if read.Snapshot {
+		defer c.ExecContext(ctx, "SET read_atomicity = DEFAULT") //nolint:errcheck // as below
+		for _, statement := range opening {
+			if _, err := c.ExecContext(ctx, statement); err != nil {
+				return err
+			}
 		}
 		defer c.ExecContext(ctx, "ROLLBACK") //nolint:errcheck // the driver then discards the connection
 		queries = make([]string, Keys)
