@@ -73,7 +73,8 @@ func limitErrors() []Info {
 			Text: "cannot read one snapshot of each shard: the rows changed during each of %d attempts",
 			Args: []string{"attempts"},
 			Cause: "The statement reads a shard several times, in a READ COMMITTED transaction that has written " +
-				"or locked rows there. Only the statement has failed.",
+				"or locked rows there. Or it has met a cross-shard commit, and could not be repeated on a " +
+				"consistent snapshot. Only the statement has failed.",
 			Hint: "Retry, run the statement before the transaction's writes, or use REPEATABLE READ."},
 		{Code: PlanningLimit, Errno: errno.SelectTooBig, RPC: ResourceExhausted,
 			Text: "planning the statement needs more than %d %s", Args: []string{"limit", "unit"},

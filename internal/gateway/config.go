@@ -15,7 +15,8 @@ import (
 // Config is the gateway's startup configuration. Flags, environment variables and configuration
 // files map to its fields.
 type Config struct {
-	// CommitHooks lets a test that runs a gateway in its own process inject faults. It is usually nil.
+	// CommitHooks lets a test that runs a gateway in its own process inject faults. It is usually
+	// nil.
 	CommitHooks *txn.Hooks
 
 	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health

@@ -86,7 +86,8 @@ func SelectCoordinators() string {
 	return "SELECT txn_id, coordinator FROM " + redoTable + " WHERE seq = 0"
 }
 
-// SelectFootprints is like SelectCoordinators, but adds the footprint, and 1 if MarkFailing has run.
+// SelectFootprints is like SelectCoordinators, but adds the footprint, and 1 if MarkFailing has
+// run.
 func SelectFootprints() string {
 	return "SELECT txn_id, coordinator, footprint, " + isFailing + " FROM " + redoTable + " WHERE seq = 0"
 }

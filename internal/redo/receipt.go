@@ -58,5 +58,6 @@ func DeleteReceipts(rows [][]string) string {
 		keys[i] = "server_id = " + row[0] + " AND number = " + row[1]
 	}
 	// Only the syntax for several tables accepts an index hint.
-	return "DELETE " + receiptTable + " FROM " + receiptTable + " FORCE INDEX (PRIMARY) WHERE " + strings.Join(keys, " OR ")
+	where := strings.Join(keys, " OR ")
+	return "DELETE " + receiptTable + " FROM " + receiptTable + " FORCE INDEX (PRIMARY) WHERE " + where
 }

@@ -3,9 +3,12 @@ package chaos
 import (
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -39,6 +42,16 @@ func TestEachMechanismIsNeeded(t *testing.T) {
 						requireNone(t, anomalies(t, c, recorder))
 					}
 					c.Failpoint(string(m.off))
+					// A replay refuses to overwrite a change, unless an operator accepts that.
+					if m.off == txn.NoHold {
+						var operator sync.WaitGroup
+						t.Cleanup(operator.Wait)
+						operator.Go(func() {
+							for retry.Sleep(t.Context(), time.Second) == nil {
+								acceptDifferences(c)
+							}
+						})
+					}
 					for round := 1; round <= maxRounds; round++ {
 						m.fault(c)
 						if found := anomalies(t, c, recorder)[m.anomaly]; len(found) > 0 {

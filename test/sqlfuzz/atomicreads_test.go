@@ -46,6 +46,7 @@ type readContext struct {
 func readContexts() []readContext {
 	const committed, repeatable = "READ COMMITTED", "REPEATABLE READ"
 	begin := []string{"BEGIN"}
+	snapshot := []string{"START TRANSACTION WITH CONSISTENT SNAPSHOT"}
 	afterWrite := []string{"BEGIN", "REPLACE INTO note VALUES (1, 0), (4, 0)"}
 	return []readContext{
 		{"off", repeatable, "off", nil, true, true, false},
@@ -57,7 +58,7 @@ func readContexts() []readContext {
 		{"transaction", repeatable, "'transaction'", begin, false, false, false},
 		{"transaction after a write", repeatable, "'transaction'", afterWrite, false, false, false},
 		{"transaction without BEGIN", repeatable, "'transaction'", []string{"SET autocommit = 0"}, false, false, false},
-		{"snapshot", repeatable, "DEFAULT", []string{"START TRANSACTION WITH CONSISTENT SNAPSHOT"}, false, false, false},
+		{"snapshot", repeatable, "DEFAULT", snapshot, false, false, false},
 	}
 }
 
@@ -115,14 +116,15 @@ func (x readContext) testDuringCommit(t *testing.T, reader, writer *client.Conn,
 				defer close(answered)
 				got, err = firstColumn(t.Context(), reader, x.opening, read.query)
 			}()
-			// A right answer has to wait for the commit. The delay only gives a wrong one its chance.
-			patience := 50 * time.Millisecond
+			// A right answer has to wait for the commit. The delay only gives a wrong one its
+			// chance.
+			timeout := 50 * time.Millisecond
 			if x.tearsStatement {
-				patience = hangTimeout
+				timeout = hangTimeout
 			}
 			select {
 			case <-answered:
-			case <-time.After(patience):
+			case <-time.After(timeout):
 			}
 		}))
 		execute(t, writer, read.write)
@@ -134,8 +136,8 @@ func (x readContext) testDuringCommit(t *testing.T, reader, writer *client.Conn,
 	}
 }
 
-// mayRetry reports whether err is the one that a transaction gets if it has written, and cannot take
-// its snapshots again.
+// mayRetry reports whether err is the one that a transaction gets if it has written, and cannot
+// take its snapshots again.
 func (x readContext) mayRetry(err error) bool {
 	return len(x.opening) > 1 && x.level == "REPEATABLE READ" && errno.Is(err, errno.Deadlock)
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
@@ -30,6 +32,7 @@ func (f *fleet) forcedReplays(t *testing.T) {
 		t.Run("cases", s.testCases)
 		t.Run("generated", s.testGenerated)
 		t.Run("differences", s.testDifferences)
+		t.Run("old-receipts", s.testOldReceipts)
 	})
 	// These compare each statement and each table with one server.
 	t.Run("grammar", func(t *testing.T) {
@@ -111,7 +114,8 @@ type shop struct {
 
 func (f *fleet) startShop(t *testing.T) *shop {
 	vschemas := map[string]string{script.Sharded: `{"sharded": true}`}
-	s := &shop{cluster: f.start(t, script.Script{Shards: 2, VSchemas: vschemas, Schema: shopSchema}), replays: f.replays}
+	c := f.start(t, script.Script{Shards: 2, VSchemas: vschemas, Schema: shopSchema})
+	s := &shop{cluster: c, replays: f.replays}
 	for _, shard := range s.shards {
 		s.others = append(s.others, dial(t, client.Config{Addr: shard.Addr},
 			"SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", "/*M! SET innodb_lock_wait_timeout = 0 */"))
@@ -214,12 +218,14 @@ func (s *shop) testCases(t *testing.T) {
 			"INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT s; INSERT INTO cart VALUES (1, 2, 0); ROLLBACK TO s",
 			"INSERT INTO cart VALUES (1, 2, 7)"},
 		{"savepoint with an accent", nothing, "INSERT INTO bag VALUES (1, 1, 0); SAVEPOINT e; " +
-			"INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT é; INSERT INTO cart VALUES (1, 2, 0); ROLLBACK TO e", nothing},
+			"INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT é; INSERT INTO cart VALUES (1, 2, 0); ROLLBACK TO e",
+			nothing},
 		{"upsert of new rows", nothing,
 			"INSERT INTO stock (sku, qty) VALUES ('c', 3), ('a', 7) ON DUPLICATE KEY UPDATE qty = qty + VALUES(qty)",
 			nothing},
 		{"setting after a savepoint", nothing, "INSERT INTO cart VALUES (1, 1, 0); SAVEPOINT s; " +
-			"SET time_zone = '+05:00'; ROLLBACK TO s; INSERT INTO login (u, k, at) VALUES (1, 1, '2030-01-01')", nothing},
+			"SET time_zone = '+05:00'; ROLLBACK TO s; INSERT INTO login (u, k, at) VALUES (1, 1, '2030-01-01')",
+			nothing},
 		{"listed key without a row", "INSERT INTO cart VALUES (1, 1, 0)",
 			"UPDATE cart SET n = 5 WHERE u = 1 AND k IN (1, 2)", "INSERT INTO cart VALUES (1, 2, 0)"},
 		{"skipped orphan", "INSERT INTO cart VALUES (1, 1, 0)", "INSERT IGNORE INTO line VALUES (1, 1, 1), (1, 2, 1)",
@@ -331,7 +337,8 @@ func (s *shop) testDifferences(t *testing.T) {
 		{"INSERT INTO sale VALUES (1, 1, 1)", "INSERT INTO price VALUES (1, 1, 50)"},
 	} {
 		s.empty(t)
-		execute(t, conn, "INSERT INTO cart VALUES (1, 1, 0)", "BEGIN", claimRole, "INSERT INTO cart VALUES (4, 1, 0)", c.write)
+		execute(t, conn, "INSERT INTO cart VALUES (1, 1, 0)")
+		execute(t, conn, "BEGIN", claimRole, "INSERT INTO cart VALUES (4, 1, 0)", c.write)
 		s.replays.afterLoss.Store(new(func() { _, _ = s.others[0].Exec(t.Context(), c.other) }))
 		done := make(chan struct{})
 		go func() {
@@ -346,7 +353,8 @@ func (s *shop) testDifferences(t *testing.T) {
 				"CREATE TABLE unrelated (id INT PRIMARY KEY, n INT UNIQUE) SHARD BY (id)",
 				"START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT * FROM price", "SELECT * FROM cart WHERE u = 2")
 			for range 2 { // in the snapshot, and by itself
-				if _, err := reader.Exec(t.Context(), "SELECT * FROM cart"); !strings.Contains(fmt.Sprint(err), failing.TxnID) {
+				_, err := reader.Exec(t.Context(), "SELECT * FROM cart")
+				if !strings.Contains(fmt.Sprint(err), failing.TxnID) {
 					t.Errorf("a read of both halves of the transaction got %v", err)
 				}
 				execute(t, reader, "COMMIT")
@@ -356,6 +364,18 @@ func (s *shop) testDifferences(t *testing.T) {
 		<-done
 		conn = dial(t, client.Config{Addr: s.addr})
 	}
+}
+
+func (s *shop) testOldReceipts(t *testing.T) {
+	const row = "(@@server_id, UUID_SHORT(), '')"
+	execute(t, s.others[0], "INSERT INTO _pelorus.receipt (server_id, number, footprint) VALUES "+
+		strings.Repeat(row+", ", 2*redo.KeptReceipts)+"(0, 1, '')")
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	must(t, retry.Poll(ctx, 50*time.Millisecond, func() (bool, error) {
+		left, err := firstColumn(ctx, s.others[0], nil, "SELECT COUNT(*) FROM _pelorus.receipt")
+		return left == fmt.Sprint(redo.KeptReceipts), err
+	}))
 }
 
 func runWithArgs(ctx context.Context, conn *client.Conn, sql string, args []string) error {

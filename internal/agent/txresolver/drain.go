@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// drainTimeout limits the wait for prepared participants. A healthy commit needs milliseconds, and
-	// one whose coordinator is down must not hold up a reparent.
+	// drainTimeout limits the wait for prepared participants. A healthy commit needs milliseconds,
+	// and one whose coordinator is down must not hold up a reparent.
 	drainTimeout      = 3 * time.Second
 	drainPollInterval = 2 * time.Millisecond
 )
@@ -63,7 +63,7 @@ func (r *Resolver) awaitPrepared(ctx context.Context, c *client.Conn) error {
 		}
 		r.mu.Unlock()
 		if len(pending) > 0 && time.Now().After(deadline) {
-			return false, fmt.Errorf("transaction %s is still prepared, and the next primary will replay it", pending[0])
+			return false, fmt.Errorf("transaction %s is still prepared, and will be replayed", pending[0])
 		}
 		sql = redo.SelectRecords(pending, false)
 		return len(pending) == 0, nil

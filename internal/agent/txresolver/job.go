@@ -203,7 +203,8 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 			if isPermanent || needsProxy(err) {
 				_, _ = c.Exec(ctx, "ROLLBACK") // closing the connection has the same effect, later
 			}
-			// A transaction that was rolled back can leave its record, and others can change its rows.
+			// A transaction that was rolled back can leave its record, and others can change its
+			// rows.
 			if isPermanent && !needsProxy(err) && v == "" {
 				return j.dropUnreadable(ctx, err)
 			}

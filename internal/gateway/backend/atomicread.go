@@ -75,7 +75,8 @@ func (b *Backend) canCoordinateReads() bool {
 
 // usesRows reports whether a statement uses more than metadata.
 func usesRows(p *plan.Plan) bool {
-	return slices.ContainsFunc(p.Tables, func(table string) bool { return !strings.HasSuffix(table, ".information_schema") })
+	hasRows := func(table string) bool { return !strings.HasSuffix(table, ".information_schema") }
+	return slices.ContainsFunc(p.Tables, hasRows)
 }
 
 // mayTakeSnapshot reports whether a statement may fix the snapshot of a REPEATABLE READ
@@ -141,13 +142,15 @@ func (b *Backend) takeLateSnapshot(p *plan.Plan, rows footprint.Set) error {
 
 // hasWork reports whether a rollback on p would lose more than a snapshot.
 func (p *ShardSession) hasWork() bool {
-	return p.mayBeInTxn() && (p.wrote || p.rowLocks || p.hasEffects)
+	hasChangedState := p.wrote || p.rowLocks || p.hasEffects
+	return p.mayBeInTxn() && hasChangedState
 }
 
 // watchesRead reports whether runAtomic must check a statement.
 func (r *Statement) watchesRead(p *plan.Plan) bool {
 	b := r.b
-	if r.onReplicas || !usesRows(p) || !b.canCoordinateReads() || b.Atomicity() == vschema.NoAtomicity {
+	readsPrimaries := !r.onReplicas && usesRows(p) && b.canCoordinateReads()
+	if !readsPrimaries || b.Atomicity() == vschema.NoAtomicity {
 		return false
 	}
 	level := b.levelOf(p)
@@ -227,7 +230,8 @@ func (r *Statement) runAtomic(ctx context.Context, p *plan.Plan, in exec.Input, 
 			return wire.OK{}, reason
 		}
 		hasRun := !a.began.IsZero()
-		if a.keepsSnapshots && hasRun && (a.hasWork || a.result.flushed) {
+		cannotBeginAgain := a.hasWork || a.result.flushed
+		if a.keepsSnapshots && hasRun && cannotBeginAgain {
 			b.abortErr = errcode.New(errcode.TxnRolledBack, "its snapshot may have a part of another transaction")
 			return wire.OK{}, b.abortErr
 		}
@@ -484,6 +488,8 @@ func (a *atomicRead) isWhole() (bool, error) {
 		return isWhole, nil
 	}
 
+	// The probes cover a lookup row on another shard, and a transaction's snapshot one on the same.
+	coversLookups := len(a.servers) > 1 || a.keepsSnapshots || !a.isComplete
 	for _, search := range a.searches {
 		isOnlySearch := a.isComplete && len(a.searches) == 1 && !a.result.flushed
 		hasAllRows := isOnlySearch && search.Rows > 0 && len(a.result.rows) == search.Rows
@@ -491,8 +497,7 @@ func (a *atomicRead) isWhole() (bool, error) {
 		case hasAllRows && search.Rows == 1 && len(a.p.Tables) == 1:
 			return true, nil // the whole result is from one shard
 		case hasAllRows:
-		// The probes cover a lookup row on another shard, and one snapshot one on the same.
-		case search.IsLookup && (len(a.servers) > 1 || a.keepsSnapshots || !a.isComplete):
+		case search.IsLookup && coversLookups:
 		default:
 			if hasMissed, err := search.HasMissedRow(a.b.ctx); hasMissed || err != nil {
 				return false, err

@@ -41,11 +41,11 @@ type pendingChecks struct {
 const (
 	// maxSources bounds the memory of a transaction that writes very many tables.
 	maxSources = 1000
-	// maxCheckBytes limits the conditions of one query. A server scans a whole index if it needs too
-	// much memory for the ranges.
+	// maxCheckBytes limits the conditions of one query. A server scans a whole index if it needs
+	// too much memory for the ranges.
 	maxCheckBytes = 16 << 10
-	// checkPatience is how long a check runs before the gateway suspects that it waits for a table.
-	checkPatience = 100 * time.Millisecond
+	// firstCheckTimeout is when the gateway suspects that a check waits for a table.
+	firstCheckTimeout = 100 * time.Millisecond
 	// checkTimeout limits one query.
 	checkTimeout = 30 * time.Second
 )
@@ -192,7 +192,7 @@ func (b *Backend) readDigest(p *ShardSession, settings *pool.Settings, query str
 		return run("SET STATEMENT lock_wait_timeout = 0 FOR " + query)
 	}
 	// MySQL's shortest wait for a table is a second, after which a cutover would have given up.
-	hint := fmt.Sprintf("SELECT /*+ MAX_EXECUTION_TIME(%d) */", checkPatience.Milliseconds())
+	hint := fmt.Sprintf("SELECT /*+ MAX_EXECUTION_TIME(%d) */", firstCheckTimeout.Milliseconds())
 	digest, err := run(hint + strings.TrimPrefix(query, "SELECT"))
 	if !errno.Is(err, errno.QueryTimeout) {
 		return digest, err

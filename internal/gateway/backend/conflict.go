@@ -91,8 +91,9 @@ func dependsOnResponses(pl *plan.Plan) bool {
 	// Only the executor reads the number of matched rows.
 	lacksMatches := pl.Fast != nil && pl.Replay.NeedsMatches
 	insert, isInsert := pl.Root.(*plan.Insert)
-	mayHideOutcome := isInsert && pl.Env.Replayable && (insert.Ignore || !insert.Returning.Empty())
-	return promisesImages || lacksMatches || mayHideOutcome || pl.Volatility.TakesInsertID
+	mayHideOutcome := isInsert && (insert.Ignore || !insert.Returning.Empty())
+	mayLackCounts := lacksMatches || mayHideOutcome && pl.Env.Replayable
+	return promisesImages || mayLackCounts || pl.Volatility.TakesInsertID
 }
 
 // showsVolatile reports whether a write may show the client values that it has just generated.
@@ -191,7 +192,8 @@ func (b *Backend) AdmitReplay(ctx context.Context, p *ShardSession, pl *plan.Pla
 	if checks && err == nil {
 		err = b.claimCoordinator(p, pl)
 	}
-	hasAudits := (checks || pl.Replay.StoresSession) && err == nil && len(pl.Volatility.Audits) > 0
+	mayNeedImages := checks || pl.Replay.StoresSession
+	hasAudits := mayNeedImages && err == nil && len(pl.Volatility.Audits) > 0
 	mayBeReplayed := hasAudits && (several || b.mayBeReplayed(p, pl))
 	b.txMu.Unlock()
 	if hasAudits {

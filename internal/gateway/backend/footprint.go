@@ -42,7 +42,8 @@ func (b *Backend) rowsReadBy(pl *plan.Plan, keys []uint32) (rows footprint.Set) 
 // noteFootprint adds the rows that a write may have changed to those of p.
 func (b *Backend) noteFootprint(p *ShardSession, w *WriteRecord) {
 	pl := w.Plan
-	namesItsTables := pl != nil && pl.Class == plan.Write && pl.Uses&props.CallsStored == 0 && len(pl.Tables) > 0
+	isPlannedWrite := pl != nil && pl.Class == plan.Write
+	namesItsTables := isPlannedWrite && pl.Uses&props.CallsStored == 0 && len(pl.Tables) > 0
 	if !namesItsTables || w.Lookup {
 		p.footprint = footprint.Everything()
 		return
@@ -53,7 +54,8 @@ func (b *Backend) noteFootprint(p *ShardSession, w *WriteRecord) {
 	for i := 0; i < len(tables); i++ {
 		db, def := tableOf(b.cfg.Targets.Current().Catalog, tables[i])
 		// A trigger that is off the list of package keyed may write to another database.
-		if def == nil || def.View != nil || len(def.Triggers) > 0 && pl.Replay.Reason != "" {
+		isBaseTable := def != nil && def.View == nil
+		if !isBaseTable || len(def.Triggers) > 0 && pl.Replay.Reason != "" {
 			p.footprint = footprint.Everything()
 			return
 		}

@@ -131,7 +131,8 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	}
 	// With RETURNING or CALL, the response has no count for a replay to compare.
 	hasNoCount := w.Rows || w.Plan != nil && w.Plan.RepeatableCall
-	if hasNoCount || countsMatches && (write.HasVagueCount || w.Lookup) {
+	hasVagueCount := countsMatches && (write.HasVagueCount || w.Lookup)
+	if hasNoCount || hasVagueCount {
 		st.Affected = -1
 	}
 	if clock := p.Conn.Clock(); clock != 0 { // the gateway has pinned NOW(), so the time is exact
@@ -162,7 +163,8 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	pl := w.Plan
 	mayBeReplayed := b.Tx.Mode == txn.Atomic && p.unsafeReason == ""
 	// A statement on a lookup table has only the keys of its rows, which follow from their owners.
-	if !mayBeReplayed || pl == nil || w.Lookup || pl.Nontransactional.Table != "" {
+	isClientWrite := pl != nil && !w.Lookup
+	if !mayBeReplayed || !isClientWrite || pl.Nontransactional.Table != "" {
 		return keyed.Write{}
 	}
 	if mayBeOnList := pl.Class == plan.Write || pl.RepeatableCall; !mayBeOnList || p.mayUseTemporary(pl) {
@@ -278,7 +280,8 @@ func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, write *key
 		return "a BEFORE trigger that generates auto-increment values"
 	}
 	reason := b.unsafeAtLevel(&write.Verdict, pl)
-	if reason == "" && (pl.UsesClock || pl.RepeatableCall) && !hasFixedClock {
+	mayUseClock := pl.UsesClock || pl.RepeatableCall
+	if reason == "" && mayUseClock && !hasFixedClock {
 		return "the server's clock"
 	}
 	return reason
@@ -333,7 +336,10 @@ const maxPreEvaluatedCalls = 1000
 // NeedsPreEvaluation reports whether nondeterministic calls such as UUID() must be evaluated before
 // the statement runs. That is the cheapest way to put an INSERT on the list of package keyed.
 func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
-	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && (b.Tx.clientControlled() || mayWriteSeveral(p))
+	if !p.HasNondeterministicValues {
+		return false
+	}
+	return b.Tx.Mode == txn.Atomic && (b.Tx.clientControlled() || mayWriteSeveral(p))
 }
 
 // PreEvaluate returns the statement with its nondeterministic calls replaced by literals. A server

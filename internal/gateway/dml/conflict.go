@@ -457,8 +457,8 @@ func (ins *inserter) update(ctx context.Context, row *insertRow, existing confli
 	return ins.returnUpdated(ctx, existing, updated)
 }
 
-// renumberSince gives the error of a nested UPDATE, which may be nil, and its warnings the number of
-// the row for which it has run. earlier is the number of warnings before it.
+// renumberSince gives the error of a nested UPDATE, which may be nil, and its warnings the number
+// of the row for which it has run. earlier is the number of warnings before it.
 func (ins *inserter) renumberSince(earlier int, err error, row *insertRow) {
 	warnings := *ins.session.Diagnostics()
 	for i := earlier; i < len(warnings); i++ {

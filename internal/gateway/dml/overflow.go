@@ -79,7 +79,8 @@ func (m *modification) canOverflow() bool {
 	}
 	// A join returns a row once for each partner. Only its first occurrence may be written, so the
 	// later chunks must recognize it by its shard and key.
-	if table := m.op.Targets[0].Table; m.op.Joined {
+	if m.op.Joined {
+		table := m.op.Targets[0].Table
 		_, hasKey := plan.RowKey(m.env.Catalog.Table(table.Database.Name, table.Name))
 		if !hasKey || placedByLookup(table) {
 			return false

@@ -305,7 +305,8 @@ func (e *Executor) MapValues(
 ) ([][]vindex.Dest, error) {
 	if lookup, ok := v.(vindex.Lookup); ok {
 		dests, _, err := e.readLookup(ctx, lookup, table, keys, lock)
-		if err == nil && !lock && e.input.Watch != nil && len(slices.Concat(dests...)) > 0 {
+		isWatched := !lock && e.input.Watch != nil
+		if err == nil && isWatched && len(slices.Concat(dests...)) > 0 {
 			e.input.Watch.Searched(Search{IsLookup: true, HasMissedRow: func(ctx context.Context) (bool, error) {
 				now, _, err := e.readLookup(ctx, lookup, table, keys, false)
 				return !reflect.DeepEqual(now, dests), err

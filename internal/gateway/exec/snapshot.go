@@ -161,7 +161,8 @@ type Search struct {
 // watchSearch passes a search without locks to Input.Watch.
 func (e *Executor) watchSearch(l *Located) {
 	// With no place at all, no row had the values when the entries were read.
-	if e.input.Watch == nil || l.access.Locks || l.places == nil || len(l.Shards()) == 0 {
+	isWatched := e.input.Watch != nil && !l.access.Locks
+	if !isWatched || l.places == nil || len(l.Shards()) == 0 {
 		return
 	}
 	search := Search{HasMissedRow: func(ctx context.Context) (bool, error) {

@@ -94,8 +94,8 @@ func (p Pause) Failing(shard string) []Unresolved {
 }
 
 // Check returns nil if no cross-shard transaction that has written some of the rows is partly
-// committed on the shard's server, and the reason otherwise. Nil rows stand for all, except those of
-// the Failing transactions.
+// committed on the shard's server, and the reason otherwise. Nil rows stand for all, except those
+// of the Failing transactions.
 func (p Pause) Check(shard string, server *pool.Pool, rows footprint.Set) error {
 	if p.primaries != nil && p.primaries[shard] != server {
 		return errors.New("its primary has changed")
@@ -113,8 +113,8 @@ func (p Pause) Check(shard string, server *pool.Pool, rows footprint.Set) error 
 }
 
 // Quiesce returns when every transaction among the shards of the keyspaces is committed on all of
-// them or on none. The names must be sorted, and primaries must have all of their shards that have a
-// primary. Other keyspaces are not contacted.
+// them or on none. The names must be sorted, and primaries must have all of their shards that have
+// a primary. Other keyspaces are not contacted.
 //
 // The caller must take its snapshots quickly, and then call resume. If that returns an error, the
 // snapshots are not consistent.

@@ -60,7 +60,8 @@ type server struct {
 	history
 	// lastBegan is when the last probe of history began.
 	lastBegan time.Time
-	// next is closed at the end of a probe that has not begun yet. It is nil if nobody waits for one.
+	// next is closed at the end of a probe that has not begun yet. It is nil if no session waits
+	// for one.
 	next      chan struct{}
 	isProbing bool
 }

@@ -19,8 +19,8 @@ const commitPollInterval = 5 * time.Millisecond
 
 // WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a
 // server. If their gateway has crashed, the agents complete them from the redo records. It checks
-// at least once and fails after timeout. A record that cannot be replayed counts only if it may have
-// written one of the tables.
+// at least once and fails after timeout. A record that cannot be replayed counts only if it may
+// have written one of the tables.
 func WaitForCrossShardCommits(
 	ctx context.Context, conn *client.Conn, tables footprint.Set, timeout time.Duration,
 ) error {

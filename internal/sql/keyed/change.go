@@ -67,7 +67,8 @@ func (s *scope) change(c *change) {
 	}
 	if c.ignores && c.event == "UPDATE" && len(t.Table.ForeignKeys) > 0 {
 		r := s.response()
-		if s.Reason == "" && r.Affected == 0 && len(t.Table.Triggers) == 0 && !t.Table.Versioned {
+		writesOnlyChanges := len(t.Table.Triggers) == 0 && !t.Table.Versioned
+		if s.Reason == "" && r.Affected == 0 && writesOnlyChanges {
 			s.HasNoEffect = true
 			return
 		}
@@ -264,7 +265,8 @@ func (s *scope) isParentOfRow(t *catalog.Table, k key, where parse.Expr) bool {
 			ref, isRef := unparen(k.values[i]).(*parse.ColumnRef)
 			isOfRow := isRef && isRowName(ref.Table.Name.Name)
 			isUnchecked := isOfRow && s.code.precedesWrite && strings.EqualFold(ref.Table.Name.Name, "NEW")
-			if at < 0 || !isOfRow || isUnchecked || !strings.EqualFold(ref.Name.Name, fk.Columns[at]) {
+			isChildColumn := at >= 0 && isOfRow && strings.EqualFold(ref.Name.Name, fk.Columns[at])
+			if !isChildColumn || isUnchecked {
 				return false
 			}
 		}

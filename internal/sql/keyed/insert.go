@@ -223,7 +223,8 @@ func (ins *insertion) hasCounterAsFirstKey() bool {
 // reportsItsRow reports whether the insert ID of the response is the first key of the one row that
 // the statement has inserted or updated. With that insert_id, a replay addresses the same row.
 func (ins *insertion) reportsItsRow() bool {
-	if ins.code != nil || ins.rows != 1 || ins.generated != 1 || !ins.hasCounterAsFirstKey() {
+	generatesOneKey := ins.rows == 1 && ins.generated == 1
+	if ins.code != nil || !generatesOneKey || !ins.hasCounterAsFirstKey() {
 		return false
 	}
 	id := ins.keys[0][0]
@@ -284,7 +285,8 @@ func (ins *insertion) judgeDuplicates() {
 	if keys > 1 && !isAddressed && !ins.isSearched() {
 		ins.reject("an upsert of " + ins.Table.Name + ", which has several unique keys")
 	}
-	if isAddressed && ins.hasRun() && ins.response().Affected >= 0 && ins.response().InsertID == 0 {
+	hasReportedNoRow := ins.hasRun() && ins.response().Affected >= 0 && ins.response().InsertID == 0
+	if isAddressed && hasReportedNoRow {
 		ins.HasNoEffect = !ins.Table.Versioned && ins.response().Affected < 2 && !ins.givesZero()
 	}
 }
@@ -311,6 +313,7 @@ func (ins *insertion) judgeGeneratedKeys() {
 	}
 	r := ins.response()
 	mayMeetRows := (ins.x.Ignore || ins.isUpsert()) && !ins.insertedAll()
+	hidesItsRow := ins.isUpsert() && !ins.reportsItsRow()
 	switch {
 	case len(ins.x.Returning) > 0 && r.InsertID == 0:
 		ins.reject("RETURNING with a key that the server generates")
@@ -318,9 +321,9 @@ func (ins *insertion) judgeGeneratedKeys() {
 		ins.reject("both given and generated AUTO_INCREMENT values")
 	case mayMeetRows && ins.rows > 1:
 		ins.reject("generated AUTO_INCREMENT values for rows that may be duplicates")
-	case ins.isUpsert() && !ins.reportsItsRow() && !ins.isSearched():
+	case hidesItsRow && !ins.isSearched():
 		ins.reject("an upsert whose insert ID may not be its row's")
-	case ins.isUpsert() && !ins.reportsItsRow() && r.Affected != 1: // it has generated no key
+	case mayMeetRows && hidesItsRow && r.Affected != 1: // it has generated no key
 	default:
 		ins.InsertID = r.InsertID
 	}
@@ -342,7 +345,8 @@ func (ins *insertion) checkRows() (rows *selection) {
 		}
 	}
 	hasOnlyID := rows == nil && ins.code == nil && ins.hasCounterAsFirstKey()
-	isByID := ins.InsertID != 0 && (ins.reportsItsRow() || hasOnlyID) && !ins.isUnknown[0]
+	prefersID := ins.reportsItsRow() || hasOnlyID
+	isByID := ins.InsertID != 0 && prefersID && !ins.isUnknown[0]
 	if isByID {
 		// The later keys depend on auto_increment_increment.
 		rows = selectionOf(ins.Target, []string{fmt.Sprint(value.Ident(ins.keys[0][0].Name), " = ", ins.InsertID)})

@@ -23,7 +23,8 @@ func envWith(trigger string) Env {
 		item.Triggers = []catalog.Trigger{{Name: "tr", Timing: "AFTER", Event: "UPDATE", Body: trigger}}
 	}
 	db := catalog.Merge("shop", shard)
-	return Env{Database: func(string) *catalog.Database { return db }, Mode: parse.Mode{Version: 80400}, Charset: "latin1"}
+	database := func(string) *catalog.Database { return db }
+	return Env{Database: database, Mode: parse.Mode{Version: 80400}, Charset: "latin1"}
 }
 
 func analyze(t *testing.T, env Env, sql string, response *Response) Write {
@@ -95,7 +96,8 @@ func TestStoredCode(t *testing.T) {
 			"UPDATE stock SET n = (SELECT SUM(n) FROM cart WHERE u = NEW.id) WHERE id = NEW.stock",
 		},
 		never: {
-			"DELETE FROM cart WHERE u = NEW.id LIMIT 1", "UPDATE cart SET n = (@n := @n + 1)", "UPDATE cart SET k = k + 1",
+			"DELETE FROM cart WHERE u = NEW.id LIMIT 1", "UPDATE cart SET n = (@n := @n + 1)",
+			"UPDATE cart SET k = k + 1",
 			"INSERT INTO bag VALUES ((SELECT GROUP_CONCAT(n) FROM cart))", "SELECT @n := n FROM stock WHERE id = 1",
 			"INSERT INTO bag VALUES ((SELECT n + COUNT(*) FROM cart))", "SET @n = FOUND_ROWS()",
 			"SET @n = (SELECT n FROM stock WHERE id = 1)", "SELECT n FROM stock WHERE id = 1 INTO @n",
@@ -105,7 +107,8 @@ func TestStoredCode(t *testing.T) {
 		},
 	} {
 		for _, body := range bodies {
-			if got := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", nil); levelsOf(got.Verdict) != want {
+			got := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", nil)
+			if levelsOf(got.Verdict) != want {
 				t.Errorf("%s: %+v, want %s", body, got.Verdict, want)
 			}
 		}
@@ -130,7 +133,8 @@ func TestQueriesHaveNoStringsOfTheClient(t *testing.T) {
 }
 
 func FuzzAnalyze(f *testing.F) {
-	f.Add("UPDATE item SET n = 1 WHERE id = CAST('1' AS SIGNED)", "IF NEW.n THEN DELETE FROM stock WHERE id = OLD.n; END IF")
+	f.Add("UPDATE item SET n = 1 WHERE id = CAST('1' AS SIGNED)",
+		"IF NEW.n THEN DELETE FROM stock WHERE id = OLD.n; END IF")
 	f.Add("INSERT INTO stock VALUES (0, _binary 'a', 1) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id)", "")
 	f.Fuzz(func(t *testing.T, sql, trigger string) {
 		env := envWith(trigger)
@@ -139,7 +143,8 @@ func FuzzAnalyze(f *testing.F) {
 		}
 		for _, rows := range analyze(t, env, sql, &Response{InsertID: 1, Affected: 1, Matched: 1}).Rows {
 			isString := func(x parse.Lexeme) bool { return x.Kind == parse.LexString }
-			if query := rows.Query(rows.Conditions); slices.ContainsFunc(parse.Lexemes([]byte(query), env.Mode), isString) {
+			query := rows.Query(rows.Conditions)
+			if slices.ContainsFunc(parse.Lexemes([]byte(query), env.Mode), isString) {
 				t.Errorf("%s has a string", query)
 			}
 		}

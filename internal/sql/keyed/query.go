@@ -44,7 +44,8 @@ func (s *scope) subquery(x *parse.SelectStmt) {
 
 func (s *scope) lockingQuery(x *parse.SelectStmt) {
 	skipsRows := x.Lock != nil && parse.Lexemes(x.Lock.Text(s.src), s.mode).Has("SKIP")
-	if skipsRows || x.With != nil || x.Distinct || len(x.GroupBy) > 0 || x.Having != nil {
+	groupsRows := x.Distinct || len(x.GroupBy) > 0 || x.Having != nil
+	if skipsRows || x.With != nil || groupsRows {
 		s.reject("a query of this form")
 	}
 	for _, item := range x.Items {

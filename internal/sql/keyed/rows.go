@@ -94,7 +94,8 @@ func (s *selection) follow(t Target, columns, expressions []string) *selection {
 	from := fmt.Sprintf("%s WHERE (%s) IN (SELECT %s FROM %s",
 		t.sql(), strings.Join(columns, ", "), strings.Join(expressions, ", "), s.from)
 	return &selection{
-		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions), mayBeUnlocked: true, only: s.only,
+		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions),
+		mayBeUnlocked: true, only: s.only,
 	}
 }
 

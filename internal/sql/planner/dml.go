@@ -225,7 +225,8 @@ func (d *dmlPlanner) tracks(t *dmlTarget) bool {
 	work := d.keyWork(t)
 	// An UPDATE that stands for an upsert must report the row's new ID.
 	counter := t.Def.AutoIncrement()
-	changesID := d.b.env.Replayable && d.b.env.Unindexed && counter != nil && t.changes(counter.Name)
+	assignsCounter := counter != nil && t.changes(counter.Name)
+	changesID := d.b.env.Replayable && d.b.env.Unindexed && assignsCounter
 	return !work.Empty() || d.tracksPlacement(t) || changesID
 }
 
@@ -325,8 +326,8 @@ func (d *dmlPlanner) plan() (*plan.Plan, error) {
 		if err != nil {
 			return nil, err
 		}
-		if op := p.Root.(*plan.Modify); !isInvalid(p) && !d.b.env.Replayable {
-			op.Unchanged = d.unchangedRoute(shards)
+		if !isInvalid(p) && !d.b.env.Replayable {
+			p.Root.(*plan.Modify).Unchanged = d.unchangedRoute(shards)
 		}
 		return p, nil
 	case shards == nil || d.outdatesFacts():

@@ -96,7 +96,8 @@ func (b *builder) insert(x *parse.InsertStmt) (*plan.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p := ins.pushDown(); p != nil && stagingShard == nil && !mustStage && !isRewritten {
+	canRunAsItIs := stagingShard == nil && !mustStage && !isRewritten
+	if p := ins.pushDown(); p != nil && canRunAsItIs {
 		return p, nil
 	}
 	if err := ins.planSource(); err != nil {
@@ -355,7 +356,8 @@ func (ins *insertPlanner) findNeeded() {
 		// A replay must meet the same row, although the keys before its own are not locked.
 		serverGenerates := ins.def.AutoIncrement() != nil && autoColumn == ""
 		needsAddress := ins.b.env.Replayable && (len(op.Keys) > 1 || serverGenerates)
-		op.Searches = op.Searches || mayBecomeUpdate || hidesOutcome || needsAddress
+		needsExistingRow := mayBecomeUpdate || hidesOutcome || needsAddress
+		op.Searches = op.Searches || needsExistingRow
 	}
 
 	// A search tries all keys in the server's order, including the local ones.

@@ -55,7 +55,8 @@ func (d *dmlPlanner) reference(t *dmlTarget, needsRows bool) (*plan.Plan, error)
 	sameRows := d.Root.Limit == nil && !d.ignores()
 	returnsRows := needsRows || len(d.returns) > 0
 	hasKeys := t.Def != nil && !d.history
-	if hasKeys || !sameInputs || !sameRows || returnsRows {
+	copiesMayDiffer := !sameInputs || !sameRows
+	if hasKeys || copiesMayDiffer || returnsRows {
 		return d.modify(reason)
 	}
 	return &plan.Plan{Class: plan.Write, Root: d.onAllCopies(t.Source), Reason: reason}, nil

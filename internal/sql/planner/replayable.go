@@ -84,7 +84,8 @@ func (b *builder) judgeReplay(p *plan.Plan, stmt parse.Statement) {
 
 func (b *builder) triggerAssignsKey(t *catalog.Table, keys []plan.UniqueKey) bool {
 	isAssigned := func(at int) bool { return b.env.Props().TriggerAssignsOn("INSERT", t, t.Columns[at].Name) }
-	return slices.ContainsFunc(keys, func(key plan.UniqueKey) bool { return slices.ContainsFunc(key.Columns, isAssigned) })
+	hasAssigned := func(key plan.UniqueKey) bool { return slices.ContainsFunc(key.Columns, isAssigned) }
+	return slices.ContainsFunc(keys, hasAssigned)
 }
 
 // hasKnownRows reports whether a replay of an INSERT into t computes the same new rows.

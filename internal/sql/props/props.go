@@ -46,7 +46,8 @@ type Properties struct {
 	// Inserts is true for INSERT and REPLACE.
 	Inserts bool
 	// RepeatableCall is true for a CALL that generates no values, and uses no connection state that
-	// a replay lacks. The planner clears it unless package keyed accepts the procedure's statements.
+	// a replay lacks. The planner clears it unless package keyed accepts the procedure's
+	// statements.
 	RepeatableCall bool
 	// Nontransactional describes the writes that no rollback undoes.
 	Nontransactional Nontransactional

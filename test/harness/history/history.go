@@ -78,7 +78,9 @@ func StartPaced(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Reco
 			return r.read(ctx, gateways[(i+1)%len(gateways)], nil)
 		})
 	}
-	openings := [][]string{{"START TRANSACTION WITH CONSISTENT SNAPSHOT"}, {"SET read_atomicity = 'transaction'", "BEGIN"}}
+	openings := [][]string{
+		{"START TRANSACTION WITH CONSISTENT SNAPSHOT"}, {"SET read_atomicity = 'transaction'", "BEGIN"},
+	}
 	for _, db := range gateways {
 		r.client(ctx, func(ctx context.Context, n int) error {
 			return errors.Join(r.read(ctx, db, openings[n%len(openings)]), retry.Sleep(ctx, pause))
