@@ -48,7 +48,7 @@ func TestEachMechanismIsNeeded(t *testing.T) {
 						t.Cleanup(operator.Wait)
 						operator.Go(func() {
 							for retry.Sleep(t.Context(), time.Second) == nil {
-								acceptDifferences(c)
+								_ = bank.AcceptDifferences(c) // usually there is none
 							}
 						})
 					}

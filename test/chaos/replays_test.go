@@ -69,16 +69,3 @@ func recoveredCommits(t *testing.T, c *cluster.Cluster) (n int) {
 	}
 	return n
 }
-
-// acceptDifferences does what an operator may do with the replays that were refused.
-func acceptDifferences(c *cluster.Cluster) {
-	for _, shard := range bank.Shards() {
-		list, _ := c.Try("transaction", "list", bank.Keyspace+"/"+shard) // the caller tries again
-		for line := range strings.Lines(list) {
-			if strings.Contains(line, " failing ") {
-				id := strings.Fields(line)[0]
-				_, _ = c.Try("transaction", "retry", bank.Keyspace+"/"+shard, id, "--accept-difference")
-			}
-		}
-	}
-}

@@ -329,6 +329,8 @@ func (s *shop) testGenerated(t *testing.T) {
 func (s *shop) testDifferences(t *testing.T) {
 	conn, reader := dial(t, client.Config{Addr: s.addr}), dial(t, client.Config{Addr: s.addr})
 	const key = " WHERE u = 1 AND k = 1"
+	// The server may still be rolling the lost transaction back.
+	execute(t, s.others[0], "SET innodb_lock_wait_timeout = 60")
 	for i, c := range []struct{ write, other string }{
 		{"UPDATE cart SET n = n + 1" + key, "UPDATE cart SET n = 50" + key},
 		{"UPDATE cart SET n = 9" + key, "UPDATE cart SET n = 50" + key},

@@ -67,13 +67,6 @@ func (j *job) holdReplay(ctx context.Context, c *client.Conn) (redo.Decision, er
 	if err != nil { // it has only read
 		return "", fmt.Errorf("hold the replay of %s: %w", j.header.txnID, err)
 	}
-	// The replay has none of the original's gap locks, which a second one must not rely on.
-	if j.reliesOnLocks {
-		j.markReady() // the mark may have to wait for a replica
-		if err := j.markExposed(ctx); err != nil {
-			j.r.cfg.Log.Info("txn_not_resolved_yet", "txn", j.header.txnID, "error", err)
-		}
-	}
 	return j.endHold(ctx)
 }
 
@@ -119,6 +112,11 @@ func killHold(ctx context.Context, db *dba.DB, txnID string) error {
 func (j *job) endHold(ctx context.Context) (redo.Decision, error) {
 	j.markReady()
 	v, err := j.r.resolveDecision(ctx, &j.header)
+	// A replay that has to wait has none of the original's gap locks, so a second one must not rely
+	// on them.
+	if err != nil && j.reliesOnLocks {
+		err = errors.Join(err, j.markExposed(ctx))
+	}
 	if err != nil && j.r.acquireWaitSlot(j) {
 		v, err = j.waitForDecision(ctx)
 	}

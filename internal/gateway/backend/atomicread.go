@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo/footprint"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
@@ -93,15 +94,25 @@ func (b *Backend) mayTakeSnapshot(p *plan.Plan) bool {
 	case p.Class == plan.Read && (!p.Locks || p.HasInnerQuery):
 		return true
 	}
-	return len(p.Volatility.Read) > 0 || readsLookup(p.Root)
+	// The triggers of a write that can be replayed lock all that they read.
+	locksAll := p.Class == plan.Write && p.Replay.Reason == "" && !p.HasInnerQuery
+	return len(p.Volatility.Read) > 0 && !locksAll || hasRoute(p.Root, usesUnlockedLookup)
 }
 
-// readsLookup reports whether a tree of operators, which may be nil, routes by a lookup vindex.
-func readsLookup(op plan.Op) bool {
+// hasRoute reports whether a tree of operators, which may be nil, has a route that matches.
+func hasRoute(op plan.Op, matches func(*plan.Route) bool) bool {
 	if route, isRoute := op.(*plan.Route); isRoute {
-		return route.Dest.Lookup != nil
+		return matches(route)
 	}
-	return op != nil && slices.ContainsFunc(op.Inputs(), readsLookup)
+	return op != nil && slices.ContainsFunc(op.Inputs(), func(input plan.Op) bool { return hasRoute(input, matches) })
+}
+
+func usesLookup(r *plan.Route) bool { return r.Dest.Lookup != nil }
+
+// usesUnlockedLookup reports whether even a locking statement reads a lookup table without locks.
+func usesUnlockedLookup(r *plan.Route) bool {
+	lookup, isLookup := r.Dest.Vindex.(vindex.Lookup)
+	return isLookup && lookup.Table().Autocommit
 }
 
 // hasSnapshots reports whether a REPEATABLE READ transaction may have fixed what it sees.
@@ -316,7 +327,7 @@ func countRoutes(op plan.Op) (n int) {
 
 // prepareAll probes the shards of a plan whose later routes depend on the rows of earlier ones.
 func (a *atomicRead) prepareAll() error {
-	if countRoutes(a.p.Root) < 2 && !readsLookup(a.p.Root) {
+	if countRoutes(a.p.Root) < 2 && !hasRoute(a.p.Root, usesLookup) {
 		return nil
 	}
 	var shards []*discovery.Shard
@@ -489,7 +500,7 @@ func (a *atomicRead) isWhole() (bool, error) {
 	}
 
 	// The probes cover a lookup row on another shard, and a transaction's snapshot one on the same.
-	coversLookups := len(a.servers) > 1 || a.keepsSnapshots || !a.isComplete
+	coversLookups := a.keepsSnapshots || !a.isComplete
 	for _, search := range a.searches {
 		isOnlySearch := a.isComplete && len(a.searches) == 1 && !a.result.flushed
 		hasAllRows := isOnlySearch && search.Rows > 0 && len(a.result.rows) == search.Rows

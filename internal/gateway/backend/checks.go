@@ -52,7 +52,7 @@ const (
 
 func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	c := &l.checks
-	c.isIncomplete = c.isIncomplete || write.Unchecked
+	c.isIncomplete = c.isIncomplete || write.Unchecked || c.mayFollowOwnRows(write)
 	for table := range pl.Volatility.Causes {
 		if !containsFold(c.volatile, table) {
 			c.volatile = append(c.volatile, table)
@@ -74,6 +74,15 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 			c.conditions.Tail = append(tail, condition...)
 		}
 	}
+}
+
+// mayFollowOwnRows reports whether a committed read would have to find the rows of a trigger by way
+// of rows that the transaction has written earlier. It cannot see those.
+func (c *pendingChecks) mayFollowOwnRows(write *keyed.Write) bool {
+	isFollowed := func(rows keyed.Rows) bool { return rows.MayBeUnlocked && rows.Version == keyed.Before }
+	isOwn := func(s keyed.Source) bool { return s.Table == write.Rows[0].Table && s.Version == keyed.After }
+	return slices.ContainsFunc(write.Rows, isFollowed) && len(write.Rows[0].Table.Triggers) > 0 &&
+		slices.ContainsFunc(c.sources, isOwn)
 }
 
 // forEachQuery combines the conditions of each source into few queries.

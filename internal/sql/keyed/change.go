@@ -44,6 +44,9 @@ func (s *scope) change(c *change) {
 	if !ok {
 		return
 	}
+	if c.event == "SELECT" {
+		s.noteQueried(t.Table)
+	}
 	for _, a := range c.set {
 		s.value(a.Value)
 	}
@@ -84,6 +87,9 @@ func (s *scope) change(c *change) {
 	}
 	if c.event == "UPDATE" {
 		s.check(rows, After)
+	}
+	if rows != nil {
+		rows.assigned = assignedNames(c.set)
 	}
 	s.followTriggers(t, []string{c.event}, rows)
 	if c.event != "SELECT" {
@@ -133,6 +139,8 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 	case hasAllRows:
 	case len(keys) > 1 && c.hasLimit:
 		s.reject("LIMIT")
+	case len(keys) > 1 && s.code != nil && !s.isOrderFree(t.Table, c):
+		s.reject("a list of keys whose order matters")
 	case len(keys) > 1:
 		s.needGaps("a list of keys")
 	case s.code != nil:

@@ -51,9 +51,15 @@ func (s *scope) insert(x *parse.InsertStmt) {
 	ins.judgeDuplicates()
 	if s.code == nil {
 		ins.judgeGeneratedKeys()
+	} else {
+		s.inserted = append(s.inserted, t.Table)
+		s.rejectReadBack(t.Table)
 	}
 
 	rows := ins.checkRows()
+	if rows != nil {
+		rows.assigned = assignedNames(x.OnDuplicate)
+	}
 	s.followTriggers(t, Events(x), rows)
 	if x.Replace || ins.isUpsert() {
 		s.followCascades(t, x.Replace, assignedNames(x.OnDuplicate), rows, 0)

@@ -146,6 +146,8 @@ type analysis struct {
 	evaluated []*parse.FuncCall
 	// bodies counts the triggers and routines that have been read.
 	bodies int
+	// inserted and queried have the tables that stored code uses in these ways.
+	inserted, queried []*catalog.Table
 }
 
 func (a *analysis) topScope() *scope {

@@ -6,6 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 )
 
@@ -56,13 +57,36 @@ func (s *scope) lockingQuery(x *parse.SelectStmt) {
 	})
 }
 
+func (s *scope) noteQueried(t *catalog.Table) {
+	if props.IsNontransactional(t) {
+		s.reject("a query of " + t.Name + ", which has no row locks")
+	}
+	s.queried = append(s.queried, t)
+	s.rejectReadBack(t)
+}
+
+// rejectReadBack rejects code that may copy a value which its own INSERT has generated.
+func (s *scope) rejectReadBack(t *catalog.Table) {
+	if slices.Contains(s.inserted, t) && slices.Contains(s.queried, t) {
+		s.reject("a query of the new rows of " + t.Name)
+	}
+}
+
+// mayKeepState reports whether one row of the statement can leave a value for the next.
+func (s *scope) mayKeepState() bool {
+	tokens := parse.Lexemes(s.src, s.mode)
+	return assignsVariable(tokens) || slices.ContainsFunc(tokens, func(x parse.Lexeme) bool {
+		return x.Word == "LAST_INSERT_ID" || x.Word == "RAND" || s.code.database.Function(x.Name) != nil
+	})
+}
+
 func assignsVariable(tokens parse.Cursor) bool {
 	return slices.ContainsFunc(tokens, func(x parse.Lexeme) bool { return x.Word == ":=" })
 }
 
 // isOrderFree reports whether a statement has the same result for any order of its rows.
 func (s *scope) isOrderFree(t *catalog.Table, c *change) bool {
-	if c.hasLimit || c.ignores || assignsVariable(parse.Lexemes(s.src, s.mode)) {
+	if c.hasLimit || c.ignores || s.mayKeepState() {
 		return false
 	}
 	fires := slices.ContainsFunc(t.Triggers, func(trigger catalog.Trigger) bool { return trigger.Event == c.event })
@@ -99,9 +123,15 @@ func (s *scope) isExactAggregate(t *catalog.Table, call *parse.FuncCall) bool {
 	exactKinds := []value.Kind{value.KindInt, value.KindUint, value.KindDecimal, value.KindDate, value.KindDateTime}
 	isExact := slices.Contains([]string{"SUM", "AVG", "MIN", "MAX"}, call.Name)
 	parse.Walk(call, func(n parse.Node) bool {
-		if ref, ok := n.(*parse.ColumnRef); ok {
-			c := s.column(t, ref)
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			c := s.column(t, x)
 			isExact = isExact && c != nil && slices.Contains(exactKinds, c.Kind)
+		case *parse.Literal:
+			isExact = isExact && (x.Kind == parse.LitInt || x.Kind == parse.LitDecimal)
+		case *parse.Binary, *parse.Unary, *parse.Paren:
+		default:
+			isExact = isExact && n == call
 		}
 		return isExact
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Version selects the values of a row that an open transaction has written.
@@ -67,6 +68,19 @@ type selection struct {
 	isPartial bool
 	// only is the one version in which the rows can be found, or 0.
 	only Version
+	// assigned has the columns whose values can differ between the versions.
+	assigned []string
+}
+
+// usesAssigned reports whether an expression of a trigger names one of those. s may be nil.
+func (s *selection) usesAssigned(expr parse.Expr) (found bool) {
+	parse.Walk(expr, func(n parse.Node) bool {
+		if ref, isRef := n.(*parse.ColumnRef); isRef && s != nil {
+			found = found || indexFold(s.assigned, ref.Name.Name) >= 0
+		}
+		return !found
+	})
+	return found
 }
 
 func (t Target) sql() string { return value.Ident(t.Database.DBName) + "." + value.Ident(t.Table.Name) }
@@ -121,6 +135,8 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 			terms = append(terms, columns[i]+" = "+v)
 		}
 		if inTrigger {
+			// One query cannot follow a new value to the old version of another row.
+			s.Unchecked = s.Unchecked || slices.ContainsFunc(k.values, s.code.rows.usesAssigned)
 			return s.code.rows.follow(t, columns, values)
 		}
 		conditions[n] = strings.Join(terms, " AND ")

@@ -67,8 +67,9 @@ func (s *scope) builtin(name string, traits props.Trait) (isVolatile bool) {
 	const ofSession = props.ClientUser | props.ConnectionID
 	inTrigger := s.code != nil && s.code.tracksVolatile
 	switch {
-	case s.code != nil && name == "FOUND_ROWS": // it may count the rows of an unlocked query
-		s.reject("FOUND_ROWS()")
+	// One may count the rows of an unlocked query, and the other depends on CLIENT_FOUND_ROWS.
+	case s.code != nil && (name == "FOUND_ROWS" || name == "ROW_COUNT"):
+		s.reject(name + "()")
 	case traits&^restoredTraits == 0 && !slices.Contains(varying, name):
 	case inTrigger && traits.Is(props.Account): // a trigger always runs as its definer
 	case inTrigger && traits.Is(props.Generator|props.Sequence|ofSession):

@@ -19,8 +19,8 @@ type Nontransactional struct {
 	Only bool
 }
 
-// isNontransactional is false for a view and for a table whose definition is unknown.
-func isNontransactional(t *catalog.Table) bool {
+// IsNontransactional is false for a view and for a table whose definition is unknown.
+func IsNontransactional(t *catalog.Table) bool {
 	return t != nil && t.View == nil && cmp.Or(t.Engine, "InnoDB") != "InnoDB"
 }
 
@@ -52,7 +52,7 @@ func (e Env) nontransactional(s Statement, uses Uses) (n Nontransactional) {
 				continue
 			}
 			// The analysis does not follow a trigger into another database.
-			mayWriteOthers = mayWriteOthers || !isNontransactional(t) || len(t.Triggers) > 0
+			mayWriteOthers = mayWriteOthers || !IsNontransactional(t) || len(t.Triggers) > 0
 			if t != nil {
 				finderOf(db).addWrite(write)
 			}
@@ -75,7 +75,7 @@ func (e Env) nontransactional(s Statement, uses Uses) (n Nontransactional) {
 	for db, f := range finders {
 		for name := range maps.Keys(f.written) {
 			t := db.Table(name)
-			if isNontransactional(t) {
+			if IsNontransactional(t) {
 				found = append(found, name)
 			}
 			for _, trigger := range t.Triggers {
@@ -101,7 +101,7 @@ func (e Env) nontransactionalElsewhere(own *catalog.Database, body, sqlMode stri
 			continue
 		}
 		db, name := e.Catalog.Database(x.Name), code.At(i+2).Name
-		if db != own && isNontransactional(db.Table(name)) {
+		if db != own && IsNontransactional(db.Table(name)) {
 			tables = append(tables, name)
 		}
 	}

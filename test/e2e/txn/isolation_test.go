@@ -153,6 +153,15 @@ func incrementAroundCrash(t *testing.T, c *cluster.Cluster, keepsLocks bool) str
 		"COMMIT")
 	signal(t, agent, syscall.SIGCONT)
 	c.Up()
+	if !keepsLocks { // only an operator can let the replay overwrite the second increment
+		c.WaitFor("the finding", func() error {
+			if out, err := c.Try("doctor"); !strings.Contains(fmt.Sprint(out, err), "replay_failing") {
+				return fmt.Errorf("doctor reports %s: %w", out, err)
+			}
+			return nil
+		})
+		c.WaitFor("the accepted replay", func() error { return bank.AcceptDifferences(c) })
+	}
 	bank.WaitResolved(c)
 	return b.column("SELECT n FROM counter WHERE id = 4")
 }

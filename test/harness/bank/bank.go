@@ -279,3 +279,19 @@ func WaitResolved(c *cluster.Cluster) {
 		return nil
 	})
 }
+
+// AcceptDifferences commits the replays that agents have refused, as an operator may. It returns an
+// error unless it has found one.
+func AcceptDifferences(c *cluster.Cluster) error {
+	err := errors.New("no replay is failing")
+	for _, shard := range Shards() {
+		list, _ := c.Try("transaction", "list", Keyspace+"/"+shard) // a failure lists nothing
+		for line := range strings.Lines(list) {
+			if strings.Contains(line, " failing ") {
+				id := strings.Fields(line)[0]
+				_, err = c.Try("transaction", "retry", Keyspace+"/"+shard, id, "--accept-difference")
+			}
+		}
+	}
+	return err
+}
