@@ -268,7 +268,8 @@ func testUnreadColumns(t *testing.T, c *cluster.Cluster) {
 		{true, []string{stamp, "SELECT * FROM sealed WHERE id = 1", unsafe}},
 		{true, []string{"UPDATE sealed SET s = NOW(6) WHERE id = 1", "SELECT s FROM sealed WHERE id = 1", unsafe}},
 		{false, []string{ignore, "SELECT id FROM sealed ORDER BY U"}},
-		{false, []string{ignore, "UPDATE sealed SET s = u", "SELECT s FROM sealed"}},
+		{false, []string{ignore, "UPDATE sealed SET s = u WHERE id IN (1, 4)", "SELECT s FROM sealed"}},
+		{false, []string{ignore, "UPDATE sealed SET s = u"}}, // it first selects its rows
 	} {
 		// A statement that changes no row is never replayed, so each case needs rows to change.
 		s.exec("DELETE FROM sealed WHERE id IN (1, 4)")
