@@ -77,6 +77,7 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		SELECT tickets(total) FROM person => another shard
 		SELECT tickets(a.id) FROM person a JOIN person b ON a.name = b.name => another shard
 		CALL note(1, (SELECT MAX(id) FROM person)) => subquery
+		UPDATE person SET total = tickets(id) => a query in function tickets
 		CREATE FUNCTION dice() RETURNS INT NO SQL RETURN RAND() * 6
 		BEGIN
 		UPDATE person SET total = 100 + dice() WHERE id = 2

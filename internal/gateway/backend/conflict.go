@@ -129,7 +129,8 @@ func (b *Backend) NeedsGuard(sh *discovery.Shard, pl *plan.Plan) bool {
 	}
 	hasRival := b.Tx.unsafeBesides(sh) != nil
 	if b.isUnsafeWrite(pl) || showsVolatile(pl) {
-		return hasRival || sh == nil && mayWriteSeveral(pl)
+		// Even for one row, AdmitReplay would refuse the checks of its keys on other shards.
+		return hasRival || sh == nil && pl.Fast == nil
 	}
 	// The statement is harmless by itself, but not in the state that earlier ones have left.
 	endangered := 0

@@ -279,6 +279,9 @@ func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord, write *key
 	case pl.Volatility.TakesInsertID && write.InsertID != 0:
 		return "a BEFORE trigger that generates auto-increment values"
 	}
+	if write.Reason != "" { // the plan knows why the write was not rewritten
+		return cmp.Or(pl.Replay.Reason, write.Reason)
+	}
 	reason := b.unsafeAtLevel(&write.Verdict, pl)
 	mayUseClock := pl.UsesClock || pl.RepeatableCall
 	if reason == "" && mayUseClock && !hasFixedClock {

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // modification is the state of one plan.Modify. See docs/design/writes.md.
@@ -133,7 +134,7 @@ func (m *modification) selectAndWrite(ctx context.Context) error {
 		}
 	}
 
-	err = m.selectRows(ctx)
+	err = m.selectRows(ctx, original)
 	// IGNORE would make this error a warning, but a SELECT has no IGNORE.
 	if m.op.Ignore && errno.Is(err, errno.SubqueryRows) {
 		return errcode.New(errcode.Unsupported, "IGNORE for a scalar subquery that returns several rows",
@@ -254,16 +255,15 @@ func (m *modification) explainInvalid(ctx context.Context, sql []byte) error {
 }
 
 // selectRows runs op.Select and keeps its rows. It fails with errTooManyRows if they do not fit.
-func (m *modification) selectRows(ctx context.Context) error {
+// original is the argument of validate.
+func (m *modification) selectRows(ctx context.Context, original []byte) error {
 	earlier := len(*m.session.Diagnostics())
 	result, err := m.executor.OpenConfirmed(ctx, m.op.Select.Root)
 	if err != nil {
 		return err
 	}
 	m.selected.cols = slices.Clone(result.Columns())
-	hasRows := false
 	for result.Next() {
-		hasRows = true
 		if err := m.keepSelected(result.Values()); err != nil {
 			return exec.CloseWithError(result, err)
 		}
@@ -278,12 +278,38 @@ func (m *modification) selectRows(ctx context.Context) error {
 	if m.op.Ignore || (m.op.Delete && m.session.MariaDB()) {
 		return nil
 	}
-	// Unlike its SELECT, MariaDB's UPDATE silently converts the value that it looks up in an index.
-	route, isRoute := m.op.Select.Root.(*plan.Route)
-	if isByKey := isRoute && route.Dest.Kind == plan.DestValue; isByKey && !hasRows && m.session.MariaDB() {
+	// MariaDB converts some constants before strict mode applies, as for a BIGINT column.
+	mayPassAnyway := m.op.Simple && m.env.Replayable && m.session.MariaDB()
+	err = m.applyStrictMode(ctx, warnings)
+	if mayPassAnyway && errno.Is(err, errno.TruncatedValue) {
+		return m.confirmFailure(ctx, original, err)
+	}
+	return err
+}
+
+// confirmFailure has the shards try the original statement, and undoes that. It returns the
+// expected error, unless the trial shows that a server would not report it.
+func (m *modification) confirmFailure(ctx context.Context, original []byte, expected error) error {
+	t, err := m.storedTable(m.op.Targets[0].Table)
+	canUndo := err == nil && !props.IsNontransactional(t.def) && len(t.def.Triggers) == 0
+	if !canUndo || m.changesState || len(original) == 0 {
+		return expected
+	}
+	defer m.session.MarkWarnings()()
+	err = m.attempt(ctx, func() error {
+		for _, shard := range t.shards {
+			query := exec.Query{SQL: original, Write: true, Serial: true}
+			target := exec.ShardRef{Database: t.table.Database.Name, Shard: shard.Name}
+			if err := exec.ForEachRow(ctx, m.session, target, query, discardRow); err != nil {
+				return err
+			}
+		}
+		return errUndo
+	})
+	if errors.Is(err, errUndo) {
 		return nil
 	}
-	return m.applyStrictMode(ctx, warnings)
+	return err
 }
 
 // applyStrictMode returns the error that the warnings of a query would have been in a write. For

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -14,14 +15,22 @@ import (
 // buildReplayable is Build for plan.Env.Replayable. It returns the usual plan if the write cannot
 // be turned into keys and constants. The transaction then decides whether it can accept that.
 func buildReplayable(src []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+	obstacle := ""
 	if env.Props().CanEvaluateFirst(stmt, src) {
-		p, err := build(src, slots, stmt, env)
-		if err == nil && p.Replay.Reason == "" && !isInvalid(p) {
-			return p, nil
+		if p, err := build(src, slots, stmt, env); err == nil && !isInvalid(p) {
+			obstacle = p.Replay.Reason
+			if obstacle == "" {
+				return p, nil
+			}
 		}
 	}
 	env.Replayable = false
-	return build(src, slots, stmt, env)
+	p, err := build(src, slots, stmt, env)
+	// An error must name the cause that the gateway cannot remove, such as a trigger.
+	if err == nil && p.Replay.Reason != "" {
+		p.Replay.Reason = cmp.Or(obstacle, p.Replay.Reason)
+	}
+	return p, err
 }
 
 // isInvalid reports whether a plan can only have a server report an error.

@@ -32,7 +32,8 @@ func TestReplayable(t *testing.T) {
 		{"main", "update token set a = last_log(0)", true},
 		{"main", "insert into token (id) values (last_log(0))", true},
 
-		{"main", "update log set a = last_log(0)", false},
+		{"main", "update log set a = last_log(0)", true}, // it reads only the column id
+		{"main", "update log set id = last_log(0) + 1", false},
 		{"main", "update token set a = write_log(1)", false},
 		{"main", "delete from token where write_log(1) limit 1", false},
 		{"shop", "update customer set age = order_count(id) where id = 1", false},

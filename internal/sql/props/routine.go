@@ -2,6 +2,7 @@ package props
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -12,21 +13,67 @@ import (
 // CanEvaluateFirst reports whether a query can compute all calls of stored functions in a write
 // before any row changes, with the same results and without side effects. src is the write's text.
 func (e Env) CanEvaluateFirst(stmt parse.Statement, src []byte) bool {
-	own := parse.Lexemes(src, e.Mode)
 	return !contains(stmt, func(n parse.Node) bool {
 		call, ok := n.(*parse.FuncCall)
-		return ok && IsStored(call, e.Mode) && !e.onlyReads(call, own)
+		return ok && IsStored(call, e.Mode) && !e.onlyReads(call, e.changesOf(stmt, src))
 	})
 }
 
-// onlyReads reports whether a stored function changes nothing, and reads no table that the tokens
-// of statement name.
-func (e Env) onlyReads(call *parse.FuncCall, statement parse.Cursor) bool {
+// changes describes what a write may change.
+type changes struct {
+	// target is the table of a simple UPDATE, of which only columns change. It may be nil.
+	target  *catalog.Table
+	columns []string
+	// tables has the names of all others.
+	tables []string
+}
+
+func (e Env) changesOf(stmt parse.Statement, src []byte) (c changes) {
+	db := e.Catalog.Database(e.Database)
+	f := newVolatilityFinder(db, e.Mode)
+	w := writeOf(Body(stmt), Verbatim)
+	for _, x := range parse.Lexemes(src, e.Mode) {
+		c.tables = append(c.tables, x.Name)
+		w.table = x.Name
+		f.addWrite(w)
+	}
+	c.tables = slices.AppendSeq(c.tables, maps.Keys(f.written)) // those of the triggers
+
+	update, isUpdate := Body(stmt).(*parse.UpdateStmt)
+	if !isUpdate || len(update.Tables)+len(update.From) != 1 {
+		return c
+	}
+	ref, isTable := update.Tables[0].(*parse.TableRef)
+	if !isTable || ref.Table.Schema.Name != "" {
+		return c
+	}
+	t := db.Table(ref.Table.Name.Name)
+	if t == nil || t.View != nil {
+		return c
+	}
+	c.target = t
+	c.tables = slices.DeleteFunc(c.tables, func(name string) bool { return name == t.Name })
+	for _, a := range update.Set {
+		c.columns = append(c.columns, a.Column.Name.Name)
+	}
+	for _, column := range t.Columns {
+		if column.Generated != "" || column.OnUpdate != "" || e.TriggerAssignsOn("UPDATE", t, column.Name) {
+			c.columns = append(c.columns, column.Name)
+		}
+	}
+	return c
+}
+
+// onlyReads reports whether a stored function changes nothing, and reads nothing that its
+// statement changes.
+func (e Env) onlyReads(call *parse.FuncCall, changed changes) bool {
 	db, routine := e.function(call)
 	if routine == nil || routine.Body == "" || e.ChangesState(call) {
 		return false
 	}
 	code := tokensOf(routine.Body, routine.SQLMode, e.Mode)
+	readsTarget := changed.target != nil &&
+		slices.ContainsFunc(code, func(x parse.Lexeme) bool { return db.Table(x.Name) == changed.target })
 	for i, x := range code {
 		// INSERT() and REPLACE() are string functions.
 		writes := isWrite(x) && code.At(i+1).Word != "("
@@ -38,8 +85,11 @@ func (e Env) onlyReads(call *parse.FuncCall, statement parse.Cursor) bool {
 			return false
 		}
 		// In SET pos = next_pos(), the function sees the rows that have been changed so far.
-		isSameTable := func(y parse.Lexeme) bool { return strings.EqualFold(y.Name, x.Name) }
-		if t != nil && slices.ContainsFunc(statement, isSameTable) {
+		isNamed := func(name string) bool { return strings.EqualFold(name, x.Name) }
+		isStar := x.Word == "*" && slices.Contains([]string{"FROM", "INTO", ","}, code.At(i+1).Word)
+		readsChangedColumn := isStar || x.Word == "NATURAL" || slices.ContainsFunc(changed.columns, isNamed)
+		readsChangedTable := t != nil && slices.ContainsFunc(changed.tables, isNamed)
+		if readsTarget && readsChangedColumn || readsChangedTable {
 			return false
 		}
 	}

@@ -28,20 +28,17 @@ func TestPromotionWaitsForLongReplay(t *testing.T) {
 		})
 		gateways := bank.Gateways(t, c)
 		a := open(t, gateways[0])
-		values := make([]string, rows)
+		values, keys := make([]string, rows), make([]string, rows)
 		for i := range values {
 			values[i] = fmt.Sprintf("(1, %d, 0)", i+1)
+			keys[i] = fmt.Sprint(i + 1)
 		}
 		old := primaryOf(t, c, "-80")
-		oldID, err := c.QueryServer(serverOf(t, c, old), "SELECT @@server_id")
-		if err != nil {
-			t.Fatal(err)
-		}
 		a.exec("INSERT INTO item VALUES (4, 0, '')", "INSERT INTO slow VALUES "+strings.Join(values, ", "),
 			// Only the replay is slow, and not the original or the competing write.
 			"CREATE TRIGGER pause BEFORE UPDATE ON slow FOR EACH ROW BEGIN DECLARE slept int; "+
-				"IF NEW.n = 100 AND @@server_id <> "+oldID+" THEN SET slept = SLEEP(0.5); END IF; END",
-			"BEGIN", claim, "UPDATE slow SET n = 100 WHERE id = 1")
+				"SET slept = SLEEP(IF(USER() LIKE 'pelorus_recovery%', 0.5, 0)); END",
+			"BEGIN", claim, "UPDATE slow SET n = 100 WHERE id = 1 AND k IN ("+strings.Join(keys, ", ")+")")
 		stopped := c.Failpoint("stop-decided")
 		commit := a.start("COMMIT")
 		stopped()

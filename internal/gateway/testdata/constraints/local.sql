@@ -40,7 +40,6 @@ CALL note(LAST_INSERT_ID(), NULL)
 CREATE VIEW busy AS SELECT id, tickets(id) AS n FROM person
 SELECT * FROM busy WHERE id = 4
 SELECT * FROM busy ORDER BY id
-UPDATE person SET total = tickets(id) WHERE id < 0
 CALL note(@who, 'variable')
 BEGIN
 CALL note(4, 'undone')
@@ -66,7 +65,8 @@ CREATE TRIGGER removed AFTER DELETE ON person FOR EACH ROW INSERT INTO trail VAL
 CREATE TRIGGER renamed AFTER UPDATE ON person FOR EACH ROW INSERT INTO trail VALUES (NEW.id, OLD.name)
 INSERT INTO person (id, name) VALUES (3, 'x'), (6, 'y'), (NULL, 'z') ON DUPLICATE KEY UPDATE name = VALUES(name)
 REPLACE INTO person (id, name) VALUES (3, 'r'), (6, 's')
-UPDATE person SET total = tickets(id)
+UPDATE person SET total = tickets(id) WHERE id = 2
+UPDATE person SET total = tickets(id) WHERE id = 4
 DELETE FROM person ORDER BY id DESC LIMIT 2
 SELECT * FROM person ORDER BY id
 SELECT * FROM trail ORDER BY owner, what
