@@ -3,6 +3,7 @@ package redo
 import (
 	"crypto/sha256"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -115,10 +116,15 @@ func SelectPause(shard string, key []byte) string {
 // SelectRecords returns a query that lists which of the transactions have a record. If wait is set,
 // it first waits for those that are locked. The list must not be empty.
 func SelectRecords(txnIDs []string, wait bool) string {
-	sql := "SELECT txn_id FROM " + redoTable + " FORCE INDEX (PRIMARY) WHERE seq = 0 AND txn_id IN (" +
-		literals(txnIDs) + ")"
-	if wait {
-		sql += " LOCK IN SHARE MODE"
+	const query = "SELECT txn_id FROM " + redoTable + " FORCE INDEX (PRIMARY) WHERE seq = 0 AND txn_id "
+	if !wait {
+		return query + "IN (" + literals(txnIDs) + ")"
 	}
-	return sql
+	// For a list, a server may scan the whole of this small table. It would then wait for undecided
+	// transactions, which the caller's pause keeps from finishing.
+	lookups := make([]string, len(txnIDs))
+	for i, id := range txnIDs {
+		lookups[i] = "(" + query + "= " + hex(id) + " LOCK IN SHARE MODE)"
+	}
+	return strings.Join(lookups, " UNION ALL ")
 }

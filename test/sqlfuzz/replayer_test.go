@@ -106,7 +106,9 @@ func (r *replayer) at(step string) {
 		}
 		for _, shard := range r.shards {
 			if f == nil {
-				if err := shard.BeforeOpen(r.t.Context(), shard.db, hangTimeout); err != nil {
+				// Unlike a crash, a disconnect leaves the transaction until the server notices it.
+				_, err := shard.db.Query(r.t.Context(), "SELECT seq FROM _pelorus.redo FOR UPDATE")
+				if err = errors.Join(err, shard.BeforeOpen(r.t.Context(), shard.db, hangTimeout)); err != nil {
 					r.t.Errorf("replay: %v", err)
 				}
 			}
