@@ -168,6 +168,11 @@ func commitStep(rows *event.Rows) (step note, found bool) {
 	decides := rows.Table.Name == "decision" && rows.Change == event.Insert
 	participates := rows.Table.Name == redo.Table && rows.Change == event.Delete
 	for (decides || participates) && rows.Next() {
+		// An agent that has seen the record too late can insert "abort" after the gateway has
+		// committed and has deleted its own decision. That row belongs to no part.
+		if decides && text(rows.After(), "state") == string(redo.Abort) {
+			continue
+		}
 		if decides {
 			peers := strings.Split(text(rows.After(), "participants"), ",")
 			return note{commitID: text(rows.After(), "txn_id"), peers: peers}, true

@@ -21,6 +21,7 @@ func TestUndo(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			fx := start(t, flavor, 0)
 			fx.run("delete under writes", fixture.deleteUnderWrites)
+			fx.run("late abort", fixture.lateAbort)
 			for _, m := range mistakes(flavor == "mariadb") {
 				fx.run(m.name, func(fx fixture) {
 					testenv.Require(fx.t, testenv.Full)
@@ -384,4 +385,31 @@ func TestAfterFailover(t *testing.T) {
 			fx.wantRows(want, "SELECT * FROM t")
 		})
 	}
+}
+
+// lateAbort inserts the decision that a slow agent can add to a transaction that has finished.
+func (fx fixture) lateAbort() {
+	const query = "SELECT id FROM late"
+	onPrimaries := func(sql string) {
+		for _, server := range fx.PrimaryServers() {
+			fx.WaitFor(sql, func() error {
+				_, err := fx.QueryServer(server, sql)
+				return err
+			})
+		}
+	}
+	fx.exec("CREATE TABLE late (id int PRIMARY KEY) SHARD BY (id)")
+	fx.fill("late", 8, "#")
+	want := fx.rows(query)
+	onPrimaries("CREATE TABLE _pelorus.seen (txn_id varbinary(64) PRIMARY KEY)")
+	onPrimaries("CREATE TRIGGER _pelorus.see AFTER INSERT ON _pelorus.decision FOR EACH ROW " +
+		"INSERT INTO _pelorus.seen VALUES (NEW.txn_id)")
+	fx.exec("DELETE FROM late")
+	onPrimaries("DROP TRIGGER _pelorus.see")
+	// This fails until the gateway has deleted its decision.
+	onPrimaries("INSERT INTO _pelorus.decision (txn_id, state, participants) " +
+		"SELECT txn_id, 'abort', 'shop/-80,shop/80-' FROM _pelorus.seen")
+	onPrimaries("DROP TABLE _pelorus.seen")
+	fx.Pelorus("undo", fx.find("late", "DELETE FROM late").GetId())
+	fx.wantRows(want, query)
 }
