@@ -133,6 +133,9 @@ func (m scriptedServer) serve(nc net.Conn, id uint32) (disconnected bool) {
 		if contains("read_only") || contains("GET_LOCK") {
 			reply = oneRow(login.Caps, []byte("\x010"))
 		}
+		if isProbe(payload) {
+			reply = idleProbeResult(login.Caps)
+		}
 		if err := c.WriteRaw(reply); err != nil {
 			return false
 		}

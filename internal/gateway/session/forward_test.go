@@ -36,6 +36,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/marker"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -107,6 +108,8 @@ func fakeServer(t testing.TB) string {
 			}
 			reply := ok
 			switch {
+			case isProbe(payload):
+				reply = idleProbeResult(login.Caps)
 			case payload[0] == wire.ComQuery && bytes.Contains(payload, readOnlyQuery):
 				reply = readOnlyOff
 			case payload[0] == wire.ComQuery && payload[1] == 'S' && payload[2] == 'E' && payload[3] == 'L':
@@ -442,4 +445,26 @@ func BenchmarkForward(b *testing.B) {
 			}
 		})
 	}
+}
+
+var probeQuery = []byte(redo.Probe(0))
+
+func isProbe(payload []byte) bool { return bytes.Equal(payload[1:], probeQuery) }
+
+// idleProbeResult is the answer to redo.Probe of a primary without cross-shard transactions.
+func idleProbeResult(caps wire.Capability) (reply []byte) {
+	row := [][]byte{[]byte(redo.ProbeServer), []byte("1"), []byte("0")}
+	packets := [][]byte{wire.AppendColumnCount(nil, len(row), caps)}
+	for range row {
+		packets = append(packets, wire.AppendColumn(nil, &wire.Column{Type: wire.TypeVarString}, caps))
+	}
+	end := wire.AppendOK(nil, wire.OK{Status: wire.StatusAutocommit}, caps, true)
+	if !caps.Has(wire.ClientDeprecateEOF) {
+		end = wire.AppendEOF(nil, 0, wire.StatusAutocommit)
+		packets = append(packets, end)
+	}
+	for i, packet := range append(packets, wire.AppendTextRow(nil, row), end) {
+		reply = append(reply, frame(byte(1+i), packet)...)
+	}
+	return reply
 }

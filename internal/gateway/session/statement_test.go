@@ -81,9 +81,10 @@ func TestStatementsAreParsedOnce(t *testing.T) {
 	}
 }
 
-// The count above is complete only if nothing bypasses Session.parse.
+// The count above is complete only if nothing bypasses Session.parse. The one exception is the
+// text that a shard has run for a write in a transaction, which the redo log must judge.
 func TestOneCallOfTheParser(t *testing.T) {
-	calls := 0
+	var callers []string
 	for _, pattern := range []string{"*.go", "../backend/*.go", "../prepared/*.go"} {
 		files, err := filepath.Glob(pattern)
 		if err != nil {
@@ -95,11 +96,13 @@ func TestOneCallOfTheParser(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !strings.HasSuffix(name, "_test.go") {
-				calls += bytes.Count(source, []byte("parse.Parse("))
+				for range bytes.Count(source, []byte("parse.Parse(")) {
+					callers = append(callers, name)
+				}
 			}
 		}
 	}
-	if calls != 1 {
-		t.Errorf("found %d calls of parse.Parse, want the one in Session.parse", calls)
+	if len(callers) != 2 || callers[1] != "../backend/replay.go" {
+		t.Errorf("parse.Parse is called in %v, want only Session.parse and Backend.analyze", callers)
 	}
 }
