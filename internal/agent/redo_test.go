@@ -119,7 +119,7 @@ func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, 
 	r := redo.Record{
 		TxnID: txnID, Participant: "shop/-80", Coordinator: "shop/80-", Term: 1, ConnID: uint64(c.ConnectionID()),
 		CoordConnID: uint64(coordinator.ConnectionID()), Database: "shop", Settings: settings,
-		Statements: []redo.Statement{{SQL: []byte(insert)}}, Key: redo.Key(s.creds.App.Password),
+		Statements: []redo.Statement{{SQL: []byte(insert), Affected: 1}}, Key: redo.Key(s.creds.App.Password),
 	}
 	exec := func(c *client.Conn, sql string) {
 		s.t.Helper()
