@@ -81,7 +81,8 @@ func txnErrors() []Info {
 				"them. All shards but one must get writes by key with known values. The gateway could not rewrite " +
 				"this statement into that form, usually because of a trigger or a stored routine. The statement " +
 				"had no effect, and the transaction stays open.",
-			Hint: "Have stored code address its rows by a unique key, read generated values after the COMMIT, or " +
+			Hint: "If a reason ends in \"below REPEATABLE READ\", use that isolation level. Otherwise, have stored " +
+				"code address its rows by a unique key, read generated values after the COMMIT, or " +
 				"give up atomicity with SET transaction_mode = 'multi'."},
 		{Code: SessionLost, Errno: errno.ServerShutdown, RPC: Aborted, Retry: true, Closes: true,
 			Text: "this session's named locks, table locks or temporary tables were lost with their server; reconnect",

@@ -1,12 +1,15 @@
 package chaos
 
 import (
+	"errors"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -32,10 +35,7 @@ func TestKillsAndReparents(t *testing.T) {
 					c.Pelorus("reparent", "planned", bank.Keyspace+"/"+bank.Shards()[shard])
 				} else {
 					kills++
-					faults.Run([]nemesis.Fault{{
-						Delay: time.Duration(100+rng.IntN(200)) * time.Millisecond,
-						Roles: []string{devcluster.RoleMysqld}, Target: nemesis.Primary, Shard: shard,
-					}})
+					killParticipant(t, c, shard)
 				}
 				faults.WaitRecovered()
 				requireNone(t, anomalies(t, c, recorder))
@@ -47,8 +47,42 @@ func TestKillsAndReparents(t *testing.T) {
 			bank.WaitResolved(c)
 			t.Logf("%d kills and %d reparents left %d commits to the agents",
 				kills, rounds-kills, recoveredCommits(t, c))
+			if kills > 3 && recoveredCommits(t, c) == 0 {
+				t.Error("no kill has caused a replay")
+			}
 		})
 	}
+}
+
+// killParticipant kills the server of a shard's primary while it has a redo record. A kill at a
+// random moment rarely meets one, so the other shard is paused until then to delay its decisions.
+func killParticipant(t *testing.T, c *cluster.Cluster, shard int) {
+	var participant, coordinator devcluster.Process
+	for _, p := range c.PrimaryServers() {
+		if p.Shard == bank.Shards()[shard] {
+			participant = p
+		} else {
+			coordinator = p
+		}
+	}
+	pids := c.Running()
+	signal := func(p devcluster.Process, s syscall.Signal) {
+		if pids[p.Name] <= 0 || syscall.Kill(pids[p.Name], s) != nil {
+			t.Fatalf("the primary %q is not running", p.Name)
+		}
+	}
+	c.WaitFor("a prepared participant", func() error {
+		signal(coordinator, syscall.SIGSTOP)
+		defer signal(coordinator, syscall.SIGCONT)
+		// The wait lets the commits that are already decided finish.
+		_ = retry.Sleep(t.Context(), 50*time.Millisecond)
+		records, err := c.QueryServer(participant, "SELECT seq FROM _pelorus.redo")
+		if err != nil || records == "" {
+			return errors.Join(err, errors.New("the server has no redo record"))
+		}
+		signal(participant, syscall.SIGKILL)
+		return nil
+	})
 }
 
 // recoveredCommits counts the transactions that agents have committed.

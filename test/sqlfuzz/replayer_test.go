@@ -28,8 +28,10 @@ type replayer struct {
 	// isOff lets commits run as usual.
 	isOff atomic.Bool
 	// beforeLoss runs while the participants have their locks, and afterLoss when they have lost
-	// them. With afterLoss, the replay is that after a KILL, and otherwise that after a crash.
+	// them.
 	beforeLoss, afterLoss atomic.Pointer[func()]
+	// staysOpen selects the replay that follows a KILL, instead of that after a crash.
+	staysOpen atomic.Bool
 }
 
 type resolvedShard struct {
@@ -100,12 +102,11 @@ func (r *replayer) at(step string) {
 		}
 	case txn.StepLost:
 		r.count.Add(1)
-		f := r.afterLoss.Load()
-		if f != nil {
+		if f := r.afterLoss.Load(); f != nil {
 			(*f)()
 		}
 		for _, shard := range r.shards {
-			if f == nil {
+			if !r.staysOpen.Load() {
 				// Unlike a crash, a disconnect leaves the transaction until the server notices it.
 				_, err := shard.db.Query(r.t.Context(), "SELECT seq FROM _pelorus.redo FOR UPDATE")
 				if err = errors.Join(err, shard.BeforeOpen(r.t.Context(), shard.db, hangTimeout)); err != nil {

@@ -31,7 +31,10 @@ func (f *fleet) forcedReplays(t *testing.T) {
 		s := f.startShop(t)
 		t.Run("cases", s.testCases)
 		t.Run("generated", s.testGenerated)
+		t.Run("differences-before-a-crash", s.testDifferences)
+		s.replays.staysOpen.Store(true)
 		t.Run("differences", s.testDifferences)
+		s.replays.staysOpen.Store(false)
 		t.Run("old-receipts", s.testOldReceipts)
 	})
 	// These compare each statement and each table with one server.
@@ -101,7 +104,7 @@ var shopWrites = []string{
 	"insert into line values (U, K, N)", "insert ignore into line values (U, K, N), (U, K, N), (U, K, N)",
 	"update ignore line set k = K where u = U",
 	"insert into sale values (U, K, N) on duplicate key update n = N", "update sale set n = n where u = U and k = K",
-	"update sale set n = N", "delete from sale where u = U and k = K",
+	"insert into sale values (U, K, N)", "update sale set n = N", "delete from sale where u = U and k = K",
 }
 
 // shop checks that a replay stores the rows that a dirty read has shown before it.
@@ -350,7 +353,7 @@ func (s *shop) testDifferences(t *testing.T) {
 		failing, shard := s.replays.awaitFailing(t, done)
 		s.replays.afterLoss.Store(nil)
 
-		if i == 0 {
+		if i == 0 && s.replays.staysOpen.Load() {
 			execute(t, reader, "SELECT * FROM price", "SELECT * FROM cart WHERE u IN (2, 6)",
 				"CREATE TABLE unrelated (id INT PRIMARY KEY, n INT UNIQUE) SHARD BY (id)",
 				"START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT * FROM price", "SELECT * FROM cart WHERE u = 2")

@@ -79,7 +79,7 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 // mayFollowOwnRows reports whether a committed read would have to find the rows of a trigger by way
 // of rows that the transaction has written earlier. It cannot see those.
 func (c *pendingChecks) mayFollowOwnRows(write *keyed.Write) bool {
-	isFollowed := func(rows keyed.Rows) bool { return rows.MayBeUnlocked && rows.Version == keyed.Before }
+	isFollowed := func(rows keyed.Rows) bool { return rows.IsIndirect() && rows.Version == keyed.Before }
 	isOwn := func(s keyed.Source) bool { return s.Table == write.Rows[0].Table && s.Version == keyed.After }
 	return slices.ContainsFunc(write.Rows, isFollowed) && len(write.Rows[0].Table.Triggers) > 0 &&
 		slices.ContainsFunc(c.sources, isOwn)
@@ -100,7 +100,7 @@ func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) 
 		if isVolatile && source.Version == keyed.After {
 			source.Version = keyed.Before
 			// A committed read may not find the rows of a trigger.
-			c.isIncomplete = c.isIncomplete || source.MayBeUnlocked
+			c.isIncomplete = c.isIncomplete || source.IsIndirect()
 		}
 		return f(&source, source.Query(batch))
 	}

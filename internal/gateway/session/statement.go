@@ -283,7 +283,8 @@ func (s *Session) runStages(st *statement) error {
 	if err := s.avoidReplayConflict(st); err != nil {
 		return s.fail(err)
 	}
-	if needsText := st.guarded || st.hasRival || st.changesRoutine; needsText && st.prepared != nil {
+	needsText := st.guarded || st.hasRival || st.changesRoutine
+	if needsText && st.prepared != nil {
 		return s.restartAsText(st)
 	}
 	// A forwarded response would bypass the filter of errors and warnings.

@@ -81,6 +81,7 @@ func (s *scope) change(c *change) {
 	}
 	// If the new values follow one to one from the old ones, equal results prove equal inputs.
 	if c.event == "SELECT" {
+		rows.markUnlockedIf(s.isCodeWrite) // a server may not need a subquery
 		s.check(rows, Before)
 	} else if c.event == "DELETE" || !s.isReversible(t.Table, c.set) {
 		s.checkOverwritten(rows)
@@ -91,6 +92,7 @@ func (s *scope) change(c *change) {
 	if rows != nil {
 		rows.assigned = assignedNames(c.set)
 	}
+	rows.markUnlockedIf(c.ignores) // a skipped row locks nothing else
 	s.followTriggers(t, []string{c.event}, rows)
 	if c.event != "SELECT" {
 		s.followCascades(t, c.event == "DELETE", assignedNames(c.set), rows, 0)
@@ -155,11 +157,11 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 		s.needGaps("a key that may have no row")
 	}
 	rows := s.rowsOf(t, keys)
-	if rows == nil {
-		s.Unchecked = true
-	} else if !hasAllRows {
-		rows.mayBeUnlocked = true
-	}
+	s.Unchecked = s.Unchecked || rows == nil
+	// Stored code locks either the row or its gap, unless another term lets the server skip it.
+	hasOnlyKey := len(operands(c.where, "AND")) == len(keys[0].columns) && !c.hasLimit
+	locksItsKey := s.code != nil && hasOnlyKey
+	rows.markUnlockedIf(!hasAllRows && !locksItsKey)
 	return rows
 }
 
@@ -258,23 +260,23 @@ func (s *scope) valuesOf(t *catalog.Table, c *catalog.Column, terms []parse.Expr
 	return nil
 }
 
-// isParentOfRow reports whether a trigger's condition selects exactly the parent of its row. The
-// foreign key then guarantees that the key has a row.
+// isParentOfRow reports whether a trigger's condition selects exactly the parent of its new row,
+// which the server has found and locked. An older row proves nothing, because it may be an orphan.
 func (s *scope) isParentOfRow(t *catalog.Table, k key, where parse.Expr) bool {
-	if s.code.table == nil || s.env.SkipsKeyChecks || len(operands(where, "AND")) != len(k.columns) {
+	if !s.code.followsInsert || s.env.SkipsKeyChecks || len(operands(where, "AND")) != len(k.columns) {
 		return false
 	}
 	return slices.ContainsFunc(s.code.table.ForeignKeys, func(fk catalog.ForeignKey) bool {
-		if fk.ParentDatabase != "" || s.code.database.Table(fk.ParentTable) != t {
+		isParent := fk.ParentDatabase == "" && s.code.database.Table(fk.ParentTable) == t
+		// A NULL in a further column would turn the foreign key off for this row.
+		if !isParent || len(fk.Columns) != len(k.columns) {
 			return false
 		}
 		for i, column := range k.columns {
 			at := indexFold(fk.ParentColumns, column.Name)
 			ref, isRef := unparen(k.values[i]).(*parse.ColumnRef)
 			isOfRow := isRef && isRowName(ref.Table.Name.Name)
-			isUnchecked := isOfRow && s.code.precedesWrite && strings.EqualFold(ref.Table.Name.Name, "NEW")
-			isChildColumn := at >= 0 && isOfRow && strings.EqualFold(ref.Name.Name, fk.Columns[at])
-			if !isChildColumn || isUnchecked {
+			if at < 0 || !isOfRow || !strings.EqualFold(ref.Name.Name, fk.Columns[at]) {
 				return false
 			}
 		}

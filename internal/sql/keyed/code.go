@@ -21,8 +21,8 @@ type body struct {
 	// table and rows are those of a trigger. rows may be nil.
 	table *catalog.Table
 	rows  *selection
-	// precedesWrite is true in a BEFORE trigger, for whose NEW row no constraint has been checked.
-	precedesWrite bool
+	// followsInsert is true in an AFTER INSERT trigger, whose row has passed its foreign keys.
+	followsInsert bool
 	// variables has the parameters and local variables, by their names in lower case. The value is
 	// true if one may have got a volatile value.
 	variables map[string]bool
@@ -61,11 +61,16 @@ func (s *scope) followTriggers(t Target, events []string, rows *selection) {
 			}
 			b := &body{
 				name: "trigger " + trigger.Name, database: t.Database, table: t.Table,
-				tracksVolatile: s.code == nil || s.code.tracksVolatile, precedesWrite: trigger.Timing == "BEFORE",
+				tracksVolatile: s.code == nil || s.code.tracksVolatile,
+				followsInsert:  trigger.Timing == "AFTER" && trigger.Event == "INSERT",
 			}
 			if rows != nil {
 				b.rows = new(*rows)
 				b.rows.only = cmp.Or(rows.only, map[string]Version{"INSERT": After, "DELETE": Before}[trigger.Event])
+				// An upsert fires only some of its triggers for each row.
+				mayNotFire := len(events) > 1
+				maySeeOtherValues := trigger.Timing == "BEFORE" && trigger.Event != "DELETE"
+				b.rows.markUnlockedIf(mayNotFire || maySeeOtherValues)
 			}
 			s.read(b, nil, trigger.Body, trigger.SQLMode)
 		}
@@ -155,6 +160,7 @@ func (s *scope) step(code *parse.Cursor) {
 const randomDecision = "a decision by a random value"
 
 func (s *scope) condition(tokens parse.Cursor) {
+	s.code.rows.markUnlockedIf(true) // the statements after it may not run
 	if s.expression(tokens) {
 		s.reject(randomDecision)
 	}

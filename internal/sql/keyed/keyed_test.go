@@ -86,12 +86,12 @@ func TestStoredCode(t *testing.T) {
 		always: {
 			"BEGIN DECLARE who char(9); SELECT USER() INTO who; INSERT INTO stock (sku) VALUES (who); END",
 			"b: BEGIN IF CASE WHEN NEW.n THEN 1 END THEN SIGNAL SQLSTATE '45000'; ELSE LEAVE b; END IF; END b",
-			"UPDATE stock SET n = n + NEW.n - OLD.n WHERE id = NEW.stock",
 			"INSERT INTO shop.cart VALUES (NEW.id, 1, 1) ON DUPLICATE KEY UPDATE n = n + 1",
 		},
 		withGaps: {
 			"DELETE FROM stock WHERE id = OLD.n", "SELECT n INTO @n FROM stock WHERE id = 1 FOR UPDATE",
 			"UPDATE cart SET n = 0 WHERE u = NEW.id",
+			"UPDATE stock SET n = n + NEW.n - OLD.n WHERE id = NEW.stock",
 			"BEGIN DECLARE id int DEFAULT 1; DELETE FROM stock WHERE id = 1; END",
 			"UPDATE stock SET n = (SELECT SUM(n) FROM cart WHERE u = NEW.id) WHERE id = NEW.stock",
 		},
@@ -114,6 +114,32 @@ func TestStoredCode(t *testing.T) {
 			if levelsOf(got.Verdict) != want {
 				t.Errorf("%s: %+v, want %s", body, got.Verdict, want)
 			}
+		}
+	}
+}
+
+func TestNewRowHasItsParent(t *testing.T) {
+	for timing, want := range map[string]string{"AFTER": always, "BEFORE": withGaps} {
+		env := envWith("UPDATE stock SET n = n + 1 WHERE id = NEW.stock")
+		trigger := &env.Database("").Table("item").Triggers[0]
+		trigger.Timing = timing
+		trigger.Event = "INSERT"
+		if got := analyze(t, env, "INSERT INTO item VALUES (1, 1, 1)", nil); levelsOf(got.Verdict) != want {
+			t.Errorf("%s INSERT: %+v, want %s", timing, got.Verdict, want)
+		}
+	}
+}
+
+func TestLockedRowsOfTriggers(t *testing.T) {
+	const update = "UPDATE stock SET n = n + 1 WHERE id = NEW.stock"
+	for body, isLocked := range map[string]bool{
+		update: true, "DELETE FROM cart WHERE u = NEW.id": true,
+		update + " AND NEW.n > 0": false, "IF NEW.n THEN " + update + "; END IF": false,
+		"UPDATE stock SET n = n + 1 WHERE id = NEW.n": false,
+	} {
+		w := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", &Response{Affected: 1, Matched: 1})
+		if last := w.Rows[len(w.Rows)-1]; !last.IsIndirect() || last.MayBeUnlocked == isLocked {
+			t.Errorf("%s: %+v", body, last.Source)
 		}
 	}
 }

@@ -32,6 +32,9 @@ type Source struct {
 	from, end string
 }
 
+// IsIndirect reports whether the query finds its rows by way of others, as those of a trigger.
+func (s *Source) IsIndirect() bool { return s.end != "" }
+
 // Rows names the rows of a Source that satisfy any of the conditions.
 type Rows struct {
 	Source
@@ -64,12 +67,22 @@ type selection struct {
 	from, end     string
 	conditions    []string
 	mayBeUnlocked bool
+	// mayShowWaiters is true if a dirty read can also find the row of another transaction that waits
+	// for a gap of a secondary index. A server writes the row itself before it waits there.
+	mayShowWaiters bool
 	// isPartial is true if it lacks some new rows.
 	isPartial bool
 	// only is the one version in which the rows can be found, or 0.
 	only Version
 	// assigned has the columns whose values can differ between the versions.
 	assigned []string
+}
+
+// markUnlockedIf records that the write may not have locked all rows of s, which may be nil.
+func (s *selection) markUnlockedIf(condition bool) {
+	if s != nil && condition {
+		s.mayBeUnlocked = true
+	}
 }
 
 // usesAssigned reports whether an expression of a trigger names one of those. s may be nil.
@@ -109,8 +122,17 @@ func (s *selection) follow(t Target, columns, expressions []string) *selection {
 		t.sql(), strings.Join(columns, ", "), strings.Join(expressions, ", "), s.from)
 	return &selection{
 		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions),
-		mayBeUnlocked: true, only: s.only,
+		mayBeUnlocked: s.mayBeUnlocked, only: s.only,
+		mayShowWaiters: s.mayShowWaiters || !isPrimaryKey(t.Table, columns),
 	}
+}
+
+// isPrimaryKey reports whether some quoted columns are those of the primary key, in its order.
+func isPrimaryKey(t *catalog.Table, columns []string) bool {
+	isColumn := func(part catalog.IndexPart, column string) bool { return value.Ident(part.Column) == column }
+	return slices.ContainsFunc(t.Indexes, func(index catalog.Index) bool {
+		return index.Name == "PRIMARY" && slices.EqualFunc(index.Parts, columns, isColumn)
+	})
 }
 
 // rowsOf returns the rows with some keys, or nil if their values are unknown.
@@ -136,8 +158,11 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 		}
 		if inTrigger {
 			// One query cannot follow a new value to the old version of another row.
-			s.Unchecked = s.Unchecked || slices.ContainsFunc(k.values, s.code.rows.usesAssigned)
-			return s.code.rows.follow(t, columns, values)
+			usesAssigned := slices.ContainsFunc(k.values, s.code.rows.usesAssigned)
+			s.Unchecked = s.Unchecked || usesAssigned
+			rows := s.code.rows.follow(t, columns, values)
+			rows.markUnlockedIf(usesAssigned)
+			return rows
 		}
 		conditions[n] = strings.Join(terms, " AND ")
 	}
@@ -181,9 +206,10 @@ func (a *analysis) check(rows *selection, version Version) {
 		a.Unchecked = true
 		return
 	}
+	version = cmp.Or(rows.only, version)
 	source := Source{
-		Target: rows.Target, Version: cmp.Or(rows.only, version), MayBeUnlocked: rows.mayBeUnlocked,
-		from: rows.from, end: rows.end,
+		Target: rows.Target, Version: version, from: rows.from, end: rows.end,
+		MayBeUnlocked: rows.mayBeUnlocked || rows.mayShowWaiters && version == After,
 	}
 	a.Rows = append(a.Rows, Rows{source, rows.conditions})
 }
@@ -214,6 +240,8 @@ func (a *analysis) followCascades(parent Target, deletes bool, assigned []string
 			a.Unchecked = true
 			return
 		}
+		// An assignment may leave the key as it is, and then locks no child.
+		children.markUnlockedIf(!deletes || a.env.SkipsKeyChecks)
 		a.checkOverwritten(children)
 		// The queries for a tree of unknown depth would cost more than the write.
 		if t.Table == parent.Table && deletes && rule == "CASCADE" {
