@@ -11,7 +11,7 @@ status=0
 scripts/kube-node.sh install >&2 || status=$?
 case $status in
 0) ;;
-3) exec env -C "$directory" "$@" ;;
+3) cd "$directory" && exec "$@" ;;
 *) exit $status ;;
 esac
 {
@@ -21,4 +21,6 @@ esac
     IMAGE_BINARIES=bin/images IMAGE_CACHE=bin/images/layers scripts/image.sh bin/images $server
   done
 } >&2
-exec scripts/kube-node.sh run env -C "$directory" "$@"
+node=$PWD/scripts/kube-node.sh
+cd "$directory"
+exec "$node" run "$@"
