@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const insertVSchema = `{"sharded": true,
@@ -69,6 +70,9 @@ func newInsertPair(t *testing.T, b *fixture) *insertPair {
 // server. It checks the entries of the global indexes after each write.
 func TestInsert(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
+		if flavor == servers.MariaDB {
+			testenv.Require(t, testenv.Full)
+		}
 		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)
 		p.gateways = append(p.gateways, b.peerGateway(t).addr)

@@ -199,6 +199,7 @@ func incompressibleRows(rng *rand.Rand, n int) (rows []*gatewayv1.SummaryRow) {
 }
 
 func TestHistoryIsBounded(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	f := newHistoryFixture(t)
 	rows := incompressibleRows(testenv.Rand(t), 40)
 	for i := range backlogSlots + 1 {

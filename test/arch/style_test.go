@@ -109,6 +109,7 @@ func TestStandardTerms(t *testing.T) {
 		patterns = append(patterns, pattern)
 	}
 	rejected := regexp.MustCompile(`^(` + strings.Join(patterns, "|") + `)$`)
+	accepted := map[string]bool{} // matching every occurrence would take most of the time of lint
 	word := regexp.MustCompile(`(?i:hand-over|way back|taken? back|st(ands?|ood) still)\b|[A-Z]?[a-z]+|[A-Z]+`)
 	for path, text := range load(t).texts(t) {
 		if path == "test/arch/style_test.go" {
@@ -117,7 +118,9 @@ func TestStandardTerms(t *testing.T) {
 		// Line 0 is the file name.
 		for i, line := range strings.Split(path+"\n"+text, "\n") {
 			for _, w := range word.FindAllString(line, -1) {
-				if w = strings.ToLower(w); !rejected.MatchString(w) || keptNames.MatchString(line) {
+				w = strings.ToLower(w)
+				accepted[w] = accepted[w] || !rejected.MatchString(w)
+				if accepted[w] || keptNames.MatchString(line) {
 					continue
 				}
 				for pattern, term := range rejectedWords {
