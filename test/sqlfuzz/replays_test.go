@@ -104,7 +104,8 @@ var shopWrites = []string{
 	"insert into line values (U, K, N)", "insert ignore into line values (U, K, N), (U, K, N), (U, K, N)",
 	"update ignore line set k = K where u = U",
 	"insert into sale values (U, K, N) on duplicate key update n = N", "update sale set n = n where u = U and k = K",
-	"insert into sale values (U, K, N)", "update sale set n = N", "delete from sale where u = U and k = K",
+	"insert into sale values (U, K, N)", "update sale set k = K where u = U and k = K",
+	"update sale set n = N", "delete from sale where u = U and k = K",
 }
 
 // shop checks that a replay stores the rows that a dirty read has shown before it.
@@ -248,9 +249,11 @@ func (s *shop) testCases(t *testing.T) {
 	}
 }
 
+var capitals = regexp.MustCompile("[UKNS]")
+
 // fill replaces the capitals of a template. With placeholders, it returns the values instead.
 func fill(rng *rand.Rand, template string, users []int, placeholders bool) (sql string, args []string) {
-	sql = regexp.MustCompile("[UKNS]").ReplaceAllStringFunc(template, func(name string) string {
+	sql = capitals.ReplaceAllStringFunc(template, func(name string) string {
 		v := fmt.Sprint(map[string]any{
 			"U": users[rng.IntN(len(users))], "K": 1 + rng.IntN(4), "N": rng.IntN(9),
 			"S": fmt.Sprintf("'%c'", 'a'+rng.IntN(4)),

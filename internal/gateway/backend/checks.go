@@ -34,6 +34,8 @@ type pendingChecks struct {
 	// volatile has the tables, as in plan.Plan.Tables, in which a replay may store other generated
 	// values. Their rows are compared only as they were before.
 	volatile []string
+	// events has the keyed.Change.Event of each written table, or mixedEvents.
+	events map[string]string
 	// isIncomplete is true if a write has depended on rows that cannot be named.
 	isIncomplete bool
 }
@@ -53,6 +55,7 @@ const (
 func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	c := &l.checks
 	c.isIncomplete = c.isIncomplete || write.Unchecked || c.mayFollowOwnRows(write)
+	c.noteChanges(write.Changes)
 	for table := range pl.Volatility.Causes {
 		if !containsFold(c.volatile, table) {
 			c.volatile = append(c.volatile, table)
@@ -73,6 +76,23 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 			tail = binary.AppendUvarint(tail, uint64(len(condition)))
 			c.conditions.Tail = append(tail, condition...)
 		}
+	}
+}
+
+// mixedEvents marks a table in which a transaction may have written one row twice.
+const mixedEvents = "mixed"
+
+func (c *pendingChecks) noteChanges(changes []keyed.Change) {
+	for _, change := range changes {
+		if c.events == nil {
+			c.events = map[string]string{}
+		}
+		earlier, isWritten := c.events[change.Table]
+		meetsOtherRows := earlier == change.Event && earlier != "UPDATE"
+		if isWritten && !meetsOtherRows {
+			change.Event = mixedEvents
+		}
+		c.events[change.Table] = change.Event
 	}
 }
 
@@ -101,7 +121,11 @@ func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) 
 			source.Version = keyed.Before
 			// A committed read may not find the rows of a trigger.
 			c.isIncomplete = c.isIncomplete || source.IsIndirect()
+			source.MayBeUnlocked = source.MayBeUnlocked || source.IsIndirect()
 		}
+		// A check sees only the first or last values of a row. If there were others in between, those
+		// may have led the trigger or cascade to other rows.
+		source.MayBeUnlocked = source.MayBeUnlocked || c.events[source.Via] == mixedEvents
 		return f(&source, source.Query(batch))
 	}
 	for r := bufio.NewReader(c.conditions.Reader()); ; {

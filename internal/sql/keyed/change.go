@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // change is an UPDATE or a DELETE, or a locking SELECT of stored code.
@@ -81,7 +82,7 @@ func (s *scope) change(c *change) {
 	}
 	// If the new values follow one to one from the old ones, equal results prove equal inputs.
 	if c.event == "SELECT" {
-		rows.markUnlockedIf(s.isCodeWrite) // a server may not need a subquery
+		rows.markUnlockedIf(true) // a server may skip it, or lock only a part of an index
 		s.check(rows, Before)
 	} else if c.event == "DELETE" || !s.isReversible(t.Table, c.set) {
 		s.checkOverwritten(rows)
@@ -90,8 +91,9 @@ func (s *scope) change(c *change) {
 		s.check(rows, After)
 	}
 	if rows != nil {
-		rows.assigned = assignedNames(c.set)
+		rows.assigned = s.changedColumns(t.Table, c.set)
 	}
+	s.noteChange(t, c.event)
 	rows.markUnlockedIf(c.ignores) // a skipped row locks nothing else
 	s.followTriggers(t, []string{c.event}, rows)
 	if c.event != "SELECT" {
@@ -105,6 +107,21 @@ const skippedOrphan = "IGNORE in a table with a foreign key"
 func assignedNames(set []parse.Assignment) (names []string) {
 	for _, a := range set {
 		names = append(names, a.Column.Name.Name)
+	}
+	return names
+}
+
+// changedColumns returns the assigned columns, and those that a server may change with them.
+func (s *scope) changedColumns(t *catalog.Table, set []parse.Assignment) []string {
+	if len(set) == 0 {
+		return nil
+	}
+	names := assignedNames(set)
+	for i := range t.Columns {
+		c := &t.Columns[i]
+		if c.OnUpdate != "" || c.Generated != "" || (props.Env{Mode: s.mode}).TriggerAssignsOn("UPDATE", t, c.Name) {
+			names = append(names, c.Name)
+		}
 	}
 	return names
 }

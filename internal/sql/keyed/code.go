@@ -45,8 +45,25 @@ func (b *body) isVariable(ref *parse.ColumnRef) bool {
 	if qualifier := ref.Table.Name.Name; qualifier != "" {
 		return b.table != nil && isRowName(qualifier)
 	}
-	_, isDeclared := b.variables[strings.ToLower(ref.Name.Name)]
+	return b.declares(ref.Name.Name)
+}
+
+// declares reports whether the code, which may be nil, has a parameter or local variable.
+func (b *body) declares(name string) bool {
+	if b == nil || name == "" {
+		return false
+	}
+	_, isDeclared := b.variables[strings.ToLower(name)]
 	return isDeclared
+}
+
+// isTimestamp reports whether a column of a trigger's row has the type TIMESTAMP.
+func (b *body) isTimestamp(name string) bool {
+	if b.table == nil {
+		return false
+	}
+	c := b.table.Column(name)
+	return c != nil && c.Base == "timestamp"
 }
 
 // maxBodies limits the work for code that calls itself, or that is nested very deeply.
@@ -176,6 +193,11 @@ func (s *scope) statement(tokens parse.Cursor) {
 		s.reject("SET STATEMENT")
 	case tokens.Accept("SET"):
 		for _, item := range tokens.Items() {
+			target := item.At(0)
+			isOwn := target.Variable != "" || isRowName(target.Name) || s.code.declares(target.Name)
+			if !isOwn {
+				s.reject("a system variable")
+			}
 			s.assign([]parse.Cursor{item}, s.expression(item))
 		}
 	case tokens.Is("SIGNAL", "RETURN", "DO"):

@@ -58,11 +58,14 @@ func (s *scope) insert(x *parse.InsertStmt) {
 
 	rows := ins.checkRows()
 	if rows != nil {
-		rows.assigned = assignedNames(x.OnDuplicate)
+		rows.assigned = s.changedColumns(t.Table, x.OnDuplicate)
 	}
 	s.followTriggers(t, Events(x), rows)
 	if x.Replace || ins.isUpsert() {
+		s.noteChange(t, "UPDATE")
 		s.followCascades(t, x.Replace, assignedNames(x.OnDuplicate), rows, 0)
+	} else {
+		s.noteChange(t, "INSERT")
 	}
 }
 

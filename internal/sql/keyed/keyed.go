@@ -98,10 +98,15 @@ type Write struct {
 	// Rows names the rows to compare. Unchecked is true if the write depends on others too.
 	Rows      []Rows
 	Unchecked bool
+	// Changes has an element for each write of a table.
+	Changes []Change
 }
 
 // Analyze describes a statement.
 func (e Env) Analyze(s Statement) Write {
+	for _, setting := range props.SettingsOf(s.Tree, s.Src, e.Mode).Variables {
+		e.SkipsKeyChecks = e.SkipsKeyChecks || setting.Name == "foreign_key_checks"
+	}
 	a := &analysis{env: e, stmt: s}
 	top := a.topScope()
 	if call, isCall := s.Tree.(*parse.CallStmt); isCall {

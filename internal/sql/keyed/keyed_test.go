@@ -107,6 +107,7 @@ func TestStoredCode(t *testing.T) {
 			"IF EXISTS (SELECT 1 FROM bag) THEN SET @n = 1; END IF", "INSERT INTO other.bag VALUES (1)",
 			"BEGIN SET @r = RAND(); IF @r < 0.5 THEN INSERT INTO bag VALUES (1); END IF; END", "SET @n = @@hostname",
 			"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION DO 0; END", "CALL unknown()", "ROLLBACK TO s",
+			"SET foreign_key_checks = 0",
 		},
 	} {
 		for _, body := range bodies {
@@ -127,6 +128,10 @@ func TestNewRowHasItsParent(t *testing.T) {
 		if got := analyze(t, env, "INSERT INTO item VALUES (1, 1, 1)", nil); levelsOf(got.Verdict) != want {
 			t.Errorf("%s INSERT: %+v, want %s", timing, got.Verdict, want)
 		}
+		const unchecked = "INSERT /*+ SET_VAR(foreign_key_checks = 0) */ INTO item VALUES (1, 1, 1)"
+		if got := analyze(t, env, unchecked, nil); levelsOf(got.Verdict) != withGaps {
+			t.Errorf("%s INSERT without key checks: %+v", timing, got.Verdict)
+		}
 	}
 }
 
@@ -135,7 +140,8 @@ func TestLockedRowsOfTriggers(t *testing.T) {
 	for body, isLocked := range map[string]bool{
 		update: true, "DELETE FROM cart WHERE u = NEW.id": true,
 		update + " AND NEW.n > 0": false, "IF NEW.n THEN " + update + "; END IF": false,
-		"UPDATE stock SET n = n + 1 WHERE id = NEW.n": false,
+		"UPDATE stock SET n = n + 1 WHERE id = NEW.n":                 false,
+		"SELECT MAX(k) INTO @k FROM cart WHERE u = NEW.id FOR UPDATE": false,
 	} {
 		w := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", &Response{Affected: 1, Matched: 1})
 		if last := w.Rows[len(w.Rows)-1]; !last.IsIndirect() || last.MayBeUnlocked == isLocked {

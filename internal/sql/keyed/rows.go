@@ -28,12 +28,29 @@ type Source struct {
 	// MayBeUnlocked is true if the query can also return rows that the transaction has not locked.
 	// Other transactions may change those without harm.
 	MayBeUnlocked bool
+	// Via is the table by whose rows the query finds those of a trigger or cascade, as in
+	// Change.Table. It is empty for the statement's own rows.
+	Via string
 
 	from, end string
 }
 
 // IsIndirect reports whether the query finds its rows by way of others, as those of a trigger.
-func (s *Source) IsIndirect() bool { return s.end != "" }
+func (s *Source) IsIndirect() bool { return s.Via != "" }
+
+// Change says that a statement, or one of its triggers or cascades, may write a table.
+type Change struct {
+	// Table is the quoted name with its database.
+	Table string
+	// Event is INSERT or DELETE if the write only does that, and otherwise UPDATE.
+	Event string
+}
+
+func (a *analysis) noteChange(t Target, event string) {
+	if a.hasRun() && event != "SELECT" {
+		a.Changes = append(a.Changes, Change{t.sql(), event})
+	}
+}
 
 // Rows names the rows of a Source that satisfy any of the conditions.
 type Rows struct {
@@ -64,9 +81,9 @@ func (s *Source) Query(conditions []string) string {
 // selection is a set of rows. A nil selection is unknown.
 type selection struct {
 	Target
-	from, end     string
-	conditions    []string
-	mayBeUnlocked bool
+	from, end, via string
+	conditions     []string
+	mayBeUnlocked  bool
 	// mayShowWaiters is true if a dirty read can also find the row of another transaction that waits
 	// for a gap of a secondary index. A server writes the row itself before it waits there.
 	mayShowWaiters bool
@@ -120,10 +137,13 @@ func (s *selection) follow(t Target, columns, expressions []string) *selection {
 	}
 	from := fmt.Sprintf("%s WHERE (%s) IN (SELECT %s FROM %s",
 		t.sql(), strings.Join(columns, ", "), strings.Join(expressions, ", "), s.from)
+	// Source.Via names only one table, and with drift this shard may lack the trigger or key.
+	isNested := s.via != ""
+	mayLackLink := s.Table.Drift != nil || t.Table.Drift != nil
 	return &selection{
 		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions),
-		mayBeUnlocked: s.mayBeUnlocked, only: s.only,
-		mayShowWaiters: s.mayShowWaiters || !isPrimaryKey(t.Table, columns),
+		via: s.sql(), only: s.only, mayBeUnlocked: s.mayBeUnlocked || isNested || mayLackLink,
+		mayShowWaiters: !isPrimaryKey(t.Table, columns),
 	}
 }
 
@@ -161,7 +181,7 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 			usesAssigned := slices.ContainsFunc(k.values, s.code.rows.usesAssigned)
 			s.Unchecked = s.Unchecked || usesAssigned
 			rows := s.code.rows.follow(t, columns, values)
-			rows.markUnlockedIf(usesAssigned)
+			rows.markUnlockedIf(usesAssigned || slices.ContainsFunc(k.values, isComputed))
 			return rows
 		}
 		conditions[n] = strings.Join(terms, " AND ")
@@ -169,6 +189,18 @@ func (s *scope) rowsOf(t Target, keys []key) *selection {
 	rows := selectionOf(t, conditions)
 	rows.mayBeUnlocked = s.code != nil // the code may not have reached the statement
 	return rows
+}
+
+// isComputed reports whether an expression is more than a literal or a column of a trigger's row.
+// The settings of a check may give it another value.
+func isComputed(expr parse.Expr) bool {
+	switch x := unparen(expr).(type) {
+	case *parse.Literal:
+		return false
+	case *parse.ColumnRef:
+		return !isRowName(x.Table.Name.Name)
+	}
+	return true
 }
 
 // asStored returns an expression that rounds v as an INSERT into c does.
@@ -208,7 +240,7 @@ func (a *analysis) check(rows *selection, version Version) {
 	}
 	version = cmp.Or(rows.only, version)
 	source := Source{
-		Target: rows.Target, Version: version, from: rows.from, end: rows.end,
+		Target: rows.Target, Version: version, Via: rows.via, from: rows.from, end: rows.end,
 		MayBeUnlocked: rows.mayBeUnlocked || rows.mayShowWaiters && version == After,
 	}
 	a.Rows = append(a.Rows, Rows{source, rows.conditions})
@@ -235,6 +267,11 @@ func (a *analysis) followCascades(parent Target, deletes bool, assigned []string
 			continue
 		}
 		t := Target{parent.Database, parent.Database.Table(child.Table)}
+		if deletes && rule == "CASCADE" {
+			a.noteChange(t, "DELETE")
+		} else {
+			a.noteChange(t, "UPDATE")
+		}
 		children := rows.follow(t, quoted(child.Key.Columns), quoted(child.Key.ParentColumns))
 		if children == nil || a.Unchecked {
 			a.Unchecked = true

@@ -178,12 +178,18 @@ func (s *scope) render(expr parse.Expr) string {
 		case isIntroducer(x) && next.Kind == parse.LexNumber:
 			out.WriteString(x.Name)
 		case s.code != nil && isRowName(x.Name) && tokens.Accept("."):
-			out.WriteString(value.Ident(tokens.Next().Name))
+			name := tokens.Next().Name
+			if s.code.isTimestamp(name) { // a check reads it in another time zone
+				return ""
+			}
+			out.WriteString(value.Ident(name))
 		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "":
 			out.WriteString("(" + s.code.arguments[strings.ToLower(x.Name)] + ")")
 			if out.Len() > maxRendered {
 				return ""
 			}
+		case s.code.declares(x.Name): // a variable can be named like one of the words
+			return ""
 		case slices.Contains(words, x.Word):
 			out.WriteString(x.Word)
 		case string(x.Text(text)) == "?" && !s.hasRun():
