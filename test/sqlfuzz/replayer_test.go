@@ -53,7 +53,7 @@ func (r *replayer) attach(t *testing.T, creds credentials.Credentials, c *cluste
 	r.t = t
 	r.shards = map[string]*resolvedShard{}
 	timings := txresolver.DefaultTimings()
-	timings.Poll = 20 * time.Millisecond
+	timings.Poll = 250 * time.Millisecond
 	timings.Collect = time.Second
 	timings.BusyPoll = timings.Poll
 	timings.Grace = time.Minute // a slow test must not lose its transaction before the decision
