@@ -2,15 +2,17 @@ package chaos
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/history"
@@ -26,7 +28,7 @@ func TestKillsAndReparents(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := bank.StartCluster(t, bank.Options{Flavor: flavor, Gateways: 2, Replicas: 2, Tables: history.Tables()})
-			recorder := history.Start(t, bank.Gateways(t, c)...)
+			recorder := history.StartPaced(t, 200*time.Millisecond, bank.Gateways(t, c)...)
 			faults, rng, kills := nemesis.New(t, c, bank.Keyspace), testenv.Rand(t, "faults"), 0
 			faults.WaitRecovered()
 			for round := 1; round <= rounds; round++ {
@@ -55,7 +57,7 @@ func TestKillsAndReparents(t *testing.T) {
 }
 
 // killParticipant kills the server of a shard's primary while it has a redo record. A kill at a
-// random moment rarely meets one, so the other shard is paused until then to delay its decisions.
+// random moment rarely meets one, so the decisions of the other shard are blocked until then.
 func killParticipant(t *testing.T, c *cluster.Cluster, shard int) {
 	var participant, coordinator devcluster.Process
 	for _, p := range c.PrimaryServers() {
@@ -65,24 +67,30 @@ func killParticipant(t *testing.T, c *cluster.Cluster, shard int) {
 			coordinator = p
 		}
 	}
-	pids := c.Running()
-	signal := func(p devcluster.Process, s syscall.Signal) {
-		if pids[p.Name] <= 0 || syscall.Kill(pids[p.Name], s) != nil {
-			t.Fatalf("the primary %q is not running", p.Name)
-		}
+	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
+	if err != nil {
+		t.Fatal(err)
 	}
+	blocker, err := client.Dial(t.Context(), client.Config{
+		Addr: fmt.Sprint("127.0.0.1:", coordinator.Port), User: creds.DBA.User, Password: creds.DBA.Password,
+		InitSQL: []string{"BEGIN", "SELECT COUNT(*) INTO @n FROM _pelorus.decision LOCK IN SHARE MODE"},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer blocker.Close()
+	// The first sight of a record may be that of a commit that was already decided.
+	earlier := ""
 	c.WaitFor("a prepared participant", func() error {
-		signal(coordinator, syscall.SIGSTOP)
-		defer signal(coordinator, syscall.SIGCONT)
-		// The wait lets the commits that are already decided finish.
-		_ = retry.Sleep(t.Context(), 50*time.Millisecond)
-		records, err := c.QueryServer(participant, "SELECT seq FROM _pelorus.redo")
-		if err != nil || records == "" {
-			return errors.Join(err, errors.New("the server has no redo record"))
+		record, err := c.QueryServer(participant, "SELECT txn_id FROM _pelorus.redo LIMIT 1")
+		isWaiting := record != "" && record == earlier
+		earlier = record
+		if !isWaiting {
+			return errors.Join(err, errors.New("no redo record is waiting"))
 		}
-		signal(participant, syscall.SIGKILL)
 		return nil
 	})
+	c.Kill(participant.Name)
 }
 
 // recoveredCommits counts the transactions that agents have committed.
