@@ -73,6 +73,13 @@ var shopSchema = []string{
 
 var shopTables = []string{"stock", "line", "cart", "sale", "price", "bag", "login"}
 
+// selectShop reads all of shopTables in one round trip.
+const selectShop = `SELECT 'login', u, k, n, name, at FROM login
+	UNION ALL SELECT 'stock', id, 0, qty, sku, NULL FROM stock
+	UNION ALL SELECT 'line', line.*, '', NULL FROM line UNION ALL SELECT 'cart', cart.*, '', NULL FROM cart
+	UNION ALL SELECT 'sale', sale.*, '', NULL FROM sale UNION ALL SELECT 'price', price.*, '', NULL FROM price
+	UNION ALL SELECT 'bag', bag.*, '', NULL FROM bag`
+
 // shopWrites are templates. Each capital U, K, N and S stands for a random value.
 var shopWrites = []string{
 	"insert into stock (sku, qty) values (S, N), (S, N) on duplicate key update qty = qty + values(qty)",
@@ -142,13 +149,9 @@ func dial(t *testing.T, cfg client.Config, statements ...string) *client.Conn {
 func (s *shop) rows(t *testing.T) string {
 	var lines []string
 	for i, conn := range s.others {
-		for _, table := range shopTables {
-			err := conn.EachRow(t.Context(), "SELECT * FROM "+table, func(row []string) {
-				lines = append(lines, fmt.Sprint(i, " ", table, row))
-			})
-			if err != nil {
-				t.Error(err)
-			}
+		err := conn.EachRow(t.Context(), selectShop, func(row []string) { lines = append(lines, fmt.Sprint(i, row)) })
+		if err != nil {
+			t.Error(err)
 		}
 	}
 	slices.Sort(lines)
