@@ -18,7 +18,7 @@ import (
 func example(t *testing.T) Cluster {
 	c := Cluster{PelorusCluster: new(v1alpha1.PelorusCluster)}
 	err := yaml.UnmarshalStrict([]byte(`{
-  image: "pelorus:1", flavor: mysql, serverVersion: "8.4", serverOptions: [a = 1], gateways: 4,
+  image: "pelorus:1", flavor: mysql, serverVersion: "8.4", serverOptions: [long_query_time = 1], gateways: 4,
   cells: [{name: a, zone: east}, {name: b, zone: west}, {name: c}], spreadPrimaries: true, parallelRestarts: 2,
   cutover: window, cutoverWindow: "01:00-02:00", retireAfter: 2d, revertWithin: 2h, replaceAfter: 1h,
   backups: {volumeClaim: nfs, schedule: "0 3 * * *", keep: 2, keepFor: 3d, verify: true},
