@@ -123,8 +123,8 @@ func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) 
 			c.isIncomplete = c.isIncomplete || source.IsIndirect()
 			source.MayBeUnlocked = source.MayBeUnlocked || source.IsIndirect()
 		}
-		// A check sees only the first or last values of a row. If there were others in between, those
-		// may have led the trigger or cascade to other rows.
+		// A check sees only the first or last values of a row. If there were others in between,
+		// those may have led the trigger or cascade to other rows.
 		source.MayBeUnlocked = source.MayBeUnlocked || c.events[source.Via] == mixedEvents
 		return f(&source, source.Query(batch))
 	}

@@ -84,8 +84,8 @@ type selection struct {
 	from, end, via string
 	conditions     []string
 	mayBeUnlocked  bool
-	// mayShowWaiters is true if a dirty read can also find the row of another transaction that waits
-	// for a gap of a secondary index. A server writes the row itself before it waits there.
+	// mayShowWaiters is true if a dirty read can also find the row of another transaction that
+	// waits for a gap of a secondary index. A server writes the row itself before it waits there.
 	mayShowWaiters bool
 	// isPartial is true if it lacks some new rows.
 	isPartial bool

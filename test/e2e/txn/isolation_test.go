@@ -155,7 +155,8 @@ func incrementAroundCrash(t *testing.T, c *cluster.Cluster, keepsLocks bool) str
 	c.Up()
 	if !keepsLocks { // only an operator can let the replay overwrite the second increment
 		c.WaitFor("the finding", func() error {
-			if out, err := c.Try("doctor"); !strings.Contains(fmt.Sprint(out, err), "replay_failing") {
+			out, err := c.Try("doctor")
+			if isCritical := err != nil; !isCritical || !strings.Contains(out, "runbooks/unresolved-transaction.md") {
 				return fmt.Errorf("doctor reports %s: %w", out, err)
 			}
 			return nil
