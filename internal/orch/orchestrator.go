@@ -20,9 +20,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -32,8 +35,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Fleet provides the latest topology records and tablet status. Package discovery implements it.
@@ -99,6 +100,9 @@ type Orchestrator struct {
 	writes      *tokenBucket
 	emergencies *tokenBucket
 	rewrites    *tokenBucket
+	// analysisSlots limits concurrent analyses to half of the cores. Thousands of runnable watchers
+	// would delay the agents' reports and the renewal of locks, and late reports cause more passes.
+	analysisSlots chan struct{}
 
 	mu sync.Mutex
 	// shards holds the watchers, by KEYSPACE/SHARD.
@@ -137,6 +141,7 @@ func New(cfg Config) (*Orchestrator, error) {
 		rewrites:    newTokenBucket(maxBurst, rewriteRefill, now),
 		shards:      map[string]*watcher{}, dirty: make(chan struct{}, 1),
 		historyChanged: make(chan struct{}, 1),
+		analysisSlots:  make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
 	}
 	l.metrics = newMetrics(l)
 	return l, nil

@@ -141,13 +141,15 @@ func (w *watcher) run(ctx context.Context) {
 			}
 		}
 		last = time.Now()
-		timer.Reset(max(0, time.Until(w.step(ctx, &wg, last))))
+		timer.Reset(max(0, time.Until(w.step(ctx, &wg))))
 	}
 }
 
 // step runs one analysis pass, performs the resulting actions, and returns the deadline for the
 // next pass.
-func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) time.Time {
+func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup) time.Time {
+	w.orch.analysisSlots <- struct{}{} // no holder of a slot waits for I/O
+	now := time.Now()
 	// Go's monotonic clock stops while the host is suspended, so old reports would look fresh.
 	clocks := hostpause.Read()
 	suspended := clocks.PausedSince(w.clocks)
@@ -158,6 +160,7 @@ func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) t
 	in := w.gather(now)
 	in.Suspended = suspended
 	state, actions := decision.Step(w.state, in, now)
+	<-w.orch.analysisSlots
 	w.state = state
 	// The view is published before a recovery starts, because recheck reads it.
 	w.mu.Lock()
