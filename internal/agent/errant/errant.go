@@ -27,6 +27,7 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
 const (
@@ -183,10 +184,22 @@ func (s *Store) Names() (names []string, err error) {
 	return names, nil
 }
 
-// Has reports whether a saved file holds exactly the given GTIDs.
+// Has reports whether a saved file holds the GTIDs of Found.Saveable. On MySQL it may hold more: a
+// replica can apply a transaction for which the primary still awaits an ACK, and until then that
+// transaction looks errant too.
 func (s *Store) Has(gtids string) (bool, error) {
-	f, err := s.find(gtids)
-	return f != nil, err
+	files, err := s.Files()
+	return slices.ContainsFunc(files, func(f *tabletv1.ErrantFile) bool { return includes(f.GetGtids(), gtids) }), err
+}
+
+// includes reports whether two lists of GTIDs are equal, or the first is a larger MySQL GTID set.
+func includes(saved, wanted string) bool {
+	savedSet, savedErr := gtid.ParseSet(saved)
+	wantedSet, wantedErr := gtid.ParseSet(wanted)
+	if savedErr != nil || wantedErr != nil {
+		return saved == wanted
+	}
+	return savedSet.Contains(wantedSet)
 }
 
 func (s *Store) find(gtids string) (*tabletv1.ErrantFile, error) {
