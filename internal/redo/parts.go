@@ -24,7 +24,7 @@ const (
 	PartLifetime = time.Hour
 
 	// manifestVersion is the first byte of a record that has a Manifest.
-	manifestVersion = 6
+	manifestVersion = 8
 )
 
 // Manifest takes the place of the statements in a record that has parts.
@@ -75,11 +75,8 @@ func (m *Manifest) Check(seq int, data []byte) error {
 	return nil
 }
 
-// The flags of a statement in a stream.
-const (
-	foundFlag = 1 << iota
-	unlockedFlag
-)
+// foundFlag is Statement.Found among the flags of a statement in a stream.
+const foundFlag = 1
 
 // AppendStatement adds a statement to a stream. It is encoded as eight varints, followed by SQL and
 // Database. The varints are the flags, Kind, Digest, InsertID, UnixMicro, Affected + 1, and the two
@@ -88,9 +85,6 @@ func AppendStatement(stream []byte, s *Statement) []byte {
 	var flags uint64
 	if s.Found {
 		flags |= foundFlag
-	}
-	if s.MayBeUnlocked {
-		flags |= unlockedFlag
 	}
 	for _, n := range [...]uint64{
 		flags, uint64(s.Kind), s.Digest, s.InsertID, uint64(max(0, s.UnixMicro)), uint64(max(-1, s.Affected) + 1),
@@ -130,7 +124,7 @@ func ReadStatement(r Stream) (Statement, error) {
 		return Statement{}, truncated(err)
 	}
 	const maxLength = 1 << 30 // the upper limit of max_allowed_packet
-	if max(sqlLength, nameLength) > maxLength || max(micros, affected) > 1<<62 || kind > uint64(Unchecked) {
+	if max(sqlLength, nameLength) > maxLength || max(micros, affected) > 1<<62 || kind >= uint64(kindCount) {
 		return Statement{}, fmt.Errorf("%w: a number is out of range", ErrInvalidEncoding)
 	}
 	// The buffer grows with the data, so that a damaged length allocates nothing.
@@ -145,7 +139,7 @@ func ReadStatement(r Stream) (Statement, error) {
 	return Statement{
 		SQL: text[:sqlLength:sqlLength], Database: string(text[sqlLength:]),
 		InsertID: insertID, UnixMicro: int64(micros), Affected: int64(affected) - 1,
-		Found: flags&foundFlag != 0, Kind: Kind(kind), Digest: digest, MayBeUnlocked: flags&unlockedFlag != 0,
+		Found: flags&foundFlag != 0, Kind: Kind(kind), Digest: digest,
 	}, nil
 }
 

@@ -11,7 +11,7 @@ import (
 func sampleStream() (statements []Statement, stream []byte) {
 	statements = []Statement{
 		{SQL: []byte("UPDATE t SET a = 1"), Database: "é", InsertID: 1 << 63, UnixMicro: 5, Affected: 2, Found: true},
-		{SQL: []byte("SELECT 1"), Affected: -1, Kind: CheckAfter, Digest: 1 << 63, MayBeUnlocked: true},
+		{SQL: []byte("SELECT 1"), Affected: -1, Kind: CheckOverwritten, Digest: 1 << 63},
 	}
 	for i := range statements {
 		stream = AppendStatement(stream, &statements[i])

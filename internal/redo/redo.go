@@ -50,9 +50,15 @@ const (
 	// they are committed and as the replay has left them. See package rowcheck.
 	CheckBefore
 	CheckAfter
-	// Unchecked has no SQL. It says that the checks do not cover all rows of the transaction, which
-	// may therefore be replayed only if no other could write since its locks were lost.
+	// Unchecked has no SQL. It says that the checks do not cover all rows of the transaction, so
+	// that only an operator can accept a replay.
 	Unchecked
+	// CheckChanges and CheckOverwritten are for a query that can also return rows which the
+	// transaction has not touched. Digest covers only those that it has changed: their old and new
+	// values, or only the old ones.
+	CheckChanges
+	CheckOverwritten
+	kindCount
 )
 
 // IsCheck reports whether a statement of this kind changes nothing.
@@ -73,10 +79,8 @@ type Statement struct {
 	// with CLIENT_FOUND_ROWS. -1 means unknown.
 	Affected int64
 	Found    bool
-	// Digest is the original result of a check. MayBeUnlocked is true if that covers rows which the
-	// transaction has not locked, so that a difference proves nothing while its locks have held.
-	Digest        uint64
-	MayBeUnlocked bool
+	// Digest is the original result of a check.
+	Digest uint64
 }
 
 // SetupSQL returns the SET statements that a replay runs before the statement.
@@ -345,7 +349,7 @@ func SelectTransaction(connID uint64, ageMicros int64) string {
 
 // packVersion is the first byte of a record that has its statements in its own row. They follow in
 // the encoding of AppendStatement.
-const packVersion = 5
+const packVersion = 7
 
 // ErrInvalidEncoding means that a record's statements cannot be decoded.
 var ErrInvalidEncoding = errors.New("cannot decode the redo record's statements")
@@ -388,16 +392,12 @@ func failingID(txnID string) string {
 	return fmt.Sprintf("%s%x", failingPrefix, sha256.Sum224([]byte(txnID)))
 }
 
-// MarkFailing returns the statement that tells gateways and later primaries that a record may
-// stay for long, and that it lacks locks of its original meanwhile.
+// MarkFailing returns the statement that tells gateways that a record may stay for long.
 func MarkFailing(txnID string) string {
 	return InsertDecision(failingID(txnID), Abort, nil) + " ON DUPLICATE KEY UPDATE state = state"
 }
 
-// SelectFailing returns a query that has a row if MarkFailing has run.
-func SelectFailing(txnID string) string { return SelectDecision(failingID(txnID)) }
-
-// isFailing is the same as a condition on a row of the redo table.
+// isFailing is a condition on a row of the redo table. It holds if MarkFailing has run.
 const isFailing = "EXISTS (SELECT 1 FROM " + decisionTable + " d WHERE d.txn_id = CAST(CONCAT('" + failingPrefix +
 	"', SHA2(" + Table + ".txn_id, 224)) AS BINARY))"
 

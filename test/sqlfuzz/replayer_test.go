@@ -118,8 +118,8 @@ func (r *replayer) at(step string) {
 	}
 }
 
-// awaitFailing returns the one transaction whose replay has been refused, with its resolver. It
-// fails the test if done is closed first.
+// awaitFailing returns the one transaction whose replay has been refused, with its resolver. That
+// is nil if done is closed first.
 func (r *replayer) awaitFailing(t *testing.T, done <-chan struct{}) (found txresolver.Transaction, _ *resolvedShard) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
@@ -134,7 +134,7 @@ func (r *replayer) awaitFailing(t *testing.T, done <-chan struct{}) (found txres
 		}
 		select {
 		case <-done:
-			return false, errors.New("the replay has committed")
+			return true, nil
 		default:
 			return false, nil
 		}

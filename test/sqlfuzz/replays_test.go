@@ -31,7 +31,9 @@ func (f *fleet) forcedReplays(t *testing.T) {
 		s := f.startShop(t)
 		t.Run("cases", s.testCases)
 		t.Run("generated", s.testGenerated)
+		t.Run("open-transaction", s.testOpenTransaction)
 		t.Run("differences-before-a-crash", s.testDifferences)
+		t.Run("lost-locks", s.testLostLocks)
 		s.replays.staysOpen.Store(true)
 		t.Run("differences", s.testDifferences)
 		s.replays.staysOpen.Store(false)
@@ -67,17 +69,27 @@ var shopSchema = []string{
 		UPDATE price SET n = (SELECT COUNT(*) FROM cart WHERE u = OLD.u) WHERE u = OLD.u AND k = OLD.k;
 		DELETE FROM bag WHERE u = OLD.u;
 		INSERT INTO bag VALUES (OLD.u, OLD.k, (SELECT SUM(n) FROM login WHERE u = OLD.u)); END`,
+	`CREATE TABLE note (u INT, k INT, n INT, PRIMARY KEY (u, k),
+		FOREIGN KEY (u, n) REFERENCES note (u, k) ON DELETE CASCADE) /*!999999 SHARD BY (u) */`,
+	"CREATE TABLE task (u INT, k INT, n INT, PRIMARY KEY (u, k)) /*!999999 SHARD BY (u) */",
+	`CREATE TRIGGER planned BEFORE INSERT ON task FOR EACH ROW IF NEW.k > 1 THEN
+		INSERT INTO price VALUES (NEW.u, NEW.n, 0) ON DUPLICATE KEY UPDATE n = NEW.k; END IF`,
+	`CREATE TRIGGER moved AFTER UPDATE ON task FOR EACH ROW
+		INSERT INTO sale VALUES (NEW.u, OLD.n, NEW.n) ON DUPLICATE KEY UPDATE n = n + 1`,
+	`CREATE TRIGGER done AFTER DELETE ON task FOR EACH ROW BEGIN DECLARE slot INT DEFAULT OLD.n % 4 + 1;
+		REPLACE INTO cart VALUES (OLD.u, slot, OLD.k); END`,
 	"CREATE TABLE claim (u INT PRIMARY KEY, s CHAR(36)) /*!999999 SHARD BY (u) */",
 	"INSERT INTO claim VALUES (1, ''), (4, '')",
 }
 
-var shopTables = []string{"stock", "line", "cart", "sale", "price", "bag", "login"}
+var shopTables = []string{"task", "note", "stock", "line", "cart", "sale", "price", "bag", "login"}
 
 // selectShop reads all of shopTables in one round trip.
 const selectShop = `SELECT 'login', u, k, n, name, at FROM login
 	UNION ALL SELECT 'stock', id, 0, qty, sku, NULL FROM stock
 	UNION ALL SELECT 'line', line.*, '', NULL FROM line UNION ALL SELECT 'cart', cart.*, '', NULL FROM cart
 	UNION ALL SELECT 'sale', sale.*, '', NULL FROM sale UNION ALL SELECT 'price', price.*, '', NULL FROM price
+	UNION ALL SELECT 'note', note.*, '', NULL FROM note UNION ALL SELECT 'task', task.*, '', NULL FROM task
 	UNION ALL SELECT 'bag', bag.*, '', NULL FROM bag`
 
 // shopWrites are templates. Each capital U, K, N and S stands for a random value.
@@ -113,6 +125,12 @@ var shopWrites = []string{
 	"insert into sale values (U, K, N) on duplicate key update n = N", "update sale set n = n where u = U and k = K",
 	"insert into sale values (U, K, N)", "update sale set k = K where u = U and k = K",
 	"update sale set n = N", "delete from sale where u = U and k = K",
+	"insert into note values (U, K, null)", "insert into note values (U, K, K)", "insert into note values (U, N, K)",
+	"update note set n = K where u = U and k = K", "delete from note where u = U and k = K",
+	"insert into task values (U, K, K)", "insert ignore into task values (U, K, K), (U, K, K)",
+	"insert into task values (U, K, K) on duplicate key update n = K", "replace into task values (U, K, K)",
+	"update task set n = K where u = U and k = K", "update task set n = n % 4 + 1 where u = U",
+	"update task set k = K where u = U and k = K", "delete from task where u = U and k in (K, K)",
 }
 
 // shop checks that a replay stores the rows that a dirty read has shown before it.
@@ -275,7 +293,14 @@ func (s *shop) testGenerated(t *testing.T) {
 	if testenv.AtLeast(testenv.Full) {
 		wanted = 500
 	}
-	wanted = cmp.Or(*replaysFlag, wanted)
+	s.generate(t, cmp.Or(*replaysFlag, wanted), s.commit)
+}
+
+// committer is like shop.commit. interfere runs some random writes of the other client.
+type committer func(t *testing.T, conn *client.Conn, sql string, interfere func()) error
+
+// generate runs random transactions until so many have been replayed.
+func (s *shop) generate(t *testing.T, wanted int, commit committer) {
 	rng := testenv.Rand(t)
 	pick := func(list ...string) string { return list[rng.IntN(len(list))] }
 	conns := []*client.Conn{dial(t, client.Config{Addr: s.addr}), dial(t, client.Config{Addr: s.addr, FoundRows: true})}
@@ -308,7 +333,7 @@ func (s *shop) testGenerated(t *testing.T) {
 		execute(t, conn, "SET SESSION TRANSACTION ISOLATION LEVEL "+level)
 		if rng.IntN(3) == 0 {
 			sql, _ := fill(rng, pick(shopWrites...), []int{1, 4}, false)
-			check(sql, s.commit(t, conn, sql, interfere))
+			check(sql, commit(t, conn, sql, interfere))
 			continue
 		}
 		opening := pick(claimRole, claimRole, "UPDATE claim SET s = CRC32(s) WHERE u = 4", nothing)
@@ -322,7 +347,7 @@ func (s *shop) testGenerated(t *testing.T) {
 			sql, args := fill(rng, template, []int{1, 1, 4}, rng.IntN(2) == 0)
 			check(fmt.Sprint(sql, args), runWithArgs(t.Context(), conn, sql, args))
 		}
-		check("COMMIT", s.commit(t, conn, "COMMIT", interfere))
+		check("COMMIT", commit(t, conn, "COMMIT", interfere))
 	}
 	if t.Failed() {
 		t.Log(strings.Join(log, "\n"))
@@ -340,15 +365,20 @@ func (s *shop) testDifferences(t *testing.T) {
 	const key = " WHERE u = 1 AND k = 1"
 	// The server may still be rolling the lost transaction back.
 	execute(t, s.others[0], "SET innodb_lock_wait_timeout = 60")
+	defer execute(t, s.others[0], "/*M! SET innodb_lock_wait_timeout = 0 */")
 	for i, c := range []struct{ write, other string }{
 		{"UPDATE cart SET n = n + 1" + key, "UPDATE cart SET n = 50" + key},
 		{"UPDATE cart SET n = 9" + key, "UPDATE cart SET n = 50" + key},
 		{"DELETE FROM cart" + key, "UPDATE cart SET n = 50" + key},
 		{"DELETE FROM cart" + key, "INSERT INTO line VALUES (1, 1, 1)"},
 		{"INSERT INTO sale VALUES (1, 1, 1)", "INSERT INTO price VALUES (1, 1, 50)"},
+		{"INSERT INTO task VALUES (1, 2, 3)", "INSERT INTO price VALUES (1, 3, 50)"},
+		{"DELETE FROM task" + key, "UPDATE cart SET n = 50" + key},
+		{"DELETE FROM note" + key, "INSERT INTO note VALUES (1, 3, 2)"},
 	} {
 		s.empty(t)
-		execute(t, conn, "INSERT INTO cart VALUES (1, 1, 0)")
+		execute(t, conn, "INSERT INTO cart VALUES (1, 1, 0)", "INSERT INTO task VALUES (1, 1, 4)",
+			"INSERT INTO note VALUES (1, 1, NULL), (1, 2, 1)")
 		execute(t, conn, "BEGIN", claimRole, "INSERT INTO cart VALUES (4, 1, 0)", c.write)
 		s.replays.afterLoss.Store(new(func() { _, _ = s.others[0].Exec(t.Context(), c.other) }))
 		done := make(chan struct{})
@@ -357,6 +387,9 @@ func (s *shop) testDifferences(t *testing.T) {
 			_, _ = conn.Exec(t.Context(), "COMMIT") // it ends when the record is gone, or gives up
 		}()
 		failing, shard := s.replays.awaitFailing(t, done)
+		if shard == nil {
+			t.Fatalf("the replay of %s has committed after %s", c.write, c.other)
+		}
 		s.replays.afterLoss.Store(nil)
 
 		if i == 0 && s.replays.staysOpen.Load() {

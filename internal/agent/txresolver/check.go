@@ -4,40 +4,30 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/rowcheck"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 )
 
 // errDiffers means that a replay may not have the effect of its original. It is rolled back, and
 // its record stays.
 var errDiffers = errors.New("the replay differs from the original transaction")
 
-// mayFollowWrites reports whether this server has accepted writes since the original transaction
-// lost its locks.
-func (j *job) mayFollowWrites() bool {
-	if j.takeover == nil {
-		return !j.isRestored
-	}
-	select {
-	case <-j.takeover.done: // the server has opened without waiting for this replay
-		return true
-	default:
-		return false
-	}
-}
-
-// checker runs the checks at the end of a record, while the replay has its rows locked.
+// checker runs the checks at the end of a record, while the replay has its rows locked. It always
+// runs all of them: after a crash, nothing shows whether a KILL had released the locks just before.
 type checker struct {
 	*job
+	// replay is the connection of the replay.
+	replay *client.Conn
 	// conn is nil until a check needs it, and settings is the statement that it has run last.
 	conn     *client.Conn
 	settings string
-	// isMarked is the result of redo.SelectFailing, once it has been needed.
-	isMarked *bool
 }
 
 func (k *checker) close() {
@@ -52,14 +42,8 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
-	if st.Kind == redo.Unchecked || st.MayBeUnlocked {
-		k.reliesOnLocks = true
-		if wereExposed, err := k.rowsWereExposed(ctx); err != nil || !wereExposed {
-			return err
-		}
-	}
 	if st.Kind == redo.Unchecked {
-		return &replayError{fmt.Errorf("%w, or may: its rows were unlocked, and cannot all be compared", errDiffers)}
+		return &replayError{fmt.Errorf("%w, or may: the gateway could not read all of its rows", errDiffers)}
 	}
 	digest, err := k.digest(ctx, st)
 	if err != nil {
@@ -69,50 +53,55 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 		return nil
 	}
 	verb := "store"
-	if st.Kind == redo.CheckBefore {
+	if st.Kind == redo.CheckBefore || st.Kind == redo.CheckOverwritten {
 		verb = "overwrite"
 	}
 	const shown = 1000
+	_, rows, _ := strings.Cut(string(st.SQL), " FROM ") // the reader needs the table, not the columns
 	return &replayError{rowdata.Errorf("%w: it would %s other values in the rows of %q",
-		errDiffers, verb, rowdata.Statement(string(st.SQL), shown))}
+		errDiffers, verb, rowdata.Statement("SELECT * FROM "+rows, shown))}
 }
 
-func (k *checker) digest(ctx context.Context, st *redo.Statement) (_ uint64, err error) {
-	if k.conn == nil {
+func (k *checker) digest(ctx context.Context, st *redo.Statement) (uint64, error) {
+	read := func(view rowcheck.View, row func([][]byte)) error {
+		c, err := k.connFor(ctx, view)
+		if err != nil {
+			return err
+		}
+		err = rowcheck.Scan(ctx, c, string(st.SQL), row)
 		// The proxy of a user may not be able to read all tables.
+		if view == rowcheck.OwnView && errno.Is(err, errno.TableAccessDenied, errno.ColumnAccessDenied) {
+			return rowcheck.ErrNoOwnView
+		}
+		return err
+	}
+	return rowcheck.Digest(st.Kind, read)
+}
+
+func (k *checker) connFor(ctx context.Context, view rowcheck.View) (_ *client.Conn, err error) {
+	if view == rowcheck.OwnView {
+		// No write follows a check. In the client's character set, a name could end its quotes.
+		_, err := k.replay.Exec(ctx, "SET "+exact.StoreSettings+", sql_select_limit = DEFAULT, sql_big_selects = 1")
+		return k.replay, err
+	}
+	if k.conn == nil {
 		if k.conn, err = k.dialKeyspace(ctx); err != nil {
-			return 0, err
+			return nil, err
 		}
 	}
 	settings := rowcheck.Uncommitted
-	if st.Kind == redo.CheckBefore {
+	if view == rowcheck.CommittedView {
 		settings = rowcheck.Committed
 	}
 	if settings != k.settings {
 		k.conn.Prepend(settings)
 		k.settings = settings
 	}
-	return rowcheck.Digest(ctx, k.conn, string(st.SQL))
+	return k.conn, nil
 }
 
-// rowsWereExposed reports whether other transactions could change the rows, on this server or on an
-// earlier primary.
-func (k *checker) rowsWereExposed(ctx context.Context) (bool, error) {
-	if k.mayFollowWrites() {
-		return true, nil
-	}
-	if k.isMarked == nil {
-		rows, err := k.queryAsLogin(ctx, redo.SelectFailing(k.header.txnID))
-		if err != nil {
-			return false, err
-		}
-		k.isMarked = new(len(rows) > 0)
-	}
-	return *k.isMarked, nil
-}
-
-// markExposed makes rowsWereExposed true on later primaries. It does not start after Stop.
-func (j *job) markExposed(ctx context.Context) error {
+// markFailing runs redo.MarkFailing. It does not start after Stop.
+func (j *job) markFailing(ctx context.Context) error {
 	j.r.commits.RLock()
 	defer j.r.commits.RUnlock()
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)

@@ -112,11 +112,6 @@ func killHold(ctx context.Context, db *dba.DB, txnID string) error {
 func (j *job) endHold(ctx context.Context) (redo.Decision, error) {
 	j.markReady()
 	v, err := j.r.resolveDecision(ctx, &j.header)
-	// A replay that has to wait has none of the original's gap locks, so a second one must not rely
-	// on them.
-	if err != nil && j.reliesOnLocks {
-		err = errors.Join(err, j.markExposed(ctx))
-	}
 	if err != nil && j.r.acquireWaitSlot(j) {
 		v, err = j.waitForDecision(ctx)
 	}

@@ -49,12 +49,8 @@ type job struct {
 	// deferred is true if the replay must wait until the server is writable. The record has no
 	// valid signature, or the server refused a write as read-only.
 	deferred bool
-	// isRestored is true if no client has written since the backup's moment.
-	isRestored bool
 	// acceptsDifference is true if an operator has asked for a replay without checks.
 	acceptsDifference bool
-	// reliesOnLocks is true if the record has checks that run only after its rows were exposed.
-	reliesOnLocks bool
 	// decision is set once it has been signaled to the hold step.
 	decision redo.Decision
 }
@@ -164,7 +160,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 		return err
 	})
 	if _, isPermanent := errors.AsType[*replayError](err); isPermanent && !j.opening {
-		err = errors.Join(err, j.markExposed(ctx))
+		err = errors.Join(err, j.markFailing(ctx))
 	}
 	return decision, err
 }
@@ -220,6 +216,20 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		return v, j.commit(ctx, c)
 	}
 	return v, j.drop(ctx, c)
+}
+
+// mayFollowWrites reports whether this server has accepted writes since the original transaction
+// lost its locks.
+func (j *job) mayFollowWrites() bool {
+	if j.takeover == nil {
+		return true
+	}
+	select {
+	case <-j.takeover.done: // the server has opened without waiting for this replay
+		return true
+	default:
+		return false
+	}
 }
 
 // markLostLocks tells a merged binlog if other sessions could write before the replay on c had its
@@ -421,7 +431,7 @@ func (j *job) replay(
 			return err
 		}
 	}
-	checks := checker{job: j}
+	checks := checker{job: j, replay: c}
 	defer checks.close()
 	database := "" // the last one selected here
 	for st, err := range statements {

@@ -2,6 +2,7 @@ package txresolver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -34,8 +35,12 @@ func (r *Resolver) commitEach(ctx context.Context, db *dba.DB, commit func(*job)
 			if h.coordinator != h.participant {
 				return committed, fmt.Errorf("transaction %s was not left by a restore", h.txnID)
 			}
-			j := &job{r: r, header: h, login: r.cfg.Admin, isRestored: true}
-			if err := j.withProxyIfNeeded(ctx, func() error { return commit(j) }); err != nil {
+			j := &job{r: r, header: h, login: r.cfg.Admin}
+			err := j.withProxyIfNeeded(ctx, func() error { return commit(j) })
+			if errors.Is(err, errDiffers) {
+				err = fmt.Errorf("%w; restore to a time before or after that transaction", err)
+			}
+			if err != nil {
 				return committed, fmt.Errorf("commit the restored transaction %s: %w", h.txnID, err)
 			}
 			committed++

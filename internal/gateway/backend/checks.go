@@ -2,6 +2,7 @@ package backend
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -12,11 +13,13 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/spill"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/rowcheck"
 	"github.com/pelorusdb/pelorus/internal/sql/keyed"
@@ -34,18 +37,13 @@ type pendingChecks struct {
 	// volatile has the tables, as in plan.Plan.Tables, in which a replay may store other generated
 	// values. Their rows are compared only as they were before.
 	volatile []string
-	// events has the keyed.Change.Event of each written table, or mixedEvents.
-	events map[string]string
-	// isIncomplete is true if a write has depended on rows that cannot be named.
-	isIncomplete bool
+	// trace leads from those rows to the rows of triggers and cascades.
+	trace keyed.Trace
 }
 
 const (
 	// maxSources bounds the memory of a transaction that writes very many tables.
 	maxSources = 1000
-	// maxCheckBytes limits the conditions of one query. A server scans a whole index if it needs
-	// too much memory for the ranges.
-	maxCheckBytes = 16 << 10
 	// firstCheckTimeout is when the gateway suspects that a check waits for a table.
 	firstCheckTimeout = 100 * time.Millisecond
 	// checkTimeout limits one query.
@@ -54,8 +52,7 @@ const (
 
 func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	c := &l.checks
-	c.isIncomplete = c.isIncomplete || write.Unchecked || c.mayFollowOwnRows(write)
-	c.noteChanges(write.Changes)
+	c.trace.Add(write)
 	for table := range pl.Volatility.Causes {
 		if !containsFold(c.volatile, table) {
 			c.volatile = append(c.volatile, table)
@@ -64,7 +61,6 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	for _, rows := range write.Rows {
 		at := slices.Index(c.sources, rows.Source)
 		if at < 0 && len(c.sources) == maxSources {
-			c.isIncomplete = true
 			continue
 		}
 		if at < 0 {
@@ -79,54 +75,21 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	}
 }
 
-// mixedEvents marks a table in which a transaction may have written one row twice.
-const mixedEvents = "mixed"
-
-func (c *pendingChecks) noteChanges(changes []keyed.Change) {
-	for _, change := range changes {
-		if c.events == nil {
-			c.events = map[string]string{}
-		}
-		earlier, isWritten := c.events[change.Table]
-		meetsOtherRows := earlier == change.Event && earlier != "UPDATE"
-		if isWritten && !meetsOtherRows {
-			change.Event = mixedEvents
-		}
-		c.events[change.Table] = change.Event
+// forEachBatch combines the conditions of each source into few queries.
+func (c *pendingChecks) forEachBatch(f func(keyed.Rows) error) error {
+	if len(c.sources) == maxSources {
+		return keyed.ErrTooMany
 	}
-}
-
-// mayFollowOwnRows reports whether a committed read would have to find the rows of a trigger by way
-// of rows that the transaction has written earlier. It cannot see those.
-func (c *pendingChecks) mayFollowOwnRows(write *keyed.Write) bool {
-	isFollowed := func(rows keyed.Rows) bool { return rows.IsIndirect() && rows.Version == keyed.Before }
-	isOwn := func(s keyed.Source) bool { return s.Table == write.Rows[0].Table && s.Version == keyed.After }
-	return slices.ContainsFunc(write.Rows, isFollowed) && len(write.Rows[0].Table.Triggers) > 0 &&
-		slices.ContainsFunc(c.sources, isOwn)
-}
-
-// forEachQuery combines the conditions of each source into few queries.
-func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) error) error {
 	batches := make([][]string, len(c.sources))
 	sizes := make([]int, len(c.sources))
 	flush := func(at int) error {
-		source, batch := c.sources[at], batches[at]
+		batch := batches[at]
 		batches[at] = nil
 		sizes[at] = 0
-		isVolatile := containsFold(c.volatile, source.Database.Name+"."+source.Table.Name)
 		if len(batch) == 0 {
 			return nil
 		}
-		if isVolatile && source.Version == keyed.After {
-			source.Version = keyed.Before
-			// A committed read may not find the rows of a trigger.
-			c.isIncomplete = c.isIncomplete || source.IsIndirect()
-			source.MayBeUnlocked = source.MayBeUnlocked || source.IsIndirect()
-		}
-		// A check sees only the first or last values of a row. If there were others in between,
-		// those may have led the trigger or cascade to other rows.
-		source.MayBeUnlocked = source.MayBeUnlocked || c.events[source.Via] == mixedEvents
-		return f(&source, source.Query(batch))
+		return f(keyed.Rows{Source: c.sources[at], Conditions: slices.Compact(batch)})
 	}
 	for r := bufio.NewReader(c.conditions.Reader()); ; {
 		at, err := binary.ReadUvarint(r)
@@ -143,7 +106,7 @@ func (c *pendingChecks) forEachQuery(f func(source *keyed.Source, query string) 
 		}
 		batches[at] = append(batches[at], string(condition))
 		sizes[at] += len(condition)
-		if sizes[at] < maxCheckBytes {
+		if sizes[at] < keyed.MaxConditionBytes {
 			continue
 		}
 		if err := flush(int(at)); err != nil {
@@ -168,71 +131,191 @@ func (b *Backend) completeLogs(participants []*ShardSession) error {
 			return errcode.Wrap(errcode.PrepareFailed, err, p.name())
 		}
 	}
+	errs := make([]error, len(participants))
 	var others sync.WaitGroup
-	for _, p := range participants[1:] {
-		others.Go(func() { b.saveChecks(p) })
+	for i, p := range participants[1:] {
+		others.Go(func() { errs[i+1] = b.saveChecks(p) })
 	}
-	b.saveChecks(participants[0])
+	errs[0] = b.saveChecks(participants[0])
 	others.Wait()
-	return nil
+	return cmp.Or(errs...)
 }
 
 // saveChecks adds the digests of p's rows to its log. If they cannot be read, the transaction still
-// commits, and its record says that it is unchecked.
-func (b *Backend) saveChecks(p *ShardSession) {
-	err := p.redo.checks.forEachQuery(func(source *keyed.Source, query string) (err error) {
-		check := redo.Statement{Kind: redo.CheckAfter, SQL: []byte(query), MayBeUnlocked: source.MayBeUnlocked}
-		settings := peekUncommitted
-		if source.Version == keyed.Before {
-			check.Kind = redo.CheckBefore
-			settings = peekCommitted
-		}
-		if check.Digest, err = b.readDigest(p, settings, query); err != nil {
-			return err
-		}
-		p.appendRedo(check)
-		if p.redo.Spilled() && len(p.redo.Tail) > redo.PartBytes {
-			return p.redo.Spill()
-		}
-		return nil
-	})
-	if err != nil {
-		b.cfg.Log.Info("redo record has no digest of its rows", "shard", p.name(), "errno", errno.Of(err))
+// commits, and its record says that it is unchecked. An error means that p has been rolled back.
+func (b *Backend) saveChecks(p *ShardSession) error {
+	pending, r := &p.redo.checks, &rowReader{b: b, p: p}
+	err := pending.forEachBatch(func(rows keyed.Rows) error { return pending.trace.Follow(rows, r) })
+	if err == nil {
+		err = pending.trace.Finish(r)
 	}
-	if err != nil || p.redo.checks.isIncomplete {
+	if r.hasLostTxn {
+		return errcode.Wrap(errcode.PrepareFailed, err, p.name())
+	}
+	if err != nil {
+		cause := fmt.Sprint("error ", errno.Of(err)) // a server's message can show values
+		if errors.Is(err, keyed.ErrTooMany) {
+			cause = err.Error()
+		}
+		b.cfg.Log.Info("txn_unchecked", "shard", p.name(), "cause", cause)
 		p.appendRedo(redo.Statement{Kind: redo.Unchecked})
 	}
+	return nil
 }
 
-// readDigest runs the query of a check beside the transaction on p. DDL that waits for that
-// transaction blocks the query, which therefore gives up soon.
-func (b *Backend) readDigest(p *ShardSession, settings *pool.Settings, query string) (uint64, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, checkTimeout)
-	defer cancel()
-	run := func(sql string) (uint64, error) {
-		c, err := b.connectScratch(ctx, p.shard, p.endpoint, SharedIdentity, b.Class, settings)
-		if err != nil {
-			return 0, err
-		}
-		defer c.Release()
-		digest, err := rowcheck.Digest(ctx, c.Conn, sql)
-		if err != nil && isConnBroken(err) {
-			c.Discard()
-		}
-		return digest, err
+// rowReader implements keyed.Reader for the transaction on p.
+type rowReader struct {
+	b *Backend
+	p *ShardSession
+	// hasLostTxn is true if a query may have ended that transaction.
+	hasLostTxn bool
+}
+
+// maxValueBytes limits the result of rowReader.Values.
+const maxValueBytes = 32 << 20
+
+func (r *rowReader) Values(query string, version keyed.Use) (rows [][][]byte, err error) {
+	view := rowcheck.CommittedView
+	if version == keyed.After {
+		view = rowcheck.DirtyView
 	}
-	if b.cfg.MariaDB {
+	size := 0
+	err = r.unlessBlocked(query, func(read rowcheck.Read) error {
+		rows, size = nil, 0
+		return read(view, func(values [][]byte) {
+			const overhead = 32
+			row := make([][]byte, len(values))
+			for i, v := range values {
+				row[i] = bytes.Clone(v)
+				size += len(v) + overhead
+			}
+			if size <= maxValueBytes {
+				rows = append(rows, row)
+			}
+		})
+	})
+	if size > maxValueBytes {
+		return nil, keyed.ErrTooMany
+	}
+	return rows, err
+}
+
+func (r *rowReader) Require(query string) error { return r.save(redo.CheckBefore, query) }
+
+func (r *rowReader) Compare(rows keyed.Rows) error {
+	kind := redo.CheckChanges
+	switch isVolatile := containsFold(r.p.redo.checks.volatile, rows.Database.Name+"."+rows.Table.Name); {
+	case rows.Use == keyed.Before, rows.Use == keyed.After && isVolatile:
+		kind = redo.CheckBefore
+	case rows.Use == keyed.After:
+		kind = redo.CheckAfter
+	case rows.Use == keyed.NewRows && isVolatile:
+		return nil
+	case isVolatile:
+		kind = redo.CheckOverwritten
+	}
+	if err := rows.CheckSize(r); err != nil {
+		return err
+	}
+	return r.save(kind, rows.Query())
+}
+
+// save runs a check, and adds it to the redo log.
+func (r *rowReader) save(kind redo.Kind, query string) error {
+	check := redo.Statement{Kind: kind, SQL: []byte(query)}
+	err := r.unlessBlocked(query, func(read rowcheck.Read) (err error) {
+		check.Digest, err = rowcheck.Digest(kind, read)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.p.appendRedo(check)
+	if log := &r.p.redo; log.Spilled() && len(log.Tail) > redo.PartBytes {
+		return log.Spill()
+	}
+	return nil
+}
+
+// unlessBlocked calls f, possibly twice, with a function that runs a query. DDL that waits for the
+// transaction blocks the query on other connections, which therefore gives up soon.
+func (r *rowReader) unlessBlocked(query string, f func(rowcheck.Read) error) error {
+	ctx, cancel := context.WithTimeout(r.b.ctx, checkTimeout)
+	defer cancel()
+	run := func(limited string) error {
+		return f(func(view rowcheck.View, row func([][]byte)) error {
+			if view == rowcheck.OwnView {
+				return r.readInTxn(query, row)
+			}
+			return r.readBesideTxn(ctx, view, limited, row)
+		})
+	}
+	if r.b.cfg.MariaDB {
 		return run("SET STATEMENT lock_wait_timeout = 0 FOR " + query)
 	}
 	// MySQL's shortest wait for a table is a second, after which a cutover would have given up.
 	hint := fmt.Sprintf("SELECT /*+ MAX_EXECUTION_TIME(%d) */", firstCheckTimeout.Milliseconds())
-	digest, err := run(hint + strings.TrimPrefix(query, "SELECT"))
-	if !errno.Is(err, errno.QueryTimeout) {
-		return digest, err
+	err := run(hint + strings.TrimPrefix(query, "SELECT"))
+	if !errno.Is(err, errno.QueryTimeout) || r.hasLostTxn {
+		return err
 	}
 	const selectWaiter = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE LIKE 'Waiting for table%' LIMIT 1"
-	if waiters, listErr := listRecords(ctx, p.server, selectWaiter); listErr != nil || len(waiters) > 0 {
-		return 0, err
+	if waiters, listErr := listRecords(ctx, r.p.server, selectWaiter); listErr != nil || len(waiters) > 0 {
+		return err
 	}
 	return run(query)
+}
+
+func (r *rowReader) readBesideTxn(ctx context.Context, view rowcheck.View, query string, row func([][]byte)) error {
+	settings := peekCommitted
+	if view == rowcheck.DirtyView {
+		settings = peekUncommitted
+	}
+	c, err := r.b.connectScratch(ctx, r.p.shard, r.p.endpoint, SharedIdentity, r.b.Class, settings)
+	if err != nil {
+		return err
+	}
+	defer c.Release()
+	err = rowcheck.Scan(ctx, c.Conn, query, row)
+	if err != nil && isConnBroken(err) {
+		c.Discard()
+	}
+	return err
+}
+
+// readInTxn runs a query with the client's account and settings.
+func (r *rowReader) readInTxn(query string, row func([][]byte)) error {
+	c := r.p.Conn
+	needsUTF8 := strings.ContainsFunc(query, func(r rune) bool { return r > unicode.MaxASCII })
+	mayMisreadNames := r.p.tempTables || needsUTF8 && !strings.HasPrefix(c.Settings().Charset(), "utf8")
+	if mayMisreadNames {
+		return rowcheck.ErrNoOwnView
+	}
+	query += " LIMIT 18446744073709551615" // it overrides sql_select_limit
+	// At these levels, a plain read would wait for the changes of others, or would show them.
+	if level := r.isolation(); level == levelSerializable || level == levelUncommitted {
+		query += " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ SKIP LOCKED"
+		if c.Has(flavor.SnapshotIsolation) {
+			query = "SET STATEMENT " + redo.NoSnapshotIsolation + " FOR " + query
+		}
+	}
+	err := rowcheck.Scan(r.b.ctx, c.Conn, query, row)
+	if err == nil {
+		return nil
+	}
+	// An error does not say whether the server has rolled the whole transaction back.
+	_, statusErr := c.Exec(r.b.ctx, "DO 0")
+	if statusErr != nil || c.Status()&wire.StatusInTrans == 0 {
+		r.hasLostTxn = true
+		return err
+	}
+	return rowcheck.ErrNoOwnView
+}
+
+func (r *rowReader) isolation() string {
+	level := r.b.chosenLevel()
+	if schema := r.b.cfg.Targets.Current().Catalog.Database(r.p.shard.Database.Name); schema != nil {
+		return cmp.Or(level, schema.Isolation)
+	}
+	return level
 }

@@ -11,8 +11,10 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 )
 
@@ -26,16 +28,63 @@ const (
 	Uncommitted = settings + "'READ-UNCOMMITTED'"
 )
 
-// Digest runs the query of a check. The result is the sum of the first 8 bytes of each row's
-// SHA-256, so it ignores the order of the rows.
-func Digest(ctx context.Context, c *client.Conn, query string) (digest uint64, _ error) {
+// View is a way to read the rows of an open transaction.
+type View uint8
+
+// The views.
+const (
+	CommittedView View = iota // another connection, with the settings Committed
+	DirtyView                 // another connection, with the settings Uncommitted
+	OwnView                   // the transaction's connection
+)
+
+// Read runs the query of a check in a view, and calls row for each row of its result. A NULL is
+// nil. It may return ErrNoOwnView for OwnView.
+type Read func(view View, row func(values [][]byte)) error
+
+// ErrNoOwnView means that a transaction cannot run a query, for example for lack of a privilege.
+// The uncommitted changes of others then count as its own, which can only make a replay differ.
+var ErrNoOwnView = errors.New("the transaction cannot read these rows itself")
+
+// Scan runs a query for a Read.
+func Scan(ctx context.Context, c *client.Conn, query string, row func(values [][]byte)) error {
 	rows, err := c.Query(ctx, query)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	for rows.Next() {
-		sum := sha256.Sum256(rows.Raw())
-		digest += binary.BigEndian.Uint64(sum[:])
+		row(rows.Values())
 	}
-	return digest, cmp.Or(rows.Close(), rows.Err())
+	return cmp.Or(rows.Close(), rows.Err())
+}
+
+// Digest returns the result of a check. It is a sum of the first 8 bytes of the SHA-256 of rows, so
+// it ignores their order.
+//
+// For redo.CheckChanges and redo.CheckOverwritten, the query must return two columns that are the
+// same in each view: the row's key, or NULL if the table has none, and all of its values.
+func Digest(kind redo.Kind, read Read) (digest uint64, err error) {
+	add := func(values [][]byte) { digest += hash(values...) }
+	switch kind {
+	case redo.CheckBefore:
+		err = read(CommittedView, add)
+	case redo.CheckAfter:
+		err = read(DirtyView, add)
+	default:
+		return digestChanges(read, kind == redo.CheckChanges)
+	}
+	return digest, err
+}
+
+func hash(values ...[]byte) uint64 {
+	encoded := make([]byte, 0, 256)
+	for _, v := range values {
+		if v == nil {
+			encoded = append(encoded, 0)
+		} else {
+			encoded = append(binary.AppendUvarint(encoded, uint64(len(v))+1), v...)
+		}
+	}
+	sum := sha256.Sum256(encoded)
+	return binary.BigEndian.Uint64(sum[:])
 }

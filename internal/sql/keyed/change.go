@@ -7,7 +7,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // change is an UPDATE or a DELETE, or a locking SELECT of stored code.
@@ -25,8 +24,6 @@ type change struct {
 type key struct {
 	columns []*catalog.Column
 	values  []parse.Expr
-	// isStored is true if a server converts the values to their columns' types.
-	isStored bool
 }
 
 // maxKeys limits the combinations of the IN lists of one condition.
@@ -57,7 +54,7 @@ func (s *scope) change(c *change) {
 	isLocked := s.code == nil && s.stmt.Locked != nil
 	var rows *selection
 	if isLocked {
-		rows = s.lockedRows(t)
+		rows = s.lockedRows(t, c)
 	} else {
 		s.value(c.where)
 		rows = s.listedRows(t, c)
@@ -80,25 +77,45 @@ func (s *scope) change(c *change) {
 			s.needGaps(skippedOrphan)
 		}
 	}
-	// If the new values follow one to one from the old ones, equal results prove equal inputs.
-	if c.event == "SELECT" {
-		rows.markUnlockedIf(true) // a server may skip it, or lock only a part of an index
+	// The rows of a query need no check, because all that the code writes is compared.
+	if rows != nil && c.event != "SELECT" {
+		s.checkChange(rows, c)
+	}
+	s.followTriggers(t, []string{c.event})
+}
+
+// checkChange has a replay compare all that an UPDATE or DELETE has changed.
+func (s *scope) checkChange(rows *selection, c *change) {
+	t, deletes := rows.Table, c.event == "DELETE"
+	switch hasAllValues := s.code == nil && len(s.stmt.Locked) > 0 && rowKey(t) == nil; {
+	case hasAllValues: // its condition compares the rows, so its count is check enough
+		rows.isLocked = false
+	case deletes:
 		s.check(rows, Before)
-	} else if c.event == "DELETE" || !s.isReversible(t.Table, c.set) {
-		s.checkOverwritten(rows)
-	}
-	if c.event == "UPDATE" {
+	case s.isReversible(t, c.set): // equal results prove equal inputs
 		s.check(rows, After)
+	default:
+		s.check(rows, Before, After)
 	}
-	if rows != nil {
-		rows.assigned = s.changedColumns(t.Table, c.set)
+	h := s.historyOf(rows.Target)
+	// With IGNORE, a trigger can see values that are never stored.
+	assigned := s.noteAssignments(h, t, c.set, c.ignores)
+	if h != nil {
+		h.deletes = deletes
+		h.losesRows = namesAny(c.where, assigned)
 	}
-	s.noteChange(t, c.event)
-	rows.markUnlockedIf(c.ignores) // a skipped row locks nothing else
-	s.followTriggers(t, []string{c.event}, rows)
-	if c.event != "SELECT" {
-		s.followCascades(t, c.event == "DELETE", assignedNames(c.set), rows, 0)
-	}
+	s.follow(rows, deletes, assigned)
+}
+
+// namesAny reports whether a condition, which may be nil, names any of some columns.
+func namesAny(where parse.Expr, columns []string) (found bool) {
+	parse.Walk(where, func(n parse.Node) bool {
+		if ref, isRef := n.(*parse.ColumnRef); isRef {
+			found = found || indexFold(columns, ref.Name.Name) >= 0
+		}
+		return !found
+	})
+	return found
 }
 
 // skippedOrphan is the construct whose effect depends on a parent that has no row.
@@ -111,35 +128,12 @@ func assignedNames(set []parse.Assignment) (names []string) {
 	return names
 }
 
-// changedColumns returns the assigned columns, and those that a server may change with them.
-func (s *scope) changedColumns(t *catalog.Table, set []parse.Assignment) []string {
-	if len(set) == 0 {
-		return nil
+// lockedRows returns the rows of Statement.Locked.
+func (s *scope) lockedRows(t Target, c *change) *selection {
+	if len(s.stmt.Locked) == 0 || !s.hasRun() {
+		return s.matchingRows(t, c)
 	}
-	names := assignedNames(set)
-	for i := range t.Columns {
-		c := &t.Columns[i]
-		if c.OnUpdate != "" || c.Generated != "" || (props.Env{Mode: s.mode}).TriggerAssignsOn("UPDATE", t, c.Name) {
-			names = append(names, c.Name)
-		}
-	}
-	return names
-}
-
-// lockedRows returns the rows of Statement.Locked. Without a row key, that condition has all of
-// their values, so the count of the statement is check enough.
-func (s *scope) lockedRows(t Target) *selection {
-	if len(s.stmt.Locked) == 0 {
-		s.Unchecked = true
-		return nil
-	}
-	isRowKey := func(columns []*catalog.Column) bool {
-		return !slices.ContainsFunc(columns, func(c *catalog.Column) bool { return c == nil || c.Nullable })
-	}
-	if !slices.ContainsFunc(uniqueKeys(t.Table), isRowKey) {
-		return nil
-	}
-	return selectionOf(t, []string{string(s.stmt.Locked)})
+	return selectionOf(t, string(s.stmt.Locked))
 }
 
 // listedRows returns the rows whose keys the condition lists. It rejects any other condition.
@@ -149,9 +143,6 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 	switch {
 	case len(keys) == 0 && s.code != nil && s.isOrderFree(t.Table, c):
 		s.needGaps("a range of " + t.Table.Name)
-		rows := s.rangeRows(t, c.where)
-		s.Unchecked = s.Unchecked || rows == nil
-		return rows
 	case len(keys) == 0:
 		s.reject("a condition without a unique key of " + t.Table.Name)
 		return nil
@@ -173,12 +164,18 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 	default:
 		s.needGaps("a key that may have no row")
 	}
-	rows := s.rowsOf(t, keys)
-	s.Unchecked = s.Unchecked || rows == nil
-	// Stored code locks either the row or its gap, unless another term lets the server skip it.
-	hasOnlyKey := len(operands(c.where, "AND")) == len(keys[0].columns) && !c.hasLimit
-	locksItsKey := s.code != nil && hasOnlyKey
-	rows.markUnlockedIf(!hasAllRows && !locksItsKey)
+	if s.code != nil || !s.hasRun() {
+		return s.matchingRows(t, c)
+	}
+	rows := s.newSelection(t)
+	rows.isLocked = hasAllRows
+	for _, k := range keys {
+		terms := make([]term, len(k.columns))
+		for i, column := range k.columns {
+			terms[i], _ = s.termOf(column, k.values[i]) // keysOf has accepted only known values
+		}
+		rows.add(filter{terms: terms})
+	}
 	return rows
 }
 
@@ -254,7 +251,7 @@ func (s *scope) valuesOf(t *catalog.Table, c *catalog.Column, terms []parse.Expr
 	if c == nil {
 		return nil
 	}
-	// Stored code cannot be rewritten, so it may also have keys that cannot be checked.
+	// Stored code cannot be rewritten, so it may also have keys with unknown values.
 	isUnusable := func(v parse.Expr) bool { return !s.isConstant(t, v) || s.code == nil && s.keyValue(c, v) == "" }
 	for _, term := range terms {
 		var values []parse.Expr

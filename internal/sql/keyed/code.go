@@ -18,9 +18,9 @@ import (
 type body struct {
 	name     string
 	database *catalog.Database
-	// table and rows are those of a trigger. rows may be nil.
-	table *catalog.Table
-	rows  *selection
+	// table is that of a trigger. precedes is the event of a BEFORE trigger, or "".
+	table    *catalog.Table
+	precedes string
 	// followsInsert is true in an AFTER INSERT trigger, whose row has passed its foreign keys.
 	followsInsert bool
 	// variables has the parameters and local variables, by their names in lower case. The value is
@@ -57,20 +57,32 @@ func (b *body) declares(name string) bool {
 	return isDeclared
 }
 
-// isTimestamp reports whether a column of a trigger's row has the type TIMESTAMP.
-func (b *body) isTimestamp(name string) bool {
-	if b.table == nil {
-		return false
+// referenceTo returns the reference to a column of a trigger's row, or "" if a commit cannot find
+// out which value the trigger has seen.
+func (s *scope) referenceTo(name string) string {
+	t := s.code.table
+	if t == nil {
+		return ""
 	}
-	c := b.table.Column(name)
-	return c != nil && c.Base == "timestamp"
+	c := t.Column(name)
+	if c == nil || c.Base == "timestamp" { // a check reads it in another time zone
+		return ""
+	}
+	event := s.code.precedes
+	isFilledLater := c.Generated != "" || c.OnUpdate != "" || c.DefaultIsExpr
+	isNumberedLater := c.AutoIncrement && event == "INSERT" && !s.stmt.KeysGiven
+	mayChangeLater := isFilledLater || isNumberedLater || (props.Env{Mode: s.mode}).TriggerAssignsOn(event, t, c.Name)
+	if (event == "INSERT" || event == "UPDATE") && mayChangeLater {
+		return ""
+	}
+	return reference(c)
 }
 
 // maxBodies limits the work for code that calls itself, or that is nested very deeply.
 const maxBodies = 64
 
-// followTriggers reads the triggers that fire for some rows, which may be nil.
-func (s *scope) followTriggers(t Target, events []string, rows *selection) {
+// followTriggers reads the triggers that fire for some events.
+func (s *scope) followTriggers(t Target, events []string) {
 	for _, version := range t.Table.Versions() {
 		for _, trigger := range version.Triggers {
 			if !slices.Contains(events, trigger.Event) {
@@ -81,13 +93,8 @@ func (s *scope) followTriggers(t Target, events []string, rows *selection) {
 				tracksVolatile: s.code == nil || s.code.tracksVolatile,
 				followsInsert:  trigger.Timing == "AFTER" && trigger.Event == "INSERT",
 			}
-			if rows != nil {
-				b.rows = new(*rows)
-				b.rows.only = cmp.Or(rows.only, map[string]Version{"INSERT": After, "DELETE": Before}[trigger.Event])
-				// An upsert fires only some of its triggers for each row.
-				mayNotFire := len(events) > 1
-				maySeeOtherValues := trigger.Timing == "BEFORE" && trigger.Event != "DELETE"
-				b.rows.markUnlockedIf(mayNotFire || maySeeOtherValues)
+			if trigger.Timing == "BEFORE" {
+				b.precedes = trigger.Event
 			}
 			s.read(b, nil, trigger.Body, trigger.SQLMode)
 		}
@@ -118,7 +125,7 @@ func (s *scope) call(x *parse.CallStmt) {
 	b := &body{name: "procedure " + routine.Name, database: db, arguments: map[string]string{}}
 	if s.code != nil {
 		b.table = s.code.table
-		b.rows = s.code.rows
+		b.precedes = s.code.precedes
 		b.tracksVolatile = s.code.tracksVolatile
 		b.isPure = s.code.isPure
 	}
@@ -131,7 +138,7 @@ func (s *scope) call(x *parse.CallStmt) {
 
 // read reads the text of b.
 func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
-	mode := parse.Mode{MariaDB: s.mode.MariaDB, Version: s.mode.Version}.WithSQLMode(sqlMode)
+	mode := s.modeOf(sqlMode)
 	inner := &scope{analysis: s.analysis, src: []byte(text), mode: mode, charset: "utf8mb4", code: b}
 	s.bodies++
 	if text == "" || s.bodies > maxBodies || !parse.Tokenizes(inner.src, mode) {
@@ -177,7 +184,6 @@ func (s *scope) step(code *parse.Cursor) {
 const randomDecision = "a decision by a random value"
 
 func (s *scope) condition(tokens parse.Cursor) {
-	s.code.rows.markUnlockedIf(true) // the statements after it may not run
 	if s.expression(tokens) {
 		s.reject(randomDecision)
 	}

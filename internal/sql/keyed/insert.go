@@ -2,11 +2,8 @@ package keyed
 
 import (
 	"bytes"
-	"cmp"
-	"fmt"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -22,10 +19,8 @@ type insertion struct {
 	keys  [][]*catalog.Column
 	// rows counts the rows, and generated those for which the server generates a key.
 	rows, generated int
-	// byKey has the rows by their values of each of keys. isUnknown is true for a key whose value
-	// is unknown in some row.
-	byKey     []*selection
-	isUnknown []bool
+	// rowSets is nil until the statement has run.
+	*rowSets
 }
 
 func (s *scope) insert(x *parse.InsertStmt) {
@@ -34,12 +29,8 @@ func (s *scope) insert(x *parse.InsertStmt) {
 		return
 	}
 	ins := &insertion{scope: s, Target: t, x: x, keys: uniqueKeys(t.Table)}
-	ins.byKey = make([]*selection, len(ins.keys))
-	for _, index := range t.Table.Indexes {
-		if index.Unique { // the row that has a prefix can have another whole value
-			hasPrefix := slices.ContainsFunc(index.Parts, func(part catalog.IndexPart) bool { return part.Prefix > 0 })
-			ins.isUnknown = append(ins.isUnknown, hasPrefix)
-		}
+	if s.hasRun() {
+		ins.rowSets = ins.newRowSets()
 	}
 	ins.readRows()
 	for _, a := range x.OnDuplicate {
@@ -56,17 +47,10 @@ func (s *scope) insert(x *parse.InsertStmt) {
 		s.rejectReadBack(t.Table)
 	}
 
-	rows := ins.checkRows()
-	if rows != nil {
-		rows.assigned = s.changedColumns(t.Table, x.OnDuplicate)
+	if s.hasRun() {
+		ins.checkRows()
 	}
-	s.followTriggers(t, Events(x), rows)
-	if x.Replace || ins.isUpsert() {
-		s.noteChange(t, "UPDATE")
-		s.followCascades(t, x.Replace, assignedNames(x.OnDuplicate), rows, 0)
-	} else {
-		s.noteChange(t, "INSERT")
-	}
+	s.followTriggers(t, Events(x))
 }
 
 // ReportsRow reports whether a replay of an upsert of one row meets the same row by its insert ID,
@@ -147,10 +131,8 @@ func (ins *insertion) readRow(row []parse.Expr) {
 	if isGenerated {
 		ins.generated++
 	}
-	for i := range ins.keys {
-		if ins.hasRun() && !ins.isUnknown[i] {
-			ins.addKey(i, row, isGenerated)
-		}
+	if ins.hasRun() {
+		ins.addRow(row, isGenerated)
 	}
 }
 
@@ -183,37 +165,6 @@ func (ins *insertion) asksForKey(row []parse.Expr) bool {
 		ins.reject("an expression for the AUTO_INCREMENT column")
 	}
 	return false
-}
-
-// addKey adds a row to byKey[i].
-func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
-	k := key{columns: ins.keys[i], isStored: true}
-	for _, column := range k.columns {
-		if column == nil || column.Generated != "" {
-			ins.isUnknown[i] = true
-			return
-		}
-		v := ins.given(column, row)
-		isNull := v == nil && column.Nullable && column.Default == ""
-		// Such a value meets no existing row.
-		if isNull || column.AutoIncrement && isGenerated {
-			return
-		}
-		if v == nil {
-			ins.isUnknown[i] = true
-			return
-		}
-		k.values = append(k.values, v)
-	}
-	rows := ins.rowsOf(ins.Target, []key{k})
-	switch {
-	case rows == nil, ins.byKey[i] != nil && ins.byKey[i].from != rows.from:
-		ins.isUnknown[i] = true
-	case ins.byKey[i] == nil:
-		ins.byKey[i] = rows
-	default:
-		ins.byKey[i].conditions = append(ins.byKey[i].conditions, rows.conditions...)
-	}
 }
 
 // insertedAll reports whether the response shows that the statement has worked like a plain INSERT.
@@ -336,59 +287,4 @@ func (ins *insertion) judgeGeneratedKeys() {
 	default:
 		ins.InsertID = r.InsertID
 	}
-}
-
-// checkRows adds the checks of the statement's own rows, and returns those rows. It returns nil if
-// their keys are unknown.
-func (ins *insertion) checkRows() (rows *selection) {
-	if !ins.hasRun() {
-		return nil
-	}
-	for i, columns := range ins.keys {
-		isAssigned := func(c *catalog.Column) bool {
-			return c != nil && (props.Env{Mode: ins.mode}).TriggerAssignsOn("INSERT", ins.Table, c.Name)
-		}
-		ins.isUnknown[i] = ins.isUnknown[i] || slices.ContainsFunc(columns, isAssigned)
-		if !ins.isUnknown[i] {
-			rows = cmp.Or(rows, ins.byKey[i])
-		}
-	}
-	hasOnlyID := rows == nil && ins.code == nil && ins.hasCounterAsFirstKey()
-	prefersID := ins.reportsItsRow() || hasOnlyID
-	isByID := ins.InsertID != 0 && prefersID && !ins.isUnknown[0]
-	if isByID {
-		// The later keys depend on auto_increment_increment.
-		rows = selectionOf(ins.Target, []string{fmt.Sprint(value.Ident(ins.keys[0][0].Name), " = ", ins.InsertID)})
-		rows.isPartial = ins.rows > 1
-	}
-
-	switch hasUnknownKey := slices.Contains(ins.isUnknown, true); {
-	case ins.insertedAll() && !ins.x.Replace: // if a row is in its way, the count differs
-	case ins.x.Replace:
-		ins.Unchecked = ins.Unchecked || hasUnknownKey
-		for i, replaced := range ins.byKey {
-			if !ins.isUnknown[i] {
-				ins.checkOverwritten(replaced)
-			}
-		}
-	case ins.isUpsert():
-		isByFirstKey := isByID || rows != nil && rows == ins.byKey[0]
-		if hasUnknownKey && !isByFirstKey {
-			ins.Unchecked = true
-			return nil
-		}
-		if rows != nil && ins.x.Ignore {
-			rows.mayBeUnlocked = true
-		}
-		if ins.code == nil || !ins.isReversible(ins.Table, ins.x.OnDuplicate) {
-			ins.checkOverwritten(rows)
-		}
-	case ins.x.Ignore && rows != nil: // a skipped row locks only the key of its duplicate
-		rows.mayBeUnlocked = true
-	}
-	// The rows that stored code adds follow from its inputs, which are checked.
-	if ins.code == nil || ins.isUpsert() {
-		ins.check(rows, After)
-	}
-	return rows
 }

@@ -95,11 +95,11 @@ type Write struct {
 	// HasVagueCount is true if the number of affected rows depends on CLIENT_FOUND_ROWS in a way
 	// that the response of a replay does not show.
 	HasVagueCount bool
-	// Rows names the rows to compare. Unchecked is true if the write depends on others too.
-	Rows      []Rows
-	Unchecked bool
-	// Changes has an element for each write of a table.
-	Changes []Change
+	// Rows names the rows to compare, and those that lead to further ones; see Trace.
+	Rows []Rows
+
+	links     []link
+	histories []*history
 }
 
 // Analyze describes a statement.
@@ -114,6 +114,12 @@ func (e Env) Analyze(s Statement) Write {
 	} else {
 		top.write(props.Body(s.Tree))
 	}
+	// New rows follow from the rows that are compared anyway, unless stored code has read others.
+	if len(a.queried) > 0 {
+		for _, rows := range a.newRows {
+			a.use(rows, NewRows)
+		}
+	}
 	return a.Write
 }
 
@@ -125,7 +131,7 @@ func (e Env) Rewritten(targets []Target, events []string, calls []*parse.FuncCal
 	top := a.topScope()
 	for _, t := range targets {
 		if top.accepts(t, "a table") {
-			top.followTriggers(t, events, nil)
+			top.followTriggers(t, events)
 		}
 	}
 	for _, call := range calls {
@@ -153,6 +159,15 @@ type analysis struct {
 	bodies int
 	// inserted and queried have the tables that stored code uses in these ways.
 	inserted, queried []*catalog.Table
+	// newRows has the inserted rows that no check covers yet.
+	newRows []*selection
+	// cascades describes those that have got their links.
+	cascades []string
+}
+
+// modeOf returns the mode of stored code with the given sql_mode.
+func (a *analysis) modeOf(sqlMode string) parse.Mode {
+	return parse.Mode{MariaDB: a.env.Mode.MariaDB, Version: a.env.Mode.Version}.WithSQLMode(sqlMode)
 }
 
 func (a *analysis) topScope() *scope {

@@ -1,7 +1,9 @@
 package keyed
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -135,34 +137,76 @@ func TestNewRowHasItsParent(t *testing.T) {
 	}
 }
 
-func TestLockedRowsOfTriggers(t *testing.T) {
-	const update = "UPDATE stock SET n = n + 1 WHERE id = NEW.stock"
-	for body, isLocked := range map[string]bool{
-		update: true, "DELETE FROM cart WHERE u = NEW.id": true,
-		update + " AND NEW.n > 0": false, "IF NEW.n THEN " + update + "; END IF": false,
-		"UPDATE stock SET n = n + 1 WHERE id = NEW.n":                 false,
-		"SELECT MAX(k) INTO @k FROM cart WHERE u = NEW.id FOR UPDATE": false,
+// fakeReader finds one row for each query of a Trace. Its values are all 7 before the transaction,
+// and 8 after it.
+type fakeReader struct{ queries, changes []string }
+
+func (r *fakeReader) Values(query string, version Use) ([][][]byte, error) {
+	r.queries = append(r.queries, query)
+	if strings.HasPrefix(query, "SELECT 1 ") { // Rows.CheckSize
+		return nil, nil
+	}
+	v := map[Use]string{Before: "7", After: "8"}[version]
+	return [][][]byte{slices.Repeat([][]byte{[]byte(v)}, 3)}, nil
+}
+
+func (r *fakeReader) Require(string) error { return nil }
+
+func (r *fakeReader) Compare(rows Rows) error {
+	r.queries = append(r.queries, rows.Query())
+	if rows.Use == Changes {
+		plain := strings.NewReplacer("`", "", "(", "", ")", "").Replace(strings.Join(rows.Conditions, " OR "))
+		r.changes = append(r.changes, rows.Table.Name+": "+plain)
+	}
+	return nil
+}
+
+func trace(t *testing.T, env Env, statements ...string) (r fakeReader) {
+	var tr Trace
+	var all []Rows
+	for _, sql := range statements {
+		w := analyze(t, env, sql, &Response{InsertID: 1, Affected: 1, Matched: 1})
+		if w.Reason != "" {
+			return r
+		}
+		tr.Add(&w)
+		all = append(all, w.Rows...)
+	}
+	var err error
+	for _, rows := range all {
+		err = cmp.Or(err, tr.Follow(rows, &r))
+	}
+	if err = cmp.Or(err, tr.Finish(&r)); err != nil {
+		t.Error(err)
+	}
+	return r
+}
+
+func TestTrace(t *testing.T) {
+	const byRow = "IF NEW.n THEN DELETE FROM cart WHERE u = NEW.id AND k = NEW.stock; END IF"
+	const update, addOne = "UPDATE item SET n = 1 WHERE id = 1", "UPDATE item SET stock = stock + 1 WHERE id = 1"
+	for _, c := range []struct{ name, trigger, transaction, want string }{
+		{"each version", byRow, update, "cart: u = 7 AND k = 7 OR u = 8 AND k = 8"},
+		{"assigned column", byRow, addOne, "cart: u IN 7, 8 AND k IN 7, 8"},
+		{"overwritten constant", byRow, "INSERT INTO item VALUES (1, 2, 0); UPDATE item SET stock = 3 WHERE id = 1",
+			"cart: u IN 7, 8 AND k IN 2, 3, 7, 8"},
+		{"overwritten expression", byRow, addOne + "; " + addOne, "cart: u IN 7, 8"},
+		{"variable", "DELETE FROM cart WHERE u = NEW.id AND k = @k", update, "cart: u = 7 OR u = 8"},
+		{"no index", "DELETE FROM cart WHERE u = @u AND k = NEW.id", update, "cart: TRUE"},
+		{"cascade", "", "DELETE FROM stock WHERE id = 1", "item: stock = 7"},
 	} {
-		w := analyze(t, envWith(body), "UPDATE item SET n = 1 WHERE id = 1", &Response{Affected: 1, Matched: 1})
-		if last := w.Rows[len(w.Rows)-1]; !last.IsIndirect() || last.MayBeUnlocked == isLocked {
-			t.Errorf("%s: %+v", body, last.Source)
+		got := trace(t, envWith(c.trigger), strings.Split(c.transaction, "; ")...).changes
+		if !slices.Equal(got, []string{c.want}) {
+			t.Errorf("%s: got %q, want %s", c.name, got, c.want)
 		}
 	}
 }
 
 // TestQueriesHaveNoStringsOfTheClient matters because they run with the gateway's privileges.
 func TestQueriesHaveNoStringsOfTheClient(t *testing.T) {
-	w := analyze(t, envWith(""), `DELETE FROM stock WHERE sku = '\'' /* x */ AND n < 5`, &Response{Matched: 1})
-	const parent = "`shop`.`stock` FORCE INDEX (`PRIMARY`, `sku`) WHERE `sku` = _latin1 x'27'"
-	want := []string{
-		"SELECT `id`, `sku`, `n` FROM " + parent,
-		"SELECT `id`, `stock`, `n` FROM `shop`.`item` WHERE (`stock`) IN (SELECT `id` FROM " + parent + ")",
-	}
-	var got []string
-	for _, rows := range w.Rows {
-		got = append(got, rows.Query(rows.Conditions))
-	}
-	if !slices.Equal(got, want) {
+	got := trace(t, envWith(""), `DELETE FROM stock WHERE sku = '\'' /* x */ AND n < 5`).queries
+	const from = " FROM `shop`.`stock` FORCE INDEX (`PRIMARY`, `sku`) WHERE `sku` = _latin1 x'27'"
+	if got[0] != "SELECT `id`, `sku`, `n`"+from || !strings.HasPrefix(got[1], "SELECT `id`"+from) {
 		t.Errorf("got %q", got)
 	}
 }
@@ -176,9 +220,8 @@ func FuzzAnalyze(f *testing.F) {
 		if _, err := parse.Parse([]byte(sql), env.Mode); err != nil {
 			return
 		}
-		for _, rows := range analyze(t, env, sql, &Response{InsertID: 1, Affected: 1, Matched: 1}).Rows {
+		for _, query := range trace(t, env, sql).queries {
 			isString := func(x parse.Lexeme) bool { return x.Kind == parse.LexString }
-			query := rows.Query(rows.Conditions)
 			if slices.ContainsFunc(parse.Lexemes([]byte(query), env.Mode), isString) {
 				t.Errorf("%s has a string", query)
 			}

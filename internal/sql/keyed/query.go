@@ -137,20 +137,3 @@ func (s *scope) isExactAggregate(t *catalog.Table, call *parse.FuncCall) bool {
 	})
 	return isExact || call.Name == "COUNT"
 }
-
-// rangeRows returns the rows of a trigger's condition if it only has terms like c = NEW.c, or nil.
-func (s *scope) rangeRows(t Target, where parse.Expr) *selection {
-	terms := operands(where, "AND")
-	var prefix key
-	for i := range t.Table.Columns {
-		column := &t.Table.Columns[i]
-		if values := s.valuesOf(t.Table, column, terms); len(values) == 1 {
-			prefix.columns = append(prefix.columns, column)
-			prefix.values = append(prefix.values, values[0])
-		}
-	}
-	if s.code.table == nil || len(terms) == 0 || len(prefix.columns) < len(terms) {
-		return nil
-	}
-	return s.rowsOf(t, []key{prefix})
-}

@@ -1,55 +1,39 @@
 package keyed
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 )
 
-// Version selects the values of a row that an open transaction has written.
-type Version uint8
+// Use says why a commit reads some rows.
+type Use uint8
 
-// The versions.
+// The uses. Before and After need rows that the transaction is known to have locked. The others
+// also accept rows that it has not touched.
 const (
-	Before Version = iota + 1 // the committed values
-	After                     // the transaction's own
+	Before  Use = iota + 1 // a replay must find the same values
+	After                  // a replay must store the same values
+	Changes                // a replay must change the same rows in the same way
+	NewRows                // the same as Changes, for a write that only adds rows
+	// The values of these rows lead a Trace to those that their triggers or cascades may have
+	// changed.
+	toTriggers
+	toCascades
 )
 
-// Source is a query that lacks its innermost condition. The conditions of equal Sources can share
-// one query.
+// Source is a query that lacks its condition. The conditions of equal Sources can share one query.
 type Source struct {
 	Target
-	Version Version
-	// MayBeUnlocked is true if the query can also return rows that the transaction has not locked.
-	// Other transactions may change those without harm.
-	MayBeUnlocked bool
-	// Via is the table by whose rows the query finds those of a trigger or cascade, as in
-	// Change.Table. It is empty for the statement's own rows.
-	Via string
-
-	from, end string
-}
-
-// IsIndirect reports whether the query finds its rows by way of others, as those of a trigger.
-func (s *Source) IsIndirect() bool { return s.Via != "" }
-
-// Change says that a statement, or one of its triggers or cascades, may write a table.
-type Change struct {
-	// Table is the quoted name with its database.
-	Table string
-	// Event is INSERT or DELETE if the write only does that, and otherwise UPDATE.
-	Event string
-}
-
-func (a *analysis) noteChange(t Target, event string) {
-	if a.hasRun() && event != "SELECT" {
-		a.Changes = append(a.Changes, Change{t.sql(), event})
-	}
+	Use Use
+	// isLocked is true if the conditions are unique keys that the transaction has locked.
+	isLocked bool
+	// isWide is true if they may select many more rows than the write has read.
+	isWide bool
 }
 
 // Rows names the rows of a Source that satisfy any of the conditions.
@@ -58,202 +42,170 @@ type Rows struct {
 	Conditions []string
 }
 
-// Query returns a query for the stored values of the rows that satisfy any of the conditions. It
-// needs exact.StoreSettings, and no default database.
-func (s *Source) Query(conditions []string) string {
-	var items []string
-	for i := range s.Table.Columns {
-		c := &s.Table.Columns[i]
-		name := value.Ident(c.Name)
-		switch {
-		case c.Generated != "":
-		case strings.HasSuffix(c.Base, "blob"), strings.HasSuffix(c.Base, "text"), c.Kind == value.KindJSON:
-			items = append(items, "SHA2("+name+", 224)")
-		case c.Kind == value.KindFloat: // its text is rounded
-			items = append(items, name+" + 0e0")
-		default:
-			items = append(items, name)
+// MaxConditionBytes is the size at which conditions should get a query of their own. A server scans
+// a whole index if it needs too much memory for the ranges.
+const MaxConditionBytes = 16 << 10
+
+// Query returns a query for the rows, which needs no default database.
+//
+// For Before and After, it returns the stored values, and needs exact.StoreSettings. For Changes
+// and NewRows, it has the form that rowcheck.Digest requires, under any settings.
+func (r *Rows) Query() string {
+	var stored []*catalog.Column
+	for i := range r.Table.Columns {
+		if c := &r.Table.Columns[i]; c.Generated == "" {
+			stored = append(stored, c)
 		}
 	}
-	return "SELECT " + strings.Join(items, ", ") + " FROM " + s.from + strings.Join(conditions, " OR ") + s.end
-}
-
-// selection is a set of rows. A nil selection is unknown.
-type selection struct {
-	Target
-	from, end, via string
-	conditions     []string
-	mayBeUnlocked  bool
-	// mayShowWaiters is true if a dirty read can also find the row of another transaction that
-	// waits for a gap of a secondary index. A server writes the row itself before it waits there.
-	mayShowWaiters bool
-	// isPartial is true if it lacks some new rows.
-	isPartial bool
-	// only is the one version in which the rows can be found, or 0.
-	only Version
-	// assigned has the columns whose values can differ between the versions.
-	assigned []string
-}
-
-// markUnlockedIf records that the write may not have locked all rows of s, which may be nil.
-func (s *selection) markUnlockedIf(condition bool) {
-	if s != nil && condition {
-		s.mayBeUnlocked = true
+	if r.Use == Changes || r.Use == NewRows {
+		return r.selectItems(packed(rowKey(r.Table)), packed(stored))
 	}
+	items := make([]string, len(stored))
+	for i, c := range stored {
+		items[i] = value.Ident(c.Name)
+		if mayBeLong(c) {
+			items[i] = "SHA2(" + items[i] + ", 224)"
+		} else if c.Kind == value.KindFloat { // its text is rounded
+			items[i] += " + 0e0"
+		}
+	}
+	return r.selectItems(items...)
 }
 
-// usesAssigned reports whether an expression of a trigger names one of those. s may be nil.
-func (s *selection) usesAssigned(expr parse.Expr) (found bool) {
-	parse.Walk(expr, func(n parse.Node) bool {
-		if ref, isRef := n.(*parse.ColumnRef); isRef && s != nil {
-			found = found || indexFold(s.assigned, ref.Name.Name) >= 0
+func mayBeLong(c *catalog.Column) bool {
+	return strings.HasSuffix(c.Base, "blob") || strings.HasSuffix(c.Base, "text") || c.Kind == value.KindJSON
+}
+
+// packed returns an expression for one binary string with the values of some columns, or NULL.
+func packed(columns []*catalog.Column) string {
+	if len(columns) == 0 {
+		return "NULL"
+	}
+	items := make([]string, len(columns))
+	for i, c := range columns {
+		item := "SHA2(" + value.Ident(c.Name) + ", 224)"
+		if !mayBeLong(c) {
+			item = exact.SelectStored(value.Ident(c.Name), &c.Type)
 		}
-		return !found
-	})
-	return found
+		items[i] = "QUOTE(CAST(" + item + " AS BINARY))"
+	}
+	return "CONCAT_WS(0x2c, " + strings.Join(items, ", ") + ")"
+}
+
+func (r *Rows) selectItems(items ...string) string {
+	// A scan would also find the uncommitted row of an INSERT that waits for one of these keys.
+	var indexes []string
+	for _, index := range r.Table.Indexes {
+		if r.isLocked && index.Unique && !index.Invisible {
+			indexes = append(indexes, value.Ident(index.Name))
+		}
+	}
+	from := r.sql()
+	if len(indexes) > 0 {
+		from += " FORCE INDEX (" + strings.Join(indexes, ", ") + ")"
+	}
+	return "SELECT " + strings.Join(items, ", ") + " FROM " + from + " WHERE " + strings.Join(r.Conditions, " OR ")
 }
 
 func (t Target) sql() string { return value.Ident(t.Database.DBName) + "." + value.Ident(t.Table.Name) }
 
-func selectionOf(t Target, conditions []string) *selection {
-	// A scan would also find the uncommitted row of an INSERT that waits for one of these keys.
-	var names []string
-	for _, index := range t.Table.Indexes {
-		if index.Unique && !index.Invisible {
-			names = append(names, value.Ident(index.Name))
-		}
+// rowKey returns the columns of the first unique key that every row has, or nil.
+func rowKey(t *catalog.Table) []*catalog.Column {
+	keys := uniqueKeys(t)
+	if at := slices.IndexFunc(keys, isRowKey); at >= 0 {
+		return keys[at]
 	}
-	from := t.sql()
-	if len(names) > 0 {
-		from += " FORCE INDEX (" + strings.Join(names, ", ") + ")"
-	}
-	return &selection{Target: t, from: from + " WHERE ", conditions: conditions}
+	return nil
 }
 
-// follow returns the rows of t whose columns equal some expressions on the rows of s.
-func (s *selection) follow(t Target, columns, expressions []string) *selection {
-	if s == nil || s.isPartial {
-		return nil
-	}
-	from := fmt.Sprintf("%s WHERE (%s) IN (SELECT %s FROM %s",
-		t.sql(), strings.Join(columns, ", "), strings.Join(expressions, ", "), s.from)
-	// Source.Via names only one table, and with drift this shard may lack the trigger or key.
-	isNested := s.via != ""
-	mayLackLink := s.Table.Drift != nil || t.Table.Drift != nil
-	return &selection{
-		Target: t, from: from, end: s.end + ")", conditions: slices.Clip(s.conditions),
-		via: s.sql(), only: s.only, mayBeUnlocked: s.mayBeUnlocked || isNested || mayLackLink,
-		mayShowWaiters: !isPrimaryKey(t.Table, columns),
-	}
+func isRowKey(columns []*catalog.Column) bool {
+	return !slices.ContainsFunc(columns, func(c *catalog.Column) bool { return c == nil || c.Nullable })
 }
 
-// isPrimaryKey reports whether some quoted columns are those of the primary key, in its order.
-func isPrimaryKey(t *catalog.Table, columns []string) bool {
-	isColumn := func(part catalog.IndexPart, column string) bool { return value.Ident(part.Column) == column }
-	return slices.ContainsFunc(t.Indexes, func(index catalog.Index) bool {
-		return index.Name == "PRIMARY" && slices.EqualFunc(index.Parts, columns, isColumn)
-	})
+// selection is a set of rows that includes all those of a write. It is nil for a statement that has
+// not run.
+type selection struct {
+	Rows
+	// filters select further rows, by the values of the rows of the table via.
+	filters []filter
+	via     Target
 }
 
-// rowsOf returns the rows with some keys, or nil if their values are unknown.
-func (s *scope) rowsOf(t Target, keys []key) *selection {
-	inTrigger := s.code != nil && s.code.table != nil
-	if !s.hasRun() || inTrigger && len(keys) > 1 {
-		return nil
+// newSelection returns a selection without rows. Only the statement itself is known to have locked
+// its keys, because stored code may have skipped a write.
+func (s *scope) newSelection(t Target) *selection {
+	rows := &selection{Rows: Rows{Source: Source{Target: t, isLocked: s.code == nil}}}
+	if s.code != nil {
+		rows.via = Target{s.code.database, s.code.table}
 	}
-	conditions := make([]string, len(keys))
-	for n, k := range keys {
-		var columns, values, terms []string
-		for i, column := range k.columns {
-			v := s.keyValue(column, k.values[i])
-			if v == "" {
-				return nil
-			}
-			if k.isStored {
-				v = asStored(v, column)
-			}
-			columns = append(columns, value.Ident(column.Name))
-			values = append(values, v)
-			terms = append(terms, columns[i]+" = "+v)
-		}
-		if inTrigger {
-			// One query cannot follow a new value to the old version of another row.
-			usesAssigned := slices.ContainsFunc(k.values, s.code.rows.usesAssigned)
-			s.Unchecked = s.Unchecked || usesAssigned
-			rows := s.code.rows.follow(t, columns, values)
-			rows.markUnlockedIf(usesAssigned || slices.ContainsFunc(k.values, isComputed))
-			return rows
-		}
-		conditions[n] = strings.Join(terms, " AND ")
-	}
-	rows := selectionOf(t, conditions)
-	rows.mayBeUnlocked = s.code != nil // the code may not have reached the statement
 	return rows
 }
 
-// isComputed reports whether an expression is more than a literal or a column of a trigger's row.
-// The settings of a check may give it another value.
-func isComputed(expr parse.Expr) bool {
-	switch x := unparen(expr).(type) {
-	case *parse.Literal:
-		return false
-	case *parse.ColumnRef:
-		return !isRowName(x.Table.Name.Name)
-	}
-	return true
+// selectionOf returns the rows of a condition, which the transaction has locked.
+func selectionOf(t Target, condition string) *selection {
+	return &selection{Rows: Rows{Source{Target: t, isLocked: true}, []string{condition}}}
 }
 
-// asStored returns an expression that rounds v as an INSERT into c does.
-func asStored(v string, c *catalog.Column) string {
-	isNumber := c.Kind == value.KindInt || c.Kind == value.KindUint || c.Kind == value.KindDecimal
-	switch {
-	case c.Base == "date":
-		return "CAST(" + v + " AS DATE)"
-	case c.Base == "datetime", c.Base == "time":
-		return fmt.Sprintf("CAST(%s AS %s(%d))", v, c.Base, c.Scale)
-	case isNumber && strings.Contains(v, "."):
-		return fmt.Sprintf("CAST(%s AS DECIMAL(65, %d))", v, c.Scale)
+func (s *selection) add(f filter) {
+	if len(f.references()) > 0 {
+		s.filters = append(s.filters, f)
+		return
 	}
-	return v
+	condition, isWide := f.sql(s.Table)
+	s.Conditions = append(s.Conditions, condition)
+	s.isWide = s.isWide || isWide
+	s.isLocked = s.isLocked && !f.isPartial
 }
 
-// checkOverwritten has a replay compare the values that a write destroys.
-func (a *analysis) checkOverwritten(rows *selection) {
-	// A committed read cannot follow the new row of an INSERT to those of its trigger.
-	if rows != nil && rows.only == After {
-		a.Unchecked = true
-	}
-	a.check(rows, Before)
-}
-
-// maxChecks limits the queries that compare the rows of one write.
-const maxChecks = 64
-
-// check has a replay compare one version of some rows, unless they are unknown.
-func (a *analysis) check(rows *selection, version Version) {
+// use has the commit read some rows, which may be nil.
+func (a *analysis) use(rows *selection, use Use) {
 	if rows == nil {
 		return
 	}
-	if len(a.Rows) == maxChecks {
-		a.Unchecked = true
-		return
+	source := rows.Source
+	source.Use = use
+	if len(rows.Conditions) > 0 {
+		a.Rows = append(a.Rows, Rows{source, rows.Conditions})
 	}
-	version = cmp.Or(rows.only, version)
-	source := Source{
-		Target: rows.Target, Version: version, Via: rows.via, from: rows.from, end: rows.end,
-		MayBeUnlocked: rows.mayBeUnlocked || rows.mayShowWaiters && version == After,
+	for _, f := range rows.filters {
+		a.links = append(a.links, link{from: rows.via, kind: toTriggers, to: source, filter: f})
 	}
-	a.Rows = append(a.Rows, Rows{source, rows.conditions})
 }
 
-// maxCascadeDepth is the depth at which InnoDB fails a cascade.
-const maxCascadeDepth = 15
-
-// followCascades checks the children that a server changes if it deletes some rows, or assigns
-// their columns. The lock on a parent keeps other transactions from giving it further children.
-func (a *analysis) followCascades(parent Target, deletes bool, assigned []string, rows *selection, depth int) {
-	if !a.hasRun() || depth == maxCascadeDepth {
+// check has a replay compare some rows, which may be nil. If the transaction may not have locked
+// them all, others can change them without harm, so only its own changes are compared.
+func (a *analysis) check(rows *selection, ifLocked ...Use) {
+	if rows != nil && !rows.isLocked {
+		a.use(rows, Changes)
 		return
+	}
+	for _, use := range ifLocked {
+		a.use(rows, use)
+	}
+}
+
+// follow has the commit also compare what the triggers and cascades of some rows have changed.
+func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
+	if rows == nil {
+		return
+	}
+	if hasTriggers(rows.Table) {
+		a.use(rows, toTriggers)
+	}
+	if a.linkCascades(rows.Target, deletes, assigned) {
+		a.use(rows, toCascades)
+	}
+}
+
+func hasTriggers(t *catalog.Table) bool {
+	return slices.ContainsFunc(t.Versions(), func(version *catalog.Table) bool { return len(version.Triggers) > 0 })
+}
+
+// linkCascades adds a link to each table that a server changes if it deletes rows of parent, or
+// assigns some of their columns. It reports whether there is any.
+func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) (found bool) {
+	if !deletes && len(assigned) == 0 {
+		return false
 	}
 	for _, child := range parent.Database.Children(parent.Table.Name) {
 		rule := child.Key.OnDelete
@@ -266,31 +218,43 @@ func (a *analysis) followCascades(parent Target, deletes bool, assigned []string
 		if !isAffected || !changesChildren {
 			continue
 		}
-		t := Target{parent.Database, parent.Database.Table(child.Table)}
-		if deletes && rule == "CASCADE" {
-			a.noteChange(t, "DELETE")
-		} else {
-			a.noteChange(t, "UPDATE")
+		found = true
+		// Foreign keys can form a cycle.
+		step := fmt.Sprint(parent.sql(), child.Table, child.Key.Columns, child.Key.ParentColumns, deletes)
+		if !slices.Contains(a.cascades, step) {
+			a.cascades = append(a.cascades, step)
+			a.linkCascade(parent, child, deletes && rule == "CASCADE")
 		}
-		children := rows.follow(t, quoted(child.Key.Columns), quoted(child.Key.ParentColumns))
-		if children == nil || a.Unchecked {
-			a.Unchecked = true
-			return
-		}
-		// An assignment may leave the key as it is, and then locks no child.
-		children.markUnlockedIf(!deletes || a.env.SkipsKeyChecks)
-		a.checkOverwritten(children)
-		// The queries for a tree of unknown depth would cost more than the write.
-		if t.Table == parent.Table && deletes && rule == "CASCADE" {
-			a.Unchecked = true
-		}
-		a.followCascades(t, deletes && rule == "CASCADE", child.Key.Columns, children, depth+1)
 	}
+	return found
 }
 
-func quoted(names []string) (list []string) {
-	for _, name := range names {
-		list = append(list, value.Ident(name))
+func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool) {
+	t := Target{parent.Database, parent.Database.Table(child.Table)}
+	var f filter
+	for i, name := range child.Key.Columns {
+		c, parentColumn := t.Table.Column(name), parent.Table.Column(child.Key.ParentColumns[i])
+		if c == nil || parentColumn == nil { // the shards differ
+			f.isPartial = true
+			continue
+		}
+		f.terms = append(f.terms, term{column: c, values: []string{reference(parentColumn)}})
 	}
-	return list
+	uses := []Use{Changes}
+	// A cascade fires no trigger, but a later write can meet its rows under another key.
+	if h := a.historyOf(t); h != nil {
+		uses = append(uses, toTriggers)
+		h.deletes = deletes
+		for _, name := range child.Key.Columns {
+			if !deletes {
+				h.assign(name, "", true)
+			}
+		}
+	}
+	if a.linkCascades(t, deletes, child.Key.Columns) {
+		uses = append(uses, toCascades)
+	}
+	for _, use := range uses {
+		a.links = append(a.links, link{from: parent, kind: toCascades, to: Source{Target: t, Use: use}, filter: f})
+	}
 }

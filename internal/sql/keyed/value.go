@@ -178,11 +178,11 @@ func (s *scope) render(expr parse.Expr) string {
 		case isIntroducer(x) && next.Kind == parse.LexNumber:
 			out.WriteString(x.Name)
 		case s.code != nil && isRowName(x.Name) && tokens.Accept("."):
-			name := tokens.Next().Name
-			if s.code.isTimestamp(name) { // a check reads it in another time zone
+			ref := s.referenceTo(tokens.Next().Name)
+			if ref == "" {
 				return ""
 			}
-			out.WriteString(value.Ident(name))
+			out.WriteString(ref)
 		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "":
 			out.WriteString("(" + s.code.arguments[strings.ToLower(x.Name)] + ")")
 			if out.Len() > maxRendered {

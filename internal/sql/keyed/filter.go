@@ -1,0 +1,201 @@
+package keyed
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// filter is a conjunction that holds for the rows of a write. A term whose value the gateway does
+// not know is left out, which can only select more rows.
+type filter struct {
+	terms []term
+	// isPartial is true if a term of the write has been left out or weakened.
+	isPartial bool
+}
+
+// term says that a column has one of some values.
+type term struct {
+	column *catalog.Column
+	// values are results of render. Each has at most one reference.
+	values []string
+	// orNull adds the rows in which the column is NULL.
+	orNull bool
+	// inAnyZone is true if the values are times in a time zone that is unknown.
+	inAnyZone bool
+}
+
+// referenceMark surrounds the name of a column of the row that has fired a trigger or cascade. No
+// name and no result of render contains it otherwise.
+const referenceMark = "\x00"
+
+func reference(c *catalog.Column) string { return referenceMark + c.Name + referenceMark }
+
+// splitReference returns the name in the reference of v, or "", and the text around it.
+func splitReference(v string) (before, name, after string) {
+	before, rest, _ := strings.Cut(v, referenceMark)
+	name, after, _ = strings.Cut(rest, referenceMark)
+	return before, name, after
+}
+
+// references returns the names in all references of f.
+func (f *filter) references() (names []string) {
+	for _, t := range f.terms {
+		for _, v := range t.values {
+			if _, name, _ := splitReference(v); name != "" {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+// sql returns the condition of a filter without references, and its value of Source.isWide.
+func (f *filter) sql(t *catalog.Table) (condition string, isWide bool) {
+	isFree := func(c *catalog.Column) bool {
+		return !slices.ContainsFunc(f.terms, func(x term) bool { return x.column == c })
+	}
+	isFixed := func(key []*catalog.Column) bool { return !slices.ContainsFunc(key, isFree) }
+	isInexact := func(x term) bool { return x.orNull || x.inAnyZone }
+	isUsable := func(index catalog.Index) bool { return !isFree(t.Column(index.Parts[0].Column)) }
+	if f.isPartial {
+		isWide = slices.ContainsFunc(f.terms, isInexact) || !slices.ContainsFunc(uniqueKeys(t), isFixed)
+	}
+	// Without an index, a limit on the rows that a query returns would not limit those that it reads.
+	if len(f.terms) == 0 || isWide && !slices.ContainsFunc(t.Indexes, isUsable) {
+		return "TRUE", isWide
+	}
+	terms := make([]string, len(f.terms))
+	for i := range f.terms {
+		terms[i] = f.terms[i].sql()
+	}
+	return strings.Join(terms, " AND "), isWide
+}
+
+func (t *term) sql() string {
+	name := value.Ident(t.column.Name)
+	var alternatives []string
+	switch {
+	case t.inAnyZone:
+		const maxOffset = 15 * 60 * 60 // seconds
+		for _, v := range t.values {
+			seconds := "TIMESTAMPDIFF(SECOND, 19700101, " + v + ")"
+			alternatives = append(alternatives, fmt.Sprintf(
+				"%s BETWEEN IFNULL(FROM_UNIXTIME(%s - %d), 0) AND IFNULL(FROM_UNIXTIME(%[2]s + %[3]d), 99991231)",
+				name, seconds, maxOffset))
+		}
+	case len(t.values) == 1:
+		alternatives = []string{name + " = " + t.values[0]}
+	default:
+		alternatives = []string{name + " IN (" + strings.Join(t.values, ", ") + ")"}
+	}
+	if t.orNull {
+		alternatives = append(alternatives, name+" IS NULL")
+	}
+	if len(alternatives) == 1 {
+		return alternatives[0]
+	}
+	return "(" + strings.Join(alternatives, " OR ") + ")"
+}
+
+// termOf returns the term for the comparison of a column with some values, unless one is unknown.
+func (s *scope) termOf(c *catalog.Column, values ...parse.Expr) (_ term, isKnown bool) {
+	t := term{column: c}
+	for _, expr := range values {
+		v := s.keyValue(c, expr)
+		_, name, after := splitReference(v)
+		// Two references can be to different versions of the row.
+		if v == "" || strings.Contains(after, referenceMark) {
+			return t, false
+		}
+		if name != "" && !comparesLikeLiteral(s.code.table.Column(name), c) {
+			return t, false
+		}
+		t.values = append(t.values, v)
+	}
+	return t, len(values) > 0
+}
+
+// comparesLikeLiteral reports whether a literal can replace a column in a comparison with another.
+func comparesLikeLiteral(c, other *catalog.Column) bool {
+	plain := []value.Kind{
+		value.KindInt, value.KindUint, value.KindDecimal, value.KindBytes, value.KindDate, value.KindDateTime,
+		value.KindTime, value.KindNull,
+	}
+	switch c.Kind {
+	case value.KindString: // a literal adopts the other collation
+		return other.Collation == "" || other.Collation == c.Collation
+	case value.KindEnum: // its literal is a number
+		return slices.Equal(c.Values, other.Values) && other.Kind == value.KindEnum
+	}
+	return slices.Contains(plain, c.Kind)
+}
+
+// storedTerm is termOf for a value that a server converts to the column's type. expr is nil for the
+// default.
+func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown bool) {
+	isRounded := c.Kind == value.KindFloat || c.Kind == value.KindDouble && c.Length > 0
+	if expr == nil || c.Generated != "" || isRounded {
+		return term{}, false
+	}
+	if c.Base == "timestamp" {
+		v := s.render(expr)
+		return term{column: c, values: []string{v}, inAnyZone: true}, v != "" && !strings.Contains(v, referenceMark)
+	}
+	t, isKnown := s.termOf(c, expr)
+	if isKnown {
+		t.values[0] = asStored(t.values[0], c)
+	}
+	return t, isKnown
+}
+
+// asStored returns an expression that rounds v as an INSERT into c does.
+func asStored(v string, c *catalog.Column) string {
+	isNumber := c.Kind == value.KindInt || c.Kind == value.KindUint || c.Kind == value.KindDecimal
+	mayHaveFraction := strings.ContainsAny(v, "."+referenceMark) || strings.HasPrefix(v, "_")
+	switch {
+	case c.Base == "date":
+		return "CAST(" + v + " AS DATE)"
+	case c.Base == "datetime", c.Base == "time":
+		return fmt.Sprintf("CAST(%s AS %s(%d))", v, c.Base, c.Scale)
+	case isNumber && mayHaveFraction:
+		return fmt.Sprintf("CAST(%s AS DECIMAL(65, %d))", v, c.Scale)
+	}
+	return v
+}
+
+// matchingRows returns a selection that has all rows of an UPDATE or DELETE.
+func (s *scope) matchingRows(t Target, c *change) *selection {
+	if !s.hasRun() {
+		return nil
+	}
+	rows := s.newSelection(t)
+	rows.isLocked = false
+	if c.where == nil {
+		rows.add(filter{})
+	}
+	// A row that leaves the selection is compared only as it was. That is enough unless its new
+	// values may come from a query.
+	var leftOut []string
+	if len(s.queried) > 0 {
+		leftOut = assignedNames(c.set)
+	}
+	for _, alternative := range operands(c.where, "OR") {
+		terms := operands(alternative, "AND")
+		var f filter
+		for i := range t.Table.Columns {
+			column := &t.Table.Columns[i]
+			x, isKnown := s.termOf(column, s.valuesOf(t.Table, column, terms)...)
+			if isKnown && indexFold(leftOut, column.Name) < 0 {
+				f.terms = append(f.terms, x)
+			}
+		}
+		f.isPartial = len(f.terms) < len(terms)
+		rows.add(f)
+	}
+	return rows
+}

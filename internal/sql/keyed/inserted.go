@@ -1,0 +1,252 @@
+package keyed
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// rowSets names the rows that an INSERT or REPLACE has added or met.
+type rowSets struct {
+	// indexes are the unique ones. byKey has the rows that have the statement's values in each, and
+	// is nil for an index in which it can meet no row.
+	indexes []catalog.Index
+	byKey   []*selection
+	// byIndexedValues has all new rows. It is nil unless stored code runs.
+	byIndexedValues *selection
+	// rewritten has the columns that a trigger may assign before a row is stored.
+	rewritten []*catalog.Column
+	// history is nil if the table has no triggers.
+	history *history
+}
+
+func (ins *insertion) newRowSets() *rowSets {
+	t := ins.Table
+	sets := &rowSets{byKey: make([]*selection, len(ins.keys)), history: ins.historyOf(ins.Target)}
+	for _, index := range t.Indexes {
+		if index.Unique {
+			sets.indexes = append(sets.indexes, index)
+		}
+	}
+	for i := range t.Columns {
+		if (props.Env{Mode: ins.mode}).TriggerAssignsOn("INSERT", t, t.Columns[i].Name) {
+			sets.rewritten = append(sets.rewritten, &t.Columns[i])
+		}
+	}
+	if ins.code != nil || sets.history != nil {
+		sets.byIndexedValues = ins.newSelection(ins.Target)
+		sets.byIndexedValues.isLocked = false
+	}
+	return sets
+}
+
+// storedValue returns the expression that a row stores in a column, or nil if it is unknown.
+func (ins *insertion) storedValue(c *catalog.Column, row []parse.Expr, isGenerated bool) parse.Expr {
+	if c.AutoIncrement && isGenerated || slices.Contains(ins.rewritten, c) {
+		return nil
+	}
+	return ins.given(c, row)
+}
+
+// storesNull reports whether a row leaves a column to its default, and that is NULL.
+func (ins *insertion) storesNull(c *catalog.Column, row []parse.Expr) bool {
+	isComputed := c.Generated != "" || c.AutoIncrement || slices.Contains(ins.rewritten, c)
+	hasNoDefault := c.Nullable && c.Default == ""
+	return hasNoDefault && !isComputed && ins.given(c, row) == nil
+}
+
+// addRow adds a row of the statement. isGenerated is true if the server has generated its key.
+func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
+	for i := range ins.keys {
+		ins.addKey(i, row, isGenerated)
+	}
+	if ins.byIndexedValues == nil {
+		return
+	}
+	f := filter{isPartial: true}
+	for i := range ins.Table.Columns {
+		c := &ins.Table.Columns[i]
+		expr := ins.storedValue(c, row, isGenerated)
+		if isIndexed(ins.Table, c) {
+			if t, isKnown := ins.storedTerm(c, expr); isKnown {
+				t.orNull = c.Nullable
+				f.terms = append(f.terms, t)
+			}
+		}
+		if ins.history == nil {
+			continue
+		}
+		switch values := ins.history.columns[strings.ToLower(c.Name)]; {
+		case values == nil:
+		case ins.storesNull(c, row):
+			values.add("NULL")
+		case c.AutoIncrement && isGenerated: // checkRows adds it
+		default:
+			values.add(ins.constant(c, expr))
+		}
+	}
+	ins.byIndexedValues.add(f)
+}
+
+// isIndexed reports whether an index has the whole value of a short column.
+func isIndexed(t *catalog.Table, c *catalog.Column) bool {
+	isPart := func(part catalog.IndexPart) bool { return part.Prefix == 0 && t.Column(part.Column) == c }
+	hasPart := func(index catalog.Index) bool { return slices.ContainsFunc(index.Parts, isPart) }
+	return !mayBeLong(c) && slices.ContainsFunc(t.Indexes, hasPart)
+}
+
+// addKey adds a row to byKey[i].
+func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
+	var f filter
+	for n, c := range ins.keys[i] {
+		if c == nil {
+			f.isPartial = true
+			continue
+		}
+		isNewNumber := c.AutoIncrement && isGenerated && !slices.Contains(ins.rewritten, c)
+		if isNewNumber || ins.storesNull(c, row) { // such a value meets no existing row
+			return
+		}
+		t, isKnown := ins.storedTerm(c, ins.storedValue(c, row, isGenerated))
+		if prefix := ins.indexes[i].Parts[n].Prefix; isKnown && prefix > 0 {
+			// The row that has the same prefix can have another whole value. The hexadecimal text of
+			// a string is at least twice as long as the string.
+			isKnown = len(t.values[0]) < 2*prefix && !strings.Contains(t.values[0], referenceMark)
+		}
+		if isKnown {
+			f.terms = append(f.terms, t)
+		}
+		f.isPartial = f.isPartial || !isKnown || t.inAnyZone
+	}
+	if ins.byKey[i] == nil {
+		ins.byKey[i] = ins.newSelection(ins.Target)
+	}
+	ins.byKey[i].add(f)
+}
+
+// checkRows has a replay compare all that the statement has changed.
+func (ins *insertion) checkRows() {
+	own, hasAll := ins.ownRows()
+	met := ins.metRows(own)
+	// A skipped row locks only the key of its duplicate.
+	if own != nil && ins.x.Ignore && !ins.insertedAll() {
+		own.isLocked = false
+	}
+	for _, rows := range met {
+		if rows != own {
+			ins.check(rows, Before)
+		}
+	}
+	if slices.Contains(met, own) {
+		ins.check(own, Before, After)
+	} else {
+		ins.check(own, After)
+	}
+
+	assigned := ins.noteAssignments(ins.history, ins.Table, ins.x.OnDuplicate, true)
+	for _, rows := range met {
+		ins.follow(rows, ins.x.Replace, assigned)
+	}
+	if ins.history != nil {
+		ins.completeHistory(assigned)
+	}
+	if hasAll {
+		ins.follow(own, false, nil)
+	} else if ins.byIndexedValues != nil {
+		ins.followNewRows()
+	}
+}
+
+// ownRows returns the rows of the statement itself by a key, or nil. hasAll is false if some may be
+// missing. Those follow from constants, and a row in their way would change the statement's count.
+func (ins *insertion) ownRows() (_ *selection, hasAll bool) {
+	at := slices.IndexFunc(ins.byKey, func(rows *selection) bool { return rows != nil && rows.isLocked })
+	prefersID := ins.reportsItsRow() || at < 0 && ins.hasCounterAsFirstKey()
+	switch {
+	case ins.hasInsertID() && prefersID: // the later keys depend on auto_increment_increment
+		id := value.Ident(ins.keys[0][0].Name)
+		return selectionOf(ins.Target, fmt.Sprint(id, " = ", ins.InsertID)), ins.rows == 1
+	case at >= 0:
+		return ins.byKey[at], isRowKey(ins.keys[at]) && len(ins.byKey[at].Conditions) == ins.rows
+	}
+	return nil, false
+}
+
+// hasInsertID reports whether InsertID is the key of the first row.
+func (ins *insertion) hasInsertID() bool {
+	return ins.code == nil && ins.InsertID != 0 && !slices.Contains(ins.rewritten, ins.Table.AutoIncrement())
+}
+
+// metRows returns the existing rows that the statement may have changed or given way to. own is the
+// result of ownRows.
+func (ins *insertion) metRows(own *selection) []*selection {
+	byKey := slices.DeleteFunc(slices.Clone(ins.byKey), func(rows *selection) bool { return rows == nil })
+	// The response does not count the rows that stored code skips.
+	skipsSilently := ins.code != nil && ins.maySkipRows()
+	switch {
+	case ins.x.Replace && ins.insertedAll(): // a row with other values would change the count
+		return slices.DeleteFunc(byKey, func(rows *selection) bool { return !rows.isLocked })
+	case ins.x.Replace, skipsSilently:
+		return byKey
+	case !ins.isUpsert(), ins.insertedAll():
+		return nil
+	}
+	isByID := own != nil && !slices.Contains(byKey, own)
+	isByFirstKey := len(byKey) > 0 && own == byKey[0]
+	if isByFirstKey || isByID && ins.rows == 1 {
+		return []*selection{own}
+	}
+	for _, rows := range byKey { // an upsert locks only the row that it meets first
+		rows.isLocked = false
+	}
+	return byKey
+}
+
+// maySkipRows reports whether IGNORE applies. That of a statement also holds in its triggers.
+func (ins *insertion) maySkipRows() bool {
+	_, isCall := ins.stmt.Tree.(*parse.CallStmt)
+	return ins.x.Ignore || !isCall && props.IgnoresErrors(props.Body(ins.stmt.Tree))
+}
+
+// completeHistory adds what addRow could not know.
+func (ins *insertion) completeHistory(assigned []string) {
+	h := ins.history
+	h.inserts, h.deletes = true, ins.x.Replace
+	isKey := func(name string) bool { return slices.Contains(slices.Concat(ins.keys...), ins.Table.Column(name)) }
+	mayNotStoreRow := (ins.maySkipRows() || ins.isUpsert()) && !ins.insertedAll()
+	firesWithoutRow := mayNotStoreRow && slices.ContainsFunc(ins.Table.Triggers, ins.writesForSkippedRow)
+	h.losesRows = firesWithoutRow || slices.ContainsFunc(assigned, isKey)
+	if ins.generated == 0 {
+		return
+	}
+	switch values := h.columns[strings.ToLower(ins.Table.AutoIncrement().Name)]; {
+	case values == nil:
+	case ins.hasInsertID() && ins.rows == 1:
+		values.add(fmt.Sprint(ins.InsertID))
+	default:
+		values.add("")
+	}
+}
+
+// followNewRows is follow for new rows whose keys are unknown.
+func (ins *insertion) followNewRows() {
+	rows := ins.byIndexedValues
+	if ins.hasInsertID() {
+		rows = selectionOf(ins.Target, fmt.Sprint(value.Ident(ins.Table.AutoIncrement().Name), " >= ", ins.InsertID))
+		rows.isLocked = false
+	}
+	if ins.code != nil || len(ins.rewritten) > 0 {
+		ins.newRows = append(ins.newRows, rows)
+	}
+	// The history has the constants of the statement, which saves a search for its rows.
+	if ins.code == nil && rows.isWide {
+		ins.history.losesRows = true
+		return
+	}
+	ins.follow(rows, false, nil)
+}

@@ -1,0 +1,297 @@
+package keyed
+
+import (
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"iter"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+)
+
+// link leads from the rows of a table to those that a trigger or cascade may change for them.
+type link struct {
+	from Target
+	kind Use // toTriggers or toCascades
+	to   Source
+	// filter selects the rows of to. Its references are to columns of from.
+	filter filter
+}
+
+// Trace finds the rows that the triggers and cascades of one transaction may have changed on one
+// server. No server reports them, so it starts at the rows of the statements, reads their values,
+// and puts those into the conditions of the triggers and foreign keys. The zero value is empty.
+type Trace struct {
+	links []link
+	// isLinked has a description of each of links, and histories is by Target.sql.
+	isLinked  map[string]bool
+	histories map[string]*history
+	// visited has a hash of each condition that a link has led to, which ends cycles.
+	visited map[uint64]bool
+	seed    maphash.Seed
+}
+
+// Reader runs the queries of a Trace beside the open transaction.
+type Reader interface {
+	// Values returns the result of a query under exact.StoreSettings, as of Before or After. A NULL
+	// is nil.
+	Values(query string, version Use) ([][][]byte, error)
+	// Compare has a replay compare some rows, which have one of the exported uses.
+	Compare(rows Rows) error
+	// Require has a replay compare the committed result of a query.
+	Require(query string) error
+}
+
+// ErrTooMany means that a Trace would have to read or remember too much.
+var ErrTooMany = errors.New("too many rows may have been changed by triggers, procedures or cascades")
+
+const (
+	// maxWideRows limits the rows that a commit reads only because a key is unknown.
+	maxWideRows = 10_000
+	// maxFollowedRows limits those whose values lead to others.
+	maxFollowedRows = 250_000
+	maxLinks        = 5000
+	// maxDepth is above the depth of 15 at which InnoDB fails a cascade.
+	maxDepth = 64
+)
+
+// Add records a statement of the transaction. The caller keeps its Rows for Follow.
+func (t *Trace) Add(w *Write) {
+	if t.isLinked == nil && len(w.links)+len(w.histories) > 0 {
+		t.isLinked, t.histories, t.visited = map[string]bool{}, map[string]*history{}, map[uint64]bool{}
+		t.seed = maphash.MakeSeed()
+	}
+	for _, l := range w.links {
+		description := fmt.Sprint(l) // it has the addresses of the definitions, which links keeps alive
+		if !t.isLinked[description] && len(t.links) < maxLinks {
+			t.isLinked[description] = true
+			t.links = append(t.links, l)
+		}
+	}
+	for _, h := range w.histories {
+		if earlier := t.histories[h.table.sql()]; earlier != nil {
+			earlier.merge(h)
+		} else {
+			t.histories[h.table.sql()] = h
+		}
+	}
+}
+
+// Follow passes some Rows of a statement, or those to which they lead, to r.Compare. Call it after
+// the last Add. It returns ErrTooMany, or an error of r.
+func (t *Trace) Follow(rows Rows, r Reader) error { return t.follow(rows, r, 0) }
+
+// Finish follows the rows that no query could find, such as one that was inserted and deleted
+// again. Call it after the last Follow.
+func (t *Trace) Finish(r Reader) error {
+	if len(t.links) == maxLinks {
+		return ErrTooMany
+	}
+	for i, l := range t.links {
+		if l.kind != toTriggers {
+			continue
+		}
+		if err := t.followLink(i, nil, r, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *Trace) follow(rows Rows, r Reader, depth int) error {
+	if rows.Use != toTriggers && rows.Use != toCascades {
+		return r.Compare(rows)
+	}
+	var links []int
+	var columns []string
+	for i, l := range t.links {
+		if l.kind == rows.Use && l.from.sql() == rows.sql() {
+			links = append(links, i)
+			columns = append(columns, l.filter.references()...)
+		}
+	}
+	if len(links) == 0 {
+		return nil
+	}
+	if depth == maxDepth {
+		return ErrTooMany
+	}
+	slices.Sort(columns)
+	found, err := t.read(rows, slices.Compact(columns), r)
+	for i := 0; err == nil && i < len(links); i++ {
+		err = t.followLink(links[i], found, r, depth)
+	}
+	return err
+}
+
+// CheckSize returns ErrTooMany if reading the rows could cost far more than their write.
+func (r *Rows) CheckSize(reader Reader) error {
+	if !r.isWide {
+		return nil
+	}
+	beyond, err := reader.Values(fmt.Sprintf("%s LIMIT %d, 1", r.selectItems("1"), maxWideRows), Before)
+	if len(beyond) > 0 {
+		return fmt.Errorf("%w, in %s", ErrTooMany, r.sql())
+	}
+	return err
+}
+
+// literals has the values of some rows, as a list for each column's name.
+type literals map[string][]string
+
+// read returns the values of some columns, in each version of the rows that can lead to others.
+func (t *Trace) read(rows Rows, columns []string, r Reader) (literals, error) {
+	if err := rows.CheckSize(r); err != nil {
+		return nil, err
+	}
+	items := make([]string, len(columns))
+	for i, name := range columns {
+		c := rows.Table.Column(name)
+		if c == nil {
+			return nil, fmt.Errorf("the definition of %s has changed", rows.sql())
+		}
+		items[i] = exact.SelectStored(value.Ident(name), &c.Type)
+	}
+	query := rows.selectItems(items...)
+	// The children of a new row or key are the transaction's own, and have been selected already.
+	versions := []Use{Before}
+	if h := t.histories[rows.sql()]; rows.Use == toTriggers {
+		versions = h.versions()
+		// An UPDATE also fires triggers for a row that it leaves as it is. No other check shows that
+		// such a row leads a replay to the same rows.
+		if h.updates && !rows.isLocked {
+			if err := r.Require(query); err != nil {
+				return nil, err
+			}
+		}
+	}
+	found := literals{}
+	for _, version := range versions {
+		result, err := r.Values(fmt.Sprint(query, " LIMIT ", maxFollowedRows), version)
+		if err != nil {
+			return nil, err
+		}
+		if len(result) == maxFollowedRows {
+			return nil, ErrTooMany
+		}
+		for i, name := range columns {
+			columnType := &rows.Table.Column(name).Type
+			for _, row := range result {
+				literal, err := exact.AppendLiteral(nil, row[i], columnType)
+				if err != nil {
+					return nil, err
+				}
+				found[name] = append(found[name], string(literal))
+			}
+		}
+	}
+	return found, nil
+}
+
+// versions returns those in which the table's triggers may have seen a row.
+func (h *history) versions() (list []Use) {
+	if h.updates || h.deletes {
+		list = append(list, Before)
+	}
+	if h.updates || h.inserts {
+		list = append(list, After)
+	}
+	return list
+}
+
+// followLink follows the rows to which t.links[at] leads from some others.
+func (t *Trace) followLink(at int, found literals, r Reader, depth int) error {
+	l := &t.links[at]
+	batch, size := Rows{Source: l.to}, 0
+	for f := range t.filtersOf(l, found) {
+		condition, isWide := f.sql(l.to.Table)
+		hash := maphash.String(t.seed, fmt.Sprint(l.to.sql(), l.to.Use, " ", condition))
+		if t.visited[hash] {
+			continue
+		}
+		if len(t.visited) == 4*maxFollowedRows {
+			return ErrTooMany
+		}
+		t.visited[hash] = true
+		batch.Conditions = append(batch.Conditions, condition)
+		batch.isWide = batch.isWide || isWide
+		if size += len(condition); size < MaxConditionBytes {
+			continue
+		}
+		if err := t.follow(batch, r, depth+1); err != nil {
+			return err
+		}
+		batch, size = Rows{Source: l.to}, 0
+	}
+	if size == 0 {
+		return nil
+	}
+	return t.follow(batch, r, depth+1)
+}
+
+// filtersOf yields the filter of a link with values in the place of its references.
+func (t *Trace) filtersOf(l *link, found literals) iter.Seq[filter] {
+	names := l.filter.references()
+	hidden := func(string) ([]string, bool) { return nil, true }
+	combinesRows := len(found) == 0
+	if h := t.histories[l.from.sql()]; l.kind == toTriggers {
+		hidden = h.hiddenValues
+		// A trigger can combine the old value of one column with the new value of another.
+		combinesRows = combinesRows || slices.ContainsFunc(names, h.hasSeveralVersions)
+	}
+	return func(yield func(filter) bool) {
+		if combinesRows || len(names) == 0 {
+			f, hasRows := l.filter.resolve(func(name string) ([]string, bool) {
+				values, areKnown := hidden(name)
+				return append(values, found[name]...), areKnown
+			})
+			if hasRows {
+				yield(f)
+			}
+			return
+		}
+		for row := range found[names[0]] {
+			f, _ := l.filter.resolve(func(name string) ([]string, bool) {
+				_, areKnown := hidden(name)
+				return found[name][row : row+1], areKnown
+			})
+			if !yield(f) {
+				return
+			}
+		}
+	}
+}
+
+// resolve replaces each reference with all of its values. hasRows is false if a term has none left.
+func (f *filter) resolve(valuesOf func(name string) (_ []string, areKnown bool)) (_ filter, hasRows bool) {
+	resolved := filter{isPartial: f.isPartial}
+	for _, t := range f.terms {
+		var values []string
+		isKnown := true
+		for _, v := range t.values {
+			before, name, after := splitReference(v)
+			if name == "" {
+				values = append(values, v)
+				continue
+			}
+			literals, areKnown := valuesOf(name)
+			isKnown = isKnown && areKnown
+			for _, literal := range literals {
+				values = append(values, before+"("+literal+")"+after)
+			}
+		}
+		switch {
+		case !isKnown:
+			resolved.isPartial = true
+		case len(values) == 0:
+			return resolved, false
+		default:
+			slices.Sort(values)
+			t.values = slices.Compact(values)
+			resolved.terms = append(resolved.terms, t)
+		}
+	}
+	return resolved, true
+}
