@@ -28,7 +28,8 @@ func TestKillsAndReparents(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := bank.StartCluster(t, bank.Options{Flavor: flavor, Gateways: 2, Replicas: 2, Tables: history.Tables()})
-			recorder := history.StartPaced(t, 200*time.Millisecond, bank.Gateways(t, c)...)
+			options := history.Options{Interval: 200 * time.Millisecond, Trigger: true}
+			recorder := history.StartWith(t, options, bank.Gateways(t, c)...)
 			faults, rng, kills := nemesis.New(t, c, bank.Keyspace), testenv.Rand(t, "faults"), 0
 			faults.WaitRecovered()
 			for round := 1; round <= rounds; round++ {

@@ -9,7 +9,7 @@ import (
 
 // History looks for lost updates, stale reads and fractured snapshots.
 func (clients) History(s *soak) client {
-	recorder := history.StartPaced(s.t, time.Second, s.gateways...)
+	recorder := history.StartWith(s.t, history.Options{Interval: time.Second, Trigger: true}, s.gateways...)
 	return client{
 		progress: func(s *soak) {
 			oldWrites, oldSnapshots := recorder.Counts()

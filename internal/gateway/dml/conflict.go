@@ -28,7 +28,7 @@ type conflict struct {
 	where []byte // selects the row on its shard
 	// inFirstKey is true if it conflicts in the key that a server checks first.
 	inFirstKey bool
-	// locked is where, as keyed.Statement.Locked.
+	// locked selects the same row, as keyed.Statement.Locked.
 	locked []byte
 }
 
@@ -101,15 +101,28 @@ func (ins *inserter) lockConflicts(ctx context.Context, row *insertRow) (conflic
 				return c.shard == shard && slices.EqualFunc(c.values, rows[0].values, sameValue)
 			})
 			if !known {
-				found := conflict{storedRow: rows[0], where: where, inFirstKey: i == 0, locked: where}
-				if slices.ContainsFunc(key.Parts, func(part catalog.IndexPart) bool { return part.Expression != "" }) {
-					found.locked = []byte{}
+				locked, err := ins.byColumns(key, rows[0], where)
+				if err != nil {
+					return nil, err
 				}
+				found := conflict{storedRow: rows[0], where: where, inFirstKey: i == 0, locked: locked}
 				conflicts = append(conflicts, found)
 			}
 		}
 	}
 	return conflicts, nil
+}
+
+// byColumns returns conflict.locked for a row that where has found in a key. A check runs with the
+// gateway's privileges, so it must not evaluate the expressions of a user's index.
+func (ins *inserter) byColumns(key *plan.UniqueKey, row *storedRow, where []byte) ([]byte, error) {
+	switch {
+	case !slices.ContainsFunc(key.Parts, func(part catalog.IndexPart) bool { return part.Expression != "" }):
+		return where, nil
+	case ins.rowKeyUnique:
+		return ins.match(ins.rowKey, pick(row.values, ins.rowKey))
+	}
+	return []byte{}, nil
 }
 
 // restart returns the error that makes the session undo the statement and run it again.

@@ -36,13 +36,14 @@ func Tables() map[string]string {
 	return map[string]string{
 		"register": "id int PRIMARY KEY, version int NOT NULL",
 		"receipt":  "id int NOT NULL, txn varchar(40) NOT NULL, PRIMARY KEY (txn, id)",
+		"request":  "id int NOT NULL, txn varchar(40) NOT NULL, version int NOT NULL, PRIMARY KEY (txn, id)",
 	}
 }
 
 // Recorder is a running workload. It is safe for concurrent use.
 type Recorder struct {
 	gateways []*sql.DB
-	interval time.Duration
+	options  Options
 	done     sync.WaitGroup
 	active   sync.RWMutex // read-locked during each operation
 
@@ -51,13 +52,27 @@ type Recorder struct {
 	reads  []Read
 }
 
-// Start resets the tables and starts the clients. They run until the test ends.
-func Start(t testing.TB, gateways ...*sql.DB) *Recorder { return StartPaced(t, 0, gateways...) }
+// Options configures a workload.
+type Options struct {
+	// Interval is how long each client waits after an operation.
+	Interval time.Duration
+	// Trigger lets a trigger store some of the versions.
+	Trigger bool
+}
 
-// StartPaced is like Start, but each client waits for interval after an operation.
-func StartPaced(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Recorder {
+// Start resets the tables and starts the clients. They run until the test ends.
+func Start(t testing.TB, gateways ...*sql.DB) *Recorder { return StartWith(t, Options{}, gateways...) }
+
+// StartWith is Start with options.
+func StartWith(t testing.TB, options Options, gateways ...*sql.DB) *Recorder {
 	t.Helper()
 	statements := []string{"DELETE FROM receipt", "DELETE FROM register"}
+	if options.Trigger {
+		statements = append(statements, `CREATE TRIGGER requested AFTER INSERT ON request FOR EACH ROW
+			IF NEW.version > 0 THEN
+				INSERT INTO register VALUES (NEW.id, 0) ON DUPLICATE KEY UPDATE version = NEW.version;
+			END IF`)
+	}
 	for k := range Keys {
 		statements = append(statements, fmt.Sprintf("INSERT INTO register VALUES (%d, 0)", k))
 	}
@@ -67,7 +82,7 @@ func StartPaced(t testing.TB, interval time.Duration, gateways ...*sql.DB) *Reco
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &Recorder{gateways: gateways, interval: interval}
+	r := &Recorder{gateways: gateways, options: options}
 	t.Cleanup(func() { cancel(); r.done.Wait() })
 	for i := range writers {
 		rng := testenv.Rand(t, "writer", i)
@@ -101,7 +116,7 @@ func (r *Recorder) client(ctx context.Context, op func(context.Context, int) err
 			if err != nil {
 				_ = retry.Sleep(ctx, pause) // the loop checks ctx
 			}
-			_ = retry.Sleep(ctx, r.interval)
+			_ = retry.Sleep(ctx, r.options.Interval)
 		}
 	})
 }
@@ -113,7 +128,8 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 		slices.Sort(keys)
 	}
 	levels := []sql.IsolationLevel{sql.LevelDefault, sql.LevelReadCommitted, sql.LevelSerializable}
-	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: levels[rng.IntN(len(levels))]})
+	level := levels[rng.IntN(len(levels))]
+	tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: level})
 	if err != nil {
 		return err
 	}
@@ -122,10 +138,22 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 	for _, k := range keys {
 		err := tx.QueryRowContext(ctx, fmt.Sprintf("SELECT version + 1 FROM register WHERE id = %d FOR UPDATE", k)).
 			Scan(&w.Stored[k])
-		if err == nil {
+		if err != nil {
+			return err
+		}
+		if r.options.Trigger && rng.IntN(3) == 0 {
+			err = request(ctx, tx, fmt.Sprint(id, "-", k), k, w.Stored[k])
+		} else {
 			err = store(ctx, tx, k, w.Stored[k], rng)
 		}
 		if err != nil {
+			return err
+		}
+	}
+	// The trigger skips this register, so that others change it beside the commit. Under
+	// SERIALIZABLE, their DELETE could leave a replay to an operator; see docs/design/replay.md.
+	if r.options.Trigger && level != sql.LevelSerializable && rng.IntN(2) == 0 {
+		if err := request(ctx, tx, id, rng.IntN(Keys), 0); err != nil {
 			return err
 		}
 	}
@@ -138,6 +166,12 @@ func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.R
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.writes = append(r.writes, w)
+	return err
+}
+
+// request fires the trigger for a register. name must be unique.
+func request(ctx context.Context, tx *sql.Tx, name string, id, version int) error {
+	_, err := tx.ExecContext(ctx, fmt.Sprintf("INSERT INTO request VALUES (%d, '%s', %d)", id, name, version))
 	return err
 }
 
