@@ -23,7 +23,7 @@ import (
 )
 
 func TestCatalog(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		b.keepPlacements(t)
 		t.Run("contents", b.catalogContents)

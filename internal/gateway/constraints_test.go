@@ -24,7 +24,7 @@ const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "has
 	"kind": {"type": "reference"}}}`
 
 func TestConstraints(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b, single := newFixture(t, flavor), borrowServer(t, flavor)
 		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE shop")
 		_, rev, err := b.topo.VSchema(t.Context(), "shop")

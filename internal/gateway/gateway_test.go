@@ -59,6 +59,17 @@ const mainVSchema = `{"sharded": false, "shard_local_routines": ["PROCEDURE dyn"
 
 func ptr[T any](v T) *T { return &v }
 
+// forFlavorsOfTier is forEachFlavor, but leaves MariaDB to the full tier.
+func forFlavorsOfTier(t *testing.T, f func(t *testing.T, flavor string)) {
+	t.Helper()
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		if flavor == servers.MariaDB {
+			testenv.Require(t, testenv.Full)
+		}
+		f(t, flavor)
+	})
+}
+
 // forEachFlavor runs f as a parallel subtest for each flavor.
 func forEachFlavor(t *testing.T, f func(t *testing.T, flavor string)) {
 	t.Helper()

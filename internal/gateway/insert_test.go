@@ -16,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const insertVSchema = `{"sharded": true,
@@ -69,10 +68,7 @@ func newInsertPair(t *testing.T, b *fixture) *insertPair {
 // TestInsert compares inserts and unique keys on two shards, through two gateways, with a single
 // server. It checks the entries of the global indexes after each write.
 func TestInsert(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
-		if flavor == servers.MariaDB {
-			testenv.Require(t, testenv.Full)
-		}
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		p := newInsertPair(t, b)
 		p.gateways = append(p.gateways, b.peerGateway(t).addr)

@@ -41,7 +41,7 @@ type insightFixture struct {
 }
 
 func TestInsight(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		receiver, url := startTraceReceiver(t)
 		b := insightFixture{receiver: receiver, fixture: newFixtureWith(t, flavor, func(c *Config) {
 			c.OTLPEndpoint, c.SlowQueryTime = url, 50*time.Millisecond

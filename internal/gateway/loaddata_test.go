@@ -48,7 +48,7 @@ var loadCases = []struct{ name, options, file string }{
 // TestLoadData loads each file directly into a table on one server, and through the gateway into a
 // table with two shards. It then compares the rows.
 func TestLoadData(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b := newFixture(t, flavor)
 		const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL " +
 			"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const modifyVSchema = `{"sharded": true,
@@ -61,10 +60,7 @@ var routedColumns = map[string][]string{
 // TestModify compares UPDATE and DELETE on two shards with a single server. It checks the entries
 // of the global indexes after each write of the script.
 func TestModify(t *testing.T) {
-	forEachFlavor(t, func(t *testing.T, flavor string) {
-		if flavor == servers.MariaDB {
-			testenv.Require(t, testenv.Full)
-		}
+	forFlavorsOfTier(t, func(t *testing.T, flavor string) {
 		b, single, gw := newModifyFixture(t, flavor)
 		audit := newEntryAudit(t, b)
 		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw, audit) })

@@ -209,7 +209,7 @@ var errStop = errors.New("stopped by the test")
 // TestSplit splits two tables across two servers under write load and kills the targets during the
 // copy. Each row must end up only on its own target.
 func TestSplit(t *testing.T) {
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
 			ctx, stop := context.WithCancel(t.Context())
@@ -308,7 +308,7 @@ func TestSplitWithoutGTIDs(t *testing.T) {
 // of a transaction in another database. A prepared transaction on a copied table must stop it.
 func TestPreparedXAInOtherDatabase(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
 			other := b.dial(b.source)
@@ -458,7 +458,7 @@ func TestManyTargetsShareBinlogReader(t *testing.T) {
 // during and after the copy phase.
 func TestLargeTransactions(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	for _, flavorKind := range servers.Flavors() {
+	for _, flavorKind := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
 			large := func(n, bytes int) {

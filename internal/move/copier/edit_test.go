@@ -63,7 +63,7 @@ func (b *fixture) catchUp(epoch uint64) (updates int, tables []*move.Table) {
 // the same result as full rows. It covers all types, keys that exceed the precision of a double,
 // and targets that differ from the source.
 func TestEdits(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
 		t.Run(flavor, func(t *testing.T) {
 			rnd, b, epoch := testenv.Rand(t), newFixture(t, flavor), uint64(1)
 			var columns []string

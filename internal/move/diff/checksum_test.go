@@ -30,7 +30,7 @@ func TestFolds(t *testing.T) {
 	}
 	want[move.FoldBytes] = want[move.FoldNumber]
 	own := map[string]move.Fold{servers.MySQL: move.FoldBytes, servers.MariaDB: move.FoldCRC}
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			w.run(w.source, "CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL)",
@@ -52,7 +52,7 @@ func TestFolds(t *testing.T) {
 func TestColumnBoundaries(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	const left, right = "'x\x1fy', 'z'", "'x', 'y\x1fz'"
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			for _, column := range []string{
@@ -85,7 +85,7 @@ func TestMembershipBitmaps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			for _, c := range []struct {

@@ -55,7 +55,7 @@ const thousand = "WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM
 // TestParallelChunks compares dense, sparse and extreme integer keys with several pairs. Each row
 // must count once, chunks must be reported in order, and extra target rows must be found.
 func TestParallelChunks(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			w.run(w.source, "CREATE TABLE a (id BIGINT PRIMARY KEY, v INT)", "CREATE TABLE b LIKE a",
@@ -155,7 +155,7 @@ func TestMisplacedRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)
 			for _, c := range []struct {

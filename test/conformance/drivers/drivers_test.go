@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -23,8 +24,12 @@ import (
 // one.
 const scriptTimeout = 2 * time.Minute
 
-func TestMySQL(t *testing.T)   { runAll(t, servers.MySQL) }
-func TestMariaDB(t *testing.T) { runAll(t, servers.MariaDB) }
+func TestMySQL(t *testing.T) { runAll(t, servers.MySQL) }
+
+func TestMariaDB(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	runAll(t, servers.MariaDB)
+}
 
 // runAll runs all checks against one cluster, sequentially because they share tables. The two
 // flavors run in parallel.

@@ -39,6 +39,9 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 			[]string{"--single-transaction", "--complete-insert"}},
 	} {
 		t.Run(d.name, func(t *testing.T) {
+			if d.name != "mysqldump-snapshot" {
+				testenv.Require(t, testenv.Full)
+			}
 			out, errOut, err := try(t, c, nil, d.dump, append(clientArgs(c.Gateway), append(d.options, "app")...)...)
 			if err != nil || errOut != "" {
 				t.Fatalf("dump: %v\n%s", err, clip(errOut))

@@ -104,7 +104,7 @@ func (o *operator) hookEvents(moment string) []map[string]any {
 // TestOperator inspects findings, blocks and allows recoveries, reads the recovery history and
 // receives hooks. It checks both text and JSON output.
 func TestOperator(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			o := newOperator(t, flavor, options{})
 			o.step("healthy", checkHealthyOutput)

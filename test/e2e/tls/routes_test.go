@@ -45,6 +45,13 @@ type fixture struct {
 	*cluster.Cluster
 	t     *testing.T
 	addrs map[certs.Role]string
+	// clients keeps the connections of send, unless it is nil.
+	clients map[route]*http.Client
+}
+
+type route struct {
+	caller
+	to certs.Role
 }
 
 func attach(t *testing.T, c *cluster.Cluster) *fixture {
@@ -70,7 +77,7 @@ func (fx *fixture) send(c caller, to certs.Role, method, path, body string, head
 	fx.t.Helper()
 	req, err := http.NewRequestWithContext(fx.t.Context(), method, "http://"+fx.addrs[to]+path, strings.NewReader(body))
 	must(fx.t, err)
-	req.Close = true
+	req.Close = fx.clients == nil
 	req.Header.Set("Content-Type", "application/json")
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
@@ -79,7 +86,11 @@ func (fx *fixture) send(c caller, to certs.Role, method, path, body string, head
 		req.Header.Set(pair[0], pair[1])
 	}
 	req.Host = req.Header.Get("Host")
-	resp, err := transport.Dialer{Node: c.node, Role: to}.Client().Do(req)
+	httpClient := cmp.Or(fx.clients[route{c, to}], transport.Dialer{Node: c.node, Role: to}.Client())
+	if fx.clients != nil {
+		fx.clients[route{c, to}] = httpClient
+	}
+	resp, err := httpClient.Do(req)
 	must(fx.t, err)
 	defer resp.Body.Close()
 	text, _ := io.ReadAll(resp.Body)
@@ -187,6 +198,14 @@ func TestLocalClusterIsSecured(t *testing.T) {
 // checkRoutes requests every RPC, every pattern that the source registers with a mux, and the paths
 // of a standard etcd. The expectations are written here, independently of the rules.
 func (fx *fixture) checkRoutes() {
+	// Thousands of TLS handshakes would take most of the time.
+	fx.clients = map[route]*http.Client{}
+	defer func() {
+		for _, c := range fx.clients {
+			c.CloseIdleConnections()
+		}
+		fx.clients = nil
+	}()
 	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$` +
 		`|HostService/(GetTrust|JoinHost)$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`

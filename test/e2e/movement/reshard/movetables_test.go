@@ -22,7 +22,7 @@ keyspaces:
 // TestMoveTablesRoundTrip moves tables from an unsharded keyspace to a sharded one and back, under
 // load. Clients must see no errors.
 func TestMoveTablesRoundTrip(t *testing.T) {
-	for _, flavor := range servers.FlavorsOr(servers.MySQL) {
+	for _, flavor := range servers.FlavorsOr(servers.MariaDB) {
 		t.Run(flavor, func(t *testing.T) {
 			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: twoKeyspaces})}
 			fx.db = fx.DB("commerce")
