@@ -98,9 +98,17 @@ func (a *Agent) newAccountManager(lock func(context.Context) (func(), error)) *a
 func (a *Agent) setUpAccounts(ctx context.Context, fl *flavor.Flavor, database string) {
 	m := a.newAccountManager(func(context.Context) (func(), error) { return func() {}, nil })
 	if _, err := m.Sync(ctx, fl,
-		&accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}); err != nil {
+		&accounts.Desired{Databases: a.firstDatabases(database)}); err != nil {
 		a.log.Warn("accounts_failing", "error", err)
 	}
+}
+
+// firstDatabases returns accounts.Desired.Databases for a result of Agent.database.
+func (a *Agent) firstDatabases(database string) map[string]string {
+	if database == "" {
+		return nil
+	}
+	return map[string]string{a.cfg.Keyspace: database}
 }
 
 // accountInputs holds the values whose change may make a server's accounts differ from the desired
@@ -159,7 +167,7 @@ func (a *Agent) accountsLoop(ctx context.Context, views <-chan map[string]*topo.
 			logged = a.cfg.Keyspace
 		}
 		if !isCurrent || d.NonServing != nonServing || d.LoggedKeyspace != logged {
-			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}, NonServing: nonServing}
+			d = &accounts.Desired{Databases: a.firstDatabases(database), NonServing: nonServing}
 			d.LoggedKeyspace = logged
 			hasKeyspace := keyspace != nil && len(databases) > 0
 			if global != nil && documents != nil && hasKeyspace {

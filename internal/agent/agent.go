@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
@@ -212,7 +213,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	a.acks = &tailer.AckCheck{IsReplicated: a.isReplicated}
 	a.streamer = a.newStreamer()
 	a.cascades = a.newCascades()
-	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.database, a.log)
+	a.definitions = definitions.New(a.db, a.cfg.Keyspace, a.resolveDatabase, a.log)
 	a.sizes = sizes.New(a.db, a.log)
 	if err := a.setUpBackups(); err != nil {
 		return err
@@ -504,17 +505,30 @@ func (a *Agent) runUnlessKeptStopped(ctx context.Context, f func(context.Context
 	return f(ctx, rp)
 }
 
-// database returns the name of the keyspace's database on the server.
+// database returns the name of the keyspace's database on the server, or "" until the keyspace
+// record has been read. An adopted server may have an unrelated database named like the keyspace.
 func (a *Agent) database() string {
 	if a.cfg.DBName != "" {
 		return a.cfg.DBName
 	}
 	a.role.mu.Lock()
 	defer a.role.mu.Unlock()
-	if name := a.role.keyspace.GetDbName(); name != "" {
-		return name
+	if a.role.keyspace == nil {
+		return ""
 	}
-	return a.cfg.Keyspace
+	return cmp.Or(a.role.keyspace.GetDbName(), a.cfg.Keyspace)
+}
+
+// resolveDatabase returns name, or the keyspace's database for "". It fails if that is unknown.
+func (a *Agent) resolveDatabase(ctx context.Context, name string) (string, error) {
+	if name = cmp.Or(name, a.database()); name != "" {
+		return name, nil
+	}
+	if err := a.loadKeyspace(ctx); err != nil { // a request can arrive ahead of the watch
+		return "", connect.NewError(connect.CodeUnavailable,
+			fmt.Errorf("read the database name of keyspace %s: %w", a.cfg.Keyspace, err))
+	}
+	return a.database(), nil
 }
 
 // checkDatabaseName fails if --db-name contradicts the keyspace record, which gateways follow.

@@ -20,19 +20,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
-// storedObjects returns the database with the given name on the server, or the first for "".
+// storedObjects returns the database with the given name on the server.
 func (a *Agent) storedObjects(name string) objects.Database {
-	return objects.Database{DB: cmp.Or(a.rootDB(), a.db), Name: cmp.Or(name, a.database())}
+	return objects.Database{DB: cmp.Or(a.rootDB(), a.db), Name: name}
 }
 
 // ReadObjects describes the views, routines, triggers and events of the keyspace's database.
 func (s *service) ReadObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ReadObjectsRequest],
 ) (*connect.Response[tabletv1.ReadObjectsResponse], error) {
-	resp, err := s.agent.storedObjects(req.Msg.GetDatabase()).Read(ctx)
+	first, err := s.agent.resolveDatabase(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	name := cmp.Or(req.Msg.GetDatabase(), first)
+	resp, err := s.agent.storedObjects(name).Read(ctx)
 	// A client may drop its database at any time. A workflow learns that from the topology.
-	isFirst := cmp.Or(req.Msg.GetDatabase(), s.agent.database()) == s.agent.database()
-	if errno.Is(err, errno.NoSuchDatabase) && !isFirst {
+	if errno.Is(err, errno.NoSuchDatabase) && name != first {
 		return connect.NewResponse(&tabletv1.ReadObjectsResponse{}), nil
 	}
 	if err != nil {
@@ -77,6 +81,10 @@ func (a *Agent) guardedRevision(
 func (s *service) ApplyObjects(
 	ctx context.Context, req *connect.Request[tabletv1.ApplyObjectsRequest],
 ) (*connect.Response[tabletv1.ApplyObjectsResponse], error) {
+	first, err := s.agent.resolveDatabase(ctx, "")
+	if err != nil {
+		return nil, err
+	}
 	// A canceled request still waits for its running statement.
 	statements, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
@@ -88,7 +96,7 @@ func (s *service) ApplyObjects(
 			return nil, executeError(err)
 		}
 	}
-	return s.agent.applyObjects(ctx, s.agent.storedObjects(""), req)
+	return s.agent.applyObjects(ctx, s.agent.storedObjects(first), req)
 }
 
 // blockNewProcedures calls blockBeforeCreation for each procedure that a request creates.

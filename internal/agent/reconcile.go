@@ -330,9 +330,12 @@ func (a *Agent) isNewTablet(ctx context.Context) bool {
 func (a *Agent) ensureSetup(ctx context.Context) error {
 	database := a.database()
 	a.role.mu.Lock()
-	known, granted := a.role.repl, a.role.grantedDB
+	known := a.role.repl
 	a.role.mu.Unlock()
-	if known != nil && granted == database {
+	if known != nil {
+		if err := a.ensureGrants(ctx, database); err != nil {
+			return err
+		}
 		if time.Since(a.setupCheckedAt) < a.cfg.ReconcileInterval/2 { // checked recently; do not delay a role change
 			return nil
 		}
@@ -383,6 +386,29 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	a.role.mu.Unlock()
 	a.reader.SetFlavor(fl)
 	return rp.KeepSettings(ctx)
+}
+
+// ensureGrants completes the setup for a database whose name has become known or has changed. The
+// caller must hold op.
+func (a *Agent) ensureGrants(ctx context.Context, database string) error {
+	a.role.mu.Lock()
+	granted := a.role.grantedDB
+	a.role.mu.Unlock()
+	if granted == database {
+		return nil
+	}
+	fl, missing, err := a.provisioner.Prepare(ctx, database)
+	if missing != "" {
+		a.log.Info("server_setup", "reason", missing)
+	}
+	if err != nil {
+		return err
+	}
+	a.setUpAccounts(ctx, fl, database)
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.grantedDB = database
+	return nil
 }
 
 // converge applies the desired role. It does not touch a server that already has that role.
@@ -569,6 +595,13 @@ func (a *Agent) isOpen(ctx context.Context, rp *repl.Repl, d desiredState) (bool
 
 // promote makes the server a primary but leaves it fenced.
 func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (position string, err error) {
+	database, err := a.resolveDatabase(ctx, "")
+	if err != nil {
+		return "", err
+	}
+	if err := a.ensureGrants(ctx, database); err != nil { // a Promote call can precede the next pass
+		return "", err
+	}
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {
 		// On failure, transactions that were received again are saved too.
 		a.log.Warn("promotion_state_not_recorded", "term", d.Term, "error", err)
@@ -578,7 +611,7 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 		return "", err
 	}
 	return rp.Promote(ctx, repl.Promotion{
-		Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync,
+		Term: d.Term, Alias: a.cfg.Alias, Database: database, SemiSync: d.SemiSync,
 	})
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
@@ -24,7 +25,7 @@ type roleState struct {
 	voter *lease.Voter
 	// repl is nil until the server first responds.
 	repl *repl.Repl
-	// grantedDB is the database on which the accounts have been granted privileges.
+	// grantedDB is the database on which the accounts have been granted privileges, if any.
 	grantedDB string
 	// reconciled is the desired state applied by the last successful reconcile pass.
 	reconciled desiredState
@@ -94,13 +95,7 @@ func (a *Agent) isReconciled() bool {
 // updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries
 // to read it, so that the agent does not act without the keyspace's policy.
 func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
-	if _, keyspace := a.shardView(); keyspace == nil {
-		read, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
-		defer cancel()
-		if keyspace, _, err := a.topo.Keyspace(read, a.cfg.Keyspace); err == nil {
-			a.updateKeyspace(keyspace)
-		}
-	}
+	_ = a.loadKeyspace(ctx) // on failure, the watch delivers it later
 	a.role.mu.Lock()
 	if a.role.view == nil {
 		a.termCheck.update(func() { a.termCheck.resumed = viewTerm(view) })
@@ -110,6 +105,23 @@ func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
 	others := peerTablets(a.cfg.Alias, view)
 	a.lease.SetPeers(slices.Sorted(maps.Keys(others)))
 	a.peers.Set(others)
+}
+
+// loadKeyspace reads the keyspace record unless it is cached.
+func (a *Agent) loadKeyspace(ctx context.Context) error {
+	if _, keyspace := a.shardView(); keyspace != nil {
+		return nil
+	}
+	ctx, cancel := a.topo.WithTimeout(ctx, topoTimeout, topoRequests)
+	defer cancel()
+	keyspace, _, err := a.topo.Keyspace(ctx, a.cfg.Keyspace)
+	if err != nil {
+		return err
+	}
+	a.role.mu.Lock()
+	defer a.role.mu.Unlock()
+	a.role.keyspace = cmp.Or(a.role.keyspace, keyspace) // the watch may have delivered a newer one
+	return nil
 }
 
 // updateKeyspace stores the keyspace record unless it is nil.

@@ -17,7 +17,7 @@ func (a *Agent) watchSchema(ctx context.Context) {
 			view, _ := a.shardView()
 			isPrimary := view != nil && view.Shard.GetPrimary() == a.cfg.Alias
 			rp, err := a.currentRepl()
-			if err != nil || !isPrimary {
+			if err != nil || !isPrimary || a.database() == "" {
 				return schemawatch.Server{}
 			}
 			status, _ := a.hub.Last()

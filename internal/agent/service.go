@@ -696,9 +696,12 @@ func executeError(err error) error {
 func (s *service) GetSchema(
 	ctx context.Context, req *connect.Request[tabletv1.GetSchemaRequest],
 ) (*connect.Response[tabletv1.GetSchemaResponse], error) {
-	database := cmp.Or(req.Msg.GetDatabase(), s.agent.database())
+	database, err := s.agent.resolveDatabase(ctx, req.Msg.GetDatabase())
+	if err != nil {
+		return nil, err
+	}
 	out := &tabletv1.GetSchemaResponse{Database: &database}
-	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
+	err = s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
 		if req.Msg.GetSizesOnly() {
 			out.Tables, err = currentSizes(ctx, c, database, req.Msg.GetTables())
 		} else {

@@ -21,7 +21,7 @@ import (
 
 // Desired is the part of the topology that determines a server's accounts. It is immutable.
 type Desired struct {
-	// Databases maps keyspaces to their databases on the server.
+	// Databases maps keyspaces to their databases on the server. It omits unknown names.
 	Databases map[string]string
 	// Others lists the databases on the server that are not the first of their keyspace.
 	Others []*topo.Database
@@ -29,7 +29,7 @@ type Desired struct {
 	// the last changes of a database that has been dropped.
 	NonServing bool
 	// Users is nil while it is unknown. The users' accounts are then left alone. No account
-	// loses grants either, because Databases may be a guess.
+	// loses grants either, because Databases may be incomplete.
 	Users map[string]*topov1.User
 	Links privilege.Links
 	// VSchemas says where dynamic SQL is unsafe. It is nil while it is unknown.
@@ -142,6 +142,9 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	internal := func(login credentials.Login, role flavor.Role) *account {
 		a := newAccount(fl, login)
 		a.Role, a.internal = role, true
+		if len(d.Databases) == 0 {
+			a.initial = fl.Grants(a.Account, "")
+		}
 		for _, db := range d.Databases {
 			a.initial = append(a.initial, fl.Grants(a.Account, db)...)
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -25,12 +26,16 @@ import (
 const versionTimeout = 5 * time.Second
 
 // Provisioner installs the prerequisites of Pelorus on a server: accounts and grants, the sidecar
-// database and the semi-sync plugin.
+// database and the semi-sync plugin. Its methods take "" for a database whose name is not known
+// yet, and then leave out what depends on it.
 type Provisioner struct {
 	db    *dba.DB
 	creds credentials.Credentials
 	// adopted is true for an externally managed server, which may have replicas unknown to Pelorus.
 	adopted bool
+	// isPartial is true after a setup without a database. That may have upgraded the sidecar, whose
+	// version then no longer shows that the rest is outdated.
+	isPartial atomic.Bool
 }
 
 // NewProvisioner returns a Provisioner for a managed or adopted server.
@@ -119,8 +124,33 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if r.Text(0, 0) != fmt.Sprint(len(names)) {
 		return "accounts are missing", nil
 	}
+	if missing, err := p.missingForDatabase(ctx, database, names); missing != "" || err != nil {
+		return missing, err
+	}
+	r, err = p.db.Query(ctx, fl.SemiSyncVariablesQuery())
+	if err != nil {
+		return "", fmt.Errorf("check the semi-sync plugin: %w", err)
+	}
+	if fl.DetectSemiSync(r.Pairs()) == nil {
+		return "semi-sync is not installed", nil
+	}
+	if missing, err := p.missingCounterObjects(ctx); missing != "" || err != nil {
+		return missing, err
+	}
+	return p.missingSchedulerProcedure(ctx, fl)
+}
+
+// missingForDatabase is the part of Missing that depends on the keyspace's database. names holds
+// the accounts as SQL strings.
+func (p *Provisioner) missingForDatabase(ctx context.Context, database string, names []string) (string, error) {
+	if database == "" {
+		return "", nil
+	}
+	if p.isPartial.Load() {
+		return "the server was set up before its database was known", nil
+	}
 	pattern := strings.NewReplacer("_", `\_`, "%", `\%`).Replace(database)
-	r, err = p.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+
+	r, err := p.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+
 		" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
 	if err != nil {
 		return "", fmt.Errorf("check grants: %w", err)
@@ -131,21 +161,7 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	case privileges[p.creds.Stream.User] != "Y":
 		return "the stream account lacks privileges on " + database, nil
 	}
-	r, err = p.db.Query(ctx, fl.SemiSyncVariablesQuery())
-	if err != nil {
-		return "", fmt.Errorf("check the semi-sync plugin: %w", err)
-	}
-	if fl.DetectSemiSync(r.Pairs()) == nil {
-		return "semi-sync is not installed", nil
-	}
-	missing, err := p.missingProcedure(ctx, infoschema.BodiesProcedure, p.creds.App.User)
-	if missing != "" || err != nil {
-		return missing, err
-	}
-	if missing, err := p.missingCounterObjects(ctx); missing != "" || err != nil {
-		return missing, err
-	}
-	return p.missingSchedulerProcedure(ctx, fl)
+	return p.missingProcedure(ctx, infoschema.BodiesProcedure, p.creds.App.User)
 }
 
 // CheckCanReplicate returns an error for an adopted server that is writable and has never been the
@@ -233,6 +249,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}
+			p.isPartial.Store(database == "")
 			if fl.DetectSemiSync(vars.Pairs()) != nil {
 				return nil
 			}

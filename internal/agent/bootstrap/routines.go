@@ -12,6 +12,9 @@ import (
 // createBodiesProcedure returns the statements that let gateways read the bodies of the database's
 // routines. The accounts must exist.
 func (p *Provisioner) createBodiesProcedure(database string) []string {
+	if database == "" {
+		return nil
+	}
 	return []string{
 		"DROP PROCEDURE IF EXISTS " + infoschema.BodiesProcedure,
 		"CREATE DEFINER = " + p.definer() + " PROCEDURE " + infoschema.BodiesProcedure +

@@ -49,13 +49,16 @@ var errFile = errors.New("load the schema file")
 type Service struct {
 	db       *dba.DB
 	keyspace string
-	database func() string
+	database Resolver
 	log      *slog.Logger
 	scratch  chan struct{} // holds a token while the scratch database is in use
 }
 
-// New creates a Service. database returns the name of the keyspace's first database.
-func New(db *dba.DB, keyspace string, database func() string, log *slog.Logger) *Service {
+// Resolver returns name, or the name of the keyspace's first database for "".
+type Resolver func(ctx context.Context, name string) (string, error)
+
+// New creates a Service.
+func New(db *dba.DB, keyspace string, database Resolver, log *slog.Logger) *Service {
 	return &Service{db: db, keyspace: keyspace, database: database, log: log, scratch: make(chan struct{}, 1)}
 }
 
@@ -99,9 +102,12 @@ func (s *Service) ReadDefinitions(
 	ctx context.Context, req *connect.Request[tabletv1.ReadDefinitionsRequest],
 ) (*connect.Response[tabletv1.ReadDefinitionsResponse], error) {
 	out := new(tabletv1.ReadDefinitionsResponse)
-	dbName := cmp.Or(req.Msg.GetDatabase(), s.database())
+	dbName, err := s.database(ctx, req.Msg.GetDatabase())
+	if err != nil {
+		return nil, err
+	}
 	clientName := cmp.Or(req.Msg.GetClientDatabase(), s.keyspace)
-	err := s.db.Session(ctx, func(c *dba.Conn) error {
+	err = s.db.Session(ctx, func(c *dba.Conn) error {
 		fl, _, err := flavor.Detect(c.Version())
 		if err != nil {
 			return err

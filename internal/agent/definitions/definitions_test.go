@@ -1,6 +1,8 @@
 package definitions
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"os"
@@ -140,7 +142,7 @@ func TestOnServers(t *testing.T) {
 		defer db.Close()
 		fl, _, err := flavor.Detect(s.Version)
 		fx := fixture{
-			t, New(db, "shop", func() string { return "db" }, slog.Default()), fl,
+			t, New(db, "shop", resolve, slog.Default()), fl,
 			parse.Mode{MariaDB: fl.IsMariaDB(), Version: fl.Version().Number()},
 		}
 		fx.must(err)
@@ -265,3 +267,5 @@ func (fx fixture) isolation() {
 		fx.Errorf("the server changed from\n%s\nto\n%s", before, after)
 	}
 }
+
+func resolve(_ context.Context, name string) (string, error) { return cmp.Or(name, "db"), nil }

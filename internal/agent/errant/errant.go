@@ -186,7 +186,7 @@ func (s *Store) Names() (names []string, err error) {
 
 // Has reports whether a saved file holds the GTIDs of Found.Saveable. On MySQL it may hold more: a
 // replica can apply a transaction for which the primary still awaits an ACK, and until then that
-// transaction looks errant too.
+// transaction looks errant too. MariaDB adds it to gtid_binlog_state before it sends it.
 func (s *Store) Has(gtids string) (bool, error) {
 	files, err := s.Files()
 	return slices.ContainsFunc(files, func(f *tabletv1.ErrantFile) bool { return includes(f.GetGtids(), gtids) }), err

@@ -27,6 +27,7 @@ const (
 const (
 	reasonTimeout  = "max_applier_wait"
 	reasonReparent = "reparent"
+	reasonDeadlock = "clone_deadlock"
 )
 
 // progress follows a replica's applier through its status reports.
@@ -78,6 +79,8 @@ type observation struct {
 	hidden   bool
 	newestID uint64
 	suspects func(waited time.Duration, newestID uint64) []blockers.Holder
+	// deadlocked lists the holders that are clones and wait for the applier in turn.
+	deadlocked []blockers.Holder
 	// applied is the replica's position. urgent is true if a reparent waits for the server.
 	applied string
 	urgent  bool
@@ -112,6 +115,8 @@ type wait struct {
 	newestID uint64
 	// sightings counts the searches since then, or since sessions were last ended.
 	sightings int
+	// deadlocks counts the consecutive searches that have found a deadlocked clone.
+	deadlocks int
 }
 
 // reset starts over after the replica has caught up.
@@ -129,6 +134,15 @@ func (p *policy) decide(o observation, now time.Time) verdict {
 		return verdict{}
 	}
 	p.wait.sightings++
+	p.wait.deadlocks++
+	if len(o.deadlocked) == 0 {
+		p.wait.deadlocks = 0
+	}
+	// The process list is not a snapshot, so one search is no reason to discard a long copy.
+	if p.wait.deadlocks > 1 && p.maxWait > 0 {
+		p.wait.deadlocks = 0
+		return verdict{end: o.deadlocked, reason: reasonDeadlock, certain: true}
+	}
 
 	v := verdict{reason: reasonTimeout, certain: len(o.holders) > 0}
 	if o.urgent {

@@ -86,6 +86,7 @@ func New(cfg Config) *Unblocker {
 	// A rate needs the series from before the first event.
 	u.ended.WithLabelValues(reasonTimeout)
 	u.ended.WithLabelValues(reasonReparent)
+	u.ended.WithLabelValues(reasonDeadlock)
 	cfg.Metrics.MustRegister(u.ended)
 	return u
 }
@@ -204,7 +205,7 @@ func (u *Unblocker) pass(ctx context.Context, applied string) error {
 	}
 	v := u.policy.decide(observation{
 		lock: c.Lock, holders: c.Holders, hidden: c.Hidden, newestID: c.NewestID, suspects: c.Suspects,
-		applied: applied, urgent: urgent,
+		deadlocked: c.DeadlockedClones(), applied: applied, urgent: urgent,
 	}, time.Now())
 	if !c.ByApplier {
 		v.report = ""
@@ -224,7 +225,7 @@ func (u *Unblocker) end(ctx context.Context, server Server, v verdict, lock stri
 	var ended []blockers.Holder
 	var errs []error
 	for _, h := range v.end {
-		if err := server.Kill(ctx, h.ID); errno.Is(err, errno.NoSuchThread) {
+		if err := u.kill(ctx, server, h, v.reason); errno.Is(err, errno.NoSuchThread) {
 			continue
 		} else if err != nil {
 			errs = append(errs, fmt.Errorf("end %s: %w", h, err))
@@ -242,6 +243,15 @@ func (u *Unblocker) end(ctx context.Context, server Server, v verdict, lock stri
 		u.mu.Unlock()
 	}
 	return errors.Join(errs...)
+}
+
+// kill ends a session. Of a deadlocked clone it ends only the statement, because a recipient takes
+// a closed connection for a network failure and tries to resume.
+func (u *Unblocker) kill(ctx context.Context, server Server, h blockers.Holder, reason string) error {
+	if reason == reasonDeadlock && h.User == u.cfg.Admin {
+		return u.cfg.DB.Exec(ctx, fmt.Sprintf("KILL QUERY %d", h.ID))
+	}
+	return server.Kill(ctx, h.ID)
 }
 
 // query implements blockers.Query.

@@ -163,6 +163,10 @@ func (s Search) Run(ctx context.Context) (Conflict, error) {
 			lock = s.mySQLMetadataLock(ctx, p)
 		case p.awaitsRows:
 			lock = s.rowLock(ctx, p, all)
+		case s.Flavor.MayAwaitPageCopy(p.state):
+			if lock = s.pageCopyLock(ctx, all); len(lock.holders) == 0 {
+				continue
+			}
 		default:
 			continue
 		}

@@ -60,24 +60,29 @@ func (f *Flavor) CreateAccount(a Account) []string {
 func (f *Flavor) DropAccount(a Account) string { return "DROP USER IF EXISTS " + a.name() }
 
 // Grants returns idempotent statements that grant an account the privileges of its role for the
-// given keyspace database. The sidecar tables redo and decision must exist.
+// given keyspace database. The sidecar tables redo and decision must exist. If database is "",
+// the privileges on it are left out.
 func (f *Flavor) Grants(a Account, database string) []string {
 	to := " TO " + a.name()
-	db := "`" + GrantPattern(database) + "`.*"
+	onDatabase := func(grant string) []string {
+		if database == "" {
+			return nil
+		}
+		return []string{grant + " ON `" + GrantPattern(database) + "`.*" + to}
+	}
 	sidecar := "`" + Sidecar + "`"
 	switch a.Role {
 	case RoleApp:
 		// SESSION_VARIABLES_ADMIN is withheld because it would let an application bypass the binlog
 		// (sql_log_bin=0). Gateways need PROCESS to detect blocked commits.
 		out := []string{
-			"GRANT " + appPrivileges + " ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`decision`" + to,
 			"GRANT SELECT, INSERT, UPDATE ON " + sidecar + ".`arrival`" + to,
 			"GRANT SELECT, DELETE ON " + sidecar + ".`receipt`" + to,
 			"GRANT PROCESS ON *.*" + to,
 		}
-		return out
+		return append(onDatabase("GRANT "+appPrivileges), out...)
 	case RoleDBA:
 		return []string{"GRANT " + strings.Join(f.dbaPrivileges(), ", ") + " ON *.*" + to + " WITH GRANT OPTION"}
 	case RoleRepl:
@@ -101,11 +106,8 @@ func (f *Flavor) Grants(a Account, database string) []string {
 		if f.mysqlAtLeast(8, 0, 0) {
 			writes += ", EXECUTE"
 		}
-		return []string{
-			reads + " ON *.*" + to,
-			writes + " ON " + db + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".*" + to,
-		}
+		out := append([]string{reads + " ON *.*" + to}, onDatabase(writes)...)
+		return append(out, "GRANT SELECT, INSERT, UPDATE, DELETE ON "+sidecar+".*"+to)
 	}
 	return nil
 }

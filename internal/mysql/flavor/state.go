@@ -103,6 +103,18 @@ func (f *Flavor) LockWaitOf(state string) LockWait {
 	return NoLockWait
 }
 
+// MayAwaitPageCopy reports whether a process list state belongs to DDL that a MySQL clone blocks
+// while it copies pages. The server may show such DDL as running.
+func (f *Flavor) MayAwaitPageCopy(state string) bool {
+	return state == "altering table" || state == "Waiting for clone PAGE_COPY state"
+}
+
+// AwaitsCommitOrder reports whether a process list state belongs to a MySQL applier that has
+// prepared its transaction and waits for earlier ones to commit.
+func (f *Flavor) AwaitsCommitOrder(state string) bool {
+	return state == "Waiting for preceding transaction to commit"
+}
+
 // AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a
 // semi-sync ACK.
 func (f *Flavor) AwaitsAck(state string) bool {

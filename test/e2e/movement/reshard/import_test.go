@@ -130,11 +130,7 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 		}
 		return err
 	})
-	// The agent reports the version before it has set the server up, and replication only after.
-	fx.WaitFor("the first primary", func() error {
-		_, err := fx.Try("shard", "init", "legacy/-")
-		return err
-	})
+	fx.Pelorus("shard", "init", "legacy/-")
 	legacy := fx.DB("legacy")
 	fx.WaitFor("the keyspace at the gateway", func() error {
 		return legacy.QueryRow("SELECT 1 FROM item LIMIT 1").Scan(new(int))
