@@ -39,6 +39,7 @@ func (f *fleet) forcedReplays(t *testing.T) {
 		s.replays.staysOpen.Store(false)
 		t.Run("old-receipts", s.testOldReceipts)
 	})
+	t.Run("checks", f.testChecks)
 	// These compare each statement and each table with one server.
 	t.Run("grammar", func(t *testing.T) {
 		testenv.Require(t, testenv.Full)
@@ -61,7 +62,7 @@ var shopSchema = []string{
 		PRIMARY KEY (u, k), UNIQUE (u, name)) /*!999999 SHARD BY (u) */`,
 	`CREATE TABLE line (u INT, k INT, n INT, PRIMARY KEY (u, k, n),
 		FOREIGN KEY (u, k) REFERENCES cart (u, k) ON DELETE CASCADE ON UPDATE CASCADE) /*!999999 SHARD BY (u) */`,
-	"CREATE TABLE sale (u INT, k INT, n INT, PRIMARY KEY (u, k)) /*!999999 SHARD BY (u) */",
+	"CREATE TABLE sale (u INT, k INT, n INT NOT NULL, PRIMARY KEY (u, k)) /*!999999 SHARD BY (u) */",
 	`CREATE TRIGGER sold AFTER INSERT ON sale FOR EACH ROW
 		INSERT INTO price VALUES (NEW.u, NEW.k, 1) ON DUPLICATE KEY UPDATE n = n + 1`,
 	"CREATE TRIGGER changed AFTER UPDATE ON sale FOR EACH ROW INSERT INTO bag VALUES (OLD.u, OLD.k, OLD.n)",
@@ -78,9 +79,14 @@ var shopSchema = []string{
 		INSERT INTO sale VALUES (NEW.u, OLD.n, NEW.n) ON DUPLICATE KEY UPDATE n = n + 1`,
 	`CREATE TRIGGER done AFTER DELETE ON task FOR EACH ROW BEGIN DECLARE slot INT DEFAULT OLD.n % 4 + 1;
 		REPLACE INTO cart VALUES (OLD.u, slot, OLD.k); END`,
-	"CREATE TABLE claim (u INT PRIMARY KEY, s CHAR(36)) /*!999999 SHARD BY (u) */",
-	"INSERT INTO claim VALUES (1, ''), (4, '')",
+	createClaim, fillClaim,
 }
+
+// These prepare the table of claimRole.
+const (
+	createClaim = "CREATE TABLE claim (u INT PRIMARY KEY, s CHAR(36)) /*!999999 SHARD BY (u) */"
+	fillClaim   = "INSERT INTO claim VALUES (1, ''), (4, '')"
+)
 
 var shopTables = []string{"task", "note", "stock", "line", "cart", "sale", "price", "bag", "login"}
 

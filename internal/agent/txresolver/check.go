@@ -81,8 +81,8 @@ func (k *checker) digest(ctx context.Context, st *redo.Statement) (uint64, error
 func (k *checker) connFor(ctx context.Context, view rowcheck.View) (_ *client.Conn, err error) {
 	if view == rowcheck.OwnView {
 		// No write follows a check. In the client's character set, a name could end its quotes.
-		_, err := k.replay.Exec(ctx, "SET "+exact.StoreSettings+", sql_select_limit = DEFAULT, sql_big_selects = 1")
-		return k.replay, err
+		return k.replay, k.replay.ExecAll(ctx, "SET NAMES utf8mb4",
+			"SET "+exact.StoreSettings+", sql_select_limit = DEFAULT, sql_big_selects = 1")
 	}
 	if k.conn == nil {
 		if k.conn, err = k.dialKeyspace(ctx); err != nil {

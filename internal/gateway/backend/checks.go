@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -143,9 +144,15 @@ func (b *Backend) completeLogs(participants []*ShardSession) error {
 
 // saveChecks adds the digests of p's rows to its log. If they cannot be read, the transaction still
 // commits, and its record says that it is unchecked. An error means that p has been rolled back.
-func (b *Backend) saveChecks(p *ShardSession) error {
+func (b *Backend) saveChecks(p *ShardSession) (err error) {
+	defer func() { // outside the session's goroutine, a panic would end the gateway
+		if v := recover(); v != nil {
+			b.cfg.Log.Error("panic while reading a transaction's rows", "stack", string(debug.Stack()))
+			err = errcode.Wrap(errcode.PrepareFailed, fmt.Errorf("internal error: %v", v), p.name())
+		}
+	}()
 	pending, r := &p.redo.checks, &rowReader{b: b, p: p}
-	err := pending.forEachBatch(func(rows keyed.Rows) error { return pending.trace.Follow(rows, r) })
+	err = pending.forEachBatch(func(rows keyed.Rows) error { return pending.trace.Follow(rows, r) })
 	if err == nil {
 		err = pending.trace.Finish(r)
 	}

@@ -176,6 +176,9 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	}
 	w.Known.Src = w.SQL
 	w.Known.Tree = tree
+	if !b.setsTimestamp() {
+		w.Known.Clock = w.Began
+	}
 	w.Known.Response = b.responseOf(p, w)
 	if insert, ok := pl.Root.(*plan.Insert); ok {
 		column := pl.Env.Catalog.Table(insert.Table.Database.Name, insert.Table.Name).AutoIncrement()

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // change is an UPDATE or a DELETE, or a locking SELECT of stored code.
@@ -87,7 +88,8 @@ func (s *scope) change(c *change) {
 // checkChange has a replay compare all that an UPDATE or DELETE has changed.
 func (s *scope) checkChange(rows *selection, c *change) {
 	t, deletes := rows.Table, c.event == "DELETE"
-	switch hasAllValues := s.code == nil && len(s.stmt.Locked) > 0 && rowKey(t) == nil; {
+	hasAllValues := s.code == nil && len(s.stmt.Locked) > 0 && rowKey(t) == nil
+	switch {
 	case hasAllValues: // its condition compares the rows, so its count is check enough
 		rows.isLocked = false
 	case deletes:
@@ -97,7 +99,10 @@ func (s *scope) checkChange(rows *selection, c *change) {
 	default:
 		s.check(rows, Before, After)
 	}
-	h := s.historyOf(rows.Target)
+	if !deletes && !hasAllValues {
+		s.noteUnchanged(rows, c.set, c.ignores)
+	}
+	h := s.historyOf(rows.Target, s.code != nil)
 	// With IGNORE, a trigger can see values that are never stored.
 	assigned := s.noteAssignments(h, t, c.set, c.ignores)
 	if h != nil {
@@ -105,6 +110,35 @@ func (s *scope) checkChange(rows *selection, c *change) {
 		h.losesRows = namesAny(c.where, assigned)
 	}
 	s.follow(rows, deletes, assigned)
+}
+
+// noteUnchanged handles the rows that an update may have matched but left as they were. Those fire
+// triggers too, and Changes does not compare them.
+func (s *scope) noteUnchanged(rows *selection, set []parse.Assignment, ignores bool) {
+	writes := func(trigger catalog.Trigger) bool {
+		return trigger.Event == "UPDATE" && !props.OnlyEditsRow(rows.Database, trigger, s.mode)
+	}
+	switch {
+	case rows.isLocked || !slices.ContainsFunc(rows.Table.Triggers, writes):
+	case !ignores && slices.ContainsFunc(set, func(a parse.Assignment) bool { return s.counts(rows.Table, a) }):
+	case s.code == nil && !rows.isWide: // it has nearly always locked each key or its gap
+		s.use(rows, Before)
+	default:
+		s.mayCopyUnchanged = true
+		rows.mayFireUnchanged = true
+	}
+}
+
+// counts reports whether an assignment has the form n = n + 1, and so changes every row.
+func (s *scope) counts(t *catalog.Table, a parse.Assignment) bool {
+	c := t.Column(a.Column.Name.Name)
+	sum, isBinary := unparen(a.Value).(*parse.Binary)
+	if c == nil || !isBinary || s.column(t, sum.Left) != c {
+		return false
+	}
+	isCounter := (c.Kind == value.KindInt || c.Kind == value.KindUint) && !c.Nullable
+	addsOne := sum.Op == "+" && s.render(sum.Right) == "1"
+	return isCounter && addsOne && !(props.Env{Mode: s.mode}).TriggerAssigns(t, c.Name)
 }
 
 // namesAny reports whether a condition, which may be nil, names any of some columns.
@@ -173,6 +207,9 @@ func (s *scope) listedRows(t Target, c *change) *selection {
 		terms := make([]term, len(k.columns))
 		for i, column := range k.columns {
 			terms[i], _ = s.termOf(column, k.values[i]) // keysOf has accepted only known values
+		}
+		if s.isTooLarge {
+			break
 		}
 		rows.add(filter{terms: terms})
 	}

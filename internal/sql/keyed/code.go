@@ -2,9 +2,11 @@ package keyed
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
@@ -57,25 +59,25 @@ func (b *body) declares(name string) bool {
 	return isDeclared
 }
 
-// referenceTo returns the reference to a column of a trigger's row, or "" if a commit cannot find
-// out which value the trigger has seen.
-func (s *scope) referenceTo(name string) string {
+// readableColumn returns a column of a trigger's row, or nil if a commit cannot find out which
+// value the trigger has seen.
+func (s *scope) readableColumn(name string) *catalog.Column {
 	t := s.code.table
 	if t == nil {
-		return ""
+		return nil
 	}
 	c := t.Column(name)
-	if c == nil || c.Base == "timestamp" { // a check reads it in another time zone
-		return ""
+	if c == nil {
+		return nil
 	}
 	event := s.code.precedes
 	isFilledLater := c.Generated != "" || c.OnUpdate != "" || c.DefaultIsExpr
 	isNumberedLater := c.AutoIncrement && event == "INSERT" && !s.stmt.KeysGiven
 	mayChangeLater := isFilledLater || isNumberedLater || (props.Env{Mode: s.mode}).TriggerAssignsOn(event, t, c.Name)
 	if (event == "INSERT" || event == "UPDATE") && mayChangeLater {
-		return ""
+		return nil
 	}
-	return reference(c)
+	return c
 }
 
 // maxBodies limits the work for code that calls itself, or that is nested very deeply.
@@ -131,9 +133,23 @@ func (s *scope) call(x *parse.CallStmt) {
 	}
 	for i, arg := range x.Args {
 		s.value(arg)
-		b.arguments[strings.ToLower(routine.Params[i].Name)] = s.render(arg)
+		b.arguments[strings.ToLower(routine.Params[i].Name)] = asArgument(s.render(arg), &routine.Params[i].Type)
 	}
 	s.read(b, routine.Params, routine.Body, routine.SQLMode)
+}
+
+// asArgument is asStored for a parameter. A string must not get an explicit collation, which would
+// change how it compares with a column.
+func asArgument(v string, t *catalog.Type) string {
+	switch {
+	case v == "", t.Kind == value.KindEnum, t.Kind == value.KindSet:
+		return ""
+	case t.Kind == value.KindString && t.Length > 0:
+		return fmt.Sprintf("LEFT(%s, %d)", v, t.Length)
+	case t.Kind == value.KindString:
+		return v
+	}
+	return asStored(v, t)
 }
 
 // read reads the text of b.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // filter is a conjunction that holds for the rows of a write. A term whose value the gateway does
@@ -25,6 +24,9 @@ type term struct {
 	values []string
 	// orNull adds the rows in which the column is NULL.
 	orNull bool
+	// orZero adds those with the implicit default, which a server outside strict mode stores in the
+	// place of NULL and of an invalid value.
+	orZero bool
 	// inAnyZone is true if the values are times in a time zone that is unknown.
 	inAnyZone bool
 }
@@ -65,7 +67,8 @@ func (f *filter) sql(t *catalog.Table) (condition string, isWide bool) {
 	if f.isPartial {
 		isWide = slices.ContainsFunc(f.terms, isInexact) || !slices.ContainsFunc(uniqueKeys(t), isFixed)
 	}
-	// Without an index, a limit on the rows that a query returns would not limit those that it reads.
+	// Without an index, a limit on the rows that a query returns would not limit those that it
+	// reads.
 	if len(f.terms) == 0 || isWide && !slices.ContainsFunc(t.Indexes, isUsable) {
 		return "TRUE", isWide
 	}
@@ -96,76 +99,26 @@ func (t *term) sql() string {
 	if t.orNull {
 		alternatives = append(alternatives, name+" IS NULL")
 	}
+	if t.orZero {
+		alternatives = append(alternatives, t.zeroSQL())
+	}
 	if len(alternatives) == 1 {
 		return alternatives[0]
 	}
 	return "(" + strings.Join(alternatives, " OR ") + ")"
 }
 
-// termOf returns the term for the comparison of a column with some values, unless one is unknown.
-func (s *scope) termOf(c *catalog.Column, values ...parse.Expr) (_ term, isKnown bool) {
-	t := term{column: c}
-	for _, expr := range values {
-		v := s.keyValue(c, expr)
-		_, name, after := splitReference(v)
-		// Two references can be to different versions of the row.
-		if v == "" || strings.Contains(after, referenceMark) {
-			return t, false
-		}
-		if name != "" && !comparesLikeLiteral(s.code.table.Column(name), c) {
-			return t, false
-		}
-		t.values = append(t.values, v)
+func (t *term) zeroSQL() string {
+	isZero := value.Ident(t.column.Name) + " = 0"
+	switch t.column.Kind {
+	case value.KindEnum:
+		return isZero
+	case value.KindString, value.KindBytes:
+		isZero = value.Ident(t.column.Name) + " = " + asStored("x''", &t.column.Type)
 	}
-	return t, len(values) > 0
-}
-
-// comparesLikeLiteral reports whether a literal can replace a column in a comparison with another.
-func comparesLikeLiteral(c, other *catalog.Column) bool {
-	plain := []value.Kind{
-		value.KindInt, value.KindUint, value.KindDecimal, value.KindBytes, value.KindDate, value.KindDateTime,
-		value.KindTime, value.KindNull,
-	}
-	switch c.Kind {
-	case value.KindString: // a literal adopts the other collation
-		return other.Collation == "" || other.Collation == c.Collation
-	case value.KindEnum: // its literal is a number
-		return slices.Equal(c.Values, other.Values) && other.Kind == value.KindEnum
-	}
-	return slices.Contains(plain, c.Kind)
-}
-
-// storedTerm is termOf for a value that a server converts to the column's type. expr is nil for the
-// default.
-func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown bool) {
-	isRounded := c.Kind == value.KindFloat || c.Kind == value.KindDouble && c.Length > 0
-	if expr == nil || c.Generated != "" || isRounded {
-		return term{}, false
-	}
-	if c.Base == "timestamp" {
-		v := s.render(expr)
-		return term{column: c, values: []string{v}, inAnyZone: true}, v != "" && !strings.Contains(v, referenceMark)
-	}
-	t, isKnown := s.termOf(c, expr)
-	if isKnown {
-		t.values[0] = asStored(t.values[0], c)
-	}
-	return t, isKnown
-}
-
-// asStored returns an expression that rounds v as an INSERT into c does.
-func asStored(v string, c *catalog.Column) string {
-	isNumber := c.Kind == value.KindInt || c.Kind == value.KindUint || c.Kind == value.KindDecimal
-	mayHaveFraction := strings.ContainsAny(v, "."+referenceMark) || strings.HasPrefix(v, "_")
-	switch {
-	case c.Base == "date":
-		return "CAST(" + v + " AS DATE)"
-	case c.Base == "datetime", c.Base == "time":
-		return fmt.Sprintf("CAST(%s AS %s(%d))", v, c.Base, c.Scale)
-	case isNumber && mayHaveFraction:
-		return fmt.Sprintf("CAST(%s AS DECIMAL(65, %d))", v, c.Scale)
-	}
-	return v
+	// A server removes this from the condition unless a value is NULL, as the CAST of an invalid
+	// date is.
+	return "(" + strings.Join(t.values, " IS NULL OR ") + " IS NULL) AND " + isZero
 }
 
 // matchingRows returns a selection that has all rows of an UPDATE or DELETE.

@@ -16,6 +16,8 @@ import (
 type history struct {
 	table                     Target
 	inserts, updates, deletes bool
+	// isIndirect is true for the writes of stored code and cascades, whose order is unknown.
+	isIndirect bool
 	// losesRows is true if the selections of the writes may not find the latest version of a row.
 	losesRows bool
 	// columns has those that a trigger may name, in lower case.
@@ -50,11 +52,11 @@ func (c *columnHistory) add(v string) {
 }
 
 // historyOf returns a new history for one write of a table, or nil if it needs none.
-func (a *analysis) historyOf(t Target) *history {
+func (a *analysis) historyOf(t Target, isIndirect bool) *history {
 	if !a.hasRun() || !hasTriggers(t.Table) {
 		return nil
 	}
-	h := &history{table: t, columns: map[string]*columnHistory{}}
+	h := &history{table: t, isIndirect: isIndirect, columns: map[string]*columnHistory{}}
 	for _, version := range t.Table.Versions() {
 		for _, trigger := range version.Triggers {
 			tokens := parse.Lexemes([]byte(trigger.Body), a.modeOf(trigger.SQLMode))
@@ -87,8 +89,13 @@ func (s *scope) constant(c *catalog.Column, expr parse.Expr) string {
 	if c == nil || c.Kind == value.KindEnum {
 		return ""
 	}
+	// A TIMESTAMP depends on the time zone, and a long value is hardly a key.
+	const maxLength = 1024
+	if c.Base == "timestamp" || expr == nil || len(expr.Range().Text(s.src)) > maxLength {
+		return ""
+	}
 	t, isKnown := s.storedTerm(c, expr)
-	if !isKnown || strings.Contains(t.values[0], referenceMark) {
+	if !isKnown || len(t.values) > 1 || strings.Contains(t.values[0], referenceMark) {
 		return ""
 	}
 	return t.values[0]
@@ -120,8 +127,14 @@ func (s *scope) noteAssignments(h *history, t *catalog.Table, set []parse.Assign
 	return names
 }
 
+func (h *history) stores() bool { return h.inserts || h.updates }
+
 // merge adds a later write of the same table.
 func (h *history) merge(later *history) {
+	h.isIndirect = h.isIndirect || later.isIndirect
+	mayDeleteOwnRows := later.deletes && h.stores()
+	mayRunInReverse := h.isIndirect && h.deletes && later.stores()
+	h.losesRows = h.losesRows || mayDeleteOwnRows || mayRunInReverse
 	h.inserts = h.inserts || later.inserts
 	h.updates = h.updates || later.updates
 	h.deletes = h.deletes || later.deletes
@@ -148,9 +161,8 @@ func (h *history) hiddenValues(name string) (values []string, areKnown bool) {
 	if c == nil {
 		return nil, false
 	}
-	mayDeleteOwnRows := h.deletes && (h.inserts || h.updates)
 	mayOverwriteOwnValues := c.assignments > 1 || c.assignments == 1 && h.inserts
-	if !h.losesRows && !mayDeleteOwnRows && !mayOverwriteOwnValues {
+	if !h.losesRows && !mayOverwriteOwnValues {
 		return nil, true
 	}
 	for v := range c.values {

@@ -27,7 +27,7 @@ type rowSets struct {
 
 func (ins *insertion) newRowSets() *rowSets {
 	t := ins.Table
-	sets := &rowSets{byKey: make([]*selection, len(ins.keys)), history: ins.historyOf(ins.Target)}
+	sets := &rowSets{byKey: make([]*selection, len(ins.keys)), history: ins.historyOf(ins.Target, ins.code != nil)}
 	for _, index := range t.Indexes {
 		if index.Unique {
 			sets.indexes = append(sets.indexes, index)
@@ -62,6 +62,9 @@ func (ins *insertion) storesNull(c *catalog.Column, row []parse.Expr) bool {
 
 // addRow adds a row of the statement. isGenerated is true if the server has generated its key.
 func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
+	if ins.isTooLarge {
+		return
+	}
 	for i := range ins.keys {
 		ins.addKey(i, row, isGenerated)
 	}
@@ -112,21 +115,40 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 		if isNewNumber || ins.storesNull(c, row) { // such a value meets no existing row
 			return
 		}
-		t, isKnown := ins.storedTerm(c, ins.storedValue(c, row, isGenerated))
+		expr := ins.storedValue(c, row, isGenerated)
+		t, isKnown := ins.storedTerm(c, expr)
 		if prefix := ins.indexes[i].Parts[n].Prefix; isKnown && prefix > 0 {
-			// The row that has the same prefix can have another whole value. The hexadecimal text of
-			// a string is at least twice as long as the string.
-			isKnown = len(t.values[0]) < 2*prefix && !strings.Contains(t.values[0], referenceMark)
+			// The row that has the same prefix can have another whole value.
+			length, isLiteral := literalLength(ins.render(expr), ins.charset)
+			isKnown = isLiteral && length < prefix
 		}
 		if isKnown {
+			t.orZero = (ins.x.Replace || ins.isUpsert()) && mayStoreZero(c, expr)
 			f.terms = append(f.terms, t)
 		}
-		f.isPartial = f.isPartial || !isKnown || t.inAnyZone
+		isExact := isKnown && !t.inAnyZone && len(t.values) == 1
+		f.isPartial = f.isPartial || !isExact
 	}
 	if ins.byKey[i] == nil {
 		ins.byKey[i] = ins.newSelection(ins.Target)
 	}
 	ins.byKey[i].add(f)
+}
+
+// mayStoreZero reports whether a column may get its implicit default in the place of a value.
+func mayStoreZero(c *catalog.Column, expr parse.Expr) bool {
+	literal, isLiteral := expr.(*parse.Literal)
+	mayBeNull := !isLiteral || literal.Kind == parse.LitNull
+	switch c.Kind {
+	case value.KindEnum:
+		return true
+	case value.KindDate, value.KindDateTime:
+		isNull := isLiteral && literal.Kind == parse.LitNull
+		return !isNull || !c.Nullable
+	case value.KindInt, value.KindUint, value.KindDecimal, value.KindString, value.KindBytes:
+		return mayBeNull && !c.Nullable
+	}
+	return false
 }
 
 // checkRows has a replay compare all that the statement has changed.
@@ -150,6 +172,9 @@ func (ins *insertion) checkRows() {
 
 	assigned := ins.noteAssignments(ins.history, ins.Table, ins.x.OnDuplicate, true)
 	for _, rows := range met {
+		if ins.isUpsert() {
+			ins.noteUnchanged(rows, ins.x.OnDuplicate, ins.maySkipRows())
+		}
 		ins.follow(rows, ins.x.Replace, assigned)
 	}
 	if ins.history != nil {
@@ -220,7 +245,7 @@ func (ins *insertion) completeHistory(assigned []string) {
 	isKey := func(name string) bool { return slices.Contains(slices.Concat(ins.keys...), ins.Table.Column(name)) }
 	mayNotStoreRow := (ins.maySkipRows() || ins.isUpsert()) && !ins.insertedAll()
 	firesWithoutRow := mayNotStoreRow && slices.ContainsFunc(ins.Table.Triggers, ins.writesForSkippedRow)
-	h.losesRows = firesWithoutRow || slices.ContainsFunc(assigned, isKey)
+	h.losesRows = ins.x.Replace || firesWithoutRow || slices.ContainsFunc(assigned, isKey)
 	if ins.generated == 0 {
 		return
 	}

@@ -9,6 +9,7 @@ package keyed
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -71,6 +72,8 @@ type Statement struct {
 	Searched bool
 	// KeysGiven is true if the gateway fills the AUTO_INCREMENT column.
 	KeysGiven bool
+	// Clock is within minutes of its NOW(), or zero if that is unknown.
+	Clock time.Time
 	// Response is nil until the statement has run.
 	Response *Response
 }
@@ -100,12 +103,17 @@ type Write struct {
 
 	links     []link
 	histories []*history
+	// isTooLarge is true if some rows have not been named, to save memory.
+	isTooLarge bool
 }
 
 // Analyze describes a statement.
 func (e Env) Analyze(s Statement) Write {
 	for _, setting := range props.SettingsOf(s.Tree, s.Src, e.Mode).Variables {
 		e.SkipsKeyChecks = e.SkipsKeyChecks || setting.Name == "foreign_key_checks"
+		if setting.Name == "timestamp" {
+			s.Clock = time.Time{}
+		}
 	}
 	a := &analysis{env: e, stmt: s}
 	top := a.topScope()
@@ -115,7 +123,7 @@ func (e Env) Analyze(s Statement) Write {
 		top.write(props.Body(s.Tree))
 	}
 	// New rows follow from the rows that are compared anyway, unless stored code has read others.
-	if len(a.queried) > 0 {
+	if len(a.queried) > 0 || a.mayCopyUnchanged {
 		for _, rows := range a.newRows {
 			a.use(rows, NewRows)
 		}
@@ -161,6 +169,11 @@ type analysis struct {
 	inserted, queried []*catalog.Table
 	// newRows has the inserted rows that no check covers yet.
 	newRows []*selection
+	// mayCopyUnchanged is true if a trigger may have fired for a row that no check compares,
+	// because the transaction has not changed it.
+	mayCopyUnchanged bool
+	// rendered counts the bytes of the values of all terms.
+	rendered int
 	// cascades describes those that have got their links.
 	cascades []string
 }

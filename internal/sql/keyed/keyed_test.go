@@ -2,6 +2,8 @@ package keyed
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -139,7 +141,11 @@ func TestNewRowHasItsParent(t *testing.T) {
 
 // fakeReader finds one row for each query of a Trace. Its values are all 7 before the transaction,
 // and 8 after it.
-type fakeReader struct{ queries, changes []string }
+type fakeReader struct {
+	queries, changes []string
+	// err is the result of the Trace.
+	err error
+}
 
 func (r *fakeReader) Values(query string, version Use) ([][][]byte, error) {
 	r.queries = append(r.queries, query)
@@ -176,9 +182,7 @@ func trace(t *testing.T, env Env, statements ...string) (r fakeReader) {
 	for _, rows := range all {
 		err = cmp.Or(err, tr.Follow(rows, &r))
 	}
-	if err = cmp.Or(err, tr.Finish(&r)); err != nil {
-		t.Error(err)
-	}
+	r.err = cmp.Or(err, tr.Finish(&r))
 	return r
 }
 
@@ -199,6 +203,23 @@ func TestTrace(t *testing.T) {
 		if !slices.Equal(got, []string{c.want}) {
 			t.Errorf("%s: got %q, want %s", c.name, got, c.want)
 		}
+	}
+}
+
+func TestConditionsAreBounded(t *testing.T) {
+	long := "'" + strings.Repeat("0", 30_000) + "1'"
+	repeated := "DELETE FROM cart WHERE u = " + long + " AND k IN (1" + strings.Repeat(", 1", 9999) + ")"
+	if r := trace(t, envWith(""), repeated); !errors.Is(r.err, ErrTooMany) {
+		t.Errorf("a long value in many keys: %v", r.err)
+	}
+	rows := make([]string, 2000)
+	for i := range rows {
+		rows[i] = fmt.Sprintf("(%d, 1, %[1]d)", i)
+	}
+	r := trace(t, envWith("UPDATE stock SET n = 0 WHERE sku = REPLACE(NEW.n, "+long+", '')"),
+		"INSERT INTO item VALUES "+strings.Join(rows, ", "), "UPDATE item SET n = 1 WHERE id = 1")
+	if !errors.Is(r.err, ErrTooMany) {
+		t.Errorf("a long expression on many values: %v", r.err)
 	}
 }
 

@@ -34,6 +34,8 @@ type Source struct {
 	isLocked bool
 	// isWide is true if they may select many more rows than the write has read.
 	isWide bool
+	// mayFireUnchanged is true if triggers may have fired for rows that Changes does not compare.
+	mayFireUnchanged bool
 }
 
 // Rows names the rows of a Source that satisfy any of the conditions.
@@ -83,13 +85,13 @@ func packed(columns []*catalog.Column) string {
 	}
 	items := make([]string, len(columns))
 	for i, c := range columns {
-		item := "SHA2(" + value.Ident(c.Name) + ", 224)"
+		item := "CONVERT(SHA2(" + value.Ident(c.Name) + ", 224) USING ascii)"
 		if !mayBeLong(c) {
 			item = exact.SelectStored(value.Ident(c.Name), &c.Type)
 		}
-		items[i] = "QUOTE(CAST(" + item + " AS BINARY))"
+		items[i] = "IFNULL(CONVERT(HEX(CAST(" + item + " AS BINARY)) USING ascii), 0x2d)"
 	}
-	return "CONCAT_WS(0x2c, " + strings.Join(items, ", ") + ")"
+	return "CAST(CONCAT_WS(0x2c, " + strings.Join(items, ", ") + ") AS BINARY)"
 }
 
 func (r *Rows) selectItems(items ...string) string {
@@ -192,9 +194,22 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 	if hasTriggers(rows.Table) {
 		a.use(rows, toTriggers)
 	}
-	if a.linkCascades(rows.Target, deletes, assigned) {
+	if !deletes && len(assigned) == 0 {
+		return
+	}
+	a.linkCascades(rows.Target, deletes, assigned)
+	// A later write can delete an updated row by its new values, which no committed read finds.
+	if hasCascades(rows.Target) {
 		a.use(rows, toCascades)
 	}
+}
+
+func changesChildren(rule string) bool { return rule == "CASCADE" || strings.HasPrefix(rule, "SET ") }
+
+func hasCascades(t Target) bool {
+	return slices.ContainsFunc(t.Database.Children(t.Table.Name), func(child catalog.Child) bool {
+		return changesChildren(child.Key.OnDelete) || changesChildren(child.Key.OnUpdate)
+	})
 }
 
 func hasTriggers(t *catalog.Table) bool {
@@ -202,11 +217,8 @@ func hasTriggers(t *catalog.Table) bool {
 }
 
 // linkCascades adds a link to each table that a server changes if it deletes rows of parent, or
-// assigns some of their columns. It reports whether there is any.
-func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) (found bool) {
-	if !deletes && len(assigned) == 0 {
-		return false
-	}
+// assigns some of their columns.
+func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) {
 	for _, child := range parent.Database.Children(parent.Table.Name) {
 		rule := child.Key.OnDelete
 		if !deletes {
@@ -214,11 +226,9 @@ func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) 
 		}
 		isAssigned := func(name string) bool { return indexFold(assigned, name) >= 0 }
 		isAffected := deletes || slices.ContainsFunc(child.Key.ParentColumns, isAssigned)
-		changesChildren := rule == "CASCADE" || strings.HasPrefix(rule, "SET ")
-		if !isAffected || !changesChildren {
+		if !isAffected || !changesChildren(rule) {
 			continue
 		}
-		found = true
 		// Foreign keys can form a cycle.
 		step := fmt.Sprint(parent.sql(), child.Table, child.Key.Columns, child.Key.ParentColumns, deletes)
 		if !slices.Contains(a.cascades, step) {
@@ -226,7 +236,6 @@ func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) 
 			a.linkCascade(parent, child, deletes && rule == "CASCADE")
 		}
 	}
-	return found
 }
 
 func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool) {
@@ -242,7 +251,7 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool)
 	}
 	uses := []Use{Changes}
 	// A cascade fires no trigger, but a later write can meet its rows under another key.
-	if h := a.historyOf(t); h != nil {
+	if h := a.historyOf(t, true); h != nil {
 		uses = append(uses, toTriggers)
 		h.deletes = deletes
 		for _, name := range child.Key.Columns {
@@ -251,7 +260,8 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool)
 			}
 		}
 	}
-	if a.linkCascades(t, deletes, child.Key.Columns) {
+	a.linkCascades(t, deletes, child.Key.Columns)
+	if hasCascades(t) {
 		uses = append(uses, toCascades)
 	}
 	for _, use := range uses {

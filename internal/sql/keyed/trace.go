@@ -31,6 +31,8 @@ type Trace struct {
 	// visited has a hash of each condition that a link has led to, which ends cycles.
 	visited map[uint64]bool
 	seed    maphash.Seed
+	// bytes counts the links, values and conditions that have been built.
+	bytes int
 }
 
 // Reader runs the queries of a Trace beside the open transaction.
@@ -52,20 +54,31 @@ const (
 	maxWideRows = 10_000
 	// maxFollowedRows limits those whose values lead to others.
 	maxFollowedRows = 250_000
-	maxLinks        = 5000
+	// maxTraceBytes limits Trace.bytes, and with it the memory.
+	maxTraceBytes = 64 << 20
 	// maxDepth is above the depth of 15 at which InnoDB fails a cascade.
 	maxDepth = 64
 )
 
+// spend counts the memory of some strings with a total length, and reports whether it is available.
+func (t *Trace) spend(count, length int) bool {
+	const overhead = 32
+	t.bytes += count*overhead + length
+	return t.bytes <= maxTraceBytes
+}
+
 // Add records a statement of the transaction. The caller keeps its Rows for Follow.
 func (t *Trace) Add(w *Write) {
+	if w.isTooLarge {
+		t.spend(1, maxTraceBytes)
+	}
 	if t.isLinked == nil && len(w.links)+len(w.histories) > 0 {
 		t.isLinked, t.histories, t.visited = map[string]bool{}, map[string]*history{}, map[uint64]bool{}
 		t.seed = maphash.MakeSeed()
 	}
 	for _, l := range w.links {
 		description := fmt.Sprint(l) // it has the addresses of the definitions, which links keeps alive
-		if !t.isLinked[description] && len(t.links) < maxLinks {
+		if !t.isLinked[description] && t.spend(2, 2*len(description)) {
 			t.isLinked[description] = true
 			t.links = append(t.links, l)
 		}
@@ -81,14 +94,23 @@ func (t *Trace) Add(w *Write) {
 
 // Follow passes some Rows of a statement, or those to which they lead, to r.Compare. Call it after
 // the last Add. It returns ErrTooMany, or an error of r.
-func (t *Trace) Follow(rows Rows, r Reader) error { return t.follow(rows, r, 0) }
+func (t *Trace) Follow(rows Rows, r Reader) error {
+	if err := t.checkBudget(); err != nil {
+		return err
+	}
+	return t.follow(rows, r, 0)
+}
+
+func (t *Trace) checkBudget() error {
+	if t.bytes > maxTraceBytes {
+		return ErrTooMany
+	}
+	return nil
+}
 
 // Finish follows the rows that no query could find, such as one that was inserted and deleted
 // again. Call it after the last Follow.
 func (t *Trace) Finish(r Reader) error {
-	if len(t.links) == maxLinks {
-		return ErrTooMany
-	}
 	for i, l := range t.links {
 		if l.kind != toTriggers {
 			continue
@@ -97,7 +119,7 @@ func (t *Trace) Finish(r Reader) error {
 			return err
 		}
 	}
-	return nil
+	return t.checkBudget()
 }
 
 func (t *Trace) follow(rows Rows, r Reader, depth int) error {
@@ -157,11 +179,11 @@ func (t *Trace) read(rows Rows, columns []string, r Reader) (literals, error) {
 	query := rows.selectItems(items...)
 	// The children of a new row or key are the transaction's own, and have been selected already.
 	versions := []Use{Before}
-	if h := t.histories[rows.sql()]; rows.Use == toTriggers {
-		versions = h.versions()
-		// An UPDATE also fires triggers for a row that it leaves as it is. No other check shows that
-		// such a row leads a replay to the same rows.
-		if h.updates && !rows.isLocked {
+	if rows.Use == toTriggers {
+		versions = t.histories[rows.sql()].versions()
+		// An UPDATE also fires triggers for a row that it leaves as it is. No other check shows
+		// that such a row leads a replay to the same rows.
+		if rows.mayFireUnchanged {
 			if err := r.Require(query); err != nil {
 				return nil, err
 			}
@@ -183,6 +205,9 @@ func (t *Trace) read(rows Rows, columns []string, r Reader) (literals, error) {
 				if err != nil {
 					return nil, err
 				}
+				if !t.spend(1, len(literal)) {
+					return nil, ErrTooMany
+				}
 				found[name] = append(found[name], string(literal))
 			}
 		}
@@ -195,7 +220,7 @@ func (h *history) versions() (list []Use) {
 	if h.updates || h.deletes {
 		list = append(list, Before)
 	}
-	if h.updates || h.inserts {
+	if h.stores() {
 		list = append(list, After)
 	}
 	return list
@@ -206,18 +231,19 @@ func (t *Trace) followLink(at int, found literals, r Reader, depth int) error {
 	l := &t.links[at]
 	batch, size := Rows{Source: l.to}, 0
 	for f := range t.filtersOf(l, found) {
+		if err := t.checkBudget(); err != nil {
+			return err
+		}
 		condition, isWide := f.sql(l.to.Table)
-		hash := maphash.String(t.seed, fmt.Sprint(l.to.sql(), l.to.Use, " ", condition))
+		hash := maphash.String(t.seed, fmt.Sprint(l.to, condition))
 		if t.visited[hash] {
 			continue
-		}
-		if len(t.visited) == 4*maxFollowedRows {
-			return ErrTooMany
 		}
 		t.visited[hash] = true
 		batch.Conditions = append(batch.Conditions, condition)
 		batch.isWide = batch.isWide || isWide
-		if size += len(condition); size < MaxConditionBytes {
+		size += len(condition)
+		if size < MaxConditionBytes {
 			continue
 		}
 		if err := t.follow(batch, r, depth+1); err != nil {
@@ -236,14 +262,15 @@ func (t *Trace) filtersOf(l *link, found literals) iter.Seq[filter] {
 	names := l.filter.references()
 	hidden := func(string) ([]string, bool) { return nil, true }
 	combinesRows := len(found) == 0
-	if h := t.histories[l.from.sql()]; l.kind == toTriggers {
+	if l.kind == toTriggers {
+		h := t.histories[l.from.sql()]
 		hidden = h.hiddenValues
 		// A trigger can combine the old value of one column with the new value of another.
 		combinesRows = combinesRows || slices.ContainsFunc(names, h.hasSeveralVersions)
 	}
 	return func(yield func(filter) bool) {
 		if combinesRows || len(names) == 0 {
-			f, hasRows := l.filter.resolve(func(name string) ([]string, bool) {
+			f, hasRows := t.resolve(&l.filter, func(name string) ([]string, bool) {
 				values, areKnown := hidden(name)
 				return append(values, found[name]...), areKnown
 			})
@@ -253,7 +280,7 @@ func (t *Trace) filtersOf(l *link, found literals) iter.Seq[filter] {
 			return
 		}
 		for row := range found[names[0]] {
-			f, _ := l.filter.resolve(func(name string) ([]string, bool) {
+			f, _ := t.resolve(&l.filter, func(name string) ([]string, bool) {
 				_, areKnown := hidden(name)
 				return found[name][row : row+1], areKnown
 			})
@@ -264,22 +291,29 @@ func (t *Trace) filtersOf(l *link, found literals) iter.Seq[filter] {
 	}
 }
 
-// resolve replaces each reference with all of its values. hasRows is false if a term has none left.
-func (f *filter) resolve(valuesOf func(name string) (_ []string, areKnown bool)) (_ filter, hasRows bool) {
+// valuesOf returns the literals that can take the place of a column.
+type valuesOf func(name string) (_ []string, areKnown bool)
+
+// resolve replaces each reference with all of its values. hasRows is false if a term has none left,
+// or if the memory is used up.
+func (t *Trace) resolve(f *filter, literalsOf valuesOf) (_ filter, hasRows bool) {
 	resolved := filter{isPartial: f.isPartial}
-	for _, t := range f.terms {
+	for _, x := range f.terms {
 		var values []string
 		isKnown := true
-		for _, v := range t.values {
+		for _, v := range x.values {
 			before, name, after := splitReference(v)
-			if name == "" {
-				values = append(values, v)
-				continue
+			literals, areKnown := []string{""}, true
+			if name != "" {
+				literals, areKnown = literalsOf(name)
+				before, after = before+"(", ")"+after
 			}
-			literals, areKnown := valuesOf(name)
 			isKnown = isKnown && areKnown
 			for _, literal := range literals {
-				values = append(values, before+"("+literal+")"+after)
+				if !t.spend(1, len(v)+len(literal)) {
+					return resolved, false
+				}
+				values = append(values, before+literal+after)
 			}
 		}
 		switch {
@@ -289,8 +323,8 @@ func (f *filter) resolve(valuesOf func(name string) (_ []string, areKnown bool))
 			return resolved, false
 		default:
 			slices.Sort(values)
-			t.values = slices.Compact(values)
-			resolved.terms = append(resolved.terms, t)
+			x.values = slices.Compact(values)
+			resolved.terms = append(resolved.terms, x)
 		}
 	}
 	return resolved, true

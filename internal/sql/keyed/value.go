@@ -130,7 +130,7 @@ func (s *scope) keyValue(c *catalog.Column, expr parse.Expr) string {
 }
 
 func textFunctions() []string {
-	return []string{"UNHEX", "UUID_TO_BIN", "INET6_ATON", "REPLACE", "LOWER", "UPPER"}
+	return []string{"UNHEX", "UUID_TO_BIN", "INET6_ATON", "REPLACE", "LOWER", "UPPER", "CONCAT", "MD5", "SHA1", "SHA2"}
 }
 
 func mayBeText(expr parse.Expr) bool {
@@ -155,7 +155,7 @@ func (s *scope) render(expr parse.Expr) string {
 		return string(text)
 	}
 	words := append(textFunctions(), "(", ")", ",", "-", "+", "NULL", "TRUE", "FALSE",
-		"CAST", "AS", "SIGNED", "UNSIGNED", "DECIMAL", "DATE", "DATETIME", "TIME", "INET_ATON")
+		"CAST", "AS", "SIGNED", "UNSIGNED", "DECIMAL", "DATE", "DATETIME", "TIME", "INET_ATON", "YEAR", "MONTH")
 	var out strings.Builder
 	for tokens := parse.Lexemes(text, s.mode); !tokens.Empty(); {
 		// DATE '2030-01-01' compares like its string.
@@ -178,11 +178,11 @@ func (s *scope) render(expr parse.Expr) string {
 		case isIntroducer(x) && next.Kind == parse.LexNumber:
 			out.WriteString(x.Name)
 		case s.code != nil && isRowName(x.Name) && tokens.Accept("."):
-			ref := s.referenceTo(tokens.Next().Name)
-			if ref == "" {
+			c := s.readableColumn(tokens.Next().Name)
+			if c == nil || c.Base == "timestamp" { // a check reads it in another time zone
 				return ""
 			}
-			out.WriteString(ref)
+			out.WriteString(reference(c))
 		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "":
 			out.WriteString("(" + s.code.arguments[strings.ToLower(x.Name)] + ")")
 			if out.Len() > maxRendered {

@@ -73,7 +73,7 @@ var contexts = []struct{ statements, samples string }{
 		"UPDATE t SET i = ?|UPDATE t SET big = big + ?|UPDATE t SET p = ?|UPDATE t SET p = p * ?|UPDATE t SET d = ?|" +
 		"UPDATE t SET s = ?|UPDATE t SET bt = ?|UPDATE t SET y = ?|UPDATE t SET e = ?|UPDATE t SET j = ?|" +
 		"UPDATE t SET u = 1 WHERE i = ?|INSERT INTO t (i) VALUES (?)|INSERT INTO t (bt) VALUES (?)|" +
-		"INSERT INTO t (big) SELECT ?", numbers},
+		"INSERT INTO t (big) SELECT ?|INSERT INTO t (bt) SELECT ?", numbers},
 	{"?|da = ?|dt = ?|dt > ?|da IN (?, '2020-01-01')|DATE(dt) = ?|? BETWEEN da AND dt|COALESCE(?, da)|" +
 		"COALESCE(?, dt)|? + INTERVAL 1 DAY|DATEDIFF(?, da)|TIMESTAMPDIFF(SECOND, da, ?)|DATE_FORMAT(?, '%Y %H')|" +
 		"UPDATE t SET da = ?|UPDATE t SET dt = ?|UPDATE t SET u = 1 WHERE da = ?|SELECT i FROM t WHERE dt >= ?", dates},
@@ -99,7 +99,7 @@ var knownDifferences = map[string][]string{
 	// Another error.
 	"UPDATE t SET bt = ?":           {"s:-3"},
 	"INSERT INTO t (bt) VALUES (?)": {"s:-3"},
-	"INSERT INTO t (big) SELECT ?":  {"s:3x", "s:"},
+	"INSERT INTO t (bt) SELECT ?":   {"s:-3"},
 	// Invalid dates.
 	"da IN (?, '2020-01-01')":      {"s:", "s:x"},
 	"COALESCE(?, dt)":              {"s:0000-00-00"},

@@ -20,7 +20,9 @@ type Placeholder struct {
 	isColumnValue bool
 	// mayBeNumeric is true if that column is named, and is not known to hold dates or times.
 	mayBeNumeric bool
-	column       columnRole
+	// isInsertedItem is true if it is a whole select item of INSERT ... SELECT.
+	isInsertedItem bool
+	column         columnRole
 }
 
 // use is what a statement does with a parameter.
@@ -177,6 +179,7 @@ func (f *finder) visit(n parse.Node) bool {
 		}
 		f.markAssigned(x.Set)
 		f.markAssigned(x.OnDuplicate)
+		f.markInsertedItems(x.Query)
 	case *parse.DDLStmt:
 		if x.Query != nil {
 			f.markColumns(x.Query)
@@ -246,6 +249,19 @@ func (f *finder) markOrder(order []parse.OrderItem, limit *parse.Limit) {
 func (f *finder) markAssigned(list []parse.Assignment) {
 	for i := range list {
 		f.markColumnValue(&list[i].Column, list[i].Value)
+	}
+}
+
+func (f *finder) markInsertedItems(query parse.Query) {
+	switch x := query.(type) {
+	case *parse.ParenQuery:
+		f.markInsertedItems(x.Query)
+	case *parse.SelectStmt:
+		for _, item := range x.Items {
+			if p := f.placeholder(item.Expr); p != nil {
+				f.list[p.Index].isInsertedItem = true
+			}
+		}
 	}
 }
 

@@ -69,6 +69,8 @@ func (w writer) expression(sent Value, p Placeholder) ([]byte, error) {
 	case p.use == stored && sent.kind.isTemporal() && w.mayStoreNumber(p):
 		// A numeric column stores the date 2024-01-31 as 20240131, but its string as 2024.
 		return w.temporal(sent, p, sent.kind), nil
+	case p.isInsertedItem && sent.kind.isString(): // a BIT column stores its bytes, not its number
+		return w.literal(sent), nil
 	case p.use == stored: // the assignment converts the value as it was sent
 		return w.literal(sent), nil
 	}

@@ -308,6 +308,11 @@ func (g *Generator) selectRelated(mayLimit bool) string {
 		return " WHERE id = " + id()
 	}
 	where := g.oneOf("id IN ("+id()+", "+id()+", "+id()+")", "id > 3 + "+id(), "id MOD 4 = "+g.count(4), "n > "+id())
+	// After a sort, MySQL silently ends a DELETE at the first row that a cascade has removed. A
+	// range makes it scan the index instead.
+	if !mayLimit {
+		where += " AND id > -1000"
+	}
 	sql := " WHERE " + where + " ORDER BY id" + g.maybe(40, " DESC")
 	if mayLimit {
 		sql += g.maybe(30, " LIMIT "+g.count(4))

@@ -1,0 +1,177 @@
+package keyed
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// termOf returns the term for the comparison of a column with some values, unless one is unknown.
+func (s *scope) termOf(c *catalog.Column, values ...parse.Expr) (_ term, isKnown bool) {
+	t := term{column: c}
+	for _, expr := range values {
+		if s.isTooLarge {
+			return t, false
+		}
+		if days := s.possibleDays(c, expr); days != nil {
+			t.values = append(t.values, days...)
+			continue
+		}
+		v := s.keyValue(c, expr)
+		source, isUsable := s.sourceOf(v, c)
+		hasCollations := source != nil && source.Collation != "" && c.Collation != ""
+		// A literal would adopt the collation of c.
+		if !isUsable || hasCollations && source.Collation != c.Collation {
+			return t, false
+		}
+		t.values = append(t.values, v)
+	}
+	return t, len(values) > 0
+}
+
+// storedTerm is termOf for a value that a server converts to the column's type. expr is nil for the
+// default.
+func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown bool) {
+	if expr == nil || c.Generated != "" || s.isTooLarge {
+		return term{}, false
+	}
+	if days := s.possibleDays(c, expr); days != nil {
+		return term{column: c, values: days}, true
+	}
+	v := s.render(expr)
+	if _, isUsable := s.sourceOf(v, c); !isUsable {
+		return term{}, false
+	}
+	v = asStored(v, &c.Type)
+	return term{column: c, values: []string{v}, inAnyZone: c.Base == "timestamp"}, v != ""
+}
+
+// sourceOf returns the column to which a result of render refers, or nil. isUsable is false if a
+// literal cannot take the place of that column in a term for c.
+func (s *scope) sourceOf(v string, c *catalog.Column) (source *catalog.Column, isUsable bool) {
+	// The keys of several IN lists repeat each value many times.
+	const minBytes, maxBytes, factor = 4 << 20, 256 << 20, 32
+	s.rendered += len(v)
+	s.isTooLarge = s.rendered > min(minBytes+factor*len(s.stmt.Src), maxBytes)
+
+	_, name, after := splitReference(v)
+	if name == "" {
+		return nil, v != ""
+	}
+	if strings.Contains(after, referenceMark) { // two references can be to different versions of the row
+		return nil, false
+	}
+	source = s.code.table.Column(name)
+	isSameKind := v == reference(source) && source.Kind == c.Kind
+	switch source.Kind {
+	case value.KindInt, value.KindUint, value.KindDecimal:
+		return source, !source.Zerofill || isSameKind
+	case value.KindString, value.KindBytes, value.KindDate, value.KindDateTime, value.KindTime:
+		return source, true
+	case value.KindEnum, value.KindNull: // their literals have another type
+		return source, isSameKind && slices.Equal(source.Values, c.Values)
+	}
+	return source, false
+}
+
+// possibleDays returns the values that CURDATE(), DATE(NOW()) or the DATE() of a TIMESTAMP can have
+// in any time zone, if c is a DATE. Otherwise it returns nil. Daily totals have such keys.
+func (s *scope) possibleDays(c *catalog.Column, expr parse.Expr) (days []string) {
+	if c.Base != "date" {
+		return nil
+	}
+	expr = unparen(expr)
+	if call := builtinCall(expr, "DATE"); call != nil && len(call.Args) == 1 {
+		expr = call.Args[0]
+	}
+	seconds := ""
+	isClock := builtinCall(expr, "CURDATE", "CURRENT_DATE", "UTC_DATE", "NOW", "CURRENT_TIMESTAMP") != nil
+	if isClock && !s.stmt.Clock.IsZero() {
+		// One link then serves all statements of the hour.
+		seconds = fmt.Sprint(s.stmt.Clock.Truncate(time.Hour).Unix())
+	}
+	if ref, ok := expr.(*parse.ColumnRef); ok && s.code != nil && isRowName(ref.Table.Name.Name) {
+		if source := s.readableColumn(ref.Name.Name); source != nil && source.Base == "timestamp" {
+			seconds = "UNIX_TIMESTAMP(" + reference(source) + ")"
+		}
+	}
+	if seconds == "" {
+		return nil
+	}
+	for _, epoch := range []string{"19691231", "19700101", "19700102"} {
+		days = append(days, "DATE(TIMESTAMP("+epoch+") + INTERVAL "+seconds+" SECOND)")
+	}
+	return days
+}
+
+// builtinCall returns expr if it calls one of some built-in functions, or nil.
+func builtinCall(expr parse.Expr, names ...string) *parse.FuncCall {
+	if call, ok := expr.(*parse.FuncCall); ok && call.Schema.Name == "" && slices.Contains(names, call.Name) {
+		return call
+	}
+	return nil
+}
+
+// asStored returns an expression that rounds, clips or pads a result of render as a server does
+// when it stores the value in a type. It returns "" if it knows none.
+func asStored(v string, t *catalog.Type) string {
+	switch t.Kind {
+	case value.KindInt, value.KindUint:
+		if n, err := strconv.ParseUint(v, 10, 64); err == nil && n <= t.MaxInteger() {
+			return v
+		}
+		lowest := "0"
+		if !t.Unsigned {
+			lowest = fmt.Sprint("-", t.MaxInteger()+1)
+		}
+		return fmt.Sprintf("LEAST(GREATEST(CAST(%s AS DECIMAL(65)), %s), %d)", v, lowest, t.MaxInteger())
+	case value.KindDecimal:
+		return fmt.Sprintf("CAST(%s AS DECIMAL(%d, %d))", v, t.Length, t.Scale)
+	case value.KindFloat, value.KindDouble:
+		if isRounded := t.Kind == value.KindFloat || t.Length > 0; isRounded {
+			return ""
+		}
+	case value.KindString, value.KindBytes:
+		return asStoredString(v, t)
+	case value.KindDate:
+		return "CAST(" + v + " AS DATE)"
+	case value.KindDateTime:
+		return fmt.Sprintf("CAST(%s AS DATETIME(%d))", v, t.Scale)
+	case value.KindTime:
+		return fmt.Sprintf("CAST(%s AS TIME(%d))", v, t.Scale)
+	}
+	return v
+}
+
+func asStoredString(v string, t *catalog.Type) string {
+	if t.Base == "binary" {
+		return fmt.Sprintf("CAST(%s AS BINARY(%d))", v, t.Length)
+	}
+	if length, isLiteral := literalLength(v, t.Charset); isLiteral && length <= t.Length && t.Base != "char" {
+		return v
+	}
+	if t.Charset == "" {
+		v = "CAST(" + v + " AS BINARY)"
+	} else {
+		v = fmt.Sprintf("CONVERT(%s USING %s) COLLATE %s", v, t.Charset, t.Collation)
+	}
+	if t.Length > 0 {
+		v = fmt.Sprintf("LEFT(%s, %d)", v, t.Length)
+	}
+	if t.Base == "char" {
+		return "RTRIM(" + v + ")"
+	}
+	return v
+}
+
+// literalLength returns the bytes of a result of render, if that is one string in a character set.
+func literalLength(v, charset string) (_ int, isLiteral bool) {
+	digits, isLiteral := strings.CutPrefix(v, "_"+charset+" x'")
+	return len(digits) / 2, isLiteral && strings.Index(digits, "'") == len(digits)-1
+}

@@ -1,0 +1,90 @@
+package sqlfuzz
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
+)
+
+// checkCase is an entry of testdata/checks.yaml, which describes the fields.
+type checkCase struct{ Name, Schema, Rows, Transaction, Harmless, Conflict string }
+
+// testChecks replays each case twice. The check must accept the replay after an ordinary crash, and
+// must refuse it after a conflicting write. Neither commit may scan a large table.
+func (f *fleet) testChecks(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	text, err := os.ReadFile("testdata/checks.yaml")
+	must(t, err)
+	var cases []checkCase
+	must(t, yaml.Unmarshal(text, &cases))
+	schema := []string{createClaim, fillClaim}
+	for i := range 2 * len(cases) {
+		schema = append(schema, statementsOf(cases[i/2].Schema, i)...)
+	}
+	vschemas := map[string]string{script.Sharded: `{"sharded": true}`}
+	c := f.start(t, script.Script{Shards: 2, VSchemas: vschemas, Schema: schema})
+	for i := range 2 * len(cases) {
+		hasConflict := i%2 == 1
+		t.Run(fmt.Sprint(cases[i/2].Name, "/conflict=", hasConflict), func(t *testing.T) {
+			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != hasConflict {
+				t.Errorf("the replay was refused: %v", isRefused)
+			}
+		})
+	}
+}
+
+// statementsOf returns the lines of a field, with the names of one run.
+func statementsOf(field string, run int) []string {
+	const many = "(WITH RECURSIVE r (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM r WHERE i < 109) " +
+		"SELECT x.i * 110 + y.i + 1 AS i FROM r x, r y) q"
+	field = strings.NewReplacer("$many", many, "$", fmt.Sprint("t", run)).Replace(field)
+	return strings.FieldsFunc(field, func(r rune) bool { return r == '\n' })
+}
+
+func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isRefused bool) {
+	conn, other := dial(t, client.Config{Addr: c.addr}), dial(t, client.Config{Addr: c.shards[0].Addr})
+	execute(t, other, statementsOf(x.Rows, run)...)
+	execute(t, conn, "BEGIN", claimRole)
+	execute(t, conn, statementsOf(x.Transaction, run)...)
+	scanned := func() (sum int) {
+		must(t, other.EachRow(t.Context(), "SHOW GLOBAL STATUS LIKE 'Handler_read%next'", func(row []string) {
+			n, _ := strconv.Atoi(row[1])
+			sum += n
+		}))
+		return sum
+	}
+	before := scanned()
+	f.replays.beforeLoss.Store(new(func() {
+		// Other work of the server also counts, but a check would read a large table twice.
+		if n := scanned() - before; n > 24_000 {
+			t.Errorf("the commit has read %d rows", n)
+		}
+		execute(t, other, statementsOf(x.Harmless, run)...)
+	}))
+	defer f.replays.beforeLoss.Store(nil)
+	if run%2 == 1 {
+		f.replays.afterLoss.Store(new(func() { execute(t, other, statementsOf(x.Conflict, run)...) }))
+		defer f.replays.afterLoss.Store(nil)
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if _, err := conn.Exec(t.Context(), "COMMIT"); err != nil {
+			t.Error(err)
+		}
+	}()
+	failing, shard := f.replays.awaitFailing(t, done)
+	if shard != nil {
+		execute(t, other, fmt.Sprintf("DELETE FROM _pelorus.redo WHERE txn_id = '%s'", failing.TxnID))
+	}
+	<-done
+	return shard != nil
+}
