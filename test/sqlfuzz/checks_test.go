@@ -3,6 +3,7 @@ package sqlfuzz
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,7 +16,7 @@ import (
 )
 
 // checkCase is an entry of testdata/checks.yaml, which describes the fields.
-type checkCase struct{ Name, Schema, Rows, Transaction, Harmless, Conflict string }
+type checkCase struct{ Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict string }
 
 // testChecks replays each case twice. The check must accept the replay after an ordinary crash, and
 // must refuse it after a conflicting write. Neither commit may scan a large table.
@@ -25,6 +26,7 @@ func (f *fleet) testChecks(t *testing.T) {
 	must(t, err)
 	var cases []checkCase
 	must(t, yaml.Unmarshal(text, &cases))
+	cases = slices.DeleteFunc(cases, func(c checkCase) bool { return c.Flavor != "" && c.Flavor != f.flavor })
 	schema := []string{createClaim, fillClaim}
 	for i := range 2 * len(cases) {
 		schema = append(schema, statementsOf(cases[i/2].Schema, i)...)

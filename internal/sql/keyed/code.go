@@ -35,6 +35,8 @@ type body struct {
 	tracksVolatile bool
 	// isPure is true in a function. It may use no table, because a server can call it for any rows.
 	isPure bool
+	// hasBranched is true once the next statement may be skipped.
+	hasBranched bool
 	// callsVolatile is true once the code has called a volatile function.
 	callsVolatile bool
 }
@@ -128,6 +130,7 @@ func (s *scope) call(x *parse.CallStmt) {
 	if s.code != nil {
 		b.table = s.code.table
 		b.precedes = s.code.precedes
+		b.hasBranched = s.code.hasBranched
 		b.tracksVolatile = s.code.tracksVolatile
 		b.isPure = s.code.isPure
 	}
@@ -200,6 +203,7 @@ func (s *scope) step(code *parse.Cursor) {
 const randomDecision = "a decision by a random value"
 
 func (s *scope) condition(tokens parse.Cursor) {
+	s.code.hasBranched = true
 	if s.expression(tokens) {
 		s.reject(randomDecision)
 	}

@@ -56,21 +56,28 @@ func (f *filter) references() (names []string) {
 	return names
 }
 
+func (f *filter) isFree(c *catalog.Column) bool {
+	return !slices.ContainsFunc(f.terms, func(x term) bool { return x.column == c })
+}
+
+// hasIndex reports whether a server can find the rows without a scan of the table.
+func (f *filter) hasIndex(t *catalog.Table) bool {
+	return slices.ContainsFunc(t.Indexes, func(index catalog.Index) bool {
+		return !t.IsHashed(index) && !f.isFree(t.Column(index.Parts[0].Column))
+	})
+}
+
 // sql returns the condition of a filter without references, and its value of Source.isWide.
 func (f *filter) sql(t *catalog.Table) (condition string, isWide bool) {
-	isFree := func(c *catalog.Column) bool {
-		return !slices.ContainsFunc(f.terms, func(x term) bool { return x.column == c })
-	}
-	isFixed := func(key []*catalog.Column) bool { return !slices.ContainsFunc(key, isFree) }
+	isFixed := func(key []*catalog.Column) bool { return !slices.ContainsFunc(key, f.isFree) }
 	isInexact := func(x term) bool { return x.orNull || x.inAnyZone }
-	isUsable := func(index catalog.Index) bool { return !isFree(t.Column(index.Parts[0].Column)) }
 	if f.isPartial {
 		isWide = slices.ContainsFunc(f.terms, isInexact) || !slices.ContainsFunc(uniqueKeys(t), isFixed)
 	}
 	// Without an index, a limit on the rows that a query returns would not limit those that it
 	// reads.
-	if len(f.terms) == 0 || isWide && !slices.ContainsFunc(t.Indexes, isUsable) {
-		return "TRUE", isWide
+	if len(f.terms) == 0 || f.isPartial && !f.hasIndex(t) {
+		return "TRUE", f.isPartial
 	}
 	terms := make([]string, len(f.terms))
 	for i := range f.terms {
@@ -143,11 +150,15 @@ func (s *scope) matchingRows(t Target, c *change) *selection {
 		for i := range t.Table.Columns {
 			column := &t.Table.Columns[i]
 			x, isKnown := s.termOf(column, s.valuesOf(t.Table, column, terms)...)
-			if isKnown && indexFold(leftOut, column.Name) < 0 {
+			// follow does not lead to the children of a row that has only got such a value.
+			mayHideParent := hasCascades(t) && !isInIndex(t.Table, column)
+			if isKnown && !mayHideParent && indexFold(leftOut, column.Name) < 0 {
 				f.terms = append(f.terms, x)
 			}
 		}
-		f.isPartial = len(f.terms) < len(terms)
+		// A commit must not scan a large table for a write that has not even run.
+		mayScanInVain := s.code != nil && s.code.hasBranched && !f.hasIndex(t.Table)
+		f.isPartial = len(f.terms) < len(terms) || mayScanInVain
 		rows.add(f)
 	}
 	return rows

@@ -75,7 +75,7 @@ func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
 	for i := range ins.Table.Columns {
 		c := &ins.Table.Columns[i]
 		expr := ins.storedValue(c, row, isGenerated)
-		if isIndexed(ins.Table, c) {
+		if isInIndex(ins.Table, c) && !mayBeLong(c) {
 			if t, isKnown := ins.storedTerm(c, expr); isKnown {
 				t.orNull = c.Nullable
 				f.terms = append(f.terms, t)
@@ -96,16 +96,9 @@ func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
 	ins.byIndexedValues.add(f)
 }
 
-// isIndexed reports whether an index has the whole value of a short column.
-func isIndexed(t *catalog.Table, c *catalog.Column) bool {
-	isPart := func(part catalog.IndexPart) bool { return part.Prefix == 0 && t.Column(part.Column) == c }
-	hasPart := func(index catalog.Index) bool { return slices.ContainsFunc(index.Parts, isPart) }
-	return !mayBeLong(c) && slices.ContainsFunc(t.Indexes, hasPart)
-}
-
 // addKey adds a row to byKey[i].
 func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
-	var f filter
+	f := filter{isPartial: ins.Table.IsHashed(ins.indexes[i])} // no query can use such an index
 	for n, c := range ins.keys[i] {
 		if c == nil {
 			f.isPartial = true
@@ -117,6 +110,9 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 		}
 		expr := ins.storedValue(c, row, isGenerated)
 		t, isKnown := ins.storedTerm(c, expr)
+		if expr == nil && !slices.Contains(ins.rewritten, c) && ins.indexes[i].Parts[n].Prefix == 0 {
+			t, isKnown = ins.defaultTerm(c)
+		}
 		if prefix := ins.indexes[i].Parts[n].Prefix; isKnown && prefix > 0 {
 			// The row that has the same prefix can have another whole value.
 			length, isLiteral := literalLength(ins.render(expr), ins.charset)
@@ -170,7 +166,8 @@ func (ins *insertion) checkRows() {
 		ins.check(own, After)
 	}
 
-	assigned := ins.noteAssignments(ins.history, ins.Table, ins.x.OnDuplicate, true)
+	set := slices.DeleteFunc(slices.Clone(ins.x.OnDuplicate), ins.keepsKey)
+	assigned := ins.noteAssignments(ins.history, ins.Table, set, true)
 	for _, rows := range met {
 		if ins.isUpsert() {
 			ins.noteUnchanged(rows, ins.x.OnDuplicate, ins.maySkipRows())
@@ -185,6 +182,18 @@ func (ins *insertion) checkRows() {
 	} else if ins.byIndexedValues != nil {
 		ins.followNewRows()
 	}
+}
+
+// keepsKey reports whether an assignment is id = VALUES(id) for the table's only key, as some ORMs
+// send it beside others. It causes no cascade.
+func (ins *insertion) keepsKey(a parse.Assignment) bool {
+	c, call := ins.Table.Column(a.Column.Name.Name), builtinCall(a.Value, "VALUES")
+	if c == nil || call == nil || len(call.Args) != 1 {
+		return false
+	}
+	isInteger := c.Kind == value.KindInt || c.Kind == value.KindUint // equal strings can differ
+	isOnlyKey := len(ins.keys) == 1 && slices.Contains(ins.keys[0], c) && ins.history == nil
+	return isInteger && isOnlyKey && ins.column(ins.Table, call.Args[0]) == c
 }
 
 // ownRows returns the rows of the statement itself by a key, or nil. hasAll is false if some may be

@@ -194,7 +194,8 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 	if hasTriggers(rows.Table) {
 		a.use(rows, toTriggers)
 	}
-	if !deletes && len(assigned) == 0 {
+	isSearchable := func(name string) bool { return isInIndex(rows.Table, rows.Table.Column(name)) }
+	if !deletes && !slices.ContainsFunc(assigned, isSearchable) {
 		return
 	}
 	a.linkCascades(rows.Target, deletes, assigned)
@@ -202,6 +203,13 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 	if hasCascades(rows.Target) {
 		a.use(rows, toCascades)
 	}
+}
+
+// isInIndex reports whether an index has any part of a column, as one does for each foreign key.
+func isInIndex(t *catalog.Table, c *catalog.Column) bool {
+	isPart := func(part catalog.IndexPart) bool { return t.Column(part.Column) == c }
+	hasPart := func(index catalog.Index) bool { return slices.ContainsFunc(index.Parts, isPart) }
+	return slices.ContainsFunc(t.Indexes, hasPart)
 }
 
 func changesChildren(rule string) bool { return rule == "CASCADE" || strings.HasPrefix(rule, "SET ") }
@@ -217,8 +225,8 @@ func hasTriggers(t *catalog.Table) bool {
 }
 
 // linkCascades adds a link to each table that a server changes if it deletes rows of parent, or
-// assigns some of their columns.
-func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) {
+// assigns some of their columns. It reports whether there is any.
+func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) (found bool) {
 	for _, child := range parent.Database.Children(parent.Table.Name) {
 		rule := child.Key.OnDelete
 		if !deletes {
@@ -229,16 +237,18 @@ func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) 
 		if !isAffected || !changesChildren(rule) {
 			continue
 		}
+		found = true
 		// Foreign keys can form a cycle.
 		step := fmt.Sprint(parent.sql(), child.Table, child.Key.Columns, child.Key.ParentColumns, deletes)
 		if !slices.Contains(a.cascades, step) {
 			a.cascades = append(a.cascades, step)
-			a.linkCascade(parent, child, deletes && rule == "CASCADE")
+			a.linkCascade(parent, child, deletes && rule == "CASCADE", rule != "CASCADE")
 		}
 	}
+	return found
 }
 
-func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool) {
+func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes, setsNull bool) {
 	t := Target{parent.Database, parent.Database.Table(child.Table)}
 	var f filter
 	for i, name := range child.Key.Columns {
@@ -260,8 +270,8 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes bool)
 			}
 		}
 	}
-	a.linkCascades(t, deletes, child.Key.Columns)
-	if hasCascades(t) {
+	// As in follow, a later write can find a row by its new key, unless that is NULL.
+	if a.linkCascades(t, deletes, child.Key.Columns) || !setsNull && hasCascades(t) {
 		uses = append(uses, toCascades)
 	}
 	for _, use := range uses {

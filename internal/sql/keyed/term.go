@@ -2,6 +2,8 @@ package keyed
 
 import (
 	"fmt"
+	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,6 +32,10 @@ func (s *scope) termOf(c *catalog.Column, values ...parse.Expr) (_ term, isKnown
 		if !isUsable || hasCollations && source.Collation != c.Collation {
 			return t, false
 		}
+		// MySQL fails a comparison with an invalid date, which the trigger may have skipped.
+		if isDate(c) && source != nil && source.Kind == value.KindString {
+			v = "CAST(" + v + " AS DATETIME(6))"
+		}
 		t.values = append(t.values, v)
 	}
 	return t, len(values) > 0
@@ -45,11 +51,44 @@ func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown 
 		return term{column: c, values: days}, true
 	}
 	v := s.render(expr)
-	if _, isUsable := s.sourceOf(v, c); !isUsable {
+	source, isUsable := s.sourceOf(v, c)
+	v = asStored(v, &c.Type)
+	// MySQL stores the DATE of a trigger's row as a number with a time of day.
+	_, isColumn := unparen(expr).(*parse.ColumnRef)
+	convertsDate := source != nil && isDate(source) && !isDate(c)
+	isUsable = isUsable && !(isColumn && convertsDate)
+	if !isUsable || v == "" {
 		return term{}, false
 	}
-	v = asStored(v, &c.Type)
-	return term{column: c, values: []string{v}, inAnyZone: c.Base == "timestamp"}, v != ""
+	t := term{column: c, values: []string{v}, inAnyZone: c.Base == "timestamp"}
+	if c.Base != "datetime" && c.Base != "time" {
+		return t, true
+	}
+	// sql_mode decides whether further digits of a second are rounded or cut off.
+	digits := len(fraction.Find(expr.Range().Text(s.src))) - len(".")
+	if digits > c.Scale || source != nil && source.Scale > c.Scale {
+		unit := fmt.Sprintf(" INTERVAL %d MICROSECOND", int(math.Pow10(6-c.Scale)))
+		t.values = append(t.values, v+" -"+unit, v+" +"+unit)
+	}
+	return t, true
+}
+
+func isDate(c *catalog.Column) bool { return c.Kind == value.KindDate || c.Kind == value.KindDateTime }
+
+var fraction = regexp.MustCompile(`\.\d*[1-9]`)
+
+// defaultTerm is storedTerm for the default of a column.
+func (s *scope) defaultTerm(c *catalog.Column) (_ term, isKnown bool) {
+	if c.Default == "" || c.DefaultIsExpr {
+		return term{}, false
+	}
+	inner := scope{analysis: s.analysis, src: []byte("SELECT " + c.Default), mode: s.modeOf(""), charset: "utf8mb4"}
+	tree, err := parse.Parse(inner.src, inner.mode)
+	query, isQuery := tree.(*parse.SelectStmt)
+	if err != nil || !isQuery {
+		return term{}, false
+	}
+	return inner.storedTerm(c, query.Items[0].Expr)
 }
 
 // sourceOf returns the column to which a result of render refers, or nil. isUsable is false if a
@@ -137,6 +176,10 @@ func asStored(v string, t *catalog.Type) string {
 		if isRounded := t.Kind == value.KindFloat || t.Length > 0; isRounded {
 			return ""
 		}
+	case value.KindBit, value.KindSet, value.KindEnum: // these compare with a string in another way
+		if !isDigits([]byte(v)) && !isMember(v, t) {
+			return ""
+		}
 	case value.KindString, value.KindBytes:
 		return asStoredString(v, t)
 	case value.KindDate:
@@ -147,6 +190,15 @@ func asStored(v string, t *catalog.Type) string {
 		return fmt.Sprintf("CAST(%s AS TIME(%d))", v, t.Scale)
 	}
 	return v
+}
+
+// isMember reports whether a result of render is one label of an ENUM or SET, or only a reference.
+func isMember(v string, t *catalog.Type) bool {
+	if before, name, after := splitReference(v); name != "" {
+		return before == "" && after == "" && t.Kind == value.KindEnum
+	}
+	_, literal, _ := strings.Cut(v, " ") // after its character set
+	return slices.ContainsFunc(t.Values, func(label string) bool { return literal == fmt.Sprintf("x'%x'", label) })
 }
 
 func asStoredString(v string, t *catalog.Type) string {

@@ -3,6 +3,7 @@ package keyed
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -156,6 +157,11 @@ func (s *scope) render(expr parse.Expr) string {
 	}
 	words := append(textFunctions(), "(", ")", ",", "-", "+", "NULL", "TRUE", "FALSE",
 		"CAST", "AS", "SIGNED", "UNSIGNED", "DECIMAL", "DATE", "DATETIME", "TIME", "INET_ATON", "YEAR", "MONTH")
+	if s.callsStored(expr) {
+		return ""
+	}
+	// A hash depends on the character set, which the literal of a column would not pass on.
+	hasHash := parse.Lexemes(text, s.mode).Has("MD5", "SHA1", "SHA2")
 	var out strings.Builder
 	for tokens := parse.Lexemes(text, s.mode); !tokens.Empty(); {
 		// DATE '2030-01-01' compares like its string.
@@ -171,6 +177,8 @@ func (s *scope) render(expr parse.Expr) string {
 		switch {
 		case x.Kind == parse.LexNumber:
 			out.Write(x.Text(text))
+		case x.Kind == parse.LexString && timeWithOffset.MatchString(string(x.Value)): // it needs the time zone
+			return ""
 		case x.Kind == parse.LexString:
 			fmt.Fprintf(&out, "_%s x'%x'", s.charset, x.Value)
 		case isIntroducer(x) && next.Kind == parse.LexString:
@@ -178,12 +186,12 @@ func (s *scope) render(expr parse.Expr) string {
 		case isIntroducer(x) && next.Kind == parse.LexNumber:
 			out.WriteString(x.Name)
 		case s.code != nil && isRowName(x.Name) && tokens.Accept("."):
-			c := s.readableColumn(tokens.Next().Name)
-			if c == nil || c.Base == "timestamp" { // a check reads it in another time zone
+			v := renderColumn(s.readableColumn(tokens.Next().Name), hasHash)
+			if v == "" {
 				return ""
 			}
-			out.WriteString(reference(c))
-		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "":
+			out.WriteString(v)
+		case s.code != nil && s.code.arguments[strings.ToLower(x.Name)] != "" && !hasHash:
 			out.WriteString("(" + s.code.arguments[strings.ToLower(x.Name)] + ")")
 			if out.Len() > maxRendered {
 				return ""
@@ -199,6 +207,33 @@ func (s *scope) render(expr parse.Expr) string {
 		}
 	}
 	return out.String()
+}
+
+var timeWithOffset = regexp.MustCompile(`:\d\d(\.\d*)?[+-]\d\d:\d\d\s*$`)
+
+// renderColumn is render for a column of a trigger's row, which may be nil.
+func renderColumn(c *catalog.Column, needsUTF8 bool) string {
+	switch {
+	case c == nil, c.Base == "timestamp": // a check reads it in another time zone
+		return ""
+	case needsUTF8 && c.Charset != "" && !strings.HasPrefix(c.Charset, "utf8"):
+		return ""
+	case c.Kind == value.KindDate, c.Kind == value.KindDateTime, c.Kind == value.KindTime:
+		return asStored(reference(c), &c.Type) // its literal is a string
+	}
+	return reference(c)
+}
+
+// callsStored reports whether an expression may call a user's function. That can have the name of
+// one that another flavor or version has built in.
+func (s *scope) callsStored(expr parse.Expr) (found bool) {
+	parse.Walk(expr, func(n parse.Node) bool {
+		if call, ok := n.(*parse.FuncCall); ok {
+			found = found || props.IsStored(call, s.mode) || s.database("").Function(call.Name) != nil
+		}
+		return !found
+	})
+	return found
 }
 
 func isDigits(text []byte) bool { return len(bytes.Trim(text, "0123456789")) == 0 }

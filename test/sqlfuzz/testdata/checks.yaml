@@ -1,6 +1,7 @@
 # Transactions whose participant testChecks replays. Each line of a field is a statement. $ makes a name
 # unique, and $many is a table with 12,100 numbers i, which is more than a check may read for an unknown key.
 #
+# flavor       limits the case to mysql or mariadb.
 # rows         runs on the participant's server first.
 # harmless     runs there while the transaction is prepared, and must not affect its replay.
 # conflict     runs there after the locks are lost, and must make the agent refuse the replay.
@@ -233,3 +234,185 @@
   transaction: |
     SET time_zone = '+05:00', sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH', sql_select_limit = 0
     INSERT INTO $a VALUES (1, 1, 1)
+
+- name: bit string
+  schema: |
+    CREATE TABLE $b (k BIT(8) PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES (1, 0)
+  transaction: |
+    INSERT INTO $b VALUES (_binary x'01', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: bit text
+  schema: |
+    CREATE TABLE $b (k BIT(8) PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES (65, 0)
+  transaction: |
+    INSERT INTO $b VALUES ('A', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: set order
+  schema: |
+    CREATE TABLE $b (k SET('a','b') PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES ('a,b', 0)
+  transaction: |
+    INSERT INTO $b VALUES ('b,a', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: enum quoted number
+  schema: |
+    CREATE TABLE $b (k ENUM('a','b') PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES ('b', 0)
+  transaction: |
+    INSERT INTO $b VALUES ('2', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: datetime offset
+  flavor: mysql
+  schema: |
+    CREATE TABLE $b (k DATETIME PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES ('2030-01-01 19:00:00', 0)
+  transaction: |
+    SET time_zone = '+09:00'
+    INSERT INTO $b VALUES ('2030-01-01 10:00:00+00:00', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: truncate fraction
+  flavor: mysql
+  schema: |
+    CREATE TABLE $b (k DATETIME PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES ('2030-01-01 10:00:00', 0)
+  transaction: |
+    SET sql_mode = 'TIME_TRUNCATE_FRACTIONAL'
+    INSERT INTO $b VALUES ('2030-01-01 10:00:00.7', 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: set null chain
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, p INT, n INT, FOREIGN KEY (p) REFERENCES $b (id) ON DELETE SET NULL)
+  rows: |
+    INSERT INTO $b SELECT i, NULLIF(i - 1, 0), 0 FROM $many WHERE i < 80 ORDER BY i
+  transaction: |
+    DELETE FROM $b WHERE id = 1
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: upsert assigns own key
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES $b (id) ON DELETE CASCADE ON UPDATE CASCADE)
+  rows: |
+    INSERT INTO $b VALUES (1, 0), (2, 0)
+    INSERT INTO $c SELECT i, 1 FROM $many
+  transaction: |
+    INSERT INTO $b VALUES (1, 1) ON DUPLICATE KEY UPDATE id = VALUES(id), n = 7
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: update one delete another
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES $b (id) ON DELETE CASCADE ON UPDATE CASCADE)
+  rows: |
+    INSERT INTO $b VALUES (1, 0), (2, 0)
+    INSERT INTO $c SELECT i, 1 FROM $many
+  transaction: |
+    UPDATE $b SET n = 7 WHERE id = 1
+    DELETE FROM $b WHERE id = 2
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: guarded date
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, s VARCHAR(36))
+    CREATE TABLE $b (k DATE PRIMARY KEY, n INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.s <> '' THEN UPDATE $b SET n = 7 WHERE k = NEW.s; END IF
+  rows: |
+    INSERT INTO $b VALUES ('2030-01-01', 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, '2030-01-01'), (2, '')
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: date plus zero
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, s DATE)
+    CREATE TABLE $b (k INT PRIMARY KEY, n INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = 7 WHERE k = NEW.s + 0
+  rows: |
+    INSERT INTO $b VALUES (20300101, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, '2030-01-01')
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: param charset
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, s VARCHAR(9) CHARSET latin1)
+    CREATE TABLE $b (k BINARY(32) PRIMARY KEY, n INT)
+    CREATE PROCEDURE $p(x VARCHAR(9) CHARSET utf8mb4) UPDATE $b SET n = 7 WHERE k = MD5(x)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW CALL $p(NEW.s)
+  rows: |
+    INSERT INTO $b VALUES (MD5('é'), 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, 'é')
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: concat latin1
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, s VARCHAR(9) CHARSET latin1)
+    CREATE TABLE $b (k VARCHAR(32) CHARSET latin1 PRIMARY KEY, n INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = 7 WHERE k = MD5(CONCAT('u:', NEW.s))
+  rows: |
+    INSERT INTO $b VALUES (MD5(CONVERT('u:é' USING latin1)), 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, 'é')
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: default in key
+  schema: |
+    CREATE TABLE $b (site INT NOT NULL DEFAULT 1, k INT, n INT, PRIMARY KEY (site, k))
+  rows: |
+    INSERT INTO $b SELECT 1, i, 0 FROM $many
+  transaction: |
+    INSERT INTO $b (k, n) VALUES (1, 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50 LIMIT 2
+
+- name: date as int upsert
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, s DATE)
+    CREATE TABLE $b (k BIGINT PRIMARY KEY, n INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.s, 1) ON DUPLICATE KEY UPDATE n = 7
+  rows: |
+    INSERT INTO $b VALUES (20300101, 0), (20300101000000, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, '2030-01-01')
+  conflict: |
+    UPDATE $b SET n = 50
+
+- name: polyfill
+  flavor: mariadb
+  schema: |
+    CREATE FUNCTION IF NOT EXISTS `UUID_TO_BIN`(s CHAR(36)) RETURNS BINARY(16) DETERMINISTIC RETURN UNHEX(REPLACE(s, '-', ''))
+    CREATE TABLE $b (k BINARY(16) PRIMARY KEY, n INT)
+  rows: |
+    INSERT INTO $b VALUES (`UUID_TO_BIN`('123e4567-e89b-12d3-a456-426655440000'), 0)
+  transaction: |
+    INSERT INTO $b VALUES (UUID_TO_BIN('123e4567-e89b-12d3-a456-426655440000'), 1) ON DUPLICATE KEY UPDATE n = 7
+  conflict: |
+    UPDATE $b SET n = 50
