@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
+	"github.com/pelorusdb/pelorus/test/harness/history"
 )
 
 // Schema checks that the servers have the clients' tables and no others, each with one definition.
@@ -145,7 +146,9 @@ func (s *soak) ruleTargets() (targets []string) {
 // Replicas checks that every replica has exactly its primary's rows.
 func (checks) Replicas(s *soak) {
 	// The side keyspace has no replicas.
-	tables := slices.DeleteFunc(slices.Clone(s.tables), func(name string) bool { return name == "visit_total" })
+	tables := slices.DeleteFunc(slices.Clone(s.tables), func(name string) bool {
+		return name == "visit_total" || name == history.TriggerName
+	})
 	s.faults.WaitReplicasEqual(tables...)
 }
 

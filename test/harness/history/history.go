@@ -52,6 +52,9 @@ type Recorder struct {
 	reads  []Read
 }
 
+// TriggerName is the name of the trigger of Options.Trigger.
+const TriggerName = "requested"
+
 // Options configures a workload.
 type Options struct {
 	// Interval is how long each client waits after an operation.
@@ -68,7 +71,7 @@ func StartWith(t testing.TB, options Options, gateways ...*sql.DB) *Recorder {
 	t.Helper()
 	statements := []string{"DELETE FROM receipt", "DELETE FROM register"}
 	if options.Trigger {
-		statements = append(statements, `CREATE TRIGGER requested AFTER INSERT ON request FOR EACH ROW
+		statements = append(statements, "CREATE TRIGGER "+TriggerName+` AFTER INSERT ON request FOR EACH ROW
 			IF NEW.version > 0 THEN
 				INSERT INTO register VALUES (NEW.id, 0) ON DUPLICATE KEY UPDATE version = NEW.version;
 			END IF`)
