@@ -65,7 +65,9 @@ func (b *fixture) transactionsOverDatabases(t *testing.T) {
 	statements, err := redo.Unpack(records[0][1])
 	databases := []string{records[0][0].String()}
 	for _, st := range statements {
-		databases = append(databases, st.Database)
+		if !st.Kind.IsCheck() { // a check names its database itself
+			databases = append(databases, st.Database)
+		}
 	}
 	if want := []string{"tb", "", "tc", ""}; err != nil || !slices.Equal(databases, want) {
 		t.Errorf("the record and its statements have the databases %q, want %q: %v", databases, want, err)

@@ -284,7 +284,9 @@ func (b *fixture) killedHoldStep(t *testing.T) {
 		t.Errorf("the deletion did not wait for the replay: %s", got)
 	}
 	// A record about children does not delay another child.
-	expectAll(t, c, "INSERT INTO restricting VALUES (1, 4)", "SELECT GROUP_CONCAT(id) FROM restricting => 1")
+	expectAll(t, c, "INSERT INTO restricting VALUES (1, 4)")
+	// An atomic read of both shards would wait for the records.
+	expectAll(t, c, "SET read_atomicity = 'off'", "SELECT GROUP_CONCAT(id) FROM restricting => 1")
 }
 
 // fencedParent checks a failover of the parent's shard of which the gateway has not heard.

@@ -499,6 +499,7 @@ func (b lockFixture) keptEffects(t *testing.T) {
 	expectAll(t, x, "CREATE TABLE trail (id bigint, n int) ENGINE = MyISAM",
 		"CREATE TRIGGER note AFTER UPDATE ON job FOR EACH ROW INSERT INTO trail VALUES (NEW.id, NEW.n - OLD.n)")
 	expectAll(t, x, "BEGIN", "SELECT n FROM job WHERE id = 4 FOR UPDATE", "SELECT n FROM job WHERE id = 1 FOR UPDATE")
+	mustExec(t, y, "SET transaction_mode = 'multi'") // an atomic write would lock all its rows first
 	finish := b.startWaiting(t, y, "UPDATE job SET n = n + 10 WHERE id BETWEEN 4 AND 5", "error 1213")
 	expectAll(t, x, "SELECT n FROM job WHERE id = 5 FOR UPDATE", "COMMIT")
 	finish()

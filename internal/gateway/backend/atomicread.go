@@ -305,6 +305,9 @@ func (a *atomicRead) attempt(ctx context.Context, pauses bool) (wire.OK, error) 
 	return ok, a.result.flush()
 }
 
+// isPausing reports whether the attempt has paused commits. a may be nil.
+func (a *atomicRead) isPausing() bool { return a != nil && a.resume != nil }
+
 func (a *atomicRead) endPause() error {
 	resume := a.resume
 	if resume == nil {

@@ -284,7 +284,9 @@ func (w *watchedRun) attempt(ctx context.Context) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	before, err := w.readArrivals(ctx, servers)
-	if err == nil && len(before) > 0 {
+	// The statement's own pause has let the decided moves finish, and blocks the others.
+	hasPausedMoves := w.reads.isPausing() && !w.watch.locksSource
+	if err == nil && len(before) > 0 && !hasPausedMoves {
 		err = w.awaitCountedMoves(ctx, servers)
 	}
 	if err != nil {

@@ -151,7 +151,7 @@ func (s *scope) matchingRows(t Target, c *change) *selection {
 			column := &t.Table.Columns[i]
 			x, isKnown := s.termOf(column, s.valuesOf(t.Table, column, terms)...)
 			// follow does not lead to the children of a row that has only got such a value.
-			mayHideParent := hasCascades(t) && !isInIndex(t.Table, column)
+			mayHideParent := hasCascades(t) && !IsInIndex(t.Table, column)
 			if isKnown && !mayHideParent && indexFold(leftOut, column.Name) < 0 {
 				f.terms = append(f.terms, x)
 			}

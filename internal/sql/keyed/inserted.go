@@ -75,7 +75,7 @@ func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
 	for i := range ins.Table.Columns {
 		c := &ins.Table.Columns[i]
 		expr := ins.storedValue(c, row, isGenerated)
-		if isInIndex(ins.Table, c) && !mayBeLong(c) {
+		if IsInIndex(ins.Table, c) && !mayBeLong(c) {
 			if t, isKnown := ins.storedTerm(c, expr); isKnown {
 				t.orNull = c.Nullable
 				f.terms = append(f.terms, t)

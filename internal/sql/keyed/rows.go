@@ -194,7 +194,7 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 	if hasTriggers(rows.Table) {
 		a.use(rows, toTriggers)
 	}
-	isSearchable := func(name string) bool { return isInIndex(rows.Table, rows.Table.Column(name)) }
+	isSearchable := func(name string) bool { return IsInIndex(rows.Table, rows.Table.Column(name)) }
 	if !deletes && !slices.ContainsFunc(assigned, isSearchable) {
 		return
 	}
@@ -205,8 +205,8 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 	}
 }
 
-// isInIndex reports whether an index has any part of a column, as one does for each foreign key.
-func isInIndex(t *catalog.Table, c *catalog.Column) bool {
+// IsInIndex reports whether an index has any part of a column, as one does for each foreign key.
+func IsInIndex(t *catalog.Table, c *catalog.Column) bool {
 	isPart := func(part catalog.IndexPart) bool { return t.Column(part.Column) == c }
 	hasPart := func(index catalog.Index) bool { return slices.ContainsFunc(index.Parts, isPart) }
 	return slices.ContainsFunc(t.Indexes, hasPart)

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/keyed"
 	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -70,6 +71,9 @@ func (d *dmlPlanner) modify(reason string) (_ *plan.Plan, err error) {
 	}
 	m.planKeys()
 	m.op.Describe = m.describeReturning()
+	if d.b.env.Replayable && oneTable {
+		m.avoidCoveringIndex()
+	}
 	query := m.query() // after the targets, which add its select items
 	if m.err != nil {
 		return nil, m.err
@@ -91,6 +95,19 @@ func (d *dmlPlanner) modify(reason string) (_ *plan.Plan, err error) {
 		disableSubqueryCache(m.op.Select.Root)
 	}
 	return d.modifyPlan(m.op, reason), nil
+}
+
+// avoidCoveringIndex makes Select name a column that no index has. A server may otherwise scan a
+// whole index that covers the query, and wait for rows that the client's write would never visit.
+func (m *modifier) avoidCoveringIndex() {
+	t := m.targets[0]
+	for i := range t.Def.Columns {
+		c := &t.Def.Columns[i]
+		if c.Generated == "" && !keyed.IsInIndex(t.Def, c) {
+			m.items = append(m.items, plan.FixedText("ISNULL("+m.expose(t.Columns[i])+")"))
+			return
+		}
+	}
 }
 
 // orderAliases puts the targets in the order of FROM if two of them are one table. A server writes
