@@ -293,7 +293,8 @@ func (b *fixture) scatterFindsMovingRow(t *testing.T) {
 			mustExec(t, mover, "UPDATE "+test.table+" SET owner = 4 WHERE id = 1")
 			mustExec(t, mover, "BEGIN")
 			mustExec(t, mover, "SELECT * FROM "+test.table+" WHERE owner = 4 AND id = 1 FOR UPDATE")
-			// Only an UPDATE that scans its table passes a row whose insert is not committed.
+			// An UPDATE that scans its table would pass a row whose insert is not committed. The
+			// query that selects its rows for the redo record must wait for that row.
 			movesFirst := variant == "moved before" && test.sql == "UPDATE chore SET n = n + 1"
 			if movesFirst {
 				mustExec(t, mover, fmt.Sprintf(test.move, test.table))
@@ -306,8 +307,10 @@ func (b *fixture) scatterFindsMovingRow(t *testing.T) {
 			}
 			done := make(chan error, 1)
 			go func() { done <- requireRow(t.Context(), c, test.sql) }()
-			b.awaitRowLockWait(t, 1)
-			if !movesFirst {
+			if movesFirst {
+				b.awaitRowLockWait(t, 0)
+			} else {
+				b.awaitRowLockWait(t, 1)
 				mustExec(t, mover, fmt.Sprintf(test.move, test.table))
 			}
 			mustExec(t, mover, "COMMIT")
