@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -351,10 +352,7 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 		}
 		return err
 	}
-	fl, missing, err := a.provisioner.Prepare(ctx, database)
-	if missing != "" {
-		a.log.Info("server_setup", "reason", missing)
-	}
+	fl, err := a.provision(ctx, database)
 	if err != nil {
 		return err
 	}
@@ -388,6 +386,15 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	return rp.KeepSettings(ctx)
 }
 
+// provision creates what the server lacks of Pelorus's accounts and tables, and logs what that was.
+func (a *Agent) provision(ctx context.Context, database string) (*flavor.Flavor, error) {
+	fl, missing, err := a.provisioner.Prepare(ctx, database)
+	if missing != "" {
+		a.log.Info("server_setup", "reason", missing)
+	}
+	return fl, err
+}
+
 // ensureGrants completes the setup for a database whose name has become known or has changed. The
 // caller must hold op.
 func (a *Agent) ensureGrants(ctx context.Context, database string) error {
@@ -397,10 +404,7 @@ func (a *Agent) ensureGrants(ctx context.Context, database string) error {
 	if granted == database {
 		return nil
 	}
-	fl, missing, err := a.provisioner.Prepare(ctx, database)
-	if missing != "" {
-		a.log.Info("server_setup", "reason", missing)
-	}
+	fl, err := a.provision(ctx, database)
 	if err != nil {
 		return err
 	}

@@ -297,7 +297,13 @@ func (a *atomicRead) attempt(ctx context.Context, pauses bool) (wire.OK, error) 
 		a.reads = nil // a search may read its lookup table again
 		err = a.settle()
 	case errno.Is(err, errno.SubqueryRows): // it may have seen a moving row twice
-		err = cmp.Or(a.settle(), err)
+		if torn := a.settle(); torn != nil {
+			return ok, torn
+		}
+		// The error is final. A server sends the columns and the earlier rows before it.
+		if failed := a.result.flush(); failed != nil {
+			return ok, failed
+		}
 	}
 	if err != nil {
 		return ok, err

@@ -120,7 +120,7 @@ func (s *scope) noteUnchanged(rows *selection, set []parse.Assignment, ignores b
 	}
 	switch {
 	case rows.isLocked || !slices.ContainsFunc(rows.Table.Triggers, writes):
-	case !ignores && slices.ContainsFunc(set, func(a parse.Assignment) bool { return s.counts(rows.Table, a) }):
+	case !ignores && s.changesEveryRow(rows.Table, set):
 	case s.code == nil && !rows.isWide: // it has nearly always locked each key or its gap
 		s.use(rows, Before)
 	default:
@@ -129,7 +129,24 @@ func (s *scope) noteUnchanged(rows *selection, set []parse.Assignment, ignores b
 	}
 }
 
-// counts reports whether an assignment has the form n = n + 1, and so changes every row.
+// changesEveryRow reports whether assignments cannot leave a matched row as it was.
+func (s *scope) changesEveryRow(t *catalog.Table, set []parse.Assignment) bool {
+	// Outside strict mode, a counter stays at the maximum of its type. Only stored code has a known
+	// sql_mode.
+	if s.code == nil || !s.code.isStrict {
+		return false
+	}
+	names := assignedNames(set)
+	for i, a := range set {
+		isOnlyAssignment := indexFold(names, names[i]) == i && indexFold(names[i+1:], names[i]) < 0
+		if isOnlyAssignment && s.counts(t, a) {
+			return true
+		}
+	}
+	return false
+}
+
+// counts reports whether an assignment has the form n = n + 1, for an integer that is never NULL.
 func (s *scope) counts(t *catalog.Table, a parse.Assignment) bool {
 	c := t.Column(a.Column.Name.Name)
 	sum, isBinary := unparen(a.Value).(*parse.Binary)

@@ -35,6 +35,8 @@ type body struct {
 	tracksVolatile bool
 	// isPure is true in a function. It may use no table, because a server can call it for any rows.
 	isPure bool
+	// isStrict is true if the code's sql_mode makes a value out of range an error.
+	isStrict bool
 	// hasBranched is true once the next statement may be skipped.
 	hasBranched bool
 	// callsVolatile is true once the code has called a volatile function.
@@ -164,6 +166,8 @@ func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
 		s.reject(b.name)
 		return
 	}
+	flags := strings.Split(sqlMode, ",")
+	b.isStrict = slices.Contains(flags, "STRICT_TRANS_TABLES") || slices.Contains(flags, "STRICT_ALL_TABLES")
 	b.variables = map[string]bool{}
 	for _, param := range params {
 		b.variables[strings.ToLower(param.Name)] = false

@@ -416,3 +416,27 @@
     INSERT INTO $b VALUES (UUID_TO_BIN('123e4567-e89b-12d3-a456-426655440000'), 1) ON DUPLICATE KEY UPDATE n = 7
   conflict: |
     UPDATE $b SET n = 50
+
+- name: counter at its maximum outside strict mode
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, p INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    SET sql_mode = ''
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = n + 1 WHERE id = NEW.p
+    SET sql_mode = DEFAULT
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.id, NEW.v)
+  rows: INSERT INTO $b VALUES (1, 127, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (1, 127, 50)
+
+- name: counter that is assigned twice
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, p INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT NOT NULL, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = n + 1, n = LEAST(n, 3) WHERE id = NEW.p
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.id, NEW.v)
+  rows: INSERT INTO $b VALUES (1, 3, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (1, 3, 50)
