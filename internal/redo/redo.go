@@ -55,9 +55,13 @@ const (
 	Unchecked
 	// CheckChanges and CheckOverwritten are for a query that can also return rows which the
 	// transaction has not touched. Digest covers only those that it has changed: their old and new
-	// values, or only the old ones.
+	// values, or only the old values and the number of new rows.
 	CheckChanges
 	CheckOverwritten
+	// CheckOnDelete and CheckOnUpdate have the name of a table of Database in the place of SQL.
+	// They count as Unchecked if such a change of that table cascades into another database.
+	CheckOnDelete
+	CheckOnUpdate
 	kindCount
 )
 

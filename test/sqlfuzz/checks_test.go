@@ -16,7 +16,11 @@ import (
 )
 
 // checkCase is an entry of testdata/checks.yaml, which describes the fields.
-type checkCase struct{ Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict string }
+type checkCase struct {
+	Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict, Cleanup string
+
+	Unchecked bool
+}
 
 // testChecks replays each case twice. The check must accept the replay after an ordinary crash, and
 // must refuse it after a conflicting write. Neither commit may scan a large table.
@@ -36,7 +40,7 @@ func (f *fleet) testChecks(t *testing.T) {
 	for i := range 2 * len(cases) {
 		hasConflict := i%2 == 1
 		t.Run(fmt.Sprint(cases[i/2].Name, "/conflict=", hasConflict), func(t *testing.T) {
-			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != hasConflict {
+			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != (hasConflict || cases[i/2].Unchecked) {
 				t.Errorf("the replay was refused: %v", isRefused)
 			}
 		})
@@ -88,5 +92,6 @@ func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isR
 		execute(t, other, fmt.Sprintf("DELETE FROM _pelorus.redo WHERE txn_id = '%s'", failing.TxnID))
 	}
 	<-done
+	execute(t, other, statementsOf(x.Cleanup, run)...)
 	return shard != nil
 }

@@ -286,21 +286,8 @@ func (s *server) checkWritable(ctx context.Context, c *dba.Conn, d *topo.Databas
 // checkUnreferenced refuses to drop the parent of another database's foreign key. MariaDB would
 // find that out only after it has dropped the other tables.
 func (s *server) checkUnreferenced(ctx context.Context, c *dba.Conn, d *topo.Database) error {
-	name := value.String(d.DBName)
-	query := "SELECT CONSTRAINT_NAME, CONSTRAINT_SCHEMA, TABLE_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS " +
-		"WHERE UNIQUE_CONSTRAINT_SCHEMA = " + name + " AND CONSTRAINT_SCHEMA <> " + name + " LIMIT 1"
-	if s.flavor.IsMariaDB() {
-		// For that view, MariaDB opens every table of the server. InnoDB's own list has names such
-		// as DATABASE/TABLE, in the encoding of file names.
-		part := func(column string, index int) string {
-			return fmt.Sprintf("CAST(SUBSTRING_INDEX(%s, '/', %d) AS BINARY)", column, index)
-		}
-		decoded := func(sql string) string { return "CONVERT(CONVERT(" + sql + " USING filename) USING utf8mb4)" }
-		encoded := "CAST(CONVERT(" + name + " USING filename) AS BINARY)"
-		query = "SELECT SUBSTRING(ID, LOCATE('/', ID) + 1), " + decoded(part("FOR_NAME", 1)) + ", " +
-			decoded(part("FOR_NAME", -1)) + " FROM information_schema.INNODB_SYS_FOREIGN WHERE " +
-			part("REF_NAME", 1) + " = " + encoded + " AND " + part("FOR_NAME", 1) + " <> " + encoded + " LIMIT 1"
-	}
+	query := "SELECT name, child_database, child_table FROM " + flavor.KeysInto(d.DBName, s.flavor.IsMariaDB()) +
+		" WHERE child_database <> parent_database LIMIT 1"
 	r, err := c.Query(ctx, query, 1)
 	if err != nil || len(r.Rows) == 0 {
 		return err

@@ -109,19 +109,8 @@ func createSQL(def *ddl.Definition, t table, keep func(parse.TableElement) bool)
 // childrenIn returns the tables with foreign keys that refer to a table of a database, by the name
 // of the parent in lower case.
 func (c server) childrenIn(ctx context.Context, database string) (map[string][]table, error) {
-	name := value.String(database)
-	query := "SELECT DISTINCT REFERENCED_TABLE_NAME, CONSTRAINT_SCHEMA, TABLE_NAME " +
-		"FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE UNIQUE_CONSTRAINT_SCHEMA = " + name
-	if c.isMariaDB() {
-		// For that view, MariaDB opens every table of the server. InnoDB's own list has names such
-		// as DATABASE/TABLE, in the encoding of file names.
-		part := func(column string, index int) string {
-			return fmt.Sprintf("CONVERT(CONVERT(CAST(SUBSTRING_INDEX(%s, '/', %d) AS BINARY) USING filename) "+
-				"USING utf8mb4) COLLATE utf8mb4_bin", column, index)
-		}
-		query = "SELECT DISTINCT " + part("REF_NAME", -1) + ", " + part("FOR_NAME", 1) + ", " + part("FOR_NAME", -1) +
-			" FROM information_schema.INNODB_SYS_FOREIGN WHERE " + part("REF_NAME", 1) + " = " + name
-	}
+	query := "SELECT DISTINCT parent_table, child_database, child_table FROM " +
+		flavor.KeysInto(database, c.isMariaDB())
 	children := map[string][]table{}
 	return children, c.EachRow(ctx, query, func(row []string) {
 		parent := strings.ToLower(row[0])

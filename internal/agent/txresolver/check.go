@@ -9,6 +9,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/redo/rowcheck"
 	"github.com/pelorusdb/pelorus/internal/rowdata"
@@ -45,6 +47,9 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 	if st.Kind == redo.Unchecked {
 		return &replayError{fmt.Errorf("%w, or may: the gateway could not read all of its rows", errDiffers)}
 	}
+	if st.Kind == redo.CheckOnDelete || st.Kind == redo.CheckOnUpdate {
+		return k.checkCascades(ctx, st)
+	}
 	digest, err := k.digest(ctx, st)
 	if err != nil {
 		return classifyReplayError(string(st.SQL), err)
@@ -60,6 +65,27 @@ func (k *checker) run(ctx context.Context, st *redo.Statement) error {
 	_, rows, _ := strings.Cut(string(st.SQL), " FROM ") // the reader needs the table, not the columns
 	return &replayError{rowdata.Errorf("%w: it would %s other values in the rows of %q",
 		errDiffers, verb, rowdata.Statement("SELECT * FROM "+rows, shown))}
+}
+
+// checkCascades refuses a replay that may have changed children of which the gateway did not know.
+func (k *checker) checkCascades(ctx context.Context, st *redo.Statement) error {
+	c, err := dial(ctx, k.r.cfg.Network, k.r.cfg.Addr, k.r.cfg.Admin, time.Second)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	rule := "on_update"
+	if st.Kind == redo.CheckOnDelete {
+		rule = "on_delete"
+	}
+	children, err := query(ctx, c, fmt.Sprintf("SELECT child_database FROM %s WHERE %s "+
+		"AND parent_table = %s AND child_database <> parent_database LIMIT 1",
+		flavor.KeysInto(st.Database, c.IsMariaDB()), rule, value.String(string(st.SQL))))
+	if err != nil || len(children) == 0 {
+		return err
+	}
+	return &replayError{fmt.Errorf("%w, or may: the changes of %s.%s cascade into database %s, which no check covers",
+		errDiffers, st.Database, st.SQL, children[0][0])}
 }
 
 func (k *checker) digest(ctx context.Context, st *redo.Statement) (uint64, error) {

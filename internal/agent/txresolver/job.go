@@ -444,13 +444,13 @@ func (j *job) replay(
 		if j.takeover != nil {
 			j.takeover.statements.Add(1)
 		}
+		st.Database = cmp.Or(st.Database, recordDatabase)
 		if st.Kind.IsCheck() {
 			if err := checks.run(ctx, &st); err != nil {
 				return err
 			}
 			continue
 		}
-		st.Database = cmp.Or(st.Database, recordDatabase)
 		if err := j.replayStatement(ctx, c, &st, st.Database != database); err != nil {
 			return err
 		}

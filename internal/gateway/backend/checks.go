@@ -55,6 +55,7 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	c := &l.checks
 	c.trace.Add(write)
 	for table := range pl.Volatility.Causes {
+		c.trace.NoteVolatile()
 		if !containsFold(c.volatile, table) {
 			c.volatile = append(c.volatile, table)
 		}
@@ -167,6 +168,13 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 		b.cfg.Log.Info("txn_unchecked", "shard", p.name(), "cause", cause)
 		p.appendRedo(redo.Statement{Kind: redo.Unchecked})
 	}
+	for _, parent := range pending.trace.Parents() {
+		kind := redo.CheckOnUpdate
+		if parent.Deletes {
+			kind = redo.CheckOnDelete
+		}
+		p.appendRedo(redo.Statement{Kind: kind, Database: parent.DBName, SQL: []byte(parent.Table)})
+	}
 	return nil
 }
 
@@ -216,8 +224,6 @@ func (r *rowReader) Compare(rows keyed.Rows) error {
 		kind = redo.CheckBefore
 	case rows.Use == keyed.After:
 		kind = redo.CheckAfter
-	case rows.Use == keyed.NewRows && isVolatile:
-		return nil
 	case isVolatile:
 		kind = redo.CheckOverwritten
 	}

@@ -187,7 +187,8 @@ func (b *Backend) analyze(p *ShardSession, w *WriteRecord) keyed.Write {
 	database := func(qualifier string) *catalog.Database { return b.schemaOn(p, pl, cmp.Or(qualifier, p.database)) }
 	env := keyed.Env{
 		Database: database, Mode: b.Mode, Charset: b.Settings.Charset(),
-		SkipsKeyChecks: b.Settings != nil && b.Settings.SkipsKeyChecks,
+		SkipsKeyChecks:  b.Settings != nil && b.Settings.SkipsKeyChecks,
+		ConvertsStrings: b.Settings != nil && b.Settings.ConvertsStrings,
 	}
 	return env.Analyze(w.Known)
 }

@@ -60,6 +60,8 @@ type Settings struct {
 	ReadOnly      bool   // transactions are read-only by default
 	NonUTF8Client bool   // the client's character set is not UTF-8
 	ClientCharset string // empty for utf8mb4
+	// ConvertsStrings is true if character_set_connection differs from ClientCharset.
+	ConvertsStrings bool
 	// SkipsKeyChecks is true if SQL may turn foreign_key_checks off.
 	SkipsKeyChecks bool
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.

@@ -180,6 +180,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		NonUTF8Client:  !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 		ClientCharset:  v.clientCharset(),
 
+		ConvertsStrings:     cmp.Or(v.conversion().Charset, "utf8mb4") != cmp.Or(v.clientCharset(), "utf8mb4"),
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
 	}
 	if older := v.forOlderServer().SQL(); older != sql {

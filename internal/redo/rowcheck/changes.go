@@ -38,7 +38,8 @@ func readAll(read Read, view View) (result, error) {
 }
 
 // digestChanges subtracts the old values of the rows that the transaction has changed from their
-// new values, or from 0 unless withNew is true. The query can also return other rows.
+// new values, or from the number of those unless withNew is true. The query can also return other
+// rows.
 //
 // A row has an uncommitted change if the dirty view differs from the committed one. That change is
 // the transaction's own if the transaction sees it too. It would also see a change that another
@@ -86,6 +87,8 @@ func digestChanges(read Read, withNew bool) (digest uint64, _ error) {
 		digest -= old.hash * old.copies
 		if withNew {
 			digest += latest.hash * latest.copies
+		} else {
+			digest += latest.copies
 		}
 	}
 	return digest, nil

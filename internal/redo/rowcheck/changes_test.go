@@ -36,7 +36,7 @@ func TestOnlyOwnChangesCount(t *testing.T) {
 		"other's delete":       {[4]string{"a1 b1", "a2", "a2 b0", "a1 b1"}, true, true},
 		"commit between reads": {[4]string{"a1 b1", "a2 b2", "a2 b2", "a1 b2"}, true, true},
 		"other new value":      {[4]string{"a1", "a3", "a3", "a1"}, false, true},
-		"further insert":       {[4]string{"a1", "a2 b1", "a2 b1", "a1"}, false, true},
+		"further insert":       {[4]string{"a1", "a2 b1", "a2 b1", "a1"}, false, false},
 		"other old value":      {[4]string{"a0", "a2", "a2", "a0"}, false, false},
 		"further delete":       {[4]string{"a1 b1", "a2", "a2", "a1 b1"}, false, false},
 		"no change":            {[4]string{"a2", "a2", "a2", "a2"}, false, false},

@@ -7,7 +7,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/props"
 )
 
 // change is an UPDATE or a DELETE, or a locking SELECT of stored code.
@@ -78,8 +77,11 @@ func (s *scope) change(c *change) {
 			s.needGaps(skippedOrphan)
 		}
 	}
-	// The rows of a query need no check, because all that the code writes is compared.
-	if rows != nil && c.event != "SELECT" {
+	switch {
+	case rows == nil:
+	case c.event == "SELECT":
+		s.noteInputs(rows)
+	default:
 		s.checkChange(rows, c)
 	}
 	s.followTriggers(t, []string{c.event})
@@ -88,74 +90,30 @@ func (s *scope) change(c *change) {
 // checkChange has a replay compare all that an UPDATE or DELETE has changed.
 func (s *scope) checkChange(rows *selection, c *change) {
 	t, deletes := rows.Table, c.event == "DELETE"
+	// Without a key, the condition has all values, and another client can add an equal row.
 	hasAllValues := s.code == nil && len(s.stmt.Locked) > 0 && rowKey(t) == nil
-	switch {
-	case hasAllValues: // its condition compares the rows, so its count is check enough
-		rows.isLocked = false
-	case deletes:
+	rows.isLocked = rows.isLocked && !hasAllValues
+	skipsNewValues := rows.isLocked && s.onlyAdds(t, c.set) // this saves a transfer one query
+	if deletes || skipsNewValues {
 		s.check(rows, Before)
-	case s.isReversible(t, c.set): // equal results prove equal inputs
-		s.check(rows, After)
-	default:
+	} else {
 		s.check(rows, Before, After)
 	}
-	if !deletes && !hasAllValues {
-		s.noteUnchanged(rows, c.set, c.ignores)
-	}
+	mayKeepValues := !deletes && !s.changesEveryRow(t, c.set)
+	s.noteFiring(rows, c.event, c.ignores || mayKeepValues)
+
 	h := s.historyOf(rows.Target, s.code != nil)
 	// With IGNORE, a trigger can see values that are never stored.
 	assigned := s.noteAssignments(h, t, c.set, c.ignores)
+	leavesSelection := namesAny(c.where, assigned)
+	if leavesSelection {
+		s.use(s.matchingRows(rows.Target, c, assigned...), outputs)
+	}
 	if h != nil {
 		h.deletes = deletes
-		h.losesRows = namesAny(c.where, assigned)
+		h.losesRows = leavesSelection
 	}
 	s.follow(rows, deletes, assigned)
-}
-
-// noteUnchanged handles the rows that an update may have matched but left as they were. Those fire
-// triggers too, and Changes does not compare them.
-func (s *scope) noteUnchanged(rows *selection, set []parse.Assignment, ignores bool) {
-	writes := func(trigger catalog.Trigger) bool {
-		return trigger.Event == "UPDATE" && !props.OnlyEditsRow(rows.Database, trigger, s.mode)
-	}
-	switch {
-	case rows.isLocked || !slices.ContainsFunc(rows.Table.Triggers, writes):
-	case !ignores && s.changesEveryRow(rows.Table, set):
-	case s.code == nil && !rows.isWide: // it has nearly always locked each key or its gap
-		s.use(rows, Before)
-	default:
-		s.mayCopyUnchanged = true
-		rows.mayFireUnchanged = true
-	}
-}
-
-// changesEveryRow reports whether assignments cannot leave a matched row as it was.
-func (s *scope) changesEveryRow(t *catalog.Table, set []parse.Assignment) bool {
-	// Outside strict mode, a counter stays at the maximum of its type. Only stored code has a known
-	// sql_mode.
-	if s.code == nil || !s.code.isStrict {
-		return false
-	}
-	names := assignedNames(set)
-	for i, a := range set {
-		isOnlyAssignment := indexFold(names, names[i]) == i && indexFold(names[i+1:], names[i]) < 0
-		if isOnlyAssignment && s.counts(t, a) {
-			return true
-		}
-	}
-	return false
-}
-
-// counts reports whether an assignment has the form n = n + 1, for an integer that is never NULL.
-func (s *scope) counts(t *catalog.Table, a parse.Assignment) bool {
-	c := t.Column(a.Column.Name.Name)
-	sum, isBinary := unparen(a.Value).(*parse.Binary)
-	if c == nil || !isBinary || s.column(t, sum.Left) != c {
-		return false
-	}
-	isCounter := (c.Kind == value.KindInt || c.Kind == value.KindUint) && !c.Nullable
-	addsOne := sum.Op == "+" && s.render(sum.Right) == "1"
-	return isCounter && addsOne && !(props.Env{Mode: s.mode}).TriggerAssigns(t, c.Name)
 }
 
 // namesAny reports whether a condition, which may be nil, names any of some columns.
@@ -356,9 +314,9 @@ func indexFold(names []string, name string) int {
 	return slices.IndexFunc(names, func(other string) bool { return strings.EqualFold(other, name) })
 }
 
-// isReversible reports whether the assignments only add constants to exact numbers outside the
+// onlyAdds reports whether the assignments only add constants to exact numbers outside the
 // unique keys, and nothing else changes the row.
-func (s *scope) isReversible(t *catalog.Table, set []parse.Assignment) bool {
+func (s *scope) onlyAdds(t *catalog.Table, set []parse.Assignment) bool {
 	for _, a := range set {
 		c := t.Column(a.Column.Name.Name)
 		sum, isBinary := unparen(a.Value).(*parse.Binary)

@@ -2,7 +2,6 @@ package keyed
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -37,6 +36,9 @@ type body struct {
 	isPure bool
 	// isStrict is true if the code's sql_mode makes a value out of range an error.
 	isStrict bool
+	// padsChar is true if its sql_mode has PAD_CHAR_TO_FULL_LENGTH, which a check does not.
+	padsChar bool
+	params   []catalog.Param
 	// hasBranched is true once the next statement may be skipped.
 	hasBranched bool
 	// callsVolatile is true once the code has called a volatile function.
@@ -63,6 +65,27 @@ func (b *body) declares(name string) bool {
 	return isDeclared
 }
 
+// typeOf returns the type of a parameter or of a column of a trigger's row. It returns nil for any
+// other node, and if b is nil.
+func (b *body) typeOf(n parse.Node) *catalog.Type {
+	ref, isRef := n.(*parse.ColumnRef)
+	if !isRef || !b.isVariable(ref) {
+		return nil
+	}
+	if ref.Table.Name.Name != "" {
+		if c := b.table.Column(ref.Name.Name); c != nil {
+			return &c.Type
+		}
+		return nil
+	}
+	for i := range b.params {
+		if strings.EqualFold(b.params[i].Name, ref.Name.Name) {
+			return &b.params[i].Type
+		}
+	}
+	return nil
+}
+
 // readableColumn returns a column of a trigger's row, or nil if a commit cannot find out which
 // value the trigger has seen.
 func (s *scope) readableColumn(name string) *catalog.Column {
@@ -71,7 +94,7 @@ func (s *scope) readableColumn(name string) *catalog.Column {
 		return nil
 	}
 	c := t.Column(name)
-	if c == nil {
+	if c == nil || c.Base == "char" && s.code.padsChar {
 		return nil
 	}
 	event := s.code.precedes
@@ -138,21 +161,19 @@ func (s *scope) call(x *parse.CallStmt) {
 	}
 	for i, arg := range x.Args {
 		s.value(arg)
-		b.arguments[strings.ToLower(routine.Params[i].Name)] = asArgument(s.render(arg), &routine.Params[i].Type)
+		param := &routine.Params[i]
+		mayBePadded := param.Type.Base == "char" && strings.Contains(routine.SQLMode, "PAD_CHAR_TO_FULL_LENGTH")
+		if !mayBePadded && s.hasKnownRounding(arg, &param.Type) {
+			b.arguments[strings.ToLower(param.Name)] = asArgument(s.render(arg), &param.Type)
+		}
 	}
 	s.read(b, routine.Params, routine.Body, routine.SQLMode)
 }
 
-// asArgument is asStored for a parameter. A string must not get an explicit collation, which would
-// change how it compares with a column.
+// asArgument is asStored for a parameter.
 func asArgument(v string, t *catalog.Type) string {
-	switch {
-	case v == "", t.Kind == value.KindEnum, t.Kind == value.KindSet:
+	if v == "" || t.Kind == value.KindEnum || t.Kind == value.KindSet {
 		return ""
-	case t.Kind == value.KindString && t.Length > 0:
-		return fmt.Sprintf("LEFT(%s, %d)", v, t.Length)
-	case t.Kind == value.KindString:
-		return v
 	}
 	return asStored(v, t)
 }
@@ -168,6 +189,8 @@ func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
 	}
 	flags := strings.Split(sqlMode, ",")
 	b.isStrict = slices.Contains(flags, "STRICT_TRANS_TABLES") || slices.Contains(flags, "STRICT_ALL_TABLES")
+	b.padsChar = slices.Contains(flags, "PAD_CHAR_TO_FULL_LENGTH")
+	b.params = params
 	b.variables = map[string]bool{}
 	for _, param := range params {
 		b.variables[strings.ToLower(param.Name)] = false

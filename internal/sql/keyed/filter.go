@@ -118,18 +118,18 @@ func (t *term) sql() string {
 func (t *term) zeroSQL() string {
 	isZero := value.Ident(t.column.Name) + " = 0"
 	switch t.column.Kind {
-	case value.KindEnum:
-		return isZero
+	case value.KindEnum, value.KindDate, value.KindDateTime, value.KindTime, value.KindYear:
+		return isZero // sql_mode decides which values are invalid
 	case value.KindString, value.KindBytes:
 		isZero = value.Ident(t.column.Name) + " = " + asStored("x''", &t.column.Type)
 	}
-	// A server removes this from the condition unless a value is NULL, as the CAST of an invalid
-	// date is.
+	// A server removes this from the condition unless a value is NULL.
 	return "(" + strings.Join(t.values, " IS NULL OR ") + " IS NULL) AND " + isZero
 }
 
-// matchingRows returns a selection that has all rows of an UPDATE or DELETE.
-func (s *scope) matchingRows(t Target, c *change) *selection {
+// matchingRows returns a selection that has all rows of an UPDATE or DELETE. It ignores the terms
+// for the columns in leftOut.
+func (s *scope) matchingRows(t Target, c *change, leftOut ...string) *selection {
 	if !s.hasRun() {
 		return nil
 	}
@@ -138,21 +138,22 @@ func (s *scope) matchingRows(t Target, c *change) *selection {
 	if c.where == nil {
 		rows.add(filter{})
 	}
-	// A row that leaves the selection is compared only as it was. That is enough unless its new
-	// values may come from a query.
-	var leftOut []string
-	if len(s.queried) > 0 {
-		leftOut = assignedNames(c.set)
-	}
 	for _, alternative := range operands(c.where, "OR") {
 		terms := operands(alternative, "AND")
 		var f filter
+		// A row that fires triggers must be found in all its versions, which only its key does.
+		var keys []key
+		if hasTriggers(t.Table) {
+			keys = s.keysOf(t.Table, alternative)
+		}
 		for i := range t.Table.Columns {
 			column := &t.Table.Columns[i]
 			x, isKnown := s.termOf(column, s.valuesOf(t.Table, column, terms)...)
 			// follow does not lead to the children of a row that has only got such a value.
 			mayHideParent := hasCascades(t) && !IsInIndex(t.Table, column)
-			if isKnown && !mayHideParent && indexFold(leftOut, column.Name) < 0 {
+			isBesideKey := len(keys) > 0 && !slices.Contains(keys[0].columns, column)
+			isLeftOut := mayHideParent || isBesideKey || indexFold(leftOut, column.Name) >= 0
+			if isKnown && !isLeftOut {
 				f.terms = append(f.terms, x)
 			}
 		}

@@ -2,6 +2,7 @@ package keyed
 
 import (
 	"bytes"
+	"math"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -259,7 +260,12 @@ func (ins *insertion) writesForSkippedRow(trigger catalog.Trigger) bool {
 // givesZero reports whether the one row has 0 as its key, which NO_AUTO_VALUE_ON_ZERO stores.
 func (ins *insertion) givesZero() bool {
 	_, rows := props.ValuesOf(ins.Table, ins.x)
-	v := ins.given(ins.Table.AutoIncrement(), rows[0])
+	return ins.hasZeroAsKey(rows[0])
+}
+
+// hasZeroAsKey reports whether a row for which asksForKey holds does so with 0.
+func (ins *insertion) hasZeroAsKey(row []parse.Expr) bool {
+	v := ins.given(ins.Table.AutoIncrement(), row)
 	literal, isLiteral := v.(*parse.Literal)
 	return v != nil && !(isLiteral && literal.Kind == parse.LitNull)
 }
@@ -284,6 +290,8 @@ func (ins *insertion) judgeGeneratedKeys() {
 	case hidesItsRow && !ins.isSearched():
 		ins.reject("an upsert whose insert ID may not be its row's")
 	case mayMeetRows && hidesItsRow && r.Affected != 1: // it has generated no key
+	case r.InsertID > math.MaxInt64 && !ins.Table.AutoIncrement().Unsigned: // insert_id cannot name that row
+		ins.reject("an upsert of a row whose AUTO_INCREMENT value is negative")
 	default:
 		ins.InsertID = r.InsertID
 	}

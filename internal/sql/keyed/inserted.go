@@ -78,6 +78,7 @@ func (ins *insertion) addRow(row []parse.Expr, isGenerated bool) {
 		if IsInIndex(ins.Table, c) && !mayBeLong(c) {
 			if t, isKnown := ins.storedTerm(c, expr); isKnown {
 				t.orNull = c.Nullable
+				t.orZero = mayStoreZero(c, expr)
 				f.terms = append(f.terms, t)
 			}
 		}
@@ -105,10 +106,13 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 			continue
 		}
 		isNewNumber := c.AutoIncrement && isGenerated && !slices.Contains(ins.rewritten, c)
-		if isNewNumber || ins.storesNull(c, row) { // such a value meets no existing row
+		// With NO_AUTO_VALUE_ON_ZERO, a server stores 0 and reports no insert ID.
+		mayKeepZero := isNewNumber && ins.hasZeroAsKey(row) && ins.response().InsertID == 0
+		if isNewNumber && !mayKeepZero || ins.storesNull(c, row) { // such a value meets no existing row
 			return
 		}
-		expr := ins.storedValue(c, row, isGenerated)
+		f.isPartial = f.isPartial || mayKeepZero
+		expr := ins.storedValue(c, row, isGenerated && !mayKeepZero)
 		t, isKnown := ins.storedTerm(c, expr)
 		if expr == nil && !slices.Contains(ins.rewritten, c) && ins.indexes[i].Parts[n].Prefix == 0 {
 			t, isKnown = ins.defaultTerm(c)
@@ -119,7 +123,8 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 			isKnown = isLiteral && length < prefix
 		}
 		if isKnown {
-			t.orZero = (ins.x.Replace || ins.isUpsert()) && mayStoreZero(c, expr)
+			mayMeetRows := ins.x.Replace || ins.isUpsert() || ins.maySkipRows()
+			t.orZero = mayMeetRows && mayStoreZero(c, expr)
 			f.terms = append(f.terms, t)
 		}
 		isExact := isKnown && !t.inAnyZone && len(t.values) == 1
@@ -138,7 +143,7 @@ func mayStoreZero(c *catalog.Column, expr parse.Expr) bool {
 	switch c.Kind {
 	case value.KindEnum:
 		return true
-	case value.KindDate, value.KindDateTime:
+	case value.KindDate, value.KindDateTime, value.KindTime, value.KindYear:
 		isNull := isLiteral && literal.Kind == parse.LitNull
 		return !isNull || !c.Nullable
 	case value.KindInt, value.KindUint, value.KindDecimal, value.KindString, value.KindBytes:
@@ -170,9 +175,14 @@ func (ins *insertion) checkRows() {
 	assigned := ins.noteAssignments(ins.history, ins.Table, set, true)
 	for _, rows := range met {
 		if ins.isUpsert() {
-			ins.noteUnchanged(rows, ins.x.OnDuplicate, ins.maySkipRows())
+			ins.noteFiring(rows, "UPDATE", ins.maySkipRows() || !ins.changesEveryRow(ins.Table, ins.x.OnDuplicate))
+		} else if ins.x.Replace {
+			ins.noteFiring(rows, "DELETE", true)
 		}
 		ins.follow(rows, ins.x.Replace, assigned)
+	}
+	if slices.ContainsFunc(assigned, ins.isKeyColumn) {
+		ins.noteMovedRows(ins.Target)
 	}
 	if ins.history != nil {
 		ins.completeHistory(assigned)
@@ -182,6 +192,10 @@ func (ins *insertion) checkRows() {
 	} else if ins.byIndexedValues != nil {
 		ins.followNewRows()
 	}
+}
+
+func (ins *insertion) isKeyColumn(name string) bool {
+	return slices.Contains(slices.Concat(ins.keys...), ins.Table.Column(name))
 }
 
 // keepsKey reports whether an assignment is id = VALUES(id) for the table's only key, as some ORMs
@@ -220,22 +234,22 @@ func (ins *insertion) hasInsertID() bool {
 // result of ownRows.
 func (ins *insertion) metRows(own *selection) []*selection {
 	byKey := slices.DeleteFunc(slices.Clone(ins.byKey), func(rows *selection) bool { return rows == nil })
-	// The response does not count the rows that stored code skips.
-	skipsSilently := ins.code != nil && ins.maySkipRows()
+	// Equal counts do not prove that a replay has skipped the same rows.
+	mayHaveSkipped := ins.maySkipRows() && !ins.insertedAll()
 	switch {
 	case ins.x.Replace && ins.insertedAll(): // a row with other values would change the count
 		return slices.DeleteFunc(byKey, func(rows *selection) bool { return !rows.isLocked })
-	case ins.x.Replace, skipsSilently:
+	case ins.x.Replace:
 		return byKey
-	case !ins.isUpsert(), ins.insertedAll():
+	case !ins.isUpsert() && !mayHaveSkipped:
 		return nil
 	}
 	isByID := own != nil && !slices.Contains(byKey, own)
-	isByFirstKey := len(byKey) > 0 && own == byKey[0]
+	isByFirstKey := len(byKey) > 0 && own == byKey[0] && !mayHaveSkipped
 	if isByFirstKey || isByID && ins.rows == 1 {
 		return []*selection{own}
 	}
-	for _, rows := range byKey { // an upsert locks only the row that it meets first
+	for _, rows := range byKey { // the statement locks only the row that it meets first
 		rows.isLocked = false
 	}
 	return byKey
@@ -251,10 +265,9 @@ func (ins *insertion) maySkipRows() bool {
 func (ins *insertion) completeHistory(assigned []string) {
 	h := ins.history
 	h.inserts, h.deletes = true, ins.x.Replace
-	isKey := func(name string) bool { return slices.Contains(slices.Concat(ins.keys...), ins.Table.Column(name)) }
 	mayNotStoreRow := (ins.maySkipRows() || ins.isUpsert()) && !ins.insertedAll()
 	firesWithoutRow := mayNotStoreRow && slices.ContainsFunc(ins.Table.Triggers, ins.writesForSkippedRow)
-	h.losesRows = ins.x.Replace || firesWithoutRow || slices.ContainsFunc(assigned, isKey)
+	h.losesRows = ins.x.Replace || firesWithoutRow || slices.ContainsFunc(assigned, ins.isKeyColumn)
 	if ins.generated == 0 {
 		return
 	}
@@ -275,7 +288,7 @@ func (ins *insertion) followNewRows() {
 		rows.isLocked = false
 	}
 	if ins.code != nil || len(ins.rewritten) > 0 {
-		ins.newRows = append(ins.newRows, rows)
+		ins.use(rows, outputs)
 	}
 	// The history has the constants of the statement, which saves a search for its rows.
 	if ins.code == nil && rows.isWide {

@@ -45,6 +45,8 @@ type Env struct {
 	Mode     parse.Mode
 	// Charset is that of the statement's strings.
 	Charset string
+	// ConvertsStrings is true if character_set_connection is another character set.
+	ConvertsStrings bool
 	// SkipsKeyChecks is true if foreign_key_checks is off.
 	SkipsKeyChecks bool
 }
@@ -103,6 +105,9 @@ type Write struct {
 
 	links     []link
 	histories []*history
+	parents   []Parent
+	// hasInputs is true if stored code may have used rows that remain unchanged; see inputs.go.
+	hasInputs bool
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool
 }
@@ -121,12 +126,6 @@ func (e Env) Analyze(s Statement) Write {
 		top.call(call)
 	} else {
 		top.write(props.Body(s.Tree))
-	}
-	// New rows follow from the rows that are compared anyway, unless stored code has read others.
-	if len(a.queried) > 0 || a.mayCopyUnchanged {
-		for _, rows := range a.newRows {
-			a.use(rows, NewRows)
-		}
 	}
 	return a.Write
 }
@@ -167,11 +166,6 @@ type analysis struct {
 	bodies int
 	// inserted and queried have the tables that stored code uses in these ways.
 	inserted, queried []*catalog.Table
-	// newRows has the inserted rows that no check covers yet.
-	newRows []*selection
-	// mayCopyUnchanged is true if a trigger may have fired for a row that no check compares,
-	// because the transaction has not changed it.
-	mayCopyUnchanged bool
 	// rendered counts the bytes of the values of all terms.
 	rendered int
 	// cascades describes those that have got their links.

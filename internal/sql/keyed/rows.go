@@ -19,7 +19,9 @@ const (
 	Before  Use = iota + 1 // a replay must find the same values
 	After                  // a replay must store the same values
 	Changes                // a replay must change the same rows in the same way
-	NewRows                // the same as Changes, for a write that only adds rows
+	// A Trace compares either of these; see inputs.go.
+	inputs
+	outputs
 	// The values of these rows lead a Trace to those that their triggers or cascades may have
 	// changed.
 	toTriggers
@@ -50,8 +52,8 @@ const MaxConditionBytes = 16 << 10
 
 // Query returns a query for the rows, which needs no default database.
 //
-// For Before and After, it returns the stored values, and needs exact.StoreSettings. For Changes
-// and NewRows, it has the form that rowcheck.Digest requires, under any settings.
+// For Before and After, it returns the stored values, and needs exact.StoreSettings. For Changes,
+// it has the form that rowcheck.Digest requires, under any settings.
 func (r *Rows) Query() string {
 	var stored []*catalog.Column
 	for i := range r.Table.Columns {
@@ -59,7 +61,7 @@ func (r *Rows) Query() string {
 			stored = append(stored, c)
 		}
 	}
-	if r.Use == Changes || r.Use == NewRows {
+	if r.Use == Changes {
 		return r.selectItems(packed(rowKey(r.Table)), packed(stored))
 	}
 	items := make([]string, len(stored))
@@ -195,12 +197,13 @@ func (a *analysis) follow(rows *selection, deletes bool, assigned []string) {
 		a.use(rows, toTriggers)
 	}
 	isSearchable := func(name string) bool { return IsInIndex(rows.Table, rows.Table.Column(name)) }
-	if !deletes && !slices.ContainsFunc(assigned, isSearchable) {
-		return
+	mayCascade := deletes || slices.ContainsFunc(assigned, isSearchable)
+	if mayCascade {
+		a.linkCascades(rows.Target, deletes, assigned)
 	}
-	a.linkCascades(rows.Target, deletes, assigned)
+	isFoundByValues := len(assigned) > 0 && rowKey(rows.Table) == nil
 	// A later write can delete an updated row by its new values, which no committed read finds.
-	if hasCascades(rows.Target) {
+	if (mayCascade || isFoundByValues) && hasCascades(rows.Target) {
 		a.use(rows, toCascades)
 	}
 }
@@ -227,6 +230,7 @@ func hasTriggers(t *catalog.Table) bool {
 // linkCascades adds a link to each table that a server changes if it deletes rows of parent, or
 // assigns some of their columns. It reports whether there is any.
 func (a *analysis) linkCascades(parent Target, deletes bool, assigned []string) (found bool) {
+	a.parents = append(a.parents, Parent{parent.Database.DBName, parent.Table.Name, deletes})
 	for _, child := range parent.Database.Children(parent.Table.Name) {
 		rule := child.Key.OnDelete
 		if !deletes {
@@ -258,6 +262,9 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes, sets
 			continue
 		}
 		f.terms = append(f.terms, term{column: c, values: []string{reference(parentColumn)}})
+	}
+	if !deletes {
+		a.noteMovedRows(t)
 	}
 	uses := []Use{Changes}
 	// A cascade fires no trigger, but a later write can meet its rows under another key.

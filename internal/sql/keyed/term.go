@@ -3,6 +3,7 @@ package keyed
 import (
 	"fmt"
 	"math"
+	"math/bits"
 	"regexp"
 	"slices"
 	"strconv"
@@ -27,9 +28,8 @@ func (s *scope) termOf(c *catalog.Column, values ...parse.Expr) (_ term, isKnown
 		}
 		v := s.keyValue(c, expr)
 		source, isUsable := s.sourceOf(v, c)
-		hasCollations := source != nil && source.Collation != "" && c.Collation != ""
 		// A literal would adopt the collation of c.
-		if !isUsable || hasCollations && source.Collation != c.Collation {
+		if !isUsable || s.hasOtherCollation(expr, c) {
 			return t, false
 		}
 		// MySQL fails a comparison with an invalid date, which the trigger may have skipped.
@@ -57,6 +57,7 @@ func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown 
 	_, isColumn := unparen(expr).(*parse.ColumnRef)
 	convertsDate := source != nil && isDate(source) && !isDate(c)
 	isUsable = isUsable && !(isColumn && convertsDate)
+	isUsable = isUsable && s.hasKnownRounding(expr, &c.Type)
 	if !isUsable || v == "" {
 		return term{}, false
 	}
@@ -71,6 +72,53 @@ func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown 
 		t.values = append(t.values, v+" -"+unit, v+" +"+unit)
 	}
 	return t, true
+}
+
+// hasOtherCollation reports whether a string variable in expr does not compare as c does.
+func (s *scope) hasOtherCollation(expr parse.Expr, c *catalog.Column) (found bool) {
+	parse.Walk(expr, func(n parse.Node) bool {
+		if t := s.code.typeOf(n); t != nil && c.Collation != "" {
+			found = found || t.Collation != "" && t.Collation != c.Collation
+		}
+		return !found
+	})
+	return found
+}
+
+// hasKnownRounding reports whether asStored rounds expr as a server does for a type. It does not
+// for a DOUBLE, and arithmetic on a string yields one.
+func (s *scope) hasKnownRounding(expr parse.Expr, t *catalog.Type) bool {
+	if t.Kind != value.KindInt && t.Kind != value.KindUint && t.Kind != value.KindYear {
+		return true
+	}
+	literal, isLiteral := unparen(expr).(*parse.Literal)
+	isText := isLiteral && literal.Kind == parse.LitString
+	if source := s.code.typeOf(unparen(expr)); source != nil {
+		isText = source.Kind == value.KindString || source.Kind == value.KindBytes
+	}
+	return isText || s.isExactNumber(expr)
+}
+
+// isExactNumber reports whether expr is an integer or a DECIMAL, or NULL.
+func (s *scope) isExactNumber(expr parse.Expr) bool {
+	switch x := unparen(expr).(type) {
+	case *parse.Literal:
+		if x.Kind != parse.LitFloat {
+			return x.Kind != parse.LitString
+		}
+		// Drivers for JavaScript send every number as a DOUBLE.
+		n, err := strconv.ParseFloat(string(x.Range().Text(s.src)), 64)
+		return err == nil && n == math.Trunc(n) && math.Abs(n) < 1<<53
+	case *parse.Unary:
+		return s.isExactNumber(x.Expr)
+	case *parse.Binary:
+		return s.isExactNumber(x.Left) && s.isExactNumber(x.Right)
+	case *parse.FuncCall: // render accepts no CAST to DOUBLE or to a string
+		return !slices.Contains(textFunctions(), x.Name)
+	}
+	t := s.code.typeOf(unparen(expr))
+	exactKinds := []value.Kind{value.KindInt, value.KindUint, value.KindDecimal, value.KindDate, value.KindDateTime}
+	return t != nil && slices.Contains(exactKinds, t.Kind)
 }
 
 func isDate(c *catalog.Column) bool { return c.Kind == value.KindDate || c.Kind == value.KindDateTime }
@@ -171,13 +219,16 @@ func asStored(v string, t *catalog.Type) string {
 		}
 		return fmt.Sprintf("LEAST(GREATEST(CAST(%s AS DECIMAL(65)), %s), %d)", v, lowest, t.MaxInteger())
 	case value.KindDecimal:
-		return fmt.Sprintf("CAST(%s AS DECIMAL(%d, %d))", v, t.Length, t.Scale)
+		v = fmt.Sprintf("CAST(%s AS DECIMAL(%d, %d))", v, t.Length, t.Scale)
+		if t.Unsigned {
+			return "GREATEST(" + v + ", 0)"
+		}
 	case value.KindFloat, value.KindDouble:
-		if isRounded := t.Kind == value.KindFloat || t.Length > 0; isRounded {
+		if mayChange := t.Kind == value.KindFloat || t.Length > 0 || t.Unsigned; mayChange {
 			return ""
 		}
 	case value.KindBit, value.KindSet, value.KindEnum: // these compare with a string in another way
-		if !isDigits([]byte(v)) && !isMember(v, t) {
+		if !isInRange(v, t) && !isMember(v, t) {
 			return ""
 		}
 	case value.KindString, value.KindBytes:
@@ -190,6 +241,20 @@ func asStored(v string, t *catalog.Type) string {
 		return fmt.Sprintf("CAST(%s AS TIME(%d))", v, t.Scale)
 	}
 	return v
+}
+
+// isInRange reports whether a result of render is a number that a BIT, SET or ENUM can store.
+func isInRange(v string, t *catalog.Type) bool {
+	n, err := strconv.ParseUint(v, 10, 64)
+	switch {
+	case err != nil:
+		return false
+	case t.Kind == value.KindBit:
+		return bits.Len64(n) <= t.Length
+	case t.Kind == value.KindSet:
+		return bits.Len64(n) <= len(t.Values)
+	}
+	return n <= uint64(len(t.Values))
 }
 
 // isMember reports whether a result of render is one label of an ENUM or SET, or only a reference.

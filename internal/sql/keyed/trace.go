@@ -33,7 +33,22 @@ type Trace struct {
 	seed    maphash.Seed
 	// bytes counts the links, values and conditions that have been built.
 	bytes int
+	// lacksOutputs is true if the inputs must be compared; see inputs.go.
+	hasInputs, lacksOutputs bool
+	inputs                  []Rows
+	parents                 []Parent
 }
+
+// Parent is a table whose changes would cascade into any children. A catalog does not know the
+// children in other databases, so a Trace cannot follow those.
+type Parent struct {
+	DBName, Table string
+	// Deletes is true if rows may have been deleted, and false if an indexed column was assigned.
+	Deletes bool
+}
+
+// Parents returns those of all statements.
+func (t *Trace) Parents() []Parent { return t.parents }
 
 // Reader runs the queries of a Trace beside the open transaction.
 type Reader interface {
@@ -71,6 +86,12 @@ func (t *Trace) spend(count, length int) bool {
 func (t *Trace) Add(w *Write) {
 	if w.isTooLarge {
 		t.spend(1, maxTraceBytes)
+	}
+	t.hasInputs = t.hasInputs || w.hasInputs
+	for _, parent := range w.parents {
+		if !slices.Contains(t.parents, parent) {
+			t.parents = append(t.parents, parent)
+		}
 	}
 	if t.isLinked == nil && len(w.links)+len(w.histories) > 0 {
 		t.isLinked, t.histories, t.visited = map[string]bool{}, map[string]*history{}, map[uint64]bool{}
@@ -112,24 +133,35 @@ func (t *Trace) checkBudget() error {
 // again. Call it after the last Follow.
 func (t *Trace) Finish(r Reader) error {
 	for i, l := range t.links {
-		if l.kind != toTriggers {
+		if l.kind != toTriggers || !t.isNeeded(&l) {
 			continue
 		}
 		if err := t.followLink(i, nil, r, 0); err != nil {
 			return err
 		}
 	}
-	return t.checkBudget()
+	if err := t.checkBudget(); err != nil {
+		return err
+	}
+	return t.compareInputs(r)
 }
 
+// isNeeded reports whether the rows of a link matter. One for outputs usually does not.
+func (t *Trace) isNeeded(l *link) bool { return l.to.Use != outputs || t.needsOutputs() }
+
 func (t *Trace) follow(rows Rows, r Reader, depth int) error {
-	if rows.Use != toTriggers && rows.Use != toCascades {
+	switch rows.Use {
+	case Before, After, Changes:
 		return r.Compare(rows)
+	case inputs:
+		return t.keepInputs(rows)
+	case outputs:
+		return t.compareOutputs(rows, r)
 	}
 	var links []int
 	var columns []string
 	for i, l := range t.links {
-		if l.kind == rows.Use && l.from.sql() == rows.sql() {
+		if l.kind == rows.Use && l.from.sql() == rows.sql() && t.isNeeded(&l) {
 			links = append(links, i)
 			columns = append(columns, l.filter.references()...)
 		}

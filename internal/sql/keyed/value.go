@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
@@ -179,6 +180,8 @@ func (s *scope) render(expr parse.Expr) string {
 			out.Write(x.Text(text))
 		case x.Kind == parse.LexString && timeWithOffset.MatchString(string(x.Value)): // it needs the time zone
 			return ""
+		case x.Kind == parse.LexString && s.mayConvert(x.Value):
+			return ""
 		case x.Kind == parse.LexString:
 			fmt.Fprintf(&out, "_%s x'%x'", s.charset, x.Value)
 		case isIntroducer(x) && next.Kind == parse.LexString:
@@ -207,6 +210,13 @@ func (s *scope) render(expr parse.Expr) string {
 		}
 	}
 	return out.String()
+}
+
+// mayConvert reports whether a server may give a string literal other bytes than it has in the
+// text. Stored code has the character set of the session that has created it.
+func (s *scope) mayConvert(literal string) bool {
+	isASCII := !strings.ContainsFunc(literal, func(r rune) bool { return r > unicode.MaxASCII })
+	return !isASCII && (s.code != nil || s.env.ConvertsStrings)
 }
 
 var timeWithOffset = regexp.MustCompile(`:\d\d(\.\d*)?[+-]\d\d:\d\d\s*$`)

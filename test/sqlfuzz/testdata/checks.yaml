@@ -2,9 +2,11 @@
 # unique, and $many is a table with 12,100 numbers i, which is more than a check may read for an unknown key.
 #
 # flavor       limits the case to mysql or mariadb.
+# unchecked    is true if no check covers the rows, so that the agent must refuse every replay.
 # rows         runs on the participant's server first.
 # harmless     runs there while the transaction is prepared, and must not affect its replay.
 # conflict     runs there after the locks are lost, and must make the agent refuse the replay.
+# cleanup      runs there last.
 
 - name: moved child
   schema: |
@@ -440,3 +442,391 @@
   rows: INSERT INTO $b VALUES (1, 3, 0)
   transaction: INSERT INTO $a VALUES (1, 1)
   conflict: REPLACE INTO $b VALUES (1, 3, 50)
+
+- name: counter up and down
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = n + 1 WHERE id = NEW.v
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW IF NEW.n > OLD.n THEN INSERT INTO $c VALUES (NEW.id, NEW.v); END IF
+    CREATE TRIGGER $w AFTER DELETE ON $a FOR EACH ROW UPDATE $b SET n = n - 1 WHERE id = OLD.v
+  rows: INSERT INTO $b VALUES (1, 1, 5)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    DELETE FROM $a WHERE id = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: skipped delete
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES $b (id))
+    CREATE TRIGGER $t BEFORE DELETE ON $b FOR EACH ROW INSERT INTO $c VALUES (OLD.id, OLD.v)
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $d VALUES (1)
+  transaction: DELETE IGNORE FROM $b WHERE id = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: query and changed key
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE UPDATE ON $a FOR EACH ROW BEGIN DECLARE x INT; SELECT v INTO x FROM $b WHERE id = 1 FOR UPDATE; SET NEW.v = x; END
+  rows: |
+    INSERT INTO $a VALUES (1, 1, 1)
+    INSERT INTO $b VALUES (1, 5)
+  transaction: UPDATE $a SET k = 2 WHERE k = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: query and keyless row
+  schema: |
+    CREATE TABLE $a (id INT, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE UPDATE ON $a FOR EACH ROW BEGIN DECLARE x INT; SELECT v INTO x FROM $b WHERE id = 1 FOR UPDATE; SET NEW.v = x; END
+  rows: |
+    INSERT INTO $a VALUES (1, 1)
+    INSERT INTO $b VALUES (1, 5)
+  transaction: UPDATE $a SET v = 2 WHERE id = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: query in later trigger
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, s INT, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $c SET s = 1 WHERE id = NEW.id AND s = 0
+    CREATE TRIGGER $u BEFORE UPDATE ON $c FOR EACH ROW BEGIN DECLARE x INT; SELECT v INTO x FROM $b WHERE id = 1 FOR UPDATE; SET NEW.v = x; END
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c VALUES (1, 0, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: unchanged row copied by update
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, s INT, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = 1 WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW UPDATE $c SET s = 1, v = NEW.v WHERE id = NEW.id AND s = 0
+  rows: |
+    INSERT INTO $b VALUES (1, 1, 5)
+    INSERT INTO $c VALUES (1, 0, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (1, 1, 50)
+
+- name: keyless unchanged
+  schema: |
+    CREATE TABLE $b (id INT, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.id, NEW.v)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: UPDATE $b SET v = 5 WHERE id = 1
+  conflict: DELETE FROM $b
+
+- name: keyless returning
+  flavor: mariadb
+  schema: CREATE TABLE $b (id INT, v INT)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: DELETE FROM $b WHERE id = 1 RETURNING v
+  conflict: UPDATE $b SET v = 50
+
+- name: keyless collation
+  schema: CREATE TABLE $b (s VARCHAR(9), v INT)
+  rows: INSERT INTO $b VALUES ('a', 1)
+  transaction: UPDATE $b SET v = 2 WHERE v = 1
+  conflict: UPDATE $b SET s = 'A'
+
+- name: keyless parent
+  schema: |
+    CREATE TABLE $b (id INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES $b (id) ON DELETE CASCADE)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: |
+    UPDATE $b SET v = 6 WHERE id = 1
+    DELETE FROM $b WHERE v = 6
+  conflict: INSERT INTO $c VALUES (9, 1)
+
+- name: ignore with inexact key
+  schema: CREATE TABLE $b (id INT, d DATE, v INT, PRIMARY KEY (id, d))
+  rows: INSERT INTO $b VALUES (1, CURDATE(), 5)
+  transaction: INSERT IGNORE INTO $b VALUES (1, CURDATE(), 1), (2, CURDATE(), 2)
+  conflict: UPDATE $b SET id = 2
+
+- name: query into numbered audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (v) VALUES ((SELECT v FROM $b WHERE id = 1))
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: unchanged into numbered audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = 1 WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c (v) VALUES (NEW.v)
+  rows: INSERT INTO $b VALUES (1, 1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (1, 1, 50)
+
+- name: query into uuid audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES (UUID(), (SELECT v FROM $b WHERE id = 1))
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: query of earlier statement
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW BEGIN DECLARE x INT; SELECT v INTO x FROM $b WHERE id = 1 FOR UPDATE; SET NEW.v = x; END
+    CREATE TRIGGER $u AFTER UPDATE ON $a FOR EACH ROW INSERT INTO $c VALUES (OLD.id, OLD.v)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    UPDATE $a SET v = 0 WHERE id = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: decremented then deleted
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW DELETE FROM $b WHERE id = NEW.id AND n = 0
+  rows: INSERT INTO $b VALUES (1, 1, 5)
+  transaction: |
+    UPDATE $b SET n = n - 1 WHERE id = 1
+    INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: clamped sum
+  schema: CREATE TABLE $b (id INT PRIMARY KEY, n TINYINT NOT NULL, v INT)
+  rows: INSERT INTO $b VALUES (1, 120, 5)
+  transaction: UPDATE IGNORE $b SET n = n + 10 WHERE id = 1
+  conflict: UPDATE $b SET n = n - 2
+
+- name: stored zero id
+  schema: CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+  rows: |
+    SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'
+    INSERT INTO $c VALUES (0, 5)
+  transaction: |
+    SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'
+    INSERT INTO $c VALUES (0, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE $c SET v = 50
+
+- name: upsert null first key
+  schema: CREATE TABLE $b (k INT UNIQUE, j INT UNIQUE, v INT)
+  rows: INSERT INTO $b VALUES (NULL, 1, 5)
+  transaction: INSERT INTO $b VALUES (NULL, 1, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE $b SET v = 50
+
+- name: upsert second key
+  schema: CREATE TABLE $b (id INT PRIMARY KEY, j INT UNIQUE, v INT)
+  rows: INSERT INTO $b VALUES (1, 1, 5)
+  transaction: INSERT INTO $b VALUES (2, 1, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE $b SET v = 50
+
+- name: double into int
+  schema: CREATE TABLE $b (k INT PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (2, 5)
+  transaction: INSERT INTO $b VALUES (2.5e0, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: negative into unsigned decimal
+  schema: CREATE TABLE $b (k DECIMAL(5,2) UNSIGNED PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (0, 5)
+  transaction: |
+    SET sql_mode = ''
+    INSERT INTO $b VALUES (-1, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: february 30
+  schema: CREATE TABLE $b (k DATE PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (0, 5)
+  transaction: |
+    SET sql_mode = ''
+    INSERT INTO $b VALUES ('2030-02-30', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: fraction into year
+  schema: CREATE TABLE $b (k YEAR PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (2020, 5)
+  transaction: INSERT INTO $b VALUES (2020.4, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: bit overflow
+  schema: CREATE TABLE $b (k BIT(2) PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (3, 5)
+  transaction: |
+    SET sql_mode = ''
+    INSERT INTO $b VALUES (9, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: invalid time
+  schema: CREATE TABLE $b (k TIME PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (0, 5)
+  transaction: |
+    SET sql_mode = ''
+    INSERT INTO $b VALUES ('x', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: connection charset
+  schema: CREATE TABLE $b (k VARBINARY(9) PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (x'e9', 5)
+  transaction: |
+    SET character_set_connection = latin1
+    INSERT INTO $b VALUES ('é', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
+- name: char parameter
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (k VARBINARY(9) PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(x CHAR(5)) UPDATE $b SET v = v + 1 WHERE k = x
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW CALL $p('a ')
+  rows: INSERT INTO $b VALUES ('a', 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: out parameter
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(OUT x INT) SET x = 1
+    CREATE TRIGGER $t BEFORE INSERT ON $b FOR EACH ROW CALL $p(NEW.id)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $b VALUES (7, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE $b SET v = 50
+
+- name: skipped delete in a trigger
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES $b (id))
+    CREATE TRIGGER $t BEFORE DELETE ON $b FOR EACH ROW INSERT INTO $c VALUES (OLD.id, OLD.v)
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW DELETE IGNORE FROM $b WHERE id = NEW.id
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $d VALUES (1)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: counter undone by replace
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT NOT NULL, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET n = n + 1 WHERE id = 1; REPLACE INTO $b VALUES (1, 1, 5); END
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.id, NEW.v)
+  rows: INSERT INTO $b VALUES (1, 1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (1, 1, 50)
+
+- name: ignore with timestamp key
+  schema: CREATE TABLE $b (id INT, d TIMESTAMP NOT NULL DEFAULT '2020-01-01', v INT, PRIMARY KEY (id, d))
+  rows: INSERT INTO $b VALUES (1, '2030-01-01', 5)
+  transaction: INSERT IGNORE INTO $b VALUES (1, '2030-01-01', 1), (2, '2030-01-01', 2)
+  conflict: UPDATE $b SET id = 2
+
+- name: ignore returning
+  flavor: mariadb
+  schema: CREATE TABLE $b (id INT, d DATE, v INT, PRIMARY KEY (id, d))
+  transaction: INSERT IGNORE INTO $b VALUES (1, CURDATE(), 1) RETURNING v
+  conflict: INSERT INTO $b VALUES (1, CURDATE(), 50)
+
+- name: replace with inexact key
+  schema: CREATE TABLE $b (id INT, d DATE, v INT, PRIMARY KEY (id, d))
+  transaction: REPLACE INTO $b VALUES (1, CURDATE(), 1)
+  conflict: INSERT INTO $b VALUES (1, CURDATE(), 50)
+
+- name: trigger double into int
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (NEW.v + '1.5', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  rows: INSERT INTO $b VALUES (2, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: upsert meets row by trigger id
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES (NEW.v, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  rows: INSERT INTO $c VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $c SET v = 50
+
+- name: cascade into other database
+  unchecked: true
+  schema: CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    CREATE DATABASE $x
+    SET @s = CONCAT('CREATE TABLE $x.c (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES ', DATABASE(), '.$b (id) ON DELETE CASCADE)')
+    PREPARE s FROM @s
+    EXECUTE s
+  transaction: DELETE FROM $b WHERE id = 1
+  conflict: INSERT INTO $x.c VALUES (1)
+  cleanup: DROP DATABASE $x
+
+- name: query into a large table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES ((SELECT v FROM $b WHERE id = NEW.id))
+  rows: |
+    INSERT INTO $b VALUES (1, 5), (2, 5)
+    INSERT INTO $c SELECT i FROM $many
+  transaction: INSERT INTO $a VALUES (1)
+  harmless: UPDATE $b SET v = 6 WHERE id = 2
+  conflict: UPDATE $b SET v = 50
+
+- name: skipped row of a numbered table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT IGNORE INTO $b (k) VALUES (NEW.id)
+  rows: INSERT INTO $b VALUES (1, 1)
+  transaction: INSERT INTO $a VALUES (1), (2)
+  conflict: DELETE FROM $b
+
+- name: collation of a parameter
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (k VARCHAR(9) COLLATE latin1_bin PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(x VARCHAR(9) CHARSET utf8mb4) UPDATE $b SET v = 7 WHERE k = x
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW CALL $p('a')
+  rows: INSERT INTO $b VALUES ('A', 5)
+  transaction: INSERT INTO $a VALUES (1)
+  conflict: UPDATE $b SET v = 50
+
+- name: string parameter
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY)
+    CREATE TABLE $b (k VARCHAR(9) PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(x VARCHAR(9)) UPDATE $b SET v = 7 WHERE k = x
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW CALL $p(NEW.id)
+  rows: INSERT INTO $b SELECT i, 0 FROM $many
+  transaction: INSERT INTO $a VALUES (1)
+  conflict: UPDATE $b SET v = 50
+
+- name: whole double
+  schema: CREATE TABLE $b (k INT PRIMARY KEY, v INT)
+  rows: INSERT INTO $b SELECT i, 0 FROM $many
+  transaction: INSERT INTO $b VALUES (5e0, 1) ON DUPLICATE KEY UPDATE v = 7
+  conflict: UPDATE $b SET v = 50

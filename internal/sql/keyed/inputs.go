@@ -1,0 +1,122 @@
+package keyed
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/props"
+)
+
+// A replay that starts from the same rows stores the same rows, and the checks compare the old
+// values of all that a transaction has changed. But stored code can also use rows that remain as
+// they were: those that it queries, and those that fire it. This file calls them inputs.
+//
+// The gateway does not know which of the possible inputs a transaction has really used and locked,
+// and other clients may change the rest without harm. A Trace therefore prefers to compare the
+// outputs, which are all the new values that no other check covers. It compares the inputs only if
+// the outputs cannot be compared.
+
+// noteInputs records rows whose values stored code may have used.
+func (a *analysis) noteInputs(rows *selection) {
+	a.hasInputs = true
+	a.use(rows, inputs)
+}
+
+// noteMovedRows records that rows of a table may have got keys that no selection has.
+func (a *analysis) noteMovedRows(t Target) {
+	rows := &selection{Rows: Rows{Source: Source{Target: t}}}
+	rows.add(filter{isPartial: true})
+	a.use(rows, outputs)
+}
+
+// noteFiring records rows that may have fired the triggers of an event. mayStay is true if the
+// write may have left one of them as it was. Otherwise only a later write can have restored it.
+func (s *scope) noteFiring(rows *selection, event string, mayStay bool) {
+	usesValues := func(trigger catalog.Trigger) bool {
+		return trigger.Event == event && !props.OnlyEditsRow(rows.Database, trigger, s.mode)
+	}
+	fires := func(version *catalog.Table) bool { return slices.ContainsFunc(version.Triggers, usesValues) }
+	switch {
+	case rows.isLocked: // Before compares them all
+	case !slices.ContainsFunc(rows.Table.Versions(), fires):
+	case s.code == nil && !rows.isWide && mayStay: // it has nearly always locked each key or its gap
+		s.use(rows, Before)
+	default:
+		s.noteInputs(rows)
+		rows.mayFireUnchanged = mayStay
+	}
+}
+
+// changesEveryRow reports whether assignments cannot leave a matched row as it was.
+func (s *scope) changesEveryRow(t *catalog.Table, set []parse.Assignment) bool {
+	// Outside strict mode, a counter stays at the maximum of its type. Only stored code has a known
+	// sql_mode.
+	if s.code == nil || !s.code.isStrict {
+		return false
+	}
+	names := assignedNames(set)
+	for i, a := range set {
+		isOnlyAssignment := indexFold(names, names[i]) == i && indexFold(names[i+1:], names[i]) < 0
+		if isOnlyAssignment && s.counts(t, a) {
+			return true
+		}
+	}
+	return false
+}
+
+// counts reports whether an assignment has the form n = n + 1, for an integer that is never NULL.
+func (s *scope) counts(t *catalog.Table, a parse.Assignment) bool {
+	c := t.Column(a.Column.Name.Name)
+	sum, isBinary := unparen(a.Value).(*parse.Binary)
+	if c == nil || !isBinary || s.column(t, sum.Left) != c {
+		return false
+	}
+	isCounter := (c.Kind == value.KindInt || c.Kind == value.KindUint) && !c.Nullable
+	addsOne := sum.Op == "+" && s.render(sum.Right) == "1"
+	return isCounter && addsOne && !(props.Env{Mode: s.mode}).TriggerAssigns(t, c.Name)
+}
+
+// keepInputs remembers some inputs for compareInputs.
+func (t *Trace) keepInputs(rows Rows) error {
+	for _, condition := range rows.Conditions {
+		t.spend(1, len(condition))
+	}
+	t.inputs = append(t.inputs, rows)
+	return t.checkBudget()
+}
+
+// needsOutputs reports whether the outputs still stand in for the inputs.
+func (t *Trace) needsOutputs() bool { return t.hasInputs && !t.lacksOutputs }
+
+// NoteVolatile records that a replay may generate other values than the transaction has, such as
+// the keys of an audit table. Call it before the first Follow.
+func (t *Trace) NoteVolatile() { t.lacksOutputs = true }
+
+func (t *Trace) compareOutputs(rows Rows, r Reader) error {
+	if !t.needsOutputs() {
+		return nil
+	}
+	rows.Use = Changes
+	err := r.Compare(rows)
+	if errors.Is(err, ErrTooMany) {
+		t.lacksOutputs = true
+		return nil
+	}
+	return err
+}
+
+func (t *Trace) compareInputs(r Reader) error {
+	if !t.lacksOutputs {
+		return nil
+	}
+	for _, rows := range t.inputs {
+		rows.Use = Before
+		if err := r.Compare(rows); err != nil {
+			return err
+		}
+	}
+	return nil
+}
