@@ -367,7 +367,10 @@ type ReadLock struct {
 	// pause is how long commits wait from now on.
 	Pause *durationpb.Duration `protobuf:"bytes,5,opt,name=pause" json:"pause,omitempty"`
 	// transactions is the lock's position in the merged binlog. It is absent until the lock is granted.
-	Transactions  *uint64 `protobuf:"varint,6,opt,name=transactions" json:"transactions,omitempty"`
+	Transactions *uint64 `protobuf:"varint,6,opt,name=transactions" json:"transactions,omitempty"`
+	// databases is set, in the place of keyspace, for a LOCK TABLES that cannot get its locks on all
+	// shards. The pause then delays only new transactions in these databases.
+	Databases     []string `protobuf:"bytes,7,rep,name=databases" json:"databases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,6 +445,13 @@ func (x *ReadLock) GetTransactions() uint64 {
 		return *x.Transactions
 	}
 	return 0
+}
+
+func (x *ReadLock) GetDatabases() []string {
+	if x != nil {
+		return x.Databases
+	}
+	return nil
 }
 
 // ConnectionFilter selects client connections. An absent field matches every connection.
@@ -1422,14 +1432,15 @@ const file_pelorus_bus_v1_bus_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"-\n" +
 	"\x0fEndRevertWindow\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\"\x12\n" +
-	"\x10ReloadQueryRules\"\xcc\x01\n" +
+	"\x10ReloadQueryRules\"\xea\x01\n" +
 	"\bReadLock\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12/\n" +
 	"\x05pause\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12\"\n" +
-	"\ftransactions\x18\x06 \x01(\x04R\ftransactions\"P\n" +
+	"\ftransactions\x18\x06 \x01(\x04R\ftransactions\x12\x1c\n" +
+	"\tdatabases\x18\a \x03(\tR\tdatabases\"P\n" +
 	"\x10ConnectionFilter\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +

@@ -230,3 +230,15 @@ func (l *Lock) Release(ctx context.Context) (paused time.Duration, hadResumed bo
 	l.withdraw(ctx)
 	return min(time.Since(l.pausedAt), l.pausedUntil.Sub(l.pausedAt)), hadResumed
 }
+
+// DelayTransactions has all gateways delay the new transactions of some databases, until resume is
+// called or for MaxPause. The running ones go on, and release their tables. A gateway that misses
+// the announcement only makes the caller's attempt less likely to succeed.
+func DelayTransactions(ctx context.Context, s Session, databases []string) (resume func()) {
+	l := &Lock{session: s, id: rand.Text()}
+	announcing, cancel := context.WithTimeout(ctx, MaxPause/2)
+	defer cancel()
+	pause := durationpb.New(MaxPause)
+	_ = s.Announce(announcing, &busv1.ReadLock{Id: &l.id, Databases: databases, Ttl: pause, Pause: pause})
+	return func() { l.withdraw(ctx) }
+}

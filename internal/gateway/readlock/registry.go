@@ -4,12 +4,15 @@
 // All gateways pause the keyspace's commits for a moment. The pause only makes success likely,
 // because running statements, events and streams ignore it. What proves the position is that the
 // log has the same end before and after the snapshot. See docs/design/merged-binlog.md.
+//
+// LOCK TABLES uses the same announcements to delay new transactions; see DelayTransactions.
 package readlock
 
 import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,6 +51,7 @@ type Announced struct {
 	Transactions *uint64
 
 	user                 string
+	databases            []string
 	pausedUntil, expires time.Time
 }
 
@@ -66,14 +70,17 @@ func (r *Registry) Apply(_ context.Context, m *busv1.ReadLock) (*busv1.Done, err
 		r.mayHaveLocks.Store(len(r.locks) > 0)
 		return &busv1.Done{}, nil
 	}
-	if len(r.locks) >= maxLocks {
-		return nil, fmt.Errorf("the cluster already has %d read locks", maxLocks)
+	// LOCK TABLES needs no global privilege, so it must leave room for read locks.
+	isFull := len(r.locks) >= maxLocks || len(m.GetDatabases()) > 0 && len(r.locks) >= maxLocks/2
+	if isFull {
+		return nil, fmt.Errorf("the cluster already has %d read locks", len(r.locks))
 	}
 	if r.locks == nil {
 		r.locks = map[string]Announced{}
 	}
 	r.locks[m.GetId()] = Announced{
 		ID: m.GetId(), Keyspace: m.GetKeyspace(), Transactions: m.Transactions, user: m.GetUser(),
+		databases:   m.GetDatabases(),
 		pausedUntil: now.Add(min(m.GetPause().AsDuration(), MaxPause)),
 		expires:     now.Add(min(m.GetTtl().AsDuration(), lockTTL)),
 	}
@@ -94,10 +101,21 @@ func (r *Registry) MayHaveLocks() bool { return r != nil && r.mayHaveLocks.Load(
 // AwaitWrites waits while the commits of a keyspace that writes accepts are paused, but for no more
 // than a few seconds. It fails only if ctx ends.
 func (r *Registry) AwaitWrites(ctx context.Context, writes func(keyspace string) bool) (waited bool, _ error) {
+	return r.awaitPause(ctx, func(l Announced) bool { return writes(l.Keyspace) })
+}
+
+// AwaitTableLocks is AwaitWrites for the pauses of DelayTransactions in any of some databases.
+func (r *Registry) AwaitTableLocks(ctx context.Context, databases []string) (waited bool, _ error) {
+	return r.awaitPause(ctx, func(l Announced) bool {
+		return slices.ContainsFunc(databases, func(name string) bool { return slices.Contains(l.databases, name) })
+	})
+}
+
+func (r *Registry) awaitPause(ctx context.Context, matches func(Announced) bool) (waited bool, _ error) {
 	limit := time.Now().Add(maxWriteWait)
 	return r.await(ctx, func(l Announced) time.Time {
 		switch {
-		case !writes(l.Keyspace):
+		case !matches(l):
 			return time.Time{}
 		case l.pausedUntil.After(limit):
 			return limit

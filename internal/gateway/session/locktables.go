@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/readlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -65,7 +66,7 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	if err := s.placeLocks(snap, st, locks); err != nil {
 		return s.fail(err)
 	}
-	return s.sendOutcome(s.lockShards(locksByShard(locks), wait))
+	return s.sendOutcome(s.lockShards(locks, wait))
 }
 
 // syncTableLocks follows a statement that may have ended LOCK TABLES on a server.
@@ -120,8 +121,16 @@ const maxLockAttempts = 20
 // A transaction that has a table on a later shard can be waiting for it on an earlier one, and no
 // server would see that deadlock. So only the first shard gets the session's lock_wait_timeout. If
 // another makes it wait, the statement releases all and starts again with that one.
-func (s *Session) lockShards(shards []*shardLocks, wait string) error {
+//
+// In a busy database, some transaction would close that cycle in every attempt. The gateways
+// therefore delay new transactions during the later attempts.
+func (s *Session) lockShards(locks []tableLock, wait string) error {
+	shards := locksByShard(locks)
 	for attempt := 1; ; attempt++ {
+		resume := func() {}
+		if attempt > 1 {
+			resume = s.quietDatabases(locks, attempt)
+		}
 		var err error
 		busy := 0
 		for i := 0; i < len(shards) && err == nil; i++ {
@@ -129,6 +138,7 @@ func (s *Session) lockShards(shards []*shardLocks, wait string) error {
 			isBrief := i > 0 && wait == ""
 			err = s.back.LockTables(shards[i].shard, "LOCK TABLES "+strings.Join(shards[i].items, ", ")+wait, isBrief)
 		}
+		resume()
 		hasGivenWay := busy > 0 && wait == "" && errno.Is(err, errno.LockWaitTimeout)
 		if !hasGivenWay || attempt == maxLockAttempts {
 			return err
@@ -140,6 +150,45 @@ func (s *Session) lockShards(shards []*shardLocks, wait string) error {
 		}
 		shards = slices.Concat(shards[busy:], shards[:busy])
 	}
+}
+
+// quietDatabases delays new transactions in the databases of some locks, and gives the running ones
+// time to end, which grows with each attempt.
+func (s *Session) quietDatabases(locks []tableLock, attempt int) (resume func()) {
+	var databases []string
+	for _, l := range locks {
+		// The gateway adds locks in other databases, which the user must not be able to delay.
+		mayLock := s.user.account.Grants.On(l.database.Name, "").Has(grant.LockTables)
+		if mayLock && !slices.Contains(databases, l.database.Name) {
+			databases = append(databases, l.database.Name)
+		}
+	}
+	ctx := s.back.WaitContext()
+	if len(databases) == 0 || s.shared.TopoShares.AdmitRequest(ctx, s.user.login.User) != nil {
+		return func() {}
+	}
+	resume = readlock.DelayTransactions(ctx, lockSession{s: s}, databases)
+	// After an interruption, the first lock fails.
+	_ = retry.Sleep(ctx, min(50*time.Millisecond<<attempt, readlock.MaxPause*3/4))
+	return resume
+}
+
+// awaitTableLocks delays a statement that could begin a transaction while another session runs
+// quietDatabases. It then returns errRestart.
+func (s *Session) awaitTableLocks(st *statement) error {
+	mayBegin := st.plan.Writes() || s.back.Tx.AwaitsServer()
+	if !mayBegin || s.back.Tx.OnServers() || st.hasAwaitedTables {
+		return nil
+	}
+	waited, err := s.shared.Backend.ReadLocks.AwaitTableLocks(s.back.WaitContext(), st.plan.Databases)
+	st.hasAwaitedTables = waited
+	switch {
+	case err != nil:
+		return cmp.Or(s.back.Interrupted(), err)
+	case waited: // the schema or the shards may have changed
+		return errRestart
+	}
+	return nil
 }
 
 // placeLocks sets the shards of each lock.

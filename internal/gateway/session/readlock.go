@@ -181,8 +181,11 @@ func (s *Session) awaitReadLocks(st *statement) error {
 	}
 	locks := s.shared.Backend.ReadLocks
 	// This is the only cost for a statement while the cluster has no lock.
-	if !locks.MayHaveLocks() || st.local || !st.plan.Writes() {
+	if !locks.MayHaveLocks() || st.local {
 		return nil
+	}
+	if err := s.awaitTableLocks(st); err != nil || !st.plan.Writes() {
+		return err
 	}
 	writes := func(keyspace string) bool {
 		isInKeyspace := func(name string) bool {

@@ -49,11 +49,12 @@ type statement struct {
 	// unless the statement is forwarded.
 	cursorRows *prepared.Result
 
-	key             plancache.Key
-	fingerprinted   bool // key and the slots are valid
-	local           bool // the session runs it without a plan
-	hasNewCatalog   bool // this attempt began because the catalog had changed; see awaitSchemas
-	hasAwaitedPause bool // see awaitReadLocks
+	key              plancache.Key
+	fingerprinted    bool // key and the slots are valid
+	local            bool // the session runs it without a plan
+	hasNewCatalog    bool // this attempt began because the catalog had changed; see awaitSchemas
+	hasAwaitedPause  bool // see awaitReadLocks
+	hasAwaitedTables bool // see awaitTableLocks
 
 	settings ownSettings
 
