@@ -19,8 +19,10 @@ import (
 type checkCase struct {
 	Name, Flavor, Schema, Rows, Transaction, Harmless, Conflict, Cleanup string
 
-	Unchecked bool
+	Unchecked, Unsafe bool
 }
+
+func (c *checkCase) isNeverReplayed() bool { return c.Unchecked || c.Unsafe }
 
 // testChecks replays each case twice. The check must accept the replay after an ordinary crash, and
 // must refuse it after a conflicting write. Neither commit may scan a large table.
@@ -32,15 +34,12 @@ func (f *fleet) testChecks(t *testing.T) {
 	must(t, yaml.Unmarshal(text, &cases))
 	cases = slices.DeleteFunc(cases, func(c checkCase) bool { return c.Flavor != "" && c.Flavor != f.flavor })
 	schema := []string{createClaim, fillClaim}
-	for i := range 2 * len(cases) {
-		schema = append(schema, statementsOf(cases[i/2].Schema, i)...)
-	}
 	vschemas := map[string]string{script.Sharded: `{"sharded": true}`}
 	c := f.start(t, script.Script{Shards: 2, VSchemas: vschemas, Schema: schema})
 	for i := range 2 * len(cases) {
 		hasConflict := i%2 == 1
 		t.Run(fmt.Sprint(cases[i/2].Name, "/conflict=", hasConflict), func(t *testing.T) {
-			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != (hasConflict || cases[i/2].Unchecked) {
+			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != (hasConflict || cases[i/2].isNeverReplayed()) {
 				t.Errorf("the replay was refused: %v", isRefused)
 			}
 		})
@@ -57,8 +56,14 @@ func statementsOf(field string, run int) []string {
 
 func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isRefused bool) {
 	conn, other := dial(t, client.Config{Addr: c.addr}), dial(t, client.Config{Addr: c.shards[0].Addr})
+	execute(t, conn, statementsOf(x.Schema, run)...)
 	execute(t, other, statementsOf(x.Rows, run)...)
 	execute(t, conn, "BEGIN", claimRole)
+	if x.Unsafe {
+		defer execute(t, conn, "ROLLBACK")
+		err := conn.ExecAll(t.Context(), statementsOf(x.Transaction, run)...)
+		return err != nil && strings.Contains(err.Error(), "random value")
+	}
 	execute(t, conn, statementsOf(x.Transaction, run)...)
 	scanned := func() (sum int) {
 		must(t, other.EachRow(t.Context(), "SHOW GLOBAL STATUS LIKE 'Handler_read%next'", func(row []string) {

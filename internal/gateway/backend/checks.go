@@ -35,9 +35,6 @@ type pendingChecks struct {
 	sources []keyed.Source
 	// conditions has an index in sources and a length, both as varints, before each condition.
 	conditions spill.Buffer
-	// volatile has the tables, as in plan.Plan.Tables, in which a replay may store other generated
-	// values. Their rows are compared only as they were before.
-	volatile []string
 	// trace leads from those rows to the rows of triggers and cascades.
 	trace keyed.Trace
 }
@@ -55,10 +52,7 @@ func (l *redoLog) addChecks(write *keyed.Write, pl *plan.Plan) {
 	c := &l.checks
 	c.trace.Add(write)
 	for table := range pl.Volatility.Causes {
-		c.trace.NoteVolatile()
-		if !containsFold(c.volatile, table) {
-			c.volatile = append(c.volatile, table)
-		}
+		c.trace.NoteVolatile(table)
 	}
 	for _, rows := range write.Rows {
 		at := slices.Index(c.sources, rows.Source)
@@ -153,6 +147,11 @@ func (b *Backend) saveChecks(p *ShardSession) (err error) {
 		}
 	}()
 	pending, r := &p.redo.checks, &rowReader{b: b, p: p}
+	for table, rows := range p.audits {
+		if rows.above > 0 && !slices.Contains(p.rewritten, table) {
+			pending.trace.NoteAppended(table, rows.above)
+		}
+	}
 	err = pending.forEachBatch(func(rows keyed.Rows) error { return pending.trace.Follow(rows, r) })
 	if err == nil {
 		err = pending.trace.Finish(r)
@@ -219,12 +218,12 @@ func (r *rowReader) Require(query string) error { return r.save(redo.CheckBefore
 
 func (r *rowReader) Compare(rows keyed.Rows) error {
 	kind := redo.CheckChanges
-	switch isVolatile := containsFold(r.p.redo.checks.volatile, rows.Database.Name+"."+rows.Table.Name); {
-	case rows.Use == keyed.Before, rows.Use == keyed.After && isVolatile:
+	switch rows.Use {
+	case keyed.Before:
 		kind = redo.CheckBefore
-	case rows.Use == keyed.After:
+	case keyed.After:
 		kind = redo.CheckAfter
-	case isVolatile:
+	case keyed.Overwritten:
 		kind = redo.CheckOverwritten
 	}
 	if err := rows.CheckSize(r); err != nil {

@@ -1,6 +1,7 @@
 package keyed
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -44,6 +45,9 @@ func (s *scope) change(c *change) {
 	}
 	if c.event == "SELECT" {
 		s.noteQueried(t.Table)
+		outer := s.queriedAs
+		s.queriedAs = cmp.Or(ref.Alias.Name, ref.Table.Name.Name)
+		defer func() { s.queriedAs = outer }()
 	}
 	for _, a := range c.set {
 		s.value(a.Value)
@@ -79,6 +83,8 @@ func (s *scope) change(c *change) {
 	}
 	switch {
 	case rows == nil:
+	case c.event == "SELECT" && len(s.keysOf(t.Table, c.where)) == 0:
+		s.noteUnnamedInputs()
 	case c.event == "SELECT":
 		s.noteInputs(rows)
 	default:
@@ -93,11 +99,21 @@ func (s *scope) checkChange(rows *selection, c *change) {
 	// Without a key, the condition has all values, and another client can add an equal row.
 	hasAllValues := s.code == nil && len(s.stmt.Locked) > 0 && rowKey(t) == nil
 	rows.isLocked = rows.isLocked && !hasAllValues
-	skipsNewValues := rows.isLocked && s.onlyAdds(t, c.set) // this saves a transfer one query
-	if deletes || skipsNewValues {
+	hasCount := s.response().Affected > 0
+	switch {
+	case hasAllValues && hasCount && len(operands(c.where, "OR")) == 1:
+		// The count shows whether those values are still there, and saves scans of the table.
+	case deletes:
 		s.check(rows, Before)
-	} else {
+	case rows.isLocked && s.onlyAdds(t, c.set): // this saves a transfer one query
+		s.use(rows, Before)
+		s.use(rows, outputs)
+	default:
 		s.check(rows, Before, After)
+	}
+	s.notePassedValues()
+	if c.ignores && s.code != nil { // other rows decide which ones it skips
+		s.noteUnnamedInputs()
 	}
 	mayKeepValues := !deletes && !s.changesEveryRow(t, c.set)
 	s.noteFiring(rows, c.event, c.ignores || mayKeepValues)
@@ -105,6 +121,7 @@ func (s *scope) checkChange(rows *selection, c *change) {
 	h := s.historyOf(rows.Target, s.code != nil)
 	// With IGNORE, a trigger can see values that are never stored.
 	assigned := s.noteAssignments(h, t, c.set, c.ignores)
+	s.noteUpdated(rows.Target, assigned)
 	leavesSelection := namesAny(c.where, assigned)
 	if leavesSelection {
 		s.use(s.matchingRows(rows.Target, c, assigned...), outputs)

@@ -24,6 +24,8 @@ type body struct {
 	precedes string
 	// followsInsert is true in an AFTER INSERT trigger, whose row has passed its foreign keys.
 	followsInsert bool
+	// generatedColumns has the columns of that row which other stored code has generated.
+	generatedColumns []string
 	// variables has the parameters and local variables, by their names in lower case. The value is
 	// true if one may have got a volatile value.
 	variables map[string]bool
@@ -94,6 +96,9 @@ func (s *scope) readableColumn(name string) *catalog.Column {
 		return nil
 	}
 	c := t.Column(name)
+	if indexFold(s.code.generatedColumns, name) >= 0 {
+		return nil
+	}
 	if c == nil || c.Base == "char" && s.code.padsChar {
 		return nil
 	}
@@ -110,8 +115,9 @@ func (s *scope) readableColumn(name string) *catalog.Column {
 // maxBodies limits the work for code that calls itself, or that is nested very deeply.
 const maxBodies = 64
 
-// followTriggers reads the triggers that fire for some events.
-func (s *scope) followTriggers(t Target, events []string) {
+// followTriggers reads the triggers that fire for some events. generated has the columns in which
+// a replay gives a new row other values.
+func (s *scope) followTriggers(t Target, events []string, generated ...string) {
 	for _, version := range t.Table.Versions() {
 		for _, trigger := range version.Triggers {
 			if !slices.Contains(events, trigger.Event) {
@@ -124,6 +130,9 @@ func (s *scope) followTriggers(t Target, events []string) {
 			}
 			if trigger.Timing == "BEFORE" {
 				b.precedes = trigger.Event
+			}
+			if b.followsInsert {
+				b.generatedColumns = generated
 			}
 			s.read(b, nil, trigger.Body, trigger.SQLMode)
 		}
@@ -192,6 +201,9 @@ func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
 	b.padsChar = slices.Contains(flags, "PAD_CHAR_TO_FULL_LENGTH")
 	b.params = params
 	b.variables = map[string]bool{}
+	for _, name := range b.generatedColumns {
+		b.variables["new."+strings.ToLower(name)] = true
+	}
 	for _, param := range params {
 		b.variables[strings.ToLower(param.Name)] = false
 	}

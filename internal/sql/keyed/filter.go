@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // filter is a conjunction that holds for the rows of a write. A term whose value the gateway does
@@ -142,16 +143,16 @@ func (s *scope) matchingRows(t Target, c *change, leftOut ...string) *selection 
 		terms := operands(alternative, "AND")
 		var f filter
 		// A row that fires triggers must be found in all its versions, which only its key does.
-		var keys []key
+		var keyColumns []*catalog.Column
 		if hasTriggers(t.Table) {
-			keys = s.keysOf(t.Table, alternative)
+			keyColumns = s.knownKey(t.Table, terms)
 		}
 		for i := range t.Table.Columns {
 			column := &t.Table.Columns[i]
 			x, isKnown := s.termOf(column, s.valuesOf(t.Table, column, terms)...)
 			// follow does not lead to the children of a row that has only got such a value.
 			mayHideParent := hasCascades(t) && !IsInIndex(t.Table, column)
-			isBesideKey := len(keys) > 0 && !slices.Contains(keys[0].columns, column)
+			isBesideKey := keyColumns != nil && !slices.Contains(keyColumns, column)
 			isLeftOut := mayHideParent || isBesideKey || indexFold(leftOut, column.Name) >= 0
 			if isKnown && !isLeftOut {
 				f.terms = append(f.terms, x)
@@ -163,4 +164,18 @@ func (s *scope) matchingRows(t Target, c *change, leftOut ...string) *selection 
 		rows.add(f)
 	}
 	return rows
+}
+
+// knownKey returns the columns of a unique key for which some terms give known values, or nil.
+func (s *scope) knownKey(t *catalog.Table, terms []parse.Expr) []*catalog.Column {
+	isUnknown := func(c *catalog.Column) bool {
+		_, isKnown := s.termOf(c, s.valuesOf(t, c, terms)...)
+		return !isKnown
+	}
+	for _, columns := range uniqueKeys(t) {
+		if !slices.ContainsFunc(columns, isUnknown) {
+			return columns
+		}
+	}
+	return nil
 }

@@ -1,7 +1,6 @@
 package keyed
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -12,12 +11,13 @@ import (
 
 // A replay that starts from the same rows stores the same rows, and the checks compare the old
 // values of all that a transaction has changed. But stored code can also use rows that remain as
-// they were: those that it queries, and those that fire it. This file calls them inputs.
+// they were: those that it queries, those that fire it, and those from which a write passes on a
+// value. This file calls them inputs.
 //
 // The gateway does not know which of the possible inputs a transaction has really used and locked,
 // and other clients may change the rest without harm. A Trace therefore prefers to compare the
 // outputs, which are all the new values that no other check covers. It compares the inputs only if
-// the outputs cannot be compared.
+// there are too many outputs to read, and each input has a known unique key.
 
 // noteInputs records rows whose values stored code may have used.
 func (a *analysis) noteInputs(rows *selection) {
@@ -25,11 +25,17 @@ func (a *analysis) noteInputs(rows *selection) {
 	a.use(rows, inputs)
 }
 
-// noteMovedRows records that rows of a table may have got keys that no selection has.
-func (a *analysis) noteMovedRows(t Target) {
-	rows := &selection{Rows: Rows{Source: Source{Target: t}}}
-	rows.add(filter{isPartial: true})
-	a.use(rows, outputs)
+// noteUnnamedInputs is noteInputs for rows that only the outputs can stand in for.
+func (a *analysis) noteUnnamedInputs() {
+	a.hasInputs = true
+	a.hasUnnamedInputs = true
+}
+
+// notePassedValues handles a write of stored code such as SET id = LAST_INSERT_ID(id).
+func (s *scope) notePassedValues() {
+	if s.code != nil && s.mayKeepState() {
+		s.noteUnnamedInputs()
+	}
 }
 
 // noteFiring records rows that may have fired the triggers of an event. mayStay is true if the
@@ -88,29 +94,12 @@ func (t *Trace) keepInputs(rows Rows) error {
 	return t.checkBudget()
 }
 
-// needsOutputs reports whether the outputs still stand in for the inputs.
-func (t *Trace) needsOutputs() bool { return t.hasInputs && !t.lacksOutputs }
-
-// NoteVolatile records that a replay may generate other values than the transaction has, such as
-// the keys of an audit table. Call it before the first Follow.
-func (t *Trace) NoteVolatile() { t.lacksOutputs = true }
-
-func (t *Trace) compareOutputs(rows Rows, r Reader) error {
-	if !t.needsOutputs() {
-		return nil
-	}
-	rows.Use = Changes
-	err := r.Compare(rows)
-	if errors.Is(err, ErrTooMany) {
-		t.lacksOutputs = true
-		return nil
-	}
-	return err
-}
-
 func (t *Trace) compareInputs(r Reader) error {
 	if !t.lacksOutputs {
 		return nil
+	}
+	if t.hasUnnamedInputs || slices.ContainsFunc(t.inputs, func(rows Rows) bool { return rows.isWide }) {
+		return ErrTooMany
 	}
 	for _, rows := range t.inputs {
 		rows.Use = Before

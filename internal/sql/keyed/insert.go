@@ -20,6 +20,8 @@ type insertion struct {
 	keys  [][]*catalog.Column
 	// rows counts the rows, and generated those for which the server generates a key.
 	rows, generated int
+	// generatedColumns has those for which stored code generates values.
+	generatedColumns []string
 	// rowSets is nil until the statement has run.
 	*rowSets
 }
@@ -51,7 +53,7 @@ func (s *scope) insert(x *parse.InsertStmt) {
 	if s.hasRun() {
 		ins.checkRows()
 	}
-	s.followTriggers(t, Events(x))
+	s.followTriggers(t, Events(x), ins.generatedColumns...)
 }
 
 // ReportsRow reports whether a replay of an upsert of one row meets the same row by its insert ID,
@@ -132,6 +134,7 @@ func (ins *insertion) readRow(row []parse.Expr) {
 	if isGenerated {
 		ins.generated++
 	}
+	ins.noteOrigins(row, isGenerated)
 	if ins.hasRun() {
 		ins.addRow(row, isGenerated)
 	}

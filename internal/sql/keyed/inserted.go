@@ -17,7 +17,7 @@ type rowSets struct {
 	// is nil for an index in which it can meet no row.
 	indexes []catalog.Index
 	byKey   []*selection
-	// byIndexedValues has all new rows. It is nil unless stored code runs.
+	// byIndexedValues has all new rows. It is nil unless stored code runs or rows are skipped.
 	byIndexedValues *selection
 	// rewritten has the columns that a trigger may assign before a row is stored.
 	rewritten []*catalog.Column
@@ -38,7 +38,7 @@ func (ins *insertion) newRowSets() *rowSets {
 			sets.rewritten = append(sets.rewritten, &t.Columns[i])
 		}
 	}
-	if ins.code != nil || sets.history != nil {
+	if ins.code != nil || sets.history != nil || ins.x.Ignore {
 		sets.byIndexedValues = ins.newSelection(ins.Target)
 		sets.byIndexedValues.isLocked = false
 	}
@@ -111,6 +111,9 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 		if isNewNumber && !mayKeepZero || ins.storesNull(c, row) { // such a value meets no existing row
 			return
 		}
+		if ins.getsUUID(c, row) {
+			return
+		}
 		f.isPartial = f.isPartial || mayKeepZero
 		expr := ins.storedValue(c, row, isGenerated && !mayKeepZero)
 		t, isKnown := ins.storedTerm(c, expr)
@@ -128,12 +131,48 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 			f.terms = append(f.terms, t)
 		}
 		isExact := isKnown && !t.inAnyZone && len(t.values) == 1
-		f.isPartial = f.isPartial || !isExact
+		addsMidnight := t.orZero && c.Kind == value.KindTime // an ordinary row, which is not locked
+		f.isPartial = f.isPartial || !isExact || addsMidnight
 	}
 	if ins.byKey[i] == nil {
 		ins.byKey[i] = ins.newSelection(ins.Target)
 	}
 	ins.byKey[i].add(f)
+}
+
+// getsUUID reports whether a plain INSERT of stored code gives a column a value that no row has.
+func (ins *insertion) getsUUID(c *catalog.Column, row []parse.Expr) bool {
+	if ins.code == nil || ins.x.Replace || ins.isUpsert() {
+		return false
+	}
+	expr := ins.given(c, row)
+	if expr == nil {
+		return c.DefaultIsExpr && parse.Lexemes([]byte(c.Default), ins.mode).Has("UUID")
+	}
+	return ins.isGenerated(expr) && parse.Lexemes(expr.Range().Text(ins.src), ins.mode).Has("UUID")
+}
+
+// checkSkipped has a replay compare which rows IGNORE has let the statement store. Equal counts
+// would not prove that they are the same.
+func (ins *insertion) checkSkipped() {
+	hasKeys := slices.ContainsFunc(ins.byKey, func(rows *selection) bool { return rows != nil })
+	if !hasKeys && len(ins.Table.ForeignKeys) == 0 { // no other row can be the reason
+		return
+	}
+	stored := *ins.byIndexedValues
+	for i, rows := range ins.byKey {
+		hasAllRows := rows != nil && len(rows.Conditions)+len(rows.filters) == ins.rows
+		if hasAllRows && !rows.isPartial && isRowKey(ins.keys[i]) {
+			stored = *rows
+			break
+		}
+	}
+	stored.isLocked = false
+	stored.maySkip = true
+	ins.use(&stored, outputs)
+	if ins.code != nil && hasTriggers(ins.Table) { // a later write can hide which rows have fired them
+		ins.noteUnnamedInputs()
+	}
 }
 
 // mayStoreZero reports whether a column may get its implicit default in the place of a value.
@@ -156,23 +195,32 @@ func mayStoreZero(c *catalog.Column, expr parse.Expr) bool {
 func (ins *insertion) checkRows() {
 	own, hasAll := ins.ownRows()
 	met := ins.metRows(own)
-	// A skipped row locks only the key of its duplicate.
-	if own != nil && ins.x.Ignore && !ins.insertedAll() {
-		own.isLocked = false
+	if ins.mayHaveSkipped() {
+		ins.checkSkipped()
+		if own != nil { // a skipped row locks only the key of its duplicate
+			own.isLocked = false
+		}
+	}
+	if ins.isUpsert() {
+		ins.notePassedValues()
 	}
 	for _, rows := range met {
+		// An upsert that leaves its duplicate as it was has the effect of IGNORE.
+		rows.maySkip = ins.code != nil && ins.isUpsert()
 		if rows != own {
 			ins.check(rows, Before)
 		}
 	}
 	if slices.Contains(met, own) {
 		ins.check(own, Before, After)
-	} else {
+	} else if !ins.mayHaveSkipped() {
 		ins.check(own, After)
 	}
 
 	set := slices.DeleteFunc(slices.Clone(ins.x.OnDuplicate), ins.keepsKey)
+	set = slices.DeleteFunc(set, ins.keepsValue)
 	assigned := ins.noteAssignments(ins.history, ins.Table, set, true)
+	ins.noteUpdated(ins.Target, assigned)
 	for _, rows := range met {
 		if ins.isUpsert() {
 			ins.noteFiring(rows, "UPDATE", ins.maySkipRows() || !ins.changesEveryRow(ins.Table, ins.x.OnDuplicate))
@@ -189,13 +237,27 @@ func (ins *insertion) checkRows() {
 	}
 	if hasAll {
 		ins.follow(own, false, nil)
-	} else if ins.byIndexedValues != nil {
+	} else if ins.code != nil || ins.history != nil {
 		ins.followNewRows()
 	}
 }
 
 func (ins *insertion) isKeyColumn(name string) bool {
 	return slices.Contains(slices.Concat(ins.keys...), ins.Table.Column(name))
+}
+
+// keepsValue reports whether an assignment is id = id or id = LAST_INSERT_ID(id) for the
+// AUTO_INCREMENT column, and the table has no trigger.
+func (ins *insertion) keepsValue(a parse.Assignment) bool {
+	v := a.Value
+	if call := builtinCall(v, "LAST_INSERT_ID"); call != nil && len(call.Args) == 1 {
+		v = call.Args[0]
+	}
+	ref, isRef := v.(*parse.ColumnRef)
+	isOfOldRow := isRef && ref.Table.Name.Name == "" && len(ins.x.ColAliases) == 0
+	id := ins.Table.AutoIncrement()
+	assignsID := id != nil && ins.Table.Column(a.Column.Name.Name) == id && ins.history == nil
+	return isOfOldRow && assignsID && ins.column(ins.Table, v) == id
 }
 
 // keepsKey reports whether an assignment is id = VALUES(id) for the table's only key, as some ORMs
@@ -230,22 +292,20 @@ func (ins *insertion) hasInsertID() bool {
 	return ins.code == nil && ins.InsertID != 0 && !slices.Contains(ins.rewritten, ins.Table.AutoIncrement())
 }
 
-// metRows returns the existing rows that the statement may have changed or given way to. own is the
-// result of ownRows.
+// metRows returns the existing rows that the statement may have changed. own is the result
+// of ownRows.
 func (ins *insertion) metRows(own *selection) []*selection {
 	byKey := slices.DeleteFunc(slices.Clone(ins.byKey), func(rows *selection) bool { return rows == nil })
-	// Equal counts do not prove that a replay has skipped the same rows.
-	mayHaveSkipped := ins.maySkipRows() && !ins.insertedAll()
 	switch {
 	case ins.x.Replace && ins.insertedAll(): // a row with other values would change the count
 		return slices.DeleteFunc(byKey, func(rows *selection) bool { return !rows.isLocked })
 	case ins.x.Replace:
 		return byKey
-	case !ins.isUpsert() && !mayHaveSkipped:
+	case !ins.isUpsert():
 		return nil
 	}
 	isByID := own != nil && !slices.Contains(byKey, own)
-	isByFirstKey := len(byKey) > 0 && own == byKey[0] && !mayHaveSkipped
+	isByFirstKey := len(byKey) > 0 && own == byKey[0] && !ins.mayHaveSkipped()
 	if isByFirstKey || isByID && ins.rows == 1 {
 		return []*selection{own}
 	}
@@ -254,6 +314,8 @@ func (ins *insertion) metRows(own *selection) []*selection {
 	}
 	return byKey
 }
+
+func (ins *insertion) mayHaveSkipped() bool { return ins.maySkipRows() && !ins.insertedAll() }
 
 // maySkipRows reports whether IGNORE applies. That of a statement also holds in its triggers.
 func (ins *insertion) maySkipRows() bool {

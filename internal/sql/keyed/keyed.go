@@ -107,7 +107,9 @@ type Write struct {
 	histories []*history
 	parents   []Parent
 	// hasInputs is true if stored code may have used rows that remain unchanged; see inputs.go.
-	hasInputs bool
+	// hasUnnamedInputs is true if Rows and links may not lead to all those of the transaction.
+	hasInputs, hasUnnamedInputs bool
+	origins                     originsByTable
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool
 }
@@ -193,6 +195,8 @@ type scope struct {
 	code *body
 	// isCodeWrite is true for an INSERT, UPDATE or DELETE of stored code.
 	isCodeWrite bool
+	// queriedAs is the name or alias of the table of the query that is being read, or "".
+	queriedAs string
 }
 
 func (s *scope) describe(construct string) string {

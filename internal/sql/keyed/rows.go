@@ -16,9 +16,10 @@ type Use uint8
 // The uses. Before and After need rows that the transaction is known to have locked. The others
 // also accept rows that it has not touched.
 const (
-	Before  Use = iota + 1 // a replay must find the same values
-	After                  // a replay must store the same values
-	Changes                // a replay must change the same rows in the same way
+	Before      Use = iota + 1 // a replay must find the same values
+	After                      // a replay must store the same values
+	Changes                    // a replay must change the same rows in the same way
+	Overwritten                // the same, but only the number of the new rows must be equal
 	// A Trace compares either of these; see inputs.go.
 	inputs
 	outputs
@@ -38,12 +39,16 @@ type Source struct {
 	isWide bool
 	// mayFireUnchanged is true if triggers may have fired for rows that Changes does not compare.
 	mayFireUnchanged bool
+	// maySkip is true if other rows decide which of these an INSERT stores.
+	maySkip bool
 }
 
 // Rows names the rows of a Source that satisfy any of the conditions.
 type Rows struct {
 	Source
 	Conditions []string
+	// isOmitted, unless it is nil, accepts the columns whose values Query leaves out.
+	isOmitted func(*catalog.Column) bool
 }
 
 // MaxConditionBytes is the size at which conditions should get a query of their own. A server scans
@@ -52,16 +57,17 @@ const MaxConditionBytes = 16 << 10
 
 // Query returns a query for the rows, which needs no default database.
 //
-// For Before and After, it returns the stored values, and needs exact.StoreSettings. For Changes,
-// it has the form that rowcheck.Digest requires, under any settings.
+// For Before and After, it returns the stored values, and needs exact.StoreSettings. For the
+// others, it has the form that rowcheck.Digest requires, under any settings.
 func (r *Rows) Query() string {
 	var stored []*catalog.Column
 	for i := range r.Table.Columns {
-		if c := &r.Table.Columns[i]; c.Generated == "" {
+		c := &r.Table.Columns[i]
+		if c.Generated == "" && (r.isOmitted == nil || !r.isOmitted(c)) {
 			stored = append(stored, c)
 		}
 	}
-	if r.Use == Changes {
+	if r.Use == Changes || r.Use == Overwritten {
 		return r.selectItems(packed(rowKey(r.Table)), packed(stored))
 	}
 	items := make([]string, len(stored))
@@ -133,6 +139,8 @@ type selection struct {
 	// filters select further rows, by the values of the rows of the table via.
 	filters []filter
 	via     Target
+	// isPartial is true if that of any filter was.
+	isPartial bool
 }
 
 // newSelection returns a selection without rows. Only the statement itself is known to have locked
@@ -147,10 +155,11 @@ func (s *scope) newSelection(t Target) *selection {
 
 // selectionOf returns the rows of a condition, which the transaction has locked.
 func selectionOf(t Target, condition string) *selection {
-	return &selection{Rows: Rows{Source{Target: t, isLocked: true}, []string{condition}}}
+	return &selection{Rows: Rows{Source: Source{Target: t, isLocked: true}, Conditions: []string{condition}}}
 }
 
 func (s *selection) add(f filter) {
+	s.isPartial = s.isPartial || f.isPartial
 	if len(f.references()) > 0 {
 		s.filters = append(s.filters, f)
 		return
@@ -169,7 +178,7 @@ func (a *analysis) use(rows *selection, use Use) {
 	source := rows.Source
 	source.Use = use
 	if len(rows.Conditions) > 0 {
-		a.Rows = append(a.Rows, Rows{source, rows.Conditions})
+		a.Rows = append(a.Rows, Rows{Source: source, Conditions: rows.Conditions})
 	}
 	for _, f := range rows.filters {
 		a.links = append(a.links, link{from: rows.via, kind: toTriggers, to: source, filter: f})
@@ -265,6 +274,7 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes, sets
 	}
 	if !deletes {
 		a.noteMovedRows(t)
+		a.hasUnnamedInputs = true
 	}
 	uses := []Use{Changes}
 	// A cascade fires no trigger, but a later write can meet its rows under another key.

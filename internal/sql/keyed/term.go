@@ -78,7 +78,10 @@ func (s *scope) storedTerm(c *catalog.Column, expr parse.Expr) (_ term, isKnown 
 func (s *scope) hasOtherCollation(expr parse.Expr, c *catalog.Column) (found bool) {
 	parse.Walk(expr, func(n parse.Node) bool {
 		if t := s.code.typeOf(n); t != nil && c.Collation != "" {
-			found = found || t.Collation != "" && t.Collation != c.Collation
+			// A binary collation wins against any other of its character set.
+			isOverruled := t.Charset == c.Charset && c.Collation == c.Charset+"_bin"
+			differs := t.Collation != "" && t.Collation != c.Collation
+			found = found || differs && !isOverruled
 		}
 		return !found
 	})

@@ -34,9 +34,13 @@ type Trace struct {
 	// bytes counts the links, values and conditions that have been built.
 	bytes int
 	// lacksOutputs is true if the inputs must be compared; see inputs.go.
-	hasInputs, lacksOutputs bool
-	inputs                  []Rows
-	parents                 []Parent
+	hasInputs, hasUnnamedInputs, lacksOutputs bool
+	inputs                                    []Rows
+	// These name tables as Target.name does; see outputs.go.
+	origins       originsByTable
+	volatile      []string
+	appendedAbove map[string]uint64
+	parents       []Parent
 }
 
 // Parent is a table whose changes would cascade into any children. A catalog does not know the
@@ -88,6 +92,14 @@ func (t *Trace) Add(w *Write) {
 		t.spend(1, maxTraceBytes)
 	}
 	t.hasInputs = t.hasInputs || w.hasInputs
+	t.hasUnnamedInputs = t.hasUnnamedInputs || w.hasUnnamedInputs
+	for _, o := range w.origins {
+		all := t.origins.of(o.table)
+		all.isUpdated = all.isUpdated || o.isUpdated
+		for column, isGenerated := range o.isGenerated {
+			all.add(column, isGenerated)
+		}
+	}
 	for _, parent := range w.parents {
 		if !slices.Contains(t.parents, parent) {
 			t.parents = append(t.parents, parent)
@@ -133,7 +145,7 @@ func (t *Trace) checkBudget() error {
 // again. Call it after the last Follow.
 func (t *Trace) Finish(r Reader) error {
 	for i, l := range t.links {
-		if l.kind != toTriggers || !t.isNeeded(&l) {
+		if l.kind != toTriggers || !t.isNeeded(&l.to) {
 			continue
 		}
 		if err := t.followLink(i, nil, r, 0); err != nil {
@@ -143,16 +155,19 @@ func (t *Trace) Finish(r Reader) error {
 	if err := t.checkBudget(); err != nil {
 		return err
 	}
+	if err := t.compareAppended(r); err != nil {
+		return err
+	}
 	return t.compareInputs(r)
 }
 
-// isNeeded reports whether the rows of a link matter. One for outputs usually does not.
-func (t *Trace) isNeeded(l *link) bool { return l.to.Use != outputs || t.needsOutputs() }
-
 func (t *Trace) follow(rows Rows, r Reader, depth int) error {
+	if !t.isNeeded(&rows.Source) {
+		return nil
+	}
 	switch rows.Use {
 	case Before, After, Changes:
-		return r.Compare(rows)
+		return t.compare(rows, r)
 	case inputs:
 		return t.keepInputs(rows)
 	case outputs:
@@ -161,7 +176,7 @@ func (t *Trace) follow(rows Rows, r Reader, depth int) error {
 	var links []int
 	var columns []string
 	for i, l := range t.links {
-		if l.kind == rows.Use && l.from.sql() == rows.sql() && t.isNeeded(&l) {
+		if l.kind == rows.Use && l.from.sql() == rows.sql() && t.isNeeded(&l.to) {
 			links = append(links, i)
 			columns = append(columns, l.filter.references()...)
 		}

@@ -106,6 +106,10 @@ func (s *scope) column(t *catalog.Table, expr parse.Expr) *catalog.Column {
 	if !ok || s.code.isVariable(ref) {
 		return nil
 	}
+	qualifier := ref.Table.Name.Name
+	if isOuter := s.queriedAs != "" && qualifier != "" && !strings.EqualFold(qualifier, s.queriedAs); isOuter {
+		return nil
+	}
 	return t.Column(ref.Name.Name)
 }
 

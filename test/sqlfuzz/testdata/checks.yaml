@@ -3,6 +3,7 @@
 #
 # flavor       limits the case to mysql or mariadb.
 # unchecked    is true if no check covers the rows, so that the agent must refuse every replay.
+# unsafe       is true if the gateway must refuse the transaction, because a replay would not repeat it.
 # rows         runs on the participant's server first.
 # harmless     runs there while the transaction is prepared, and must not affect its replay.
 # conflict     runs there after the locks are lost, and must make the agent refuse the replay.
@@ -829,4 +830,327 @@
   schema: CREATE TABLE $b (k INT PRIMARY KEY, v INT)
   rows: INSERT INTO $b SELECT i, 0 FROM $many
   transaction: INSERT INTO $b VALUES (5e0, 1) ON DUPLICATE KEY UPDATE v = 7
+  conflict: UPDATE $b SET v = 50
+
+- name: inserted output moved by a sum
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES (NEW.id, 0, (SELECT v FROM $b WHERE id = NEW.id))
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    UPDATE $c SET g = g + 1 WHERE id = 1
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: updated output moved by a sum
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, g INT, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $c SET v = (SELECT v FROM $b WHERE id = NEW.id) WHERE id = NEW.id AND g = 0
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c VALUES (1, 0, 0)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    UPDATE $c SET g = g + 1 WHERE id = 1
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: input marked and unmarked
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET g = 1 WHERE id = NEW.id; INSERT INTO $c (v) VALUES ((SELECT SUM(v) FROM $b WHERE g = 1)); UPDATE $b SET g = 0 WHERE id = NEW.id; END
+  rows: INSERT INTO $b VALUES (1, 0, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: ignored orphan of a trigger
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT, FOREIGN KEY (v) REFERENCES $b (id))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT IGNORE INTO $c (v) VALUES (NEW.v)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: DELETE FROM $b
+
+- name: ignored keyless orphan
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (v INT, FOREIGN KEY (v) REFERENCES $b (id))
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT IGNORE INTO $c VALUES (1), (2)
+  conflict: UPDATE $b SET id = 2
+
+- name: other skipped row of a numbered table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT, k INT UNIQUE)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT IGNORE INTO $b (k, v) VALUES (NEW.id, NEW.v)
+  rows: INSERT INTO $b VALUES (1, 0, 1)
+  transaction: INSERT INTO $a VALUES (1, 10), (2, 20)
+  conflict: UPDATE $b SET k = 2
+
+- name: get or create
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT UNIQUE)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (NEW.v) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id); INSERT INTO $c VALUES (NEW.id, LAST_INSERT_ID()); END
+  rows: INSERT INTO $b VALUES (7, 1)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: REPLACE INTO $b VALUES (50, 1)
+
+- name: update that reads into insert id
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET v = LAST_INSERT_ID(v) WHERE id = NEW.id; INSERT INTO $c VALUES (NEW.id, LAST_INSERT_ID()); END
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: update that reads into a variable
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET v = (@x := v) WHERE id = NEW.id; INSERT INTO $c VALUES (NEW.id, @x); END
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: outer column in a subquery
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $c SET v = (SELECT SUM($b.v) FROM $b WHERE $b.g = NEW.v AND $c.id = NEW.v) WHERE id = NEW.v AND v = 0
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES (NEW.v)
+  rows: |
+    INSERT INTO $b VALUES (7, 1, 5)
+    INSERT INTO $c VALUES (1, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: generated key leads to a delete
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT, KEY (v))
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (v) VALUES (NEW.v)
+    CREATE TRIGGER $u AFTER INSERT ON $b FOR EACH ROW DELETE FROM $c WHERE id = NEW.id
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: generated key leads to an upsert
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT, KEY (v))
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (v) VALUES (NEW.v)
+    CREATE TRIGGER $u AFTER INSERT ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.id, 1) ON DUPLICATE KEY UPDATE v = v + 1
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: correlated total with audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $c SET v = (SELECT SUM($b.v) FROM $b WHERE $b.g = $c.id) WHERE id = NEW.v
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES (NEW.v)
+  rows: |
+    INSERT INTO $b SELECT i, i, 5 FROM $many
+    INSERT INTO $c VALUES (1, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: audit with user variable
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES ((SELECT v FROM $b WHERE id = @who))
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: |
+    SET @who = 1
+    INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: audit with user variable and small table
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES ((SELECT v FROM $b WHERE id = @who))
+  rows: INSERT INTO $b VALUES (1, 5), (2, 5)
+  transaction: |
+    SET @who = 1
+    INSERT INTO $a VALUES (1, 1)
+  harmless: UPDATE $b SET v = 6 WHERE id = 2
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: audit with two lookups
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x INT; SELECT v INTO x FROM $b WHERE id = NEW.v FOR UPDATE; INSERT INTO $d (v) VALUES ((SELECT v FROM $b WHERE id = x)); END
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 5
+
+- name: audit with covered count
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES ((SELECT COUNT(*) FROM $b WHERE g = NEW.v))
+  rows: INSERT INTO $b SELECT i, i, 5 FROM $many
+  transaction: INSERT INTO $a VALUES (1, 1)
+  harmless: |
+    SET innodb_lock_wait_timeout = 1
+    UPDATE $b SET v = 50 WHERE id = 1
+  conflict: DELETE FROM $b WHERE id = 1
+
+- name: audit with maximum
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES ((SELECT MAX(id) FROM $b))
+  rows: |
+    INSERT INTO $b SELECT i, 5 FROM $many
+    INSERT INTO $b SELECT id + 20000, v FROM $b
+    INSERT INTO $b SELECT id + 40000, v FROM $b
+  transaction: INSERT INTO $a VALUES (1, 1)
+  harmless: UPDATE $b SET v = 50 WHERE id = 1
+  conflict: INSERT INTO $b VALUES (99999, 1)
+
+- name: variable key beside a known term
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x INT DEFAULT NEW.id; UPDATE $b SET v = 7 WHERE id = x AND g = NEW.v; END
+    CREATE TRIGGER $u BEFORE UPDATE ON $b FOR EACH ROW SET NEW.v = ABS(NEW.v)
+  rows: INSERT INTO $b SELECT i, i, 5 FROM $many
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: ignore with generated unique column
+  schema: CREATE TABLE $b (id INT PRIMARY KEY, e VARCHAR(40), l VARCHAR(40) AS (LOWER(e)) STORED, UNIQUE (l))
+  rows: INSERT INTO $b (id, e) SELECT i, i FROM $many
+  transaction: INSERT IGNORE INTO $b (id, e) VALUES (1, '1'), (20000, 'x')
+  conflict: DELETE FROM $b WHERE id = 1
+
+- name: ignore with normalizing trigger
+  schema: |
+    CREATE TABLE $b (id INT PRIMARY KEY, e VARCHAR(40) UNIQUE)
+    CREATE TRIGGER $t BEFORE INSERT ON $b FOR EACH ROW SET NEW.e = LOWER(NEW.e)
+  rows: INSERT INTO $b (id, e) SELECT i, i FROM $many
+  transaction: INSERT IGNORE INTO $b (id, e) VALUES (1, '1'), (20000, 'x')
+  conflict: DELETE FROM $b WHERE id = 1
+
+- name: ignore with uuid audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b VALUES (UUID(), NEW.v)
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: INSERT IGNORE INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $a VALUES (1, 1)
+
+- name: upsert of new rows with normalizing trigger
+  unchecked: true
+  schema: |
+    CREATE TABLE $b (e VARCHAR(40) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $b FOR EACH ROW SET NEW.e = LOWER(NEW.e)
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: INSERT INTO $b VALUES ('x', 1), ('y', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: INSERT INTO $b VALUES ('x', 50)
+
+- name: large keyless table
+  schema: CREATE TABLE $b (id INT, v INT)
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: DELETE FROM $b WHERE id = 1 LIMIT 1
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: midnight
+  schema: CREATE TABLE $b (k TIME PRIMARY KEY, v INT)
+  rows: INSERT INTO $b VALUES ('00:00', 1), ('10:00', 1)
+  transaction: INSERT INTO $b VALUES ('10:00:00', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  harmless: UPDATE $b SET v = 2 WHERE k = '00:00:00'
+  conflict: UPDATE $b SET v = 50
+
+- name: total with binary collation
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v VARCHAR(9) CHARSET utf8mb4)
+    CREATE TABLE $b (id VARCHAR(9) COLLATE utf8mb4_bin PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET v = v + 1 WHERE id = NEW.v
+  rows: INSERT INTO $b SELECT i, 5 FROM $many
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: set null beside a query
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT, FOREIGN KEY (v) REFERENCES $b (id) ON DELETE SET NULL)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d VALUES (NEW.id, (SELECT v FROM $b WHERE id = NEW.id))
+  rows: |
+    INSERT INTO $b VALUES (1, 5), (2, 5)
+    INSERT INTO $c SELECT i, IF(i = 1, 2, 1) FROM $many WHERE i < 9900
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    DELETE FROM $b WHERE id = 2
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+
+- name: index beside a cascade into another database
+  unchecked: true
+  schema: CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT, KEY (g))
+  rows: |
+    INSERT INTO $b VALUES (1, 1, 5)
+    CREATE DATABASE $x
+    SET @s = CONCAT('CREATE TABLE $x.c (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES ', DATABASE(), '.$b (id) ON UPDATE CASCADE)')
+    PREPARE s FROM @s
+    EXECUTE s
+  transaction: UPDATE $b SET g = 2 WHERE id = 1
+  conflict: UPDATE $b SET v = 50 WHERE id = 1
+  cleanup: DROP DATABASE $x
+
+- name: total with a large numbered audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT, u CHAR(36), at TIMESTAMP(6) DEFAULT NOW(6))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.v >= 0 THEN UPDATE $b SET n = n + NEW.v WHERE id = NEW.id; END IF
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c (v, u) VALUES (NEW.v, UUID())
+  rows: |
+    INSERT INTO $b VALUES (1, 0, 5), (2, 0, 5)
+    INSERT INTO $c (v) SELECT i FROM $many
+  transaction: INSERT INTO $a VALUES (1, 0), (2, -1)
+  harmless: UPDATE $b SET v = 6 WHERE id = 2
+  conflict: UPDATE $b SET v = 50
+
+- name: total with a large uuid audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, n INT, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET n = n + NEW.v WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (UUID(), NEW.v)
+  rows: |
+    INSERT INTO $b VALUES (1, 0, 5), (2, 0, 5)
+    INSERT INTO $c SELECT i, i FROM $many
+  transaction: INSERT INTO $a VALUES (1, 0)
+  harmless: UPDATE $b SET v = 6 WHERE id = 2
   conflict: UPDATE $b SET v = 50
