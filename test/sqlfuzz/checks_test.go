@@ -39,7 +39,8 @@ func (f *fleet) testChecks(t *testing.T) {
 	for i := range 2 * len(cases) {
 		hasConflict := i%2 == 1
 		t.Run(fmt.Sprint(cases[i/2].Name, "/conflict=", hasConflict), func(t *testing.T) {
-			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != (hasConflict || cases[i/2].isNeverReplayed()) {
+			wantsRefusal := hasConflict || cases[i/2].isNeverReplayed()
+			if isRefused := f.replayCase(t, c, &cases[i/2], i); isRefused != wantsRefusal {
 				t.Errorf("the replay was refused: %v", isRefused)
 			}
 		})
