@@ -86,6 +86,74 @@ func (s *Select) FiltersOuterJoin() bool {
 	return filtered != nil && filtered.parent != nil && slices.Contains(filtered.parent.Outer, filtered)
 }
 
+// MatchesDerivedExpression reports whether s is an IN, EXISTS or ANY subquery that compares a value
+// of an enclosing block with an expression that a derived table has named.
+func (t *Tree) MatchesDerivedExpression(s *Select) bool {
+	if !s.asSet || s.Parent == nil {
+		return false
+	}
+	selectsOne := slices.ContainsFunc(s.Outputs, func(o *semantics.Output) bool {
+		return isDerivedExpression(o.Column)
+	})
+	return selectsOne && !s.exists || t.correlatesDerivedExpression(s)
+}
+
+// correlatesDerivedExpression reports whether a condition of s, or of a derived table that can be
+// merged into s, uses both a derived expression and a column of an enclosing block.
+func (t *Tree) correlatesDerivedExpression(s *Select) (found bool) {
+	isOuter := func(c *semantics.Column) bool { return c.Source.Block != s.Block }
+	isOwnExpression := func(c *semantics.Column) bool { return !isOuter(c) && isDerivedExpression(c) }
+	s.Join.Each(func(j *Join) {
+		found = found || slices.ContainsFunc(j.Conds, func(cond *Cond) bool {
+			columns := t.inspectCond(cond).columns
+			return slices.ContainsFunc(columns, isOuter) && slices.ContainsFunc(columns, isOwnExpression)
+		})
+	})
+	return found || slices.ContainsFunc(s.Sources, func(source *semantics.Source) bool {
+		b := mergeableBlock(source)
+		return b != nil && t.correlatesDerivedExpression(t.Selects[b])
+	})
+}
+
+// isDerivedExpression reports whether c, which may be nil, becomes an expression when a server
+// merges derived tables into the blocks that read them.
+func isDerivedExpression(c *semantics.Column) bool {
+	if c == nil {
+		return false
+	}
+	b := mergeableBlock(c.Source)
+	if b == nil {
+		return false
+	}
+	b.Meter.Scan(len(c.Source.Columns))
+	i := slices.Index(c.Source.Columns, c)
+	if i < 0 || i >= len(b.Outputs) { // a star covers unknown columns
+		return false
+	}
+	inner := b.Outputs[i].Column
+	return inner == nil || isDerivedExpression(inner)
+}
+
+// mergeableBlock returns the block of a derived table that a server need not materialize, or nil.
+func mergeableBlock(source *semantics.Source) *semantics.Block {
+	if source.Kind != semantics.Derived {
+		return nil
+	}
+	q := source.Query
+	for len(q.Arms) == 1 { // unlike Unparen, this passes an ORDER BY, which does not prevent a merge
+		q = q.Arms[0]
+	}
+	b := q.Block
+	if b == nil {
+		return nil
+	}
+	combinesRows := b.Grouped() || b.Distinct() || len(b.Windows) > 0
+	if combinesRows || b.Limit != nil {
+		return nil
+	}
+	return b
+}
+
 // Join is the product of Inputs, left-joined with each of Outer in turn and filtered by Conds. For
 // a member of Outer, Conds is the ON condition. Every nesting of joins has this normal form.
 type Join struct {

@@ -70,11 +70,16 @@ func HintCommentOf(sel *SelectStmt, src []byte, mode Mode) (_ HintComment, ok bo
 	if mode.MariaDB {
 		return HintComment{}, false
 	}
+	return hintCommentAt(src, SelectKeywordEnd(sel, src, mode), mode)
+}
+
+// SelectKeywordEnd returns the offset after the SELECT of a query block, where its hints belong.
+func SelectKeywordEnd(sel *SelectStmt, src []byte, mode Mode) int {
 	keyword := sel.Start
 	if sel.With != nil {
 		keyword = skipPlain(src, sel.With.End, &mode)
 	}
-	return hintCommentAt(src, skipIdent(src, keyword), mode)
+	return skipIdent(src, keyword)
 }
 
 // hintCommentAt parses the hint comment that follows the keyword which ends at i.

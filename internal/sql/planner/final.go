@@ -81,7 +81,11 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 			// The WITH clause has been replaced above.
 			span.Start = q.With.End
 		}
-		ed.substitute(span, plan.Wrap("SELECT * FROM ", g.finalTable(q.Tables[x]), ""))
+		keyword := "SELECT"
+		if g.failsAsSemijoin(g.Selects[q.Block]) {
+			keyword += " /*+ " + noSemijoin + " */"
+		}
+		ed.substitute(span, plan.Wrap(keyword+" * FROM ", g.finalTable(q.Tables[x]), ""))
 	}
 }
 
@@ -89,15 +93,7 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 // merged, it also writes FROM and WHERE, and adds their nodes to generated.
 func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse.Node]bool) {
 	sel := s.Block.Select
-	g.dropTableHints(ed, s)
-	// As a semijoin over tables without indexes, MySQL can repeat the rows that have no match.
-	if s.FiltersOuterJoin() && !g.b.env.Mode.MariaDB {
-		// The hint must directly follow SELECT, and a block can have only one hint comment.
-		mayHaveHint := bytes.Contains(sel.Text(s.Src), []byte("/*"))
-		if sel.With == nil && !mayHaveHint {
-			ed.insert(sel.Start+len("SELECT"), " /*+ SUBQUERY(MATERIALIZATION) */")
-		}
-	}
+	g.finalHints(ed, s)
 	for i := range sel.Items {
 		if item := &sel.Items[i]; item.Star {
 			g.finalStar(ed, s, item)

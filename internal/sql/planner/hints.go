@@ -46,17 +46,32 @@ func (g *gatherer) routeHints(r *logical.Route) string {
 	return "/*+ " + strings.Join(hints, " ") + " */ "
 }
 
-// dropTableHints removes the hints for tables from a block of the final query. The temporary tables
-// lack the indexes and some of the names, so the server would warn about them.
-func (g *gatherer) dropTableHints(ed *editor, s *logical.Select) {
-	c, _ := parse.HintCommentOf(s.Block.Select, s.Src, g.b.env.Mode)
-	dropped := 0
-	for _, h := range c.Hints {
-		if h.NamesTables() {
-			dropped++
-		}
-	}
-	if dropped > 0 && dropped == len(c.Hints) {
+// noSemijoin is the hint that keeps a subquery from becoming a semijoin. It would not do to exclude
+// one strategy with NO_SEMIJOIN, which MySQL ignores if the first table is a merged derived table.
+const noSemijoin = "SUBQUERY(MATERIALIZATION)"
+
+// failsAsSemijoin reports whether MySQL can return wrong rows if it runs s as a semijoin. Temporary
+// tables can lead it to such a plan where the client's tables would not.
+//
+//   - In the condition of an outer join, it can repeat the rows that have no match.
+//   - When it scans a materialized semijoin, it omits the comparison with an expression of a merged
+//     derived table, so that every row matches. 8.4.2 has this bug, and 9.7 does not.
+func (g *gatherer) failsAsSemijoin(s *logical.Select) bool {
+	return !g.b.env.Mode.MariaDB && (s.FiltersOuterJoin() || g.MatchesDerivedExpression(s))
+}
+
+// finalHints edits the hints of a block of the final query. It removes those for tables, because
+// the temporary tables lack the indexes and some of the names, so the server would warn about them.
+func (g *gatherer) finalHints(ed *editor, s *logical.Select) {
+	c, hasComment := parse.HintCommentOf(s.Block.Select, s.Src, g.b.env.Mode)
+	needsHint := g.failsAsSemijoin(s)
+	switch {
+	case needsHint && hasComment:
+		// A block can have only one hint comment. Of two conflicting hints, the first applies.
+		ed.insert(c.Start+len("/*+"), " "+noSemijoin+" ")
+	case needsHint:
+		ed.insert(parse.SelectKeywordEnd(s.Block.Select, s.Src, g.b.env.Mode), " /*+ "+noSemijoin+" */")
+	case len(c.Hints) > 0 && all(c.Hints, parse.Hint.NamesTables):
 		ed.replace(c.Span, " ")
 		return
 	}

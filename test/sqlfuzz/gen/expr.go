@@ -149,6 +149,14 @@ func (g *Generator) test(e expr) string {
 		items := make([]string, g.between(1, 6))
 		for i := range items {
 			items[i] = g.operand(e.domain)
+			// MySQL 8.4.2 finds no TIME with fewer than six decimals in a list that has a
+			// parameter. If tm and all parameters are '09:30:00', a plain server returns 1, 0
+			// for this query, where 9.7 finds the value:
+			//
+			//	SELECT tm = ?, tm IN (?, ?) FROM t
+			if e.name == "tm" && !g.mariaDB {
+				items[i] = script.Inline(items[i])
+			}
 		}
 		return e.sql + g.maybe(20, " NOT") + " IN (" + reducibleList(items) + ")"
 	case n < 52 || enumerated(e):

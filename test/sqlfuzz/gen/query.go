@@ -17,6 +17,7 @@ type request struct {
 	scalar    bool      // at most one row
 	unlimited bool      // no ORDER BY or LIMIT
 	noOffset  bool
+	derived   bool // it defines a derived table
 	distinct  bool // the result is sorted or deduplicated as a whole
 }
 
@@ -108,7 +109,7 @@ func (g *Generator) source(lateral *scope) (string, *scope) {
 	if g.chance(86) {
 		return g.named()
 	}
-	r, prefix := request{}, "("
+	r, prefix := request{derived: true}, "("
 	if lateral != nil && !g.mariaDB && g.chance(50) {
 		r.outer, prefix = lateral, "LATERAL ("
 	}
@@ -157,6 +158,7 @@ type selection struct {
 	grouping string
 	hidden   *scope // values that ORDER BY may use without selecting them; may be nil
 	single   bool   // at most one row
+	windowed bool   // an item is a window function
 }
 
 func (g *Generator) block(r request) query {
@@ -199,8 +201,20 @@ func (g *Generator) block(r request) query {
 			append(total, expr{sql: key, domain: e.domain})
 	}
 	q.sql += strings.Join(items, ", ") + from + sel.grouping
-	if !sel.single {
-		q.sql += g.orderLimit(r, sel.hidden, total)
+	if sel.single {
+		return q
+	}
+	orderLimit := g.orderLimit(r, sel.hidden, total)
+	// MariaDB 10.11.14 can compute a derived table for one group or partition at a time, and then
+	// applies its LIMIT to each. This also changes the rows of t whose id is not among the five:
+	//
+	//	UPDATE t SET n = 6 WHERE EXISTS (SELECT 1 FROM
+	//	  (SELECT id, SUM(n) FROM u GROUP BY id ORDER BY id LIMIT 5) d WHERE d.id = t.id)
+	//
+	// It is right with split_materialized=off, but only a query can be repeated with that setting.
+	canSplit := r.derived && (sel.windowed || sel.grouping != "")
+	if misappliesLimit := g.mariaDB && canSplit; g.reading || !misappliesLimit {
+		q.sql += orderLimit
 	}
 	return q
 }
@@ -234,6 +248,7 @@ func (g *Generator) ungrouped(r request, s *scope) selection {
 		sel.items = append(sel.items, expr{sql: "(" + q.sql + ")", domain: q.columns[0].domain})
 	} else if r.outer == nil && g.chance(15) {
 		sel.items = append(sel.items, g.window(s))
+		sel.windowed = true
 	}
 	return sel
 }
