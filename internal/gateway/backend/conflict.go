@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/props"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Only the coordinator of a transaction is never replayed, so only one shard may be unsafe for
@@ -55,6 +56,18 @@ func mayWriteSeveral(pl *plan.Plan) bool {
 	insert, isInsert := pl.Root.(*plan.Insert)
 	isOneRow := isInsert && len(insert.Rows) == 1 && insert.Copies == nil
 	return pl.Fast == nil && !isOneRow
+}
+
+// insertsOnOneShard reports whether pl writes only to the shard of an unsharded table, wherever its
+// rows come from. A replayable plan would send duplicates one by one, and each would use up an
+// AUTO_INCREMENT value of that shard.
+func insertsOnOneShard(pl *plan.Plan) bool {
+	insert, isInsert := pl.Root.(*plan.Insert)
+	if !isInsert || insert.Table.Placement() != vschema.Unsharded {
+		return false
+	}
+	hasRemoteKeys := len(insert.Table.ForeignKeys) > 0 || len(insert.Table.Children) > 0
+	return insert.Copies == nil && !hasRemoteKeys && pl.Uses&props.CallsStored == 0
 }
 
 // MayConflict reports whether pl is a write for which the caller must find the shard, and call
@@ -107,7 +120,8 @@ func (b *Backend) PrefersReplayable(sh *discovery.Shard, pl *plan.Plan) bool {
 	t := &b.Tx
 	// The client could not read volatile defaults on two shards.
 	isUnsafe := b.isUnsafeWrite(pl) || pl.Volatility.NeedsStaging && b.seesUncommitted(pl)
-	if isUnsafe && sh == nil && mayWriteSeveral(pl) { // it could conflict with itself
+	mayConflictWithItself := sh == nil && mayWriteSeveral(pl) && !insertsOnOneShard(pl)
+	if isUnsafe && mayConflictWithItself {
 		return true
 	}
 	hasRival := false

@@ -115,6 +115,7 @@ type run struct {
 	env          *plan.Env
 	memory       *exec.Memory
 	changesState bool       // the plan may change connection state, such as a user variable
+	setsInsertID bool       // it may call LAST_INSERT_ID(x)
 	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
 	// targets are those of the plan, if it is a Modify.
 	targets []*plan.ModifyTarget
@@ -140,6 +141,7 @@ func Run(ctx context.Context, p *plan.Plan, in exec.Input, s Session, sink exec.
 	}
 	r := newRun(&p.Env, in, s)
 	r.changesState = p.Effects.Changes()
+	r.setsInsertID = p.Effects != nil && p.Effects.SetsInsertID
 	return r.execute(ctx, p, sink)
 }
 

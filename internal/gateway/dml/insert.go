@@ -457,10 +457,10 @@ func (ins *inserter) writeUnsearched(ctx context.Context, row *insertRow) error 
 		}
 	}
 	err := ins.writePlaced(ctx, rows)
-	if server, ok := errors.AsType[*wire.MySQLError](err); ok && server.Errno == errno.DuplicateEntry {
+	if server, ok := errors.AsType[*wire.MySQLError](err); ok {
 		// A single server names the first key that the row violates. The row's shard could not see
 		// a duplicate of an earlier key on another shard.
-		err = cmp.Or(ins.earlierDuplicate(ctx, row, parseDuplicate(server.Message)), err)
+		err = cmp.Or(ins.earlierDuplicate(ctx, row, ins.keysBefore(server)), err)
 	}
 	// Another client has supplied the value before this row was written. A single server would
 	// have refused that client, but here its row may be committed already. This is decided only
@@ -487,12 +487,29 @@ func (ins *inserter) isGeneratedDuplicate(err error, row *insertRow) bool {
 	})
 }
 
-// earlierDuplicate returns error 1062 if row has a duplicate on another shard, in a key that a
-// server checks before the reported one. Otherwise it returns nil.
-func (ins *inserter) earlierDuplicate(ctx context.Context, row *insertRow, reported duplicateEntry) error {
-	position := slices.IndexFunc(ins.op.Keys, func(key plan.UniqueKey) bool { return reported.names(key.Name) })
-	for i := range position {
-		key := &ins.op.Keys[i]
+// keysBefore returns the unique keys that a server checks before the unique or local foreign key
+// that an error is about. It returns none for any other error.
+func (ins *inserter) keysBefore(violation *wire.MySQLError) []plan.UniqueKey {
+	position := 0 // in the table's indexes
+	switch {
+	case violation.Errno == errno.DuplicateEntry:
+		reported := parseDuplicate(violation.Message)
+		position = slices.IndexFunc(ins.def.Indexes, func(x catalog.Index) bool { return reported.names(x.Name) })
+	case violation.Errno == errno.NoParentRow && !ins.checksKeysInSQL():
+		// InnoDB writes the indexes in turn, and checks a key just before it writes the key's index.
+		position = ins.indexOfLocalKey(constraintOf(violation.Message))
+	}
+	earlier := ins.def.Indexes[:max(position, 0)]
+	return slices.DeleteFunc(slices.Clone(ins.op.Keys), func(key plan.UniqueKey) bool {
+		return !slices.ContainsFunc(earlier, func(x catalog.Index) bool { return x.Name == key.Name })
+	})
+}
+
+// earlierDuplicate returns error 1062 if row has a duplicate on another shard in one of the keys.
+// Otherwise it returns nil.
+func (ins *inserter) earlierDuplicate(ctx context.Context, row *insertRow, keys []plan.UniqueKey) error {
+	for i := range keys {
+		key := &keys[i]
 		if key.Scope == plan.LocalKey { // the row's shard has checked it
 			continue
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mergedlog/stamp"
 	"github.com/pelorusdb/pelorus/internal/mysql/errno"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -417,13 +418,11 @@ func (ins *inserter) respond(sink exec.Sink) (wire.OK, error) {
 	// As on a server, the insert ID is the first generated value. Failing that, it is the argument
 	// of LAST_INSERT_ID(x), or the column's value in the last row if any row was written. Only a
 	// generated value changes LAST_INSERT_ID() here.
-	selectsIntoUpsert := ins.op.Select && ins.op.Upsert != nil
-	reportsLastRow := ins.affected > 0 && !selectsIntoUpsert
 	switch {
 	case ins.firstID != 0:
 		ok.InsertID = ins.firstID
 		ins.session.SetInsertID(ins.firstID)
-	case reportsLastRow || ins.changesState:
+	case ins.reportsLastID():
 		ok.InsertID = ins.lastID
 	}
 
@@ -435,6 +434,20 @@ func (ins *inserter) respond(sink exec.Sink) (wire.OK, error) {
 			ins.records-ins.rejected, ins.duplicates, ins.warnings)
 	}
 	return ok, nil
+}
+
+// reportsLastID reports whether lastID is the insert ID of a statement that has generated none.
+func (ins *inserter) reportsLastID() bool {
+	// With an upsert or a trigger for any event, a server resets each row of a query to the defaults
+	// before it notes the row's ID. The shards do not, because they get VALUES.
+	isUpsert := ins.op.Upsert != nil
+	resetsRows := ins.op.Select && (isUpsert || len(ins.def.Triggers) > 0)
+	if !resetsRows {
+		return ins.affected > 0 || ins.changesState
+	}
+	// That leaves LAST_INSERT_ID(x) in an assignment, which a server forgets if a trigger follows.
+	firesOnUpdate := func(trigger catalog.Trigger) bool { return trigger.Event == "UPDATE" }
+	return isUpsert && ins.setsInsertID && !slices.ContainsFunc(ins.def.Triggers, firesOnUpdate)
 }
 
 // keyspaceIDs returns exec.Query.KeyspaceIDs for the statement that inserts some rows.

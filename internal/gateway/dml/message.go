@@ -52,6 +52,17 @@ func (d duplicateEntry) hasPart(number string) bool {
 	})
 }
 
+// constraintOf returns the foreign key that error 1452 names: "... (`d`.`t`, CONSTRAINT `name`
+// FOREIGN KEY ...". It returns "" if MySQL has hidden or cut off the name.
+func constraintOf(message string) string {
+	_, rest, _ := strings.Cut(message, ", CONSTRAINT ")
+	name, _, isWhole := strings.Cut(rest, " FOREIGN KEY (")
+	if !isWhole {
+		return ""
+	}
+	return strings.Trim(name, "`\"") // the quotes depend on sql_mode
+}
+
 // columnOf returns the column that warning 1364 names: "Field 'c' doesn't have a default value".
 func columnOf(w Warning) string {
 	_, rest, _ := strings.Cut(w.Text, "'")

@@ -31,6 +31,19 @@ func TestParseDuplicate(t *testing.T) {
 	}
 }
 
+func TestConstraintOf(t *testing.T) {
+	for details, want := range map[string]string{
+		" (`d`.`t`, CONSTRAINT `a b` FOREIGN KEY (`p`) REFERENCES `u` (`id`))": "a b",
+		` ("d"."t", CONSTRAINT "a b" FOREIGN KEY ("p") REFERENCES "u" ("id"))`: "a b",
+		" (`d`.`t`, CONSTRAINT `a": "",
+		"":                         "",
+	} {
+		if got := constraintOf("a foreign key constraint fails" + details); got != want {
+			t.Errorf("%q gives %q, want %q", details, got, want)
+		}
+	}
+}
+
 func TestRenumber(t *testing.T) {
 	row := func(number int, v string) *insertRow {
 		return &insertRow{number: number, storedRow: storedRow{values: [][]byte{[]byte(v)}}}

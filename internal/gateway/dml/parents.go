@@ -333,6 +333,21 @@ func (ins *inserter) meetsKeyFirst(key *vschema.ForeignKey, err error) bool {
 	return slices.ContainsFunc(ins.op.Keys[:position+1], isOwn)
 }
 
+// indexOfLocalKey returns the position of the index of a local foreign key, or -1. If the name is
+// unknown and so empty, it returns the first position that is possible.
+func (t *storedTable) indexOfLocalKey(name string) int {
+	var positions []int
+	for _, key := range t.def.ForeignKeys {
+		if name == "" || key.Name == name {
+			positions = append(positions, indexFor(t.def, key.Columns))
+		}
+	}
+	if len(positions) == 0 {
+		return -1
+	}
+	return slices.Min(positions)
+}
+
 // checkUnchecked checks the parents of the written rows for which that was not possible before.
 func (ins *inserter) checkUnchecked(ctx context.Context, rows []*insertRow) error {
 	for _, row := range rows {
