@@ -496,7 +496,7 @@ func (ins *inserter) keysBefore(violation *wire.MySQLError) []plan.UniqueKey {
 		reported := parseDuplicate(violation.Message)
 		position = slices.IndexFunc(ins.def.Indexes, func(x catalog.Index) bool { return reported.names(x.Name) })
 	case violation.Errno == errno.NoParentRow && !ins.checksKeysInSQL():
-		// InnoDB writes the indexes in turn, and checks a key just before it writes the key's index.
+		// InnoDB checks a foreign key just before it writes the key's index.
 		position = ins.indexOfLocalKey(constraintOf(violation.Message))
 	}
 	earlier := ins.def.Indexes[:max(position, 0)]

@@ -438,7 +438,7 @@ func (ins *inserter) respond(sink exec.Sink) (wire.OK, error) {
 
 // reportsLastID reports whether lastID is the insert ID of a statement that has generated none.
 func (ins *inserter) reportsLastID() bool {
-	// With an upsert or a trigger for any event, a server resets each row of a query to the defaults
+	// With an upsert or a trigger for any event, a server resets a selected row to the defaults
 	// before it notes the row's ID. The shards do not, because they get VALUES.
 	isUpsert := ins.op.Upsert != nil
 	resetsRows := ins.op.Select && (isUpsert || len(ins.def.Triggers) > 0)

@@ -138,6 +138,7 @@ func (g *Generator) applicationStatements(writes int) []string {
 // that name one shard have a LIMIT without an order, or call UUID() or RAND(). Their effect is
 // determined all the same, because the limit exceeds the number of rows and the condition is true.
 func (g *Generator) unsafeWrites() []string {
+	g.hasBegun = true
 	lines := []string{"BEGIN"}
 	for i := range g.between(2, 5) {
 		prefix := g.maybe(40, script.Prepared)

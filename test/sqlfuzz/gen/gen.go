@@ -8,7 +8,8 @@
 //   - Floating-point values that are added are multiples of a power of two.
 //   - No expression fails for only some rows, because the order of evaluation is unspecified.
 //   - A write that depends on the order of rows has an ORDER BY.
-//   - No AUTO_INCREMENT value is generated after a statement that may leave a gap.
+//   - No AUTO_INCREMENT value is generated after a statement that may leave a gap, or in one
+//     that may leave gaps between its own rows.
 //
 // Foreign keys need further rules, which foreignkeys.go lists, and so do the scripts of Concurrent.
 package gen
@@ -39,6 +40,9 @@ type Generator struct {
 	variants bool            // the data has strings that are equal but spelled differently
 	large    bool            // tables can have too many rows for the grammar's joins; see fillLarge
 	gaps     map[*table]bool // the next AUTO_INCREMENT value is unspecified
+	// hasBegun is true once the script has opened a transaction. COMMIT does not reset it, because
+	// shrinking can remove that.
+	hasBegun bool
 
 	reading bool     // the current statement is a query
 	negated bool     // the current condition is inside NOT
@@ -59,6 +63,7 @@ func New(r *rand.Rand, mariaDB bool, shards int) *Generator {
 func (g *Generator) Script(n int) script.Script {
 	s := g.schema
 	g.variants, g.gaps = g.chance(35), map[*table]bool{}
+	g.hasBegun = false
 	if g.keys != nil {
 		s.Statements = g.fillRelated()
 	} else {
@@ -97,8 +102,10 @@ func (g *Generator) statement(writes int) string {
 	prefix := g.maybe(25, script.Prepared)
 	switch {
 	case g.chance(2 + writes/5):
-		return g.oneOf("BEGIN", "BEGIN", "BEGIN", "COMMIT", "ROLLBACK", "ROLLBACK", "SAVEPOINT p", "SAVEPOINT p",
+		control := g.oneOf("BEGIN", "BEGIN", "BEGIN", "COMMIT", "ROLLBACK", "ROLLBACK", "SAVEPOINT p", "SAVEPOINT p",
 			"ROLLBACK TO p", "SET autocommit = 0", "SET autocommit = 1")
+		g.hasBegun = g.hasBegun || control == "BEGIN" || control == "SET autocommit = 0"
+		return control
 	case g.chance(1):
 		return "SET " + g.oneOf("time_zone = '+05:30'", "time_zone = '-08:00'", "sql_mode = ''", "sql_mode = DEFAULT",
 			"div_precision_increment = 6", "character_set_results = latin1", "character_set_results = NULL")

@@ -37,6 +37,8 @@ type table struct {
 	unique  [][]*column // includes primary
 	auto    *column
 	base    *table // where writes go: the table itself, or the table of an updatable view
+	// unsharded is true if one shard has all rows, and so generates the values of auto.
+	unsharded bool
 }
 
 func (t *table) stored() bool { return t.base == t }
@@ -66,7 +68,7 @@ func (g *Generator) createSchema() {
 		}
 		g.shard(g.createTable(fmt.Sprint("t", i+1), key), vindex, doc)
 	}
-	g.createTable("t4", key)
+	t4 := g.createTable("t4", key)
 	switch n := g.shape.IntN(100); {
 	case n < 20:
 		doc.Tables["t4"] = vschema.TableDoc{Pinned: "90"}
@@ -74,8 +76,9 @@ func (g *Generator) createSchema() {
 	default:
 		doc.Tables["t4"] = vschema.TableDoc{Type: vschema.TypeReference}
 	}
+	t4.unsharded = doc.Tables["t4"].Type != vschema.TypeReference
 	g.createViews()
-	g.createTable(script.Unsharded+".t5", key)
+	g.createTable(script.Unsharded+".t5", key).unsharded = true
 	text, _ := json.Marshal(doc) // it has only strings and booleans
 	g.schema.VSchemas = map[string]string{script.Sharded: string(text)}
 }

@@ -117,7 +117,12 @@ func (g *Generator) insert(t *table) string {
 			return !c.optional || g.chance(70)
 		})
 	}
-	if t.auto != nil && !g.gaps[t.base] && g.chance(70) {
+	// If another shard must coordinate the transaction, a gateway sends duplicates one by one. Each
+	// then uses up a value of the table's shard, which one server would pass to the next row.
+	maySkipRows := verb != "REPLACE" && len(t.unique) > 1
+	hasInnerGaps := maySkipRows && t.unsharded && g.hasBegun
+	hasKnownNextID := t.auto != nil && !g.gaps[t.base]
+	if hasKnownNextID && g.chance(70) && !hasInnerGaps {
 		g.gaps[t.base], columns = true, filter(columns, func(c *column) bool { return c != t.auto })
 	}
 	names := " (" + commas(columns, columnName) + ")"
