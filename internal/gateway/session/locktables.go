@@ -157,9 +157,10 @@ func (s *Session) lockShards(locks []tableLock, wait string) error {
 func (s *Session) quietDatabases(locks []tableLock, attempt int) (resume func()) {
 	var databases []string
 	for _, l := range locks {
-		// The gateway adds locks in other databases, which the user must not be able to delay.
-		mayLock := s.user.account.Grants.On(l.database.Name, "").Has(grant.LockTables)
-		if mayLock && !slices.Contains(databases, l.database.Name) {
+		// A user may delay only the statements that it could also block with a lock.
+		granted := s.user.account.Grants.On(l.database.Name, "")
+		mayLockAll := granted.Has(grant.LockTables) && granted.Has(grant.Select)
+		if mayLockAll && !slices.Contains(databases, l.database.Name) {
 			databases = append(databases, l.database.Name)
 		}
 	}

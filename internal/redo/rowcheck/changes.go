@@ -15,8 +15,9 @@ type version struct{ hash, copies uint64 }
 // result is that of a query in one view.
 type result struct {
 	// byKey is nil if there are more than maxRows.
-	byKey map[uint64]version
-	sum   uint64
+	byKey   map[uint64]version
+	sum     uint64
+	hasKeys bool
 }
 
 func readAll(read Read, view View) (result, error) {
@@ -31,6 +32,7 @@ func readAll(read Read, view View) (result, error) {
 		key := rowHash
 		if values[0] != nil {
 			key = hash(values[0])
+			r.hasKeys = true
 		}
 		r.byKey[key] = version{rowHash, r.byKey[key].copies + 1}
 	})
@@ -85,10 +87,14 @@ func digestChanges(read Read, withNew bool) (digest uint64, _ error) {
 			continue
 		}
 		digest -= old.hash * old.copies
-		if withNew {
-			digest += latest.hash * latest.copies
-		} else {
+		switch {
+		case !withNew:
 			digest += latest.copies
+		// The values may omit a generated key. Two existing rows must not swap them unnoticed.
+		case old.copies > 0 && before.hasKeys:
+			digest += latest.hash * (key | 1)
+		default:
+			digest += latest.hash * latest.copies
 		}
 	}
 	return digest, nil

@@ -121,7 +121,7 @@ func (s *scope) checkChange(rows *selection, c *change) {
 	h := s.historyOf(rows.Target, s.code != nil)
 	// With IGNORE, a trigger can see values that are never stored.
 	assigned := s.noteAssignments(h, t, c.set, c.ignores)
-	s.noteUpdated(rows.Target, assigned)
+	s.noteUpdated(rows.Target, assigned, s.code != nil)
 	leavesSelection := namesAny(c.where, assigned)
 	if leavesSelection {
 		s.use(s.matchingRows(rows.Target, c, assigned...), outputs)

@@ -220,10 +220,10 @@ func (s *scope) step(code *parse.Cursor) {
 	case code.Is(";", "BEGIN", "ELSE"):
 		code.Next()
 	case code.Is("LOOP", "REPEAT"):
-		clear(s.code.arguments) // a later statement can assign them for the next pass
+		s.enterLoop()
 		code.Next()
 	case code.Accept("WHILE"):
-		clear(s.code.arguments)
+		s.enterLoop()
 		s.condition(code.Until("DO"))
 		code.Next()
 	case code.Is("IF", "ELSEIF", "WHEN"):
@@ -237,6 +237,12 @@ func (s *scope) step(code *parse.Cursor) {
 	default:
 		s.statement(code.Until(";"))
 	}
+}
+
+// enterLoop forgets what a later statement can change for the next pass.
+func (s *scope) enterLoop() {
+	clear(s.code.arguments)
+	s.mayHaveNewInsertID = true
 }
 
 const randomDecision = "a decision by a random value"
@@ -306,6 +312,10 @@ func (s *scope) assign(items []parse.Cursor, isVolatile bool) {
 		name := variableAt(item, 0)
 		s.code.variables[name] = s.code.variables[name] || isVolatile
 		delete(s.code.arguments, name)
+		s.keepsRandomValues = s.keepsRandomValues || isVolatile
+		if column, isOfRow := strings.CutPrefix(name, "new."); isOfRow && isVolatile && s.code.table != nil {
+			s.varyingColumns = append(s.varyingColumns, s.code.table.Column(column))
+		}
 	}
 }
 
@@ -363,6 +373,8 @@ func (s *scope) calls(tokens parse.Cursor) (isVolatile bool) {
 			found = s.storedFunction(tokens.At(i-2).Name, x.Name)
 		case isCall && s.code.database.Function(x.Name) != nil:
 			found = s.storedFunction("", x.Name)
+		case tokens[i:].Starts("LAST_INSERT_ID", "(", ")"):
+			found = s.mayHaveNewInsertID
 		case isCall, props.Function(x.Word).Is(props.Account):
 			found = s.builtin(x.Word, props.Function(x.Word))
 		case tokens[i:].Starts("VALUE", "FOR"):

@@ -142,9 +142,9 @@ func (s *scope) matchingRows(t Target, c *change, leftOut ...string) *selection 
 	for _, alternative := range operands(c.where, "OR") {
 		terms := operands(alternative, "AND")
 		var f filter
-		// A row that fires triggers must be found in all its versions, which only its key does.
+		// A row that may be an input must be found in all its versions, which only its key does.
 		var keyColumns []*catalog.Column
-		if hasTriggers(t.Table) {
+		if hasTriggers(t.Table) || c.event == "SELECT" {
 			keyColumns = s.knownKey(t.Table, terms)
 		}
 		for i := range t.Table.Columns {

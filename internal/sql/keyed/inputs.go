@@ -17,7 +17,7 @@ import (
 // The gateway does not know which of the possible inputs a transaction has really used and locked,
 // and other clients may change the rest without harm. A Trace therefore prefers to compare the
 // outputs, which are all the new values that no other check covers. It compares the inputs only if
-// there are too many outputs to read, and each input has a known unique key.
+// the outputs are too many or too random, and each input has a known unique key.
 
 // noteInputs records rows whose values stored code may have used.
 func (a *analysis) noteInputs(rows *selection) {
@@ -41,19 +41,25 @@ func (s *scope) notePassedValues() {
 // noteFiring records rows that may have fired the triggers of an event. mayStay is true if the
 // write may have left one of them as it was. Otherwise only a later write can have restored it.
 func (s *scope) noteFiring(rows *selection, event string, mayStay bool) {
-	usesValues := func(trigger catalog.Trigger) bool {
-		return trigger.Event == event && !props.OnlyEditsRow(rows.Database, trigger, s.mode)
-	}
-	fires := func(version *catalog.Table) bool { return slices.ContainsFunc(version.Triggers, usesValues) }
 	switch {
 	case rows.isLocked: // Before compares them all
-	case !slices.ContainsFunc(rows.Table.Versions(), fires):
+	case !s.mayPassOnRows(rows.Target, event):
 	case s.code == nil && !rows.isWide && mayStay: // it has nearly always locked each key or its gap
 		s.use(rows, Before)
 	default:
 		s.noteInputs(rows)
 		rows.mayFireUnchanged = mayStay
 	}
+}
+
+// mayPassOnRows reports whether the triggers of an event do more than edit their own row.
+func (s *scope) mayPassOnRows(t Target, event string) bool {
+	passesOn := func(trigger catalog.Trigger) bool {
+		return trigger.Event == event && !props.OnlyEditsRow(t.Database, trigger, s.mode)
+	}
+	return slices.ContainsFunc(t.Table.Versions(), func(version *catalog.Table) bool {
+		return slices.ContainsFunc(version.Triggers, passesOn)
+	})
 }
 
 // changesEveryRow reports whether assignments cannot leave a matched row as it was.
@@ -95,10 +101,15 @@ func (t *Trace) keepInputs(rows Rows) error {
 }
 
 func (t *Trace) compareInputs(r Reader) error {
-	if !t.lacksOutputs {
+	if !t.hasInputs || t.needsOutputs() {
 		return nil
 	}
-	if t.hasUnnamedInputs || slices.ContainsFunc(t.inputs, func(rows Rows) bool { return rows.isWide }) {
+	// A committed read would not find an input by a key that it has had only for a while.
+	lacksKey := func(rows Rows) bool {
+		o := t.origins[rows.name()]
+		return rows.isWide || o != nil && o.hasNewKeys
+	}
+	if t.hasUnnamedInputs || slices.ContainsFunc(t.inputs, lacksKey) {
 		return ErrTooMany
 	}
 	for _, rows := range t.inputs {

@@ -20,8 +20,8 @@ type insertion struct {
 	keys  [][]*catalog.Column
 	// rows counts the rows, and generated those for which the server generates a key.
 	rows, generated int
-	// generatedColumns has those for which stored code generates values.
-	generatedColumns []string
+	// counts has an entry for each column of the table.
+	counts []columnCounts
 	// rowSets is nil until the statement has run.
 	*rowSets
 }
@@ -32,6 +32,7 @@ func (s *scope) insert(x *parse.InsertStmt) {
 		return
 	}
 	ins := &insertion{scope: s, Target: t, x: x, keys: uniqueKeys(t.Table)}
+	ins.counts = make([]columnCounts, len(t.Table.Columns))
 	if s.hasRun() {
 		ins.rowSets = ins.newRowSets()
 	}
@@ -48,12 +49,16 @@ func (s *scope) insert(x *parse.InsertStmt) {
 	} else {
 		s.inserted = append(s.inserted, t.Table)
 		s.rejectReadBack(t.Table)
+		s.mayHaveNewInsertID = s.mayHaveNewInsertID || t.Table.AutoIncrement() != nil
 	}
 
 	if s.hasRun() {
 		ins.checkRows()
 	}
-	s.followTriggers(t, Events(x), ins.generatedColumns...)
+	s.followTriggers(t, Events(x), ins.generatedByCode()...)
+	if s.hasRun() {
+		ins.noteOrigins()
+	}
 }
 
 // ReportsRow reports whether a replay of an upsert of one row meets the same row by its insert ID,
@@ -134,7 +139,7 @@ func (ins *insertion) readRow(row []parse.Expr) {
 	if isGenerated {
 		ins.generated++
 	}
-	ins.noteOrigins(row, isGenerated)
+	ins.countValues(row, isGenerated)
 	if ins.hasRun() {
 		ins.addRow(row, isGenerated)
 	}

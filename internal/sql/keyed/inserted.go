@@ -34,7 +34,7 @@ func (ins *insertion) newRowSets() *rowSets {
 		}
 	}
 	for i := range t.Columns {
-		if (props.Env{Mode: ins.mode}).TriggerAssignsOn("INSERT", t, t.Columns[i].Name) {
+		if ins.isRewritten(&t.Columns[i]) {
 			sets.rewritten = append(sets.rewritten, &t.Columns[i])
 		}
 	}
@@ -111,7 +111,7 @@ func (ins *insertion) addKey(i int, row []parse.Expr, isGenerated bool) {
 		if isNewNumber && !mayKeepZero || ins.storesNull(c, row) { // such a value meets no existing row
 			return
 		}
-		if ins.getsUUID(c, row) {
+		if ins.indexes[i].Parts[n].Prefix == 0 && ins.getsUUID(c, row) {
 			return
 		}
 		f.isPartial = f.isPartial || mayKeepZero
@@ -145,11 +145,27 @@ func (ins *insertion) getsUUID(c *catalog.Column, row []parse.Expr) bool {
 	if ins.code == nil || ins.x.Replace || ins.isUpsert() {
 		return false
 	}
-	expr := ins.given(c, row)
-	if expr == nil {
-		return c.DefaultIsExpr && parse.Lexemes([]byte(c.Default), ins.mode).Has("UUID")
+	const uuidBytes = 16
+	isWhole := c.Length >= uuidBytes && (c.Kind == value.KindString || c.Kind == value.KindBytes)
+	if !isWhole && c.Base != "uuid" || slices.Contains(ins.rewritten, c) {
+		return false
 	}
-	return ins.isGenerated(expr) && parse.Lexemes(expr.Range().Text(ins.src), ins.mode).Has("UUID")
+	if expr := ins.given(c, row); expr != nil {
+		return isUUID(parse.Lexemes(expr.Range().Text(ins.src), ins.mode))
+	}
+	return c.DefaultIsExpr && isUUID(parse.Lexemes([]byte(c.Default), ins.modeOf("")))
+}
+
+// isUUID reports whether some tokens are UUID(), possibly in another notation.
+func isUUID(tokens parse.Cursor) bool {
+	for tokens.Is("(", "UUID_TO_BIN", "UNHEX", "REPLACE") {
+		tokens.Next()
+	}
+	computes := func(x parse.Lexeme) bool {
+		isConstant := x.Kind == parse.LexString || x.Kind == parse.LexNumber || isIntroducer(x)
+		return !isConstant && !slices.Contains([]string{")", ",", "TRUE", "FALSE"}, x.Word)
+	}
+	return tokens.Starts("UUID", "(") && !slices.ContainsFunc(tokens[2:], computes)
 }
 
 // checkSkipped has a replay compare which rows IGNORE has let the statement store. Equal counts
@@ -170,7 +186,8 @@ func (ins *insertion) checkSkipped() {
 	stored.isLocked = false
 	stored.maySkip = true
 	ins.use(&stored, outputs)
-	if ins.code != nil && hasTriggers(ins.Table) { // a later write can hide which rows have fired them
+	// A later write can hide which rows have fired triggers.
+	if ins.code != nil && ins.mayPassOnRows(ins.Target, "INSERT") {
 		ins.noteUnnamedInputs()
 	}
 }
@@ -220,7 +237,7 @@ func (ins *insertion) checkRows() {
 	set := slices.DeleteFunc(slices.Clone(ins.x.OnDuplicate), ins.keepsKey)
 	set = slices.DeleteFunc(set, ins.keepsValue)
 	assigned := ins.noteAssignments(ins.history, ins.Table, set, true)
-	ins.noteUpdated(ins.Target, assigned)
+	ins.noteUpdated(ins.Target, assigned, ins.code != nil)
 	for _, rows := range met {
 		if ins.isUpsert() {
 			ins.noteFiring(rows, "UPDATE", ins.maySkipRows() || !ins.changesEveryRow(ins.Table, ins.x.OnDuplicate))

@@ -110,6 +110,9 @@ type Write struct {
 	// hasUnnamedInputs is true if Rows and links may not lead to all those of the transaction.
 	hasInputs, hasUnnamedInputs bool
 	origins                     originsByTable
+	// keepsRandomValues is true if stored code assigns a volatile value to a variable or to its
+	// row.
+	keepsRandomValues bool
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool
 }
@@ -168,6 +171,11 @@ type analysis struct {
 	bodies int
 	// inserted and queried have the tables that stored code uses in these ways.
 	inserted, queried []*catalog.Table
+	// varyingColumns has those to which a trigger assigns a volatile value.
+	varyingColumns []*catalog.Column
+	// mayHaveNewInsertID is true once stored code may have generated a key, which LAST_INSERT_ID()
+	// then returns.
+	mayHaveNewInsertID bool
 	// rendered counts the bytes of the values of all terms.
 	rendered int
 	// cascades describes those that have got their links.

@@ -274,7 +274,7 @@ func (a *analysis) linkCascade(parent Target, child catalog.Child, deletes, sets
 	}
 	if !deletes {
 		a.noteMovedRows(t)
-		a.hasUnnamedInputs = true
+		a.noteUpdated(t, child.Key.Columns, false)
 	}
 	uses := []Use{Changes}
 	// A cascade fires no trigger, but a later write can meet its rows under another key.

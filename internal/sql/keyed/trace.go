@@ -36,6 +36,8 @@ type Trace struct {
 	// lacksOutputs is true if the inputs must be compared; see inputs.go.
 	hasInputs, hasUnnamedInputs, lacksOutputs bool
 	inputs                                    []Rows
+	// mixesRandomValues is true if columns whose origin is not generated may get such values.
+	mixesRandomValues bool
 	// These name tables as Target.name does; see outputs.go.
 	origins       originsByTable
 	volatile      []string
@@ -95,11 +97,10 @@ func (t *Trace) Add(w *Write) {
 	t.hasUnnamedInputs = t.hasUnnamedInputs || w.hasUnnamedInputs
 	for _, o := range w.origins {
 		all := t.origins.of(o.table)
-		all.isUpdated = all.isUpdated || o.isUpdated
-		for column, isGenerated := range o.isGenerated {
-			all.add(column, isGenerated)
-		}
+		all.merge(o)
+		t.mixesRandomValues = t.mixesRandomValues || all.isMixed && all.hasCode
 	}
+	t.mixesRandomValues = t.mixesRandomValues || w.keepsRandomValues
 	for _, parent := range w.parents {
 		if !slices.Contains(t.parents, parent) {
 			t.parents = append(t.parents, parent)

@@ -1154,3 +1154,214 @@
   transaction: INSERT INTO $a VALUES (1, 0)
   harmless: UPDATE $b SET v = 6 WHERE id = 2
   conflict: UPDATE $b SET v = 50
+
+- name: swapped values of old rows
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.v < 0 THEN INSERT INTO $c (v) VALUES (0); ELSE UPDATE $c SET v = (SELECT v FROM $b WHERE id = NEW.id) WHERE id = NEW.id; END IF
+  rows: |
+    INSERT INTO $b VALUES (1, 5), (2, 6)
+    INSERT INTO $c VALUES (1, 0), (2, 0)
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+  conflict: UPDATE $b SET v = 11 - v
+
+- name: default keeps a copy
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT, first INT DEFAULT (v))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $c (k, v) VALUES (NEW.id, (SELECT v FROM $b WHERE id = NEW.id)); UPDATE $c SET v = 0 WHERE k = NEW.id; END
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: keyed input marked and unmarked
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, g INT, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN UPDATE $b SET g = 1 WHERE id = NEW.id; INSERT INTO $c VALUES (UUID(), (SELECT v FROM $b WHERE id = NEW.id AND g = 1)); UPDATE $b SET g = 0 WHERE id = NEW.id; END
+  rows: |
+    INSERT INTO $b VALUES (1, 0, 5)
+    INSERT INTO $c SELECT i, 0 FROM $many
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: given keys beside generated ones
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (v) VALUES (NEW.v)
+  rows: INSERT INTO $c VALUES (1, 0), (9, 0)
+  transaction: |
+    INSERT IGNORE INTO $c VALUES (1, 7), (2, 7)
+    INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $c SET id = 2 WHERE id = 1
+
+- name: given value beside a default
+  schema: CREATE TABLE $c (id INT, at DATETIME DEFAULT (CURRENT_DATE), v INT, PRIMARY KEY (id, at))
+  rows: INSERT INTO $c VALUES (1, '2020-01-01', 0)
+  transaction: |
+    INSERT IGNORE INTO $c VALUES (1, '2020-01-01', 7), (1, '2020-01-02', 7)
+    INSERT INTO $c (id, v) VALUES (2, 2)
+  conflict: UPDATE $c SET at = '2020-01-02'
+
+- name: rewritten uuid key
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) DEFAULT (UUID()) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT IGNORE INTO $c (v) VALUES (NEW.v)
+    CREATE TRIGGER $u BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = NEW.v
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: default that may be a uuid
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (k INT, id VARCHAR(36) DEFAULT (IFNULL(k, UUID())) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT IGNORE INTO $c (k, v) VALUES (NEW.id, NEW.v)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $c VALUES (1, 1, 50)
+
+- name: truncated audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF (SELECT v FROM $b WHERE id = NEW.id FOR UPDATE) > 9 THEN INSERT INTO $c (v) VALUES (NEW.v); END IF
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c VALUES (9, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: |
+    UPDATE $b SET v = 50
+    TRUNCATE $c
+
+- name: decision by insert id
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (1); IF LAST_INSERT_ID() = 1 THEN INSERT INTO $c VALUES (NEW.id, 7); END IF; END
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: copy of a partly generated column
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (k INT PRIMARY KEY, u CHAR(36))
+    CREATE TABLE $c (id INT PRIMARY KEY, v CHAR(36))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $d VALUES (1, UUID()), (2, (SELECT v FROM $b WHERE id = NEW.id)); DELETE FROM $d; END
+    CREATE TRIGGER $u AFTER INSERT ON $d FOR EACH ROW INSERT INTO $c VALUES (NEW.k, NEW.u)
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: ignore with a default in the key
+  schema: CREATE TABLE $c (id INT, g INT DEFAULT (0), v INT, PRIMARY KEY (id, g))
+  rows: INSERT INTO $c VALUES (1, 1, 0)
+  transaction: INSERT IGNORE INTO $c VALUES (1, 1, 7), (1, 2, 7), (2, DEFAULT, 7)
+  conflict: UPDATE $c SET g = 2
+
+- name: client copies into a default column
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT, w INT DEFAULT (0))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (k, v) VALUES (NEW.id, (SELECT v FROM $b WHERE id = NEW.id))
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    UPDATE $c SET w = v, v = 0 WHERE k = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: audit whose trigger sets a uuid
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET v = v + NEW.v WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c (v) VALUES (NEW.v)
+    CREATE TRIGGER $w BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = UUID()
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: audit with a uuid in a variable
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW UPDATE $b SET v = v + NEW.v WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW BEGIN DECLARE x CHAR(36) DEFAULT UUID(); INSERT INTO $c VALUES (x, NEW.v); END
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: upsert total with trigger uuid
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36), k INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (k, v) VALUES (NEW.id, 1) ON DUPLICATE KEY UPDATE v = v + 1
+    CREATE TRIGGER $w BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = UUID()
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $c VALUES (1, 1, 1)
+
+- name: numbered upsert total with audit
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, b INT, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $b (k, v) VALUES (NEW.id, 1) ON DUPLICATE KEY UPDATE v = v + NEW.v
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c (b, v) VALUES (NEW.id, NEW.v)
+    CREATE TRIGGER $w AFTER INSERT ON $b FOR EACH ROW INSERT INTO $c (b, v) VALUES (NEW.id, NEW.v)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $b VALUES (1, 1, 1)
+
+- name: ignore with a uuid from a trigger
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (v) VALUES (NEW.v)
+    CREATE TRIGGER $w BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = UUID()
+  transaction: INSERT IGNORE INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $a VALUES (1, 1)
+
+- name: large uuid audit beside a unique column
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT, e INT UNIQUE)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER UPDATE ON $a FOR EACH ROW UPDATE $b SET v = v + NEW.v WHERE id = NEW.id
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (UUID(), NEW.v)
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c SELECT i, 1 FROM $many
+    INSERT INTO $a VALUES (1, 1, 1)
+  transaction: UPDATE $a SET v = 2, e = 1 WHERE id = 1
+  conflict: UPDATE $b SET v = 50
+
+- name: ignore with a large uuid audit and a parent
+  unchecked: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, v INT, FOREIGN KEY (v) REFERENCES $b (id))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c VALUES (UUID(), NEW.v)
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c SELECT i, 1 FROM $many
+  transaction: INSERT IGNORE INTO $a VALUES (1, 1)
+  conflict: INSERT INTO $a VALUES (1, 1)
+
+- name: client ignore with a trigger uuid
+  schema: |
+    CREATE TABLE $c (id CHAR(36), k INT PRIMARY KEY)
+    CREATE TRIGGER $w BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = UUID()
+  rows: INSERT INTO $c (k) VALUES (1)
+  transaction: INSERT IGNORE INTO $c (k) VALUES (1), (2)
+  conflict: DELETE FROM $c
