@@ -1218,6 +1218,7 @@
   transaction: INSERT INTO $a VALUES (1, 1)
 
 - name: default that may be a uuid
+  flavor: mysql
   schema: |
     CREATE TABLE $a (id INT PRIMARY KEY, v INT)
     CREATE TABLE $c (k INT, id VARCHAR(36) DEFAULT (IFNULL(k, UUID())) PRIMARY KEY, v INT)
