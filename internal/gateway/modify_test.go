@@ -395,6 +395,9 @@ func (b *fixture) replayModify(t *testing.T) {
 	mustExec(t, shard, "DELETE FROM orders")
 	mustExec(t, shard, "INSERT INTO orders SELECT * FROM saved")
 	for _, st := range statements {
+		if st.Kind == redo.CheckOnDelete || st.Kind == redo.CheckOnUpdate { // no SQL
+			continue
+		}
 		for _, q := range append(st.SetupSQL(), string(st.SQL)) {
 			mustExec(t, shard, q)
 		}

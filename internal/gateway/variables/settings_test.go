@@ -169,10 +169,13 @@ func TestSettingsDescribeTheirEffect(t *testing.T) {
 		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{ClientCharset: "utf8mb3"}},
 		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"}},
 		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true, ClientCharset: "koi8r"}},
-		{"NAMES 'latin1'", "character_set_client", "utf8mb4", pool.Settings{ClientCharset: "utf8mb4"}},
+		{
+			"NAMES 'latin1'", "character_set_client", "utf8mb4",
+			pool.Settings{ClientCharset: "utf8mb4", ConvertsStrings: true},
+		},
 		{
 			"NAMES utf8mb4", "character_set_client", "'latin1'",
-			pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"},
+			pool.Settings{NonUTF8Client: true, ClientCharset: "latin1", ConvertsStrings: true},
 		},
 		{"", "timestamp", "5", pool.Settings{SetsTimestamp: true}},
 		{"", "transaction_isolation", "'serializable'", pool.Settings{Isolation: "SERIALIZABLE"}},
