@@ -25,10 +25,25 @@ type Write struct {
 
 // Read is a read of all registers.
 type Read struct {
-	Began    time.Time
-	Seen     Versions
-	Snapshot bool // by several statements on one snapshot, instead of by one statement
+	Began  time.Time
+	Seen   Versions
+	Method Method
 }
+
+// Method is the way in which a client reads the registers.
+type Method int
+
+// The methods.
+const (
+	// Scan reads all registers in one statement.
+	Scan Method = iota
+	// Snapshot reads each register with its own statement, in a transaction with one snapshot.
+	Snapshot
+	// Separate reads each register with its own autocommit statement. It may see a part of a
+	// transaction. It is the only method that does not wait for the commits in progress, so only it
+	// shows whether a commit was acknowledged too early.
+	Separate
+)
 
 // Anomaly is a kind of violation.
 type Anomaly string
@@ -81,6 +96,9 @@ func Check(writes []Write, reads []Read) map[Anomaly][]string {
 		at := r.Began.Format(time.StampMicro)
 		if !r.Seen.covers(acknowledged) {
 			report(StaleRead, "a read at %s saw %v after %v was acknowledged", at, r.Seen, acknowledged)
+		}
+		if r.Method == Separate {
+			continue
 		}
 		for k, list := range implied {
 			if len(list) > 0 && !r.Seen.covers(list[min(r.Seen[k], len(list)-1)]) {

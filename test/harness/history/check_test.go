@@ -18,12 +18,14 @@ func TestCheck(t *testing.T) {
 		read   Read
 		want   []Anomaly
 	}{
-		"before":             {[]Write{first}, Read{at(5), Versions{}, true}, nil},
-		"after":              {[]Write{first}, Read{at(15), Versions{1, 1}, true}, nil},
-		"part, no snapshot":  {[]Write{first}, Read{at(5), Versions{1, 0}, false}, []Anomaly{FracturedRead}},
-		"part":               {[]Write{first}, Read{at(5), Versions{0, 1}, true}, []Anomaly{FracturedRead}},
-		"part of an earlier": {[]Write{first, later}, Read{at(5), Versions{2, 0}, true}, []Anomaly{FracturedRead}},
-		"stale":              {[]Write{first, later}, Read{at(15), Versions{}, false}, []Anomaly{StaleRead}},
+		"before":             {[]Write{first}, Read{at(5), Versions{}, Snapshot}, nil},
+		"after":              {[]Write{first}, Read{at(15), Versions{1, 1}, Snapshot}, nil},
+		"part, no snapshot":  {[]Write{first}, Read{at(5), Versions{1, 0}, Scan}, []Anomaly{FracturedRead}},
+		"part":               {[]Write{first}, Read{at(5), Versions{0, 1}, Snapshot}, []Anomaly{FracturedRead}},
+		"part of an earlier": {[]Write{first, later}, Read{at(5), Versions{2, 0}, Snapshot}, []Anomaly{FracturedRead}},
+		"stale":              {[]Write{first, later}, Read{at(15), Versions{}, Scan}, []Anomaly{StaleRead}},
+		"part, separately":   {[]Write{first}, Read{at(5), Versions{0, 1}, Separate}, nil},
+		"stale, separately":  {[]Write{first}, Read{at(15), Versions{0, 1}, Separate}, []Anomaly{StaleRead}},
 		"rolled back":        {[]Write{first, unknown}, Read{}, nil},
 		"lost":               {[]Write{first, found}, Read{}, []Anomaly{LostUpdate}},
 	} {

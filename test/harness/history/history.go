@@ -93,7 +93,7 @@ func StartWith(t testing.TB, options Options, gateways ...*sql.DB) *Recorder {
 			if err := r.write(ctx, gateways[i%len(gateways)], fmt.Sprint(i, "-", n), rng); err != nil {
 				return err
 			}
-			return r.read(ctx, gateways[(i+1)%len(gateways)], nil)
+			return r.read(ctx, gateways[(i+1)%len(gateways)], []Method{Scan, Separate}[n%2], nil)
 		})
 	}
 	openings := [][]string{
@@ -101,7 +101,7 @@ func StartWith(t testing.TB, options Options, gateways ...*sql.DB) *Recorder {
 	}
 	for _, db := range gateways {
 		r.client(ctx, func(ctx context.Context, n int) error {
-			return errors.Join(r.read(ctx, db, openings[n%len(openings)]), retry.Sleep(ctx, pause))
+			return errors.Join(r.read(ctx, db, Snapshot, openings[n%len(openings)]), retry.Sleep(ctx, pause))
 		})
 	}
 	return r
@@ -201,16 +201,16 @@ func store(ctx context.Context, tx *sql.Tx, id, version int, rng *rand.Rand) err
 	return nil
 }
 
-// read reads all registers. If opening begins a transaction, each has its own statement.
-func (r *Recorder) read(ctx context.Context, db *sql.DB, opening []string) (err error) {
+// read reads all registers. opening has the statements that begin a Snapshot.
+func (r *Recorder) read(ctx context.Context, db *sql.DB, method Method, opening []string) (err error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	read := Read{Began: time.Now(), Snapshot: opening != nil}
+	read := Read{Began: time.Now(), Method: method}
 	queries := []string{"SELECT id, version FROM register"}
-	if read.Snapshot {
+	if read.Method == Snapshot {
 		defer c.ExecContext(ctx, "SET read_atomicity = DEFAULT") //nolint:errcheck // as below
 		for _, statement := range opening {
 			if _, err := c.ExecContext(ctx, statement); err != nil {
@@ -218,6 +218,8 @@ func (r *Recorder) read(ctx context.Context, db *sql.DB, opening []string) (err 
 			}
 		}
 		defer c.ExecContext(ctx, "ROLLBACK") //nolint:errcheck // the driver then discards the connection
+	}
+	if read.Method != Scan {
 		queries = make([]string, Keys)
 		for k := range Keys {
 			queries[k] = fmt.Sprint("SELECT id, version FROM register WHERE id = ", k)
@@ -260,7 +262,7 @@ func (r *Recorder) Counts() (writes, snapshots int) {
 		}
 	}
 	for _, read := range r.reads {
-		if read.Snapshot {
+		if read.Method == Snapshot {
 			snapshots++
 		}
 	}
