@@ -36,7 +36,7 @@ func (v *SystemVars) conversion() shardkey.Session {
 		}
 		return strings.ToLower(sql)
 	}
-	names, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(v.names, "NAMES "), "CHARACTER SET "), " ")
+	names, _, _ := strings.Cut(strings.TrimPrefix(v.names, "NAMES "), " ")
 	names = cmp.Or(unquote(names), "utf8mb4")
 	mode := v.Value("sql_mode")
 	s := shardkey.Session{

@@ -50,13 +50,14 @@ func CheckHandshakeCharset(id uint16, mariaDB bool) error {
 	return nil
 }
 
-// NamesClause converts SET NAMES or SET CHARACTER SET into a clause for SetNames.
+// NamesClause converts SET NAMES or SET CHARACTER SET into a clause for SetNames. For the latter,
+// the caller must also set collation_connection.
 func NamesClause(st *parse.SetStmt) string {
 	if len(st.Args) == 0 || strings.EqualFold(st.Args[0], "DEFAULT") {
 		return ""
 	}
 	q := func(v string) string { return "'" + strings.NewReplacer("'", "", `\`, "").Replace(v) + "'" }
-	c := st.Special + " " + q(st.Args[0])
+	c := "NAMES " + q(st.Args[0])
 	if len(st.Args) > 1 && st.Args[1] != "" {
 		c += " COLLATE " + q(st.Args[1])
 	}

@@ -37,6 +37,15 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 			}
 		}
 		next.SetNames(NamesClause(st))
+		if st.Special == "CHARACTER SET" {
+			// The connection gets the collation of the current database. A pooled connection may be
+			// in another database when it applies the settings, so they name the collation.
+			collation, err := v.databaseCollation(snap)
+			if err != nil {
+				return err
+			}
+			next.Set("collation_connection", collation)
+		}
 		if err := v.applySettings(&next); err != nil {
 			return err
 		}
@@ -69,6 +78,13 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 		}
 	}
 	return nil
+}
+
+// databaseCollation returns the session's collation_database as a string literal.
+func (v *Variables) databaseCollation(snap *discovery.Snapshot) (string, error) {
+	// A binary result does not depend on character_set_results.
+	literal, err := v.evaluateRows(snap, "SELECT CAST(@@collation_database AS BINARY) LIMIT 1")
+	return "'" + rewrite.Unquote(literal, v.back.Mode) + "'", err
 }
 
 // pendingSet collects the effects of a SET statement, so that all values are evaluated before any

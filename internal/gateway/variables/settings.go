@@ -13,7 +13,7 @@ import (
 // SystemVars holds the session's system variables that differ from the defaults of a new
 // connection. The zero value has no differences. Changing a copy does not affect the original.
 type SystemVars struct {
-	names string // the NAMES or CHARACTER SET clause; "" for the default
+	names string // the NAMES clause; "" for the default
 	list  []systemVar
 }
 
@@ -68,8 +68,8 @@ func mergeFlags(old, value string) string {
 	return "'" + strings.Trim(strings.Join(append(kept, flags...), ","), ",") + "'"
 }
 
-// SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An
-// empty clause restores the default.
+// SetNames sets all character set variables from a clause such as NAMES 'x'. An empty clause
+// restores the default.
 func (v *SystemVars) SetNames(clause string) {
 	v.names = clause
 	v.list = slices.DeleteFunc(slices.Clone(v.list), func(s systemVar) bool { return isSetByNames(s.name) })

@@ -84,7 +84,7 @@ func TestNamesClause(t *testing.T) {
 		"SET NAMES 'latin1' COLLATE 'latin1_german1_ci'": "NAMES 'latin1' COLLATE 'latin1_german1_ci'",
 		"SET NAMES DEFAULT":               "",
 		`SET NAMES utf8mb4 COLLATE 'x\\'`: "NAMES 'utf8mb4' COLLATE 'x'",
-		"SET CHARACTER SET utf8mb4":       "CHARACTER SET 'utf8mb4'",
+		"SET CHARACTER SET utf8mb4":       "NAMES 'utf8mb4'",
 	} {
 		if got := NamesClause(parseSet(t, sql)); got != want {
 			t.Errorf("%s: %q, want %q", sql, got, want)
@@ -168,7 +168,10 @@ func TestSettingsDescribeTheirEffect(t *testing.T) {
 		{baseNames, "sql_mode", "''", pool.Settings{}},
 		{"NAMES 'UTF8MB3' COLLATE 'utf8mb3_bin'", "", "", pool.Settings{ClientCharset: "utf8mb3"}},
 		{"NAMES 'latin1'", "autocommit", "0", pool.Settings{NonUTF8Client: true, ClientCharset: "latin1"}},
-		{"CHARACTER SET 'koi8r'", "", "", pool.Settings{NonUTF8Client: true, ClientCharset: "koi8r"}},
+		{
+			"NAMES 'koi8r'", "collation_connection", "'latin1_bin'",
+			pool.Settings{NonUTF8Client: true, ClientCharset: "koi8r", ConvertsStrings: true},
+		},
 		{
 			"NAMES 'latin1'", "character_set_client", "utf8mb4",
 			pool.Settings{ClientCharset: "utf8mb4", ConvertsStrings: true},

@@ -691,6 +691,14 @@
     INSERT INTO $b VALUES ('é', 1) ON DUPLICATE KEY UPDATE v = v + 1
   conflict: UPDATE IGNORE $b SET v = 50
 
+- name: connection charset of the database
+  schema: CREATE TABLE $b (k VARBINARY(9) PRIMARY KEY, v INT)
+  rows: INSERT IGNORE INTO $b VALUES (x'c383c2a9', 5)
+  transaction: |
+    SET CHARACTER SET latin1
+    INSERT INTO $b VALUES ('é', 1) ON DUPLICATE KEY UPDATE v = v + 1
+  conflict: UPDATE IGNORE $b SET v = 50
+
 - name: char parameter
   schema: |
     CREATE TABLE $a (id INT PRIMARY KEY, v INT)

@@ -3,7 +3,9 @@ SELECT @@character_set_client, @@character_set_connection, @@character_set_resul
 SET NAMES utf8mb4 COLLATE utf8mb4_unicode_ci
 SELECT @@collation_connection
 SET CHARACTER SET latin1
-SELECT @@character_set_client, @@character_set_results
+SELECT @@character_set_client, @@character_set_results, @@collation_connection = @@collation_database
+SET CHARACTER SET DEFAULT
+SELECT @@collation_connection = @@collation_database
 SET NAMES utf8mb4
 SET NAMES nosuch
 SET sql_mode = 'ANSI_QUOTES'
