@@ -40,6 +40,7 @@ func TestSQL(t *testing.T) {
 			t.Run("replay", f.replay)
 			t.Run("planted", f.planted)
 			t.Run("random", f.random)
+			t.Run("set-operations", f.comparedSetOperations)
 			t.Run("random-keys", f.randomKeys)
 			t.Run("random-application", f.randomApplication)
 			t.Run("planted-concurrent", f.plantedConcurrent)

@@ -25,6 +25,7 @@ func (g *gatherer) finalText(u *semantics.Unit, n parse.Node) *plan.Text {
 func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	ed := &editor{b: g.owner(u)}
 	var blocks []*semantics.Block
+	var derived []*semantics.Query // subqueries that become derived tables
 	generated := map[parse.Node]bool{} // already written from the logical tree
 	g.b.walk(root, func(n parse.Node) bool {
 		if generated[n] {
@@ -50,6 +51,11 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 				blocks = append(blocks, q.Block)
 				g.finalBlock(ed, g.Selects[q.Block], generated)
 			}
+		case *parse.InExpr, *parse.Subquery:
+			if q := u.Queries[comparedQuery(x)]; q != nil && g.needsDerivedTable(q) {
+				ed.insert(q.Node.Range().Start, "SELECT * FROM (")
+				derived = append(derived, q)
+			}
 		case *parse.TableRef:
 			ed.substitute(x.Span, g.finalTable(u.Tables[x]))
 		case *parse.ColumnRef:
@@ -60,6 +66,10 @@ func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	// Only now is it known which select items have changed.
 	for _, block := range blocks {
 		g.keepNames(ed, block)
+	}
+	// This comes last, so that it encloses what the other edits have appended to a subquery.
+	for _, q := range derived {
+		ed.insert(q.Node.Range().End, endOfDerivedTable(q))
 	}
 	return ed
 }

@@ -76,13 +76,14 @@ func (g *Generator) query(r request) query {
 		if !arm.unlimited {
 			left.sql, right.sql = "("+left.sql+")", "("+right.sql+")"
 		}
-		exceptAll := " EXCEPT ALL "
-		if r.domains != nil && !g.mariaDB { // MySQL loses rows of NOT IN
-			exceptAll = " UNION "
+		operator := g.oneOf(" UNION ", " UNION ", " UNION ALL ", " UNION ALL ", " UNION ALL ", " EXCEPT ",
+			" INTERSECT ", " EXCEPT ALL ")
+		// The reference server would be wrong, so the subtest set-operations covers the others.
+		isComparedByMySQL := r.domains != nil && !g.mariaDB
+		if isComparedByMySQL && operator != " UNION ALL " {
+			operator = " UNION "
 		}
-		left.sql += g.oneOf(" UNION ", " UNION ", " UNION ALL ", " UNION ALL ", " UNION ALL ", " EXCEPT ",
-			" INTERSECT ",
-			exceptAll) + right.sql + g.orderLimit(r, nil, scopeOf(&table{columns: left.columns}, "").columns)
+		left.sql += operator + right.sql + g.orderLimit(r, nil, scopeOf(&table{columns: left.columns}, "").columns)
 		break
 	}
 	return left
