@@ -15,6 +15,7 @@ const (
 	TxnStateChange      Code = 1213
 	NotReplayable       Code = 1215 // shard, reason
 	SessionLost         Code = 1216
+	LockedCommit        Code = 1217 // shard, other shard
 	Deadlock            Code = 1230
 	NoSnapshot          Code = 1231 // reason
 	NoReadLock          Code = 1232 // keyspace, reason
@@ -90,6 +91,13 @@ func txnErrors() []Info {
 				"primary. Other sessions may have acquired the locks since. The statement that received this error " +
 				"did not run.",
 			Hint: "Reconnect, then reacquire the locks or recreate the temporary tables before continuing."},
+		{Code: LockedCommit, Errno: errno.NotSupportedYet, RPC: FailedPrecondition,
+			Text: "writes to %s and %s cannot commit atomically under LOCK TABLES, and were rolled back; use a " +
+				"transaction instead of the locks, or SET transaction_mode = 'multi'",
+			Args: []string{"shard", "other shard"},
+			Cause: "Under LOCK TABLES, a server does not let the connection write the records of an atomic commit. " +
+				"A crash could therefore leave the writes on only some shards. The tables are still locked.",
+			Hint: "Lock the rows with SELECT ... FOR UPDATE in a transaction. Loading a dump is not affected."},
 		{Code: Deadlock, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
 			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +

@@ -110,7 +110,8 @@ func (p *insertPair) atomicLoad(t *testing.T) {
 	expectAll(t, p.sharded, "BEGIN", "INSERT INTO t VALUES (2000, '', 0)", "1366 "+load, "COMMIT", count+"1")
 
 	p.file = file.String()
-	expectAll(t, p.sharded, "LOCK TABLES t WRITE", load, "1100 SELECT * FROM x WHERE k = 1", "UNLOCK TABLES")
+	expectAll(t, p.sharded, "LOCK TABLES t WRITE", "ALTER TABLE t DISABLE KEYS", load,
+		"1100 SELECT * FROM x WHERE k = 1", "UNLOCK TABLES")
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows+1), "DELETE FROM t")
 	expectAll(t, p.sharded, load)
 	expectAll(t, connect(t, p.addr, "shop"), count+fmt.Sprint(rows))

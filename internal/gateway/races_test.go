@@ -33,6 +33,7 @@ func TestKeysHold(t *testing.T) {
 		t.Run("moving row without a unique index", b.scatterFindsMovingRow)
 		t.Run("moving row behind a lookup vindex", b.lookupFindsMovingRow)
 		t.Run("moving row needs an atomic commit", b.moveNeedsAtomicCommit)
+		t.Run("commit under table locks", b.lockedCommitIsRefused)
 		t.Run("rows that keep moving", b.writesCountEachRowOnce)
 		t.Run("procedures end transactions", b.procedureCannotEndOtherShards)
 		t.Run("unannounced column", b.moveKeepsUnannouncedColumn)
@@ -376,7 +377,8 @@ func (b *fixture) moveNeedsAtomicCommit(t *testing.T) {
 		"INSERT INTO guest VALUES (1, 1, 0), (2, 4, 0)")
 	for _, setup := range [][]string{
 		{"SET transaction_mode = 'multi'"}, {"SET transaction_mode = 'multi'", "BEGIN"},
-		{"LOCK TABLES guest WRITE"}, {"SET autocommit = 0", "LOCK TABLES guest WRITE"},
+		{"LOCK TABLES guest WRITE", "ALTER TABLE guest DISABLE KEYS"},
+		{"SET autocommit = 0, foreign_key_checks = 0", "LOCK TABLES guest WRITE"},
 	} {
 		c := b.dial(t, "app")
 		expectAll(t, c, setup...)
@@ -395,6 +397,25 @@ func (b *fixture) moveNeedsAtomicCommit(t *testing.T) {
 			"SELECT GROUP_CONCAT(id, owner, n ORDER BY id) FROM guest => 121,241",
 			"UPDATE guest SET n = 0", "UPDATE guest SET owner = 1 WHERE id = 1")
 	}
+}
+
+// lockedCommitIsRefused requires that a session which has not given up atomicity never commits its
+// shards in turn.
+func (b *fixture) lockedCommitIsRefused(t *testing.T) {
+	const lock, changeBoth = "LOCK TABLES seat WRITE", "UPDATE seat SET n = n + 1"
+	const sum = "SELECT SUM(n) FROM seat => "
+	c := b.dial(t, "app")
+	expectAll(t, c, "CREATE TABLE seat (id INT PRIMARY KEY, n INT) SHARD BY (id)",
+		"INSERT INTO seat VALUES (1, 0), (4, 0)",
+		lock, "ALTER TABLE seat DISABLE KEYS", changeBoth, sum+"2",
+		lock, "1235 "+changeBoth, "1235 INSERT INTO seat VALUES (2, 1), (6, 1)", sum+"2",
+		changeBoth+" WHERE id + 0 = 4", sum+"3", "UNLOCK TABLES")
+	for _, commit := range []string{
+		"COMMIT", "COMMIT AND CHAIN", "UNLOCK TABLES", "BEGIN", lock, "SET autocommit = 1", "ALTER TABLE seat FORCE",
+	} {
+		expectAll(t, c, "SET autocommit = 0", lock, changeBoth, "1235 "+commit, "UNLOCK TABLES", sum+"3")
+	}
+	expectAll(t, c, "SET autocommit = 1", "SET transaction_mode = 'multi'", lock, changeBoth, "UNLOCK TABLES", sum+"5")
 }
 
 // writesCountEachRowOnce requires each successful UPDATE to change every row exactly once, while

@@ -52,6 +52,12 @@ func (b *Backend) commit() error {
 		b.Rollback()
 		return errcode.New(errcode.MultiShardInSingle, writers[0].name(), writers[1].name())
 	}
+	// Under LOCK TABLES, a connection cannot write the records of an atomic commit.
+	isAtomic := t.Mode == txn.Atomic && !t.locked
+	if len(writers) > 1 && !isAtomic && !b.waivesAtomicity() {
+		b.Rollback()
+		return errcode.New(errcode.LockedCommit, writers[0].name(), writers[1].name())
+	}
 	for i := 1; i < len(writers); i++ {
 		if err := checkOneSide(writers[0].shard, writers[i].shard); err != nil {
 			b.Rollback()
@@ -69,8 +75,6 @@ func (b *Backend) commit() error {
 		}
 		p.Conn.SetWriting(true)
 	}
-	// Under LOCK TABLES, a connection cannot write the records of an atomic commit.
-	isAtomic := t.Mode == txn.Atomic && !t.locked
 	// Without writes, nothing depends on the locks.
 	if len(writers) > 0 {
 		if err := b.checkRowLocks(); err != nil {
@@ -106,6 +110,14 @@ func (b *Backend) commit() error {
 	b.commitReaders(true)
 	b.finishTxn()
 	return nil
+}
+
+// waivesAtomicity reports whether the session lets its shards commit in turn. That includes the
+// load of a dump, which a crash leaves incomplete on one server too. A whole dump turns off
+// foreign_key_checks, and the section of one table begins with DISABLE KEYS.
+func (b *Backend) waivesAtomicity() bool {
+	loadsDump := b.Tx.keysDisabled || b.Settings != nil && b.Settings.SkipsKeyChecks
+	return b.Tx.Mode == txn.Multi || loadsDump
 }
 
 // request is a statement that was sent on a transaction's connection, and whose response is unread.

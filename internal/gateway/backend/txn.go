@@ -118,6 +118,7 @@ type Txn struct {
 	reserved      bool // a connection has, or is about to get, temporary tables or locks
 	locked        bool // LOCK TABLES is in effect
 	unlockCommits bool // see UnlockCommits
+	keysDisabled  bool // see NoteKeysDisabled
 	shardSessions []*ShardSession
 	savepoints    []string
 	redoIsFull    bool // the redo logs exceed their memory, and could not be moved to files
@@ -261,6 +262,7 @@ func (b *Backend) ApplySettings(sql, older string) error {
 func (b *Backend) LockTables(sh *discovery.Shard, sql string, isBrief bool) error {
 	// This comes first, so that UnlockTables can undo a partial success.
 	b.Tx.reserved, b.Tx.locked = true, true
+	b.Tx.keysDisabled = false
 	p, err := b.ShardSession(b.WaitContext(), sh, false)
 	text := []byte(sql)
 	if err == nil {

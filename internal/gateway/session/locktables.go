@@ -78,6 +78,8 @@ func (s *Session) syncTableLocks(st *statement) {
 	case st.plan.Class == plan.Other:
 		s.back.SyncTableLocks(backend.ByStoredCode)
 	case st.plan.Class != plan.DDL:
+	case ddl.DisablesKeys(st.tree):
+		s.back.Tx.NoteKeysDisabled()
 	case s.forgetDroppedOwners(st):
 		s.back.SyncTableLocks(backend.ByLastDrop)
 	default:

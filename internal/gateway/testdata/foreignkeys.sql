@@ -70,6 +70,7 @@ ROLLBACK TO before_child
 COMMIT
 @tables doc
 LOCK TABLES doc WRITE
+ALTER TABLE doc DISABLE KEYS
 @plain INSERT INTO doc VALUES (43, 4, 0), (44, 2, 0)
 @plain INSERT INTO doc VALUES (45, 9, 0)
 UNLOCK TABLES

@@ -86,6 +86,12 @@ func changesNothing(x *parse.DDLStmt) bool {
 	return onlySetsCounter || hasCommand(x, "DISABLE KEYS") || hasCommand(x, "ENABLE KEYS")
 }
 
+// DisablesKeys reports whether stmt is ALTER TABLE ... DISABLE KEYS.
+func DisablesKeys(stmt parse.Statement) bool {
+	x := Of(stmt)
+	return x != nil && hasCommand(x, "DISABLE KEYS")
+}
+
 // Stream describes how a stream copies one table.
 type Stream struct {
 	// ShardingColumns select the target of a row.

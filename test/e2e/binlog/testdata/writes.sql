@@ -131,6 +131,7 @@ INSERT INTO city VALUES (9, 99)
 SET foreign_key_checks = 1
 # This is how a dump is loaded. The shards then commit in turn.
 LOCK TABLES country WRITE
+ALTER TABLE country DISABLE KEYS
 INSERT INTO country VALUES (4, 'd'), (5, 'e')
 UNLOCK TABLES
 

@@ -4,7 +4,8 @@ CREATE TABLE t1 (id INT AUTO_INCREMENT PRIMARY KEY, k INT, p INT, UNIQUE KEY uk 
 INSERT INTO t1 (k) VALUES (1), (2), (3)
 LOCK TABLES t2 WRITE, t1 WRITE
 TRUNCATE t1
-INSERT INTO t1 (k) VALUES (2), (3)
+INSERT INTO t1 (k) VALUES (2)
+INSERT INTO t1 (k) VALUES (3)
 INSERT INTO t1 (k) VALUES (4)
 UNLOCK TABLES
 # MariaDB shows the truncated child of a locked table to no other connection, so the journal cannot check it.

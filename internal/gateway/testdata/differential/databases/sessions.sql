@@ -74,6 +74,7 @@ SELECT o.v, b.v FROM scratch AS x JOIN `ta-2`.t AS o ON o.id = x.id JOIN tb.t AS
 @reset
 
 LOCK TABLES t WRITE, `ta-2`.t AS o READ /*!32311 LOCAL */, tb.t WRITE
+ALTER TABLE t DISABLE KEYS
 UPDATE t SET v = 'locked'
 SELECT v FROM `ta-2`.t AS o WHERE id = 2
 UPDATE tb.t SET v = 'locked' WHERE id = 4
