@@ -24,8 +24,10 @@ type body struct {
 	precedes string
 	// followsInsert is true in an AFTER INSERT trigger, whose row has passed its foreign keys.
 	followsInsert bool
-	// generatedColumns has the columns of that row which other stored code has generated.
+	// generatedColumns has the columns of a new row which other stored code has generated.
 	generatedColumns []string
+	// volatileParams has the parameters whose arguments may be volatile.
+	volatileParams []string
 	// variables has the parameters and local variables, by their names in lower case. The value is
 	// true if one may have got a volatile value.
 	variables map[string]bool
@@ -43,6 +45,8 @@ type body struct {
 	params   []catalog.Param
 	// hasBranched is true once the next statement may be skipped.
 	hasBranched bool
+	// hasLooped is true once a loop has begun.
+	hasLooped bool
 	// callsVolatile is true once the code has called a volatile function.
 	callsVolatile bool
 }
@@ -131,7 +135,7 @@ func (s *scope) followTriggers(t Target, events []string, generated ...string) {
 			if trigger.Timing == "BEFORE" {
 				b.precedes = trigger.Event
 			}
-			if b.followsInsert {
+			if trigger.Event == "INSERT" {
 				b.generatedColumns = generated
 			}
 			s.read(b, nil, trigger.Body, trigger.SQLMode)
@@ -171,12 +175,21 @@ func (s *scope) call(x *parse.CallStmt) {
 	for i, arg := range x.Args {
 		s.value(arg)
 		param := &routine.Params[i]
+		if s.isVolatile(arg) {
+			b.volatileParams = append(b.volatileParams, param.Name)
+		}
 		mayBePadded := param.Type.Base == "char" && strings.Contains(routine.SQLMode, "PAD_CHAR_TO_FULL_LENGTH")
 		if !mayBePadded && s.hasKnownRounding(arg, &param.Type) {
 			b.arguments[strings.ToLower(param.Name)] = asArgument(s.render(arg), &param.Type)
 		}
 	}
 	s.read(b, routine.Params, routine.Body, routine.SQLMode)
+	for i, param := range routine.Params {
+		returnsVolatile := param.Mode != "IN" && b.variables[strings.ToLower(param.Name)]
+		if s.code != nil && returnsVolatile {
+			s.assign([]parse.Cursor{parse.Lexemes(x.Args[i].Range().Text(s.src), s.mode)}, true)
+		}
+	}
 }
 
 // asArgument is asStored for a parameter.
@@ -205,7 +218,7 @@ func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
 		b.variables["new."+strings.ToLower(name)] = true
 	}
 	for _, param := range params {
-		b.variables[strings.ToLower(param.Name)] = false
+		b.variables[strings.ToLower(param.Name)] = slices.Contains(b.volatileParams, param.Name)
 	}
 	for code := parse.Lexemes(inner.src, mode); !code.Empty() && s.Reason == ""; {
 		inner.step(&code)
@@ -242,6 +255,7 @@ func (s *scope) step(code *parse.Cursor) {
 // enterLoop forgets what a later statement can change for the next pass.
 func (s *scope) enterLoop() {
 	clear(s.code.arguments)
+	s.code.hasLooped = true
 	s.mayHaveNewInsertID = true
 }
 
@@ -310,6 +324,10 @@ func (s *scope) statement(tokens parse.Cursor) {
 func (s *scope) assign(items []parse.Cursor, isVolatile bool) {
 	for _, item := range items {
 		name := variableAt(item, 0)
+		// The statements before this one have been read already, but would see the value next time.
+		if becomesVolatile := isVolatile && !s.code.variables[name]; becomesVolatile && s.code.hasLooped {
+			s.reject("a variable that gets a random value in or after a loop")
+		}
 		s.code.variables[name] = s.code.variables[name] || isVolatile
 		delete(s.code.arguments, name)
 		s.keepsRandomValues = s.keepsRandomValues || isVolatile

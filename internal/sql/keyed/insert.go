@@ -122,8 +122,10 @@ func (ins *insertion) given(c *catalog.Column, row []parse.Expr) parse.Expr {
 	if at < 0 || at >= len(row) {
 		return nil
 	}
-	if _, isDefault := row[at].(*parse.Default); isDefault {
-		return nil
+	if x, isDefault := row[at].(*parse.Default); isDefault {
+		if isOwn := x.Column.Name == "" || ins.Table.Column(x.Column.Name) == c; isOwn {
+			return nil
+		}
 	}
 	return row[at]
 }

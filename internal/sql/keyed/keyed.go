@@ -111,7 +111,7 @@ type Write struct {
 	hasInputs, hasUnnamedInputs bool
 	origins                     originsByTable
 	// keepsRandomValues is true if stored code assigns a volatile value to a variable or to its
-	// row.
+	// row, or inserts one that is not generated.
 	keepsRandomValues bool
 	// isTooLarge is true if some rows have not been named, to save memory.
 	isTooLarge bool

@@ -33,7 +33,7 @@ func (t *Trace) NoteVolatile(table string) {
 func (t *Trace) NoteAppended(table string, above uint64) {
 	// The caller knows only what the triggers of the client's writes do, and not the procedures.
 	o := t.origins[strings.ToLower(table)]
-	if o == nil || o.isUpdated {
+	if o == nil || o.isUpdated || o.hasNamesake {
 		return
 	}
 	if id := o.table.Table.AutoIncrement(); id == nil || o.columns[id.Name] != generated {
@@ -87,7 +87,12 @@ func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 	rows.Use = Changes
 	if o := t.origins[rows.name()]; o != nil {
 		rows.isOmitted = func(c *catalog.Column) bool {
-			return o.columns[c.Name] == generated || o.columns[c.Name] == varying && !t.needsOutputs()
+			from := o.columns[c.Name]
+			if t.needsOutputs() {
+				// In an older row, the column may be all that shows which row has got which input.
+				return from == generated && !o.isUpdated
+			}
+			return from == generated || from == varying
 		}
 	}
 	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {

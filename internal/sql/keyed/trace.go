@@ -98,7 +98,7 @@ func (t *Trace) Add(w *Write) {
 	for _, o := range w.origins {
 		all := t.origins.of(o.table)
 		all.merge(o)
-		t.mixesRandomValues = t.mixesRandomValues || all.isMixed && all.hasCode
+		t.mixesRandomValues = t.mixesRandomValues || all.mixesRandomValues()
 	}
 	t.mixesRandomValues = t.mixesRandomValues || w.keepsRandomValues
 	for _, parent := range w.parents {

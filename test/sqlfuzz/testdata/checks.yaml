@@ -1374,3 +1374,154 @@
   rows: INSERT INTO $c (k) VALUES (1)
   transaction: INSERT IGNORE INTO $c (k) VALUES (1), (2)
   conflict: DELETE FROM $c
+
+- name: choice between two formulas
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v CHAR(50))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF (SELECT v FROM $b WHERE id = NEW.id FOR UPDATE) > 9 THEN INSERT INTO $c VALUES (NEW.id, CONCAT('gold-', UUID())); ELSE INSERT INTO $c VALUES (NEW.id, CONCAT('basic-', UUID())); END IF
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: function that passes on an input
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE FUNCTION $f() RETURNS INT NO SQL RETURN LAST_INSERT_ID()
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $d (v) VALUES (0); DO LAST_INSERT_ID((SELECT v FROM $b WHERE id = NEW.id FOR UPDATE)); INSERT INTO $c (v) VALUES ($f()); END
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: children that swap generated parents
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (parent INT, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $d (v) VALUES (NEW.id)
+    CREATE TRIGGER $u AFTER INSERT ON $d FOR EACH ROW INSERT INTO $c VALUES (NEW.id, (SELECT v FROM $b WHERE id = NEW.v))
+  rows: INSERT INTO $b VALUES (1, 5), (2, 6)
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+  conflict: UPDATE $b SET v = 11 - v
+
+- name: swapped rows of the client
+  schema: |
+    CREATE TABLE $a (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW SET NEW.v = (SELECT v FROM $b WHERE id = NEW.v FOR UPDATE)
+  rows: INSERT INTO $b VALUES (1, 5), (2, 6)
+  transaction: INSERT INTO $a (v) VALUES (0), (1), (2)
+  conflict: UPDATE $b SET v = 11 - v
+
+- name: rotated values of old rows
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.v < 0 THEN INSERT INTO $c (v) VALUES (0); ELSE UPDATE $c SET v = (SELECT v FROM $b WHERE id = NEW.id) WHERE id = NEW.id; END IF
+  rows: |
+    INSERT INTO $b VALUES (1, 2), (2, 3), (3, 1)
+    INSERT INTO $c VALUES (1, 1), (2, 2), (3, 3)
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1), (3, 1)
+  conflict: UPDATE $b SET v = v % 3 + 1
+
+- name: swapped old rows without a key
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT, v INT, KEY (id))
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.v < 0 THEN INSERT INTO $c (v) VALUES (0); ELSE UPDATE $c SET v = (SELECT v FROM $b WHERE id = NEW.id) WHERE id = NEW.id; END IF
+  rows: |
+    INSERT INTO $b VALUES (1, 5), (2, 6)
+    INSERT INTO $c VALUES (1, 0), (2, 0)
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+  conflict: UPDATE $b SET v = 11 - v
+
+- name: default of another column
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, u CHAR(36) DEFAULT (UUID()), x INT DEFAULT 1, y INT DEFAULT 2)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF (SELECT v FROM $b WHERE id = NEW.id FOR UPDATE) > 9 THEN INSERT INTO $c (id, u) VALUES (1, DEFAULT(x)); ELSE INSERT INTO $c (id, u) VALUES (1, DEFAULT(y)); END IF
+  rows: INSERT INTO $b VALUES (1, 5)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: ignore with a key that may be a uuid
+  schema: |
+    CREATE TABLE $c (id CHAR(36) PRIMARY KEY, k INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $c FOR EACH ROW SET NEW.id = IFNULL(NEW.k, CONCAT(UUID())), NEW.k = 0
+  rows: INSERT INTO $c (k) VALUES (1)
+  transaction: INSERT IGNORE INTO $c (k) VALUES (1), (2)
+  conflict: UPDATE $c SET id = '2'
+
+- name: audits whose names differ in case
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $C (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW INSERT INTO $c (v) VALUES (0)
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW INSERT INTO $C (v) VALUES ((SELECT v FROM $b WHERE id = NEW.id))
+  rows: |
+    INSERT INTO $b VALUES (1, 5)
+    INSERT INTO $c VALUES (1, 0)
+    INSERT INTO $C VALUES (1, 0)
+  transaction: INSERT INTO $a VALUES (1, 1)
+  conflict: UPDATE $b SET v = 50
+
+- name: decision by an argument
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(x INT) IF x = 1 THEN INSERT INTO $c VALUES (1, 7); END IF
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (1); CALL $p(LAST_INSERT_ID()); END
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: decision by an out parameter
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE PROCEDURE $p(OUT x INT) BEGIN INSERT INTO $b (v) VALUES (1); SET x = LAST_INSERT_ID(); END
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x INT; CALL $p(x); IF x = 1 THEN INSERT INTO $c VALUES (1, 7); END IF; END
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: decision by a copied key
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (1); INSERT INTO $d VALUES (1, LAST_INSERT_ID()); END
+    CREATE TRIGGER $u AFTER INSERT ON $d FOR EACH ROW IF NEW.v = 1 THEN INSERT INTO $c VALUES (1, 7); END IF
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: decision before a copied key is stored
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $d (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (v) VALUES (1); INSERT INTO $d VALUES (1, LAST_INSERT_ID()); END
+    CREATE TRIGGER $u BEFORE INSERT ON $d FOR EACH ROW IF NEW.v = 1 THEN INSERT INTO $c VALUES (1, 7); END IF
+  transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: decision in the next pass
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x, n INT DEFAULT 0; WHILE n < 2 DO IF x = 1 THEN INSERT INTO $c VALUES (1, 7); END IF; INSERT INTO $b (v) VALUES (1); SET x = LAST_INSERT_ID(), n = n + 1; END WHILE; END
+  transaction: INSERT INTO $a VALUES (1, 1)
