@@ -224,7 +224,7 @@ func (c *ddlCluster) stepDDL(line string) *difference {
 	// A refused statement must have no effect, so the reference server does not get it.
 	if got := c.got.run(ctx, sent); ddlRefusal(got) != "" {
 		c.stats.refusals[ddlRefusal(got)]++
-		if ddlRefusal(got) == "PLR1217" { // it is the commit that is refused
+		if strings.HasPrefix(ddlRefusal(got), "PLR1217") { // it is the commit that is refused
 			execute(c.t, c.want.conn, "ROLLBACK")
 		}
 	} else {

@@ -26,6 +26,8 @@ type body struct {
 	followsInsert bool
 	// generatedColumns has the columns of a new row which other stored code has generated.
 	generatedColumns []string
+	// randomColumns has those to which an earlier trigger may have assigned a volatile value.
+	randomColumns []string
 	// volatileParams has the parameters whose arguments may be volatile.
 	volatileParams []string
 	// variables has the parameters and local variables, by their names in lower case. The value is
@@ -122,8 +124,19 @@ const maxBodies = 64
 // followTriggers reads the triggers that fire for some events. generated has the columns in which
 // a replay gives a new row other values.
 func (s *scope) followTriggers(t Target, events []string, generated ...string) {
+	for _, event := range events {
+		if event != "INSERT" && s.code != nil && s.mayPassOnRows(t, event) {
+			s.shared.passedOn = append(s.shared.passedOn, t.Table)
+		}
+	}
+	if len(generated) > 0 {
+		s.shared.randomized = append(s.shared.randomized, t.Table)
+	}
+	s.rejectPassedOnRows(t.Table)
+
 	for _, version := range t.Table.Versions() {
-		for _, trigger := range version.Triggers {
+		randomColumns := map[string][]string{} // by event
+		for _, trigger := range inFiringOrder(version.Triggers) {
 			if !slices.Contains(events, trigger.Event) {
 				continue
 			}
@@ -138,9 +151,18 @@ func (s *scope) followTriggers(t Target, events []string, generated ...string) {
 			if trigger.Event == "INSERT" {
 				b.generatedColumns = generated
 			}
+			b.randomColumns = randomColumns[trigger.Event]
 			s.read(b, nil, trigger.Body, trigger.SQLMode)
+			randomColumns[trigger.Event] = b.randomColumns
 		}
 	}
+}
+
+// inFiringOrder puts the BEFORE triggers first. The catalog already orders those of one timing.
+func inFiringOrder(triggers []catalog.Trigger) []catalog.Trigger {
+	return slices.SortedStableFunc(slices.Values(triggers), func(a, b catalog.Trigger) int {
+		return strings.Compare(b.Timing, a.Timing)
+	})
 }
 
 // storedFunction reads a function, and reports whether its result may be volatile.
@@ -214,7 +236,7 @@ func (s *scope) read(b *body, params []catalog.Param, text, sqlMode string) {
 	b.padsChar = slices.Contains(flags, "PAD_CHAR_TO_FULL_LENGTH")
 	b.params = params
 	b.variables = map[string]bool{}
-	for _, name := range b.generatedColumns {
+	for _, name := range slices.Concat(b.generatedColumns, b.randomColumns) {
 		b.variables["new."+strings.ToLower(name)] = true
 	}
 	for _, param := range params {
@@ -283,7 +305,11 @@ func (s *scope) statement(tokens parse.Cursor) {
 			if !isOwn {
 				s.reject("a system variable")
 			}
-			s.assign([]parse.Cursor{item}, s.expression(item))
+			assigned := item
+			if target.Variable != "" { // naming it here is no use of its value
+				assigned = item[1:]
+			}
+			s.assign([]parse.Cursor{item}, s.expression(assigned))
 		}
 	case tokens.Is("SIGNAL", "RETURN", "DO"):
 		s.expression(tokens)
@@ -329,10 +355,15 @@ func (s *scope) assign(items []parse.Cursor, isVolatile bool) {
 			s.reject("a variable that gets a random value in or after a loop")
 		}
 		s.code.variables[name] = s.code.variables[name] || isVolatile
+		// The arguments of a function are not followed, so any of them may be volatile.
+		if item.At(0).Variable != "" && (isVolatile || s.code.isPure) {
+			s.randomizeUserVariable(name)
+		}
 		delete(s.code.arguments, name)
 		s.keepsRandomValues = s.keepsRandomValues || isVolatile
 		if column, isOfRow := strings.CutPrefix(name, "new."); isOfRow && isVolatile && s.code.table != nil {
 			s.varyingColumns = append(s.varyingColumns, s.code.table.Column(column))
+			s.code.randomColumns = append(s.code.randomColumns, column)
 		}
 	}
 }
@@ -397,11 +428,16 @@ func (s *scope) calls(tokens parse.Cursor) (isVolatile bool) {
 			found = s.builtin(x.Word, props.Function(x.Word))
 		case tokens[i:].Starts("VALUE", "FOR"):
 			found = s.builtin("NEXT VALUE FOR", props.Sequence)
+		case x.Variable != "":
+			found = tokens.At(i+1).Word != ":=" && s.readUserVariable(variableAt(tokens, i))
 		case !followsDot:
 			name := variableAt(tokens, i)
 			found = name != "" && s.code.variables[name]
 		}
 		isVolatile = isVolatile || found
+	}
+	if isVolatile {
+		s.noteSideEffects(tokens)
 	}
 	s.code.callsVolatile = s.code.callsVolatile || isVolatile
 	return isVolatile

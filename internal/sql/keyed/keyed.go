@@ -176,6 +176,7 @@ type analysis struct {
 	// mayHaveNewInsertID is true once stored code may have generated a key, which LAST_INSERT_ID()
 	// then returns.
 	mayHaveNewInsertID bool
+	shared             sharedState
 	// rendered counts the bytes of the values of all terms.
 	rendered int
 	// cascades describes those that have got their links.

@@ -92,7 +92,8 @@ func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 				// In an older row, the column may be all that shows which row has got which input.
 				return from == generated && !o.isUpdated
 			}
-			return from == generated || from == varying
+			// An update may have erased the values from which a varying one was derived.
+			return from == generated || from == varying && !o.isUpdated
 		}
 	}
 	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {

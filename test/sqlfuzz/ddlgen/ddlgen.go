@@ -307,8 +307,16 @@ func (g *Generator) database() string {
 		return g.sequence("CREATE DATABASE "+g.maybe(50, "IF NOT EXISTS ")+Scratch+" CHARACTER SET utf8mb4",
 			"USE "+Scratch, g.createTable(), "", "")
 	case 1:
+		// A gateway refuses to use a temporary table that has outlived its database.
+		var names []string
+		for _, t := range Tables() {
+			if t.Database == Scratch {
+				names = append(names, t.String())
+			}
+		}
 		// This leaves the session without a database.
 		return g.sequence("CREATE DATABASE IF NOT EXISTS "+Scratch+" CHARACTER SET utf8mb4", "USE "+Scratch,
+			"DROP TEMPORARY TABLE IF EXISTS "+strings.Join(names, ", "),
 			"DROP DATABASE "+Scratch, "", "", "USE "+script.Sharded)
 	}
 	return "USE " + g.pick(script.Sharded, script.Sharded, Side)

@@ -1525,3 +1525,52 @@
     CREATE TABLE $c (id INT PRIMARY KEY, v INT)
     CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN DECLARE x, n INT DEFAULT 0; WHILE n < 2 DO IF x = 1 THEN INSERT INTO $c VALUES (1, 7); END IF; INSERT INTO $b (v) VALUES (1); SET x = LAST_INSERT_ID(), n = n + 1; END WHILE; END
   transaction: INSERT INTO $a VALUES (1, 1)
+
+- name: shared column of the row
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW IF NEW.v > 4 THEN INSERT INTO $c VALUES (NEW.id, 7); END IF
+    CREATE TRIGGER $u BEFORE INSERT ON $a FOR EACH ROW SET NEW.v = RAND() * 9
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+
+- name: shared user variable
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW SET @r = RAND() * 9
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW IF @r > 4 THEN INSERT INTO $c VALUES (NEW.id, 7); END IF
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+
+- name: shared with the next row
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t BEFORE INSERT ON $a FOR EACH ROW IF @r > 4 THEN INSERT INTO $c VALUES (NEW.id, 7); END IF
+    CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW DO @r := RAND() * 9
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+
+- name: shared with the statement
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW SET @r = RAND() * 9
+  transaction: INSERT INTO $a VALUES (1, 1), (2, @r)
+
+- name: shared with an update trigger
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (k) VALUES (NEW.id); UPDATE $b SET v = 1 WHERE k = NEW.id; END
+    CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.k, NEW.id)
+  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
