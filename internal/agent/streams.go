@@ -44,7 +44,7 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 	})
 }
 
-// isReplicated implements tailer.AckCheck.IsReplicated for this tablet's MariaDB server.
+// isReplicated implements tailer.AckCheck.IsReplicated for this tablet's server.
 func (a *Agent) isReplicated(ctx context.Context, position gtid.Position) bool {
 	view, keyspace := a.shardView()
 	if view == nil {
@@ -69,7 +69,7 @@ func (a *Agent) isReplicated(ctx context.Context, position gtid.Position) bool {
 	return false
 }
 
-// hasReceived reports whether a replica is known to have received a MariaDB position.
+// hasReceived reports whether a replica is known to have received a position.
 func (a *Agent) hasReceived(ctx context.Context, replica *topov1.Tablet, position gtid.Position) bool {
 	resp, err := a.peers.Client(replica).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
@@ -77,7 +77,7 @@ func (a *Agent) hasReceived(ctx context.Context, replica *topov1.Tablet, positio
 	}
 	status := resp.Msg.GetStatus()
 	for _, text := range []string{status.GetReplication().GetReceived(), status.GetServer().GetExecuted()} {
-		if has, err := gtid.Parse(gtid.MariaDB, text); err == nil && has.Contains(position).IsTrue() {
+		if has, err := gtid.Parse(position.Flavor(), text); err == nil && has.Contains(position).IsTrue() {
 			return true
 		}
 	}

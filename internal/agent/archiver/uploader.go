@@ -106,7 +106,7 @@ func (u *uploader) awaitCommitted(ctx context.Context, txns []txn) (n int, _ err
 			}
 			pending = func(i int) bool { return mark.Before(txns[i].end) }
 		} else {
-			executed, err := tailer.Position(ctx, u.conn)
+			executed, _, err := u.archiver.cfg.Acks.Executed(ctx, u.conn)
 			if err != nil {
 				return false, err
 			}

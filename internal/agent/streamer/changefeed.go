@@ -165,12 +165,16 @@ func (m *Streamer) startPosition(ctx context.Context, req *changev1.ReadChangesR
 
 // checkAcknowledged fails if a failover would lose a commit that is visible now. A cursor after
 // that commit would be valid on no other server.
-func (m *Streamer) checkAcknowledged(ctx context.Context, conn *client.Conn) error {
-	if !conn.IsMariaDB() {
-		return nil
+func (m *Streamer) checkAcknowledged(ctx context.Context, conn *client.Conn) (err error) {
+	var isAcknowledged bool
+	if conn.IsMariaDB() {
+		var mark event.Coordinates
+		mark, err = m.cfg.Acks.Mark(ctx, tailer.NewSnapshots(conn))
+		isAcknowledged = mark != event.Coordinates{}
+	} else {
+		_, isAcknowledged, err = m.cfg.Acks.Executed(ctx, conn)
 	}
-	mark, err := m.cfg.Acks.Mark(ctx, tailer.NewSnapshots(conn))
-	if err == nil && mark == (event.Coordinates{}) {
+	if err == nil && !isAcknowledged {
 		return errors.New("no replica has received the primary's last commits yet")
 	}
 	return err

@@ -3,6 +3,7 @@ package tailer
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,11 +16,16 @@ import (
 // confirmInterval is the pause after the replicas were found to lack a visible commit.
 const confirmInterval = 100 * time.Millisecond
 
-// AckCheck finds out whether the visible commits of a MariaDB server would survive a failover.
+// trustPeriod is how long a MySQL server that was not fenced cannot have released a commit. A fence
+// sets offline_mode, and then waits for two seconds before it releases any.
+const trustPeriod = 500 * time.Millisecond
+
+// AckCheck finds out whether the visible commits of a server would survive a failover.
 //
-// A visible commit normally has its semi-sync ACK. But MariaDB can only be fenced by ending the
-// wait of the commits that have none, and a KILL ends it too. The server counts such commits before
-// they become visible. Whenever that count has changed, the replicas are asked what they have.
+// A visible commit normally has its semi-sync ACK. But a server can only become read-only after the
+// fence has ended the wait of the commits that have none. On MariaDB, a KILL ends it too. The
+// server counts such commits before they become visible. Whenever that count has changed, the
+// replicas are asked what they have.
 //
 // One AckCheck serves all readers of a server. It is safe for concurrent use.
 type AckCheck struct {
@@ -31,52 +37,98 @@ type AckCheck struct {
 	// confirmed is the server's count of commits without an ACK when a replica was last seen to
 	// have them all.
 	confirmed string
+	// trustedUntil spares a MySQL server most reads of its status, which visit all of its sessions.
+	trustedUntil time.Time
 }
 
-// Mark returns a binlog position before which all transactions are visible. It returns the zero
-// value while a visible commit has reached no replica, and the caller then tries again. A nil
-// AckCheck trusts every visible commit.
+// Executed is like Mark for MySQL, and returns the visible transactions. While one of them has
+// reached no replica, it returns an empty position and false.
+func (c *AckCheck) Executed(ctx context.Context, conn *client.Conn) (_ gtid.Position, ok bool, _ error) {
+	none := gtid.FromSet(gtid.Set{})
+	began := time.Now()
+	_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed, @@GLOBAL.offline_mode")
+	if err != nil {
+		return none, false, err
+	}
+	executed, err := gtid.Parse(gtid.MySQL, rows[0][0].String())
+	if err != nil || c == nil || c.isTrusted() {
+		return executed, err == nil, err
+	}
+	isFenced := rows[0][1].String() != "0"
+	if ok, err := c.confirm(ctx, conn); !ok {
+		return none, false, err
+	}
+	if !isFenced {
+		c.mu.Lock()
+		c.trustedUntil = began.Add(trustPeriod)
+		c.mu.Unlock()
+	}
+	return executed, true, nil
+}
+
+func (c *AckCheck) isTrusted() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Now().Before(c.trustedUntil)
+}
+
+// Mark returns a binlog position of MariaDB before which all transactions are visible. It returns
+// the zero value while a visible commit has reached no replica, and the caller then tries again. A
+// nil AckCheck trusts every visible commit.
 func (c *AckCheck) Mark(ctx context.Context, snapshots *Snapshots) (event.Coordinates, error) {
-	conn := snapshots.conn
 	mark, err := snapshots.visibleEnd(ctx)
 	if err != nil || c == nil {
 		return mark, err
 	}
-	// The count is read after the mark, so that it includes every commit before the mark.
-	unacknowledged, err := statusVariable(ctx, conn, "Rpl_semi_sync_master_no_tx")
-	if err != nil {
+	if ok, err := c.confirm(ctx, snapshots.conn); !ok {
 		return event.Coordinates{}, err
 	}
+	return mark, nil
+}
+
+// confirm reports whether a replica has all commits that were visible before the call. If not, it
+// pauses before it returns.
+func (c *AckCheck) confirm(ctx context.Context, conn *client.Conn) (bool, error) {
+	// The plugins say either "master" or "source". Without one, no commit has waited.
+	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'Rpl_semi_sync_%_no_tx'")
+	if err != nil || len(rows) == 0 {
+		return err == nil, err
+	}
+	prefix, unacknowledged := strings.TrimSuffix(rows[0][0].String(), "no_tx"), rows[0][1].String()
 	c.mu.Lock()
 	isConfirmed := unacknowledged == "0" || unacknowledged == c.confirmed
 	c.mu.Unlock()
 	if isConfirmed {
-		return mark, nil
+		return true, nil
 	}
 
 	// While a fence has semi-sync switched off, further commits pass without being counted.
-	semiSync, err := statusVariable(ctx, conn, "Rpl_semi_sync_master_status")
+	semiSync, err := statusVariable(ctx, conn, prefix+"status")
 	if err != nil {
-		return event.Coordinates{}, err
+		return false, err
 	}
-	// A counted commit may not be visible yet, so the replicas must have the whole binlog.
-	_, rows, err := conn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_binlog_pos")
-	if err != nil {
-		return event.Coordinates{}, err
+	// On MariaDB, a counted commit may not be visible yet, so the replicas must have the whole
+	// binlog. On MySQL, it is visible by the time that semi-sync is on again.
+	query, kind := "SELECT @@GLOBAL.gtid_executed", gtid.MySQL
+	if conn.IsMariaDB() {
+		query, kind = "SELECT @@GLOBAL.gtid_binlog_pos", gtid.MariaDB
 	}
-	logged, err := gtid.Parse(gtid.MariaDB, rows[0][0].String())
+	if _, rows, err = conn.QueryAll(ctx, query); err != nil {
+		return false, err
+	}
+	logged, err := gtid.Parse(kind, rows[0][0].String())
 	if err != nil {
-		return event.Coordinates{}, err
+		return false, err
 	}
 	if !c.IsReplicated(ctx, logged) {
-		return event.Coordinates{}, retry.Sleep(ctx, confirmInterval)
+		return false, retry.Sleep(ctx, confirmInterval)
 	}
 	if semiSync == "ON" {
 		c.mu.Lock()
 		c.confirmed = unacknowledged
 		c.mu.Unlock()
 	}
-	return mark, nil
+	return true, nil
 }
 
 func statusVariable(ctx context.Context, conn *client.Conn, name string) (string, error) {

@@ -456,11 +456,10 @@ func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 		return tl.pollVisibleEnd(ctx)
 	}
 	if !tl.pollConn.IsMariaDB() {
-		_, rows, err := tl.pollConn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
-		if err != nil {
-			return err
+		executed, ok, err := tl.cfg.Acks.Executed(ctx, tl.pollConn)
+		if ok {
+			tl.committed = executed
 		}
-		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
 		return err
 	}
 	at, err := tl.cfg.Acks.Mark(ctx, tl.snapshots)

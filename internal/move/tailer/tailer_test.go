@@ -234,22 +234,29 @@ func TestWaitsForSemiSyncAck(t *testing.T) {
 	})
 }
 
-// TestHoldsBackReleasedCommit checks that a commit that MariaDB completes without its ACK is
+// TestHoldsBackReleasedCommit checks that a commit that a server completes without its ACK is
 // delivered only when a replica has it, also by a tailer that is opened afterward.
 func TestHoldsBackReleasedCommit(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
-		if !s.fl.IsMariaDB() {
-			t.Skip("a MySQL primary is fenced without ending the wait")
-		}
 		var replicated atomic.Bool
 		var questions atomic.Int64
 		s.acks = &tailer.AckCheck{IsReplicated: func(context.Context, gtid.Position) bool {
 			questions.Add(1)
 			return replicated.Load()
 		}}
-		s.run("SET GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, rpl_semi_sync_master_timeout=1000000000",
-			"SET GLOBAL rpl_semi_sync_master_wait_no_slave=ON, rpl_semi_sync_master_enabled=ON")
+		var release []string
+		if s.fl.IsMariaDB() {
+			s.run("SET GLOBAL rpl_semi_sync_master_wait_point=AFTER_SYNC, rpl_semi_sync_master_timeout=1000000000",
+				"SET GLOBAL rpl_semi_sync_master_wait_no_slave=ON, rpl_semi_sync_master_enabled=ON")
+			release = []string{s.fl.UnblockSemiSyncWaiters()}
+		} else {
+			for _, i := range s.fl.InstallSemiSync(nil) {
+				s.run(i.SQL)
+			}
+			s.run("SET GLOBAL rpl_semi_sync_source_timeout=1000000000, GLOBAL rpl_semi_sync_source_enabled=ON")
+			release = []string{"SET GLOBAL offline_mode=ON", "SET GLOBAL rpl_semi_sync_source_enabled=OFF"}
+		}
 		// Two rounds, because a fence must be noticed again after an earlier one was confirmed.
 		for _, id := range []string{"1", "2"} {
 			from := s.position()
@@ -260,11 +267,14 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 				written <- err
 			}()
 			s.await("the commit waits", func() bool {
-				_, rows, err := s.conn.QueryAll(t.Context(), "SHOW STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'")
+				_, rows, err := s.conn.QueryAll(t.Context(), "SHOW STATUS LIKE 'Rpl_semi_sync_%_wait_sessions'")
 				return err == nil && rows[0][1].String() == "1"
 			})
-			s.run(s.fl.UnblockSemiSyncWaiters())
+			s.run(release...)
 			<-written
+			if !s.fl.IsMariaDB() {
+				s.run("SET GLOBAL rpl_semi_sync_source_enabled=ON")
+			}
 
 			f := s.open(from)
 			delivered := make(chan []tailer.Txn[[]string], 1)
@@ -286,7 +296,12 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 			f.Close()
 
 			before = questions.Load()
-			_, err := s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn))
+			var err error
+			if s.fl.IsMariaDB() {
+				_, err = s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn))
+			} else {
+				_, _, err = s.acks.Executed(t.Context(), s.conn)
+			}
 			if err != nil || questions.Load() != before {
 				t.Errorf("asked the replicas again about a confirmed commit (error %v)", err)
 			}
