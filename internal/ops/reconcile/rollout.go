@@ -77,6 +77,9 @@ func (p *pass) restartWith(m *member, phase reconcilev1.Phase, want *specv1.Sett
 	p.enter(m, phase)
 }
 
+// repairDelay is how long a restarted tablet gets to become healthy by itself.
+const repairDelay = 30 * time.Second
+
 // advanceStart puts a new or restarted tablet into service once it is healthy.
 func (s *shard) advanceStart(m *member) {
 	typ := m.GetReturnType()
@@ -97,6 +100,11 @@ func (s *shard) advanceStart(m *member) {
 		restartObstacle(m, want) == ""
 	// An earlier status would describe the server that has since been stopped.
 	hasStarted := m.isFulfilled() && m.tablet.ReportedAt.After(m.GetConfirmedAt().AsTime())
+	// The orchestrator leaves a drained tablet alone, but repairs a spare. A former primary needs
+	// that if it was drained before its errant transactions had been removed.
+	failsToReplicate := m.tablet.Responding && !m.tablet.Healthy
+	needsRepair := hasStarted && failsToReplicate && s.elapsed(m.GetConfirmedAt(), repairDelay)
+	isDrainedForRestart := m.tablet.Record.GetType() == drained && typ != drained
 	switch {
 	case hasNewSettings && isUnused:
 		s.restartWith(m, m.GetPhase(), want)
@@ -105,6 +113,8 @@ func (s *shard) advanceStart(m *member) {
 	case s.whyReplace(m) != "":
 		s.note(working, m.name(), "it is being replaced because %s", s.whyReplace(m))
 	case !hasPrimary && m.tablet.Responding: // the shard's note describes the election
+	case needsRepair && isDrainedForRestart:
+		s.setType(m, spare, "let the orchestrator repair it")
 	case !hasStarted || !m.tablet.Healthy:
 		s.noteStart(m)
 	case m.tablet.Record.GetType() == typ:

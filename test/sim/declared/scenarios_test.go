@@ -384,3 +384,19 @@ func TestPlanListsWhatHappens(t *testing.T) {
 	slices.Sort(done)
 	w.require(slices.Equal(planned, done) && len(notes) == 0, "planned %q\ndone %q\n%v", planned, done, notes)
 }
+
+func TestRolloutRepairsErrantTablet(t *testing.T) {
+	w := start(t, 0, file("shards: 1"))
+	w.apply(file("shards: 1", "server_options: [wait_timeout = 1]"))
+	w.until("a restart", func() bool {
+		for alias := range w.shard("-").Tablets {
+			if p := w.processes[alias]; len(p.GetSettings().GetServerOptions()) > 0 {
+				p.isErrant = true
+				return true
+			}
+		}
+		return false
+	})
+	w.settle()
+	w.require(w.count("let the orchestrator repair it") == 1, "the tablet has needed no repair")
+}

@@ -69,6 +69,7 @@ type process struct {
 	upAt      time.Time
 	stoppedAt time.Time
 	hasData   bool
+	isErrant  bool
 }
 
 type timer struct {
@@ -278,7 +279,9 @@ func (w *world) updateHealth(s *reconcile.Shard) {
 		hasSource := primary != nil && w.isUp(s.Record.GetPrimary()) && t.Responding
 		// A clone needs the same series, and replication one that is not older.
 		p.hasData = p.hasData || hasSource && t.Server.GetSeries() == primary.Server.GetSeries()
-		t.Healthy = hasSource && p.hasData && t.Server.GetSeries() >= primary.Server.GetSeries()
+		// The orchestrator repairs every tablet that is not drained.
+		p.isErrant = p.isErrant && t.Record.GetType() == topov1.TabletType_TABLET_TYPE_DRAINED
+		t.Healthy = hasSource && p.hasData && !p.isErrant && t.Server.GetSeries() >= primary.Server.GetSeries()
 		t.Failing = !w.lost[p.provider] && slices.Contains(p.GetSettings().GetServerOptions(), badOption)
 		t.Unreachable = w.lost[p.provider] && primary != nil && w.isUp(s.Record.GetPrimary())
 		t.Problem = ""
