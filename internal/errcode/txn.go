@@ -96,8 +96,8 @@ func txnErrors() []Info {
 				"transaction instead of the locks, or SET transaction_mode = 'multi'",
 			Args: []string{"shard", "other shard"},
 			Cause: "Under LOCK TABLES, a server does not let the connection write the records of an atomic commit. " +
-				"A crash could therefore leave the writes on only some shards. The tables are still locked.",
-			Hint: "Lock the rows with SELECT ... FOR UPDATE in a transaction. Loading a dump is not affected."},
+				"A crash could therefore leave the writes on only some shards.",
+			Hint: "Lock the rows with SELECT ... FOR UPDATE in a transaction. A default dump is not affected."},
 		{Code: Deadlock, Errno: errno.Deadlock, RPC: Aborted, Retry: true,
 			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
 			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +

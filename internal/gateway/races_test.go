@@ -409,7 +409,13 @@ func (b *fixture) lockedCommitIsRefused(t *testing.T) {
 		"INSERT INTO seat VALUES (1, 0), (4, 0)",
 		lock, "ALTER TABLE seat DISABLE KEYS", changeBoth, sum+"2",
 		lock, "1235 "+changeBoth, "1235 INSERT INTO seat VALUES (2, 1), (6, 1)", sum+"2",
-		changeBoth+" WHERE id + 0 = 4", sum+"3", "UNLOCK TABLES")
+		changeBoth+" WHERE id + 0 = 4", sum+"3",
+		"ALTER TABLE seat DISABLE KEYS", "ALTER TABLE seat ENABLE KEYS", "1235 "+changeBoth,
+		"1100 ALTER TABLE absent DISABLE KEYS", "1235 "+changeBoth,
+		"SET foreign_key_checks = true", "1235 "+changeBoth,
+		"SET foreign_key_checks = DEFAULT", "SELECT @@foreign_key_checks FROM seat WHERE id = 1 => 1",
+		"SET autocommit = 0", changeBoth, "1235 UNLOCK TABLES", "1064 SET @a = 1, NAMES latin1")
+	expectAll(t, b.dial(t, "app"), "SET lock_wait_timeout = 30", sum+"3")
 	for _, commit := range []string{
 		"COMMIT", "COMMIT AND CHAIN", "UNLOCK TABLES", "BEGIN", lock, "SET autocommit = 1", "ALTER TABLE seat FORCE",
 	} {

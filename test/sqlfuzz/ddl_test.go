@@ -226,6 +226,9 @@ func (c *ddlCluster) stepDDL(line string) *difference {
 		c.stats.refusals[ddlRefusal(got)]++
 		if strings.HasPrefix(ddlRefusal(got), "PLR1217") { // it is the commit that is refused
 			execute(c.t, c.want.conn, "ROLLBACK")
+			if st.SQL == "UNLOCK TABLES" {
+				execute(c.t, c.want.conn, st.SQL)
+			}
 		}
 	} else {
 		want := c.want.run(ctx, st)

@@ -116,7 +116,7 @@ func (b *Backend) commit() error {
 // load of a dump, which a crash leaves incomplete on one server too. A whole dump turns off
 // foreign_key_checks, and the section of one table begins with DISABLE KEYS.
 func (b *Backend) waivesAtomicity() bool {
-	loadsDump := b.Tx.keysDisabled || b.Settings != nil && b.Settings.SkipsKeyChecks
+	loadsDump := b.Tx.keysDisabled || b.Settings != nil && b.Settings.DisablesKeyChecks
 	return b.Tx.Mode == txn.Multi || loadsDump
 }
 

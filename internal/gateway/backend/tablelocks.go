@@ -17,9 +17,9 @@ const lockProbe = "HANDLER _pelorus_probe CLOSE"
 // are locked. On MySQL it also does after the last locked table has been dropped.
 func (t *Txn) UnlockCommits() bool { return t.locked || t.unlockCommits }
 
-// NoteKeysDisabled records that the session has run ALTER TABLE ... DISABLE KEYS under its current
-// LOCK TABLES, as a dump does before it inserts the rows of a table.
-func (t *Txn) NoteKeysDisabled() { t.keysDisabled = true }
+// NoteKeysDisabled records whether the last DDL under the current LOCK TABLES was ALTER TABLE ...
+// DISABLE KEYS, which a dump runs before it inserts the rows of a table.
+func (t *Txn) NoteKeysDisabled(disabled bool) { t.keysDisabled = disabled }
 
 // HasTableLocks reports whether the session has locked any table on a shard.
 func (t *Txn) HasTableLocks(sh *discovery.Shard) bool {

@@ -64,6 +64,8 @@ type Settings struct {
 	ConvertsStrings bool
 	// SkipsKeyChecks is true if SQL may turn foreign_key_checks off.
 	SkipsKeyChecks bool
+	// DisablesKeyChecks is true if it is certain to.
+	DisablesKeyChecks bool
 	// SetsDatabaseCharset is true if SQL assigns character_set_database or collation_database.
 	SetsDatabaseCharset bool
 	// Restricted names a variable in SQL that only administrators of a server may assign, or is "".

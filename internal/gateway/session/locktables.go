@@ -35,6 +35,10 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 	}
 	// Both statements commit implicitly, which a server would do for its own shard only.
 	if err := s.back.Commit(); err != nil {
+		// An application does not repeat UNLOCK TABLES before it returns a connection to its pool.
+		if st.Unlock {
+			_ = s.back.UnlockTables() // it closes the connections on which it fails
+		}
 		return s.fail(err)
 	}
 	// A new LOCK TABLES releases the old locks, also on the shards that it does not need.
@@ -74,12 +78,13 @@ func (s *Session) syncTableLocks(st *statement) {
 	if !s.back.Tx.Locked() || st.plan == nil {
 		return
 	}
+	if st.plan.Class == plan.DDL {
+		s.back.Tx.NoteKeysDisabled(!st.failed && ddl.DisablesKeys(st.tree))
+	}
 	switch {
 	case st.plan.Class == plan.Other:
 		s.back.SyncTableLocks(backend.ByStoredCode)
 	case st.plan.Class != plan.DDL:
-	case ddl.DisablesKeys(st.tree):
-		s.back.Tx.NoteKeysDisabled()
 	case s.forgetDroppedOwners(st):
 		s.back.SyncTableLocks(backend.ByLastDrop)
 	default:

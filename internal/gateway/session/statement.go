@@ -484,6 +484,10 @@ func (s *Session) planUnparsed(st *statement, syntaxErr error) error {
 	if db == nil || !mayDoAnything || !parse.Tokenizes(st.sql, s.back.Mode) {
 		return syntaxErr
 	}
+	// A setting would reach only one pooled connection, and be lost.
+	if tokens := parse.Lexemes(st.sql, s.back.Mode); tokens.Is("SET") && !tokens.Starts("SET", "STATEMENT") {
+		return syntaxErr
+	}
 	fast, err := s.shardOfUnparsed(st, db)
 	if fast == nil {
 		return cmp.Or(err, syntaxErr)

@@ -113,11 +113,20 @@ func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 	for _, s := range v.list {
 		gone := !slices.ContainsFunc(next.list, func(o systemVar) bool { return o.name == s.name })
 		if gone && !isSetByNames(s.name) {
-			b.WriteString("SESSION " + s.name + " = DEFAULT, ") // first, because next may derive it
+			b.WriteString("SESSION " + s.name + " = " + initialValue(s.name) + ", ") // first, as next may derive it
 		}
 	}
 	b.WriteString(strings.TrimPrefix(next.SQL(), "SET "))
 	return b.String()
+}
+
+// initialValue returns SQL for the value that a variable has on a new connection.
+func initialValue(name string) string {
+	// MySQL turns these two off when they are set to DEFAULT.
+	if name == "foreign_key_checks" || name == "unique_checks" {
+		return "@@GLOBAL." + name
+	}
+	return "DEFAULT"
 }
 
 // forOlderServer returns v without what clients of MySQL 8 set by default and MySQL 5.7 lacks. That
@@ -180,6 +189,7 @@ func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 		NonUTF8Client:  !strings.HasPrefix(cmp.Or(v.conversion().Charset, "utf8mb4"), "utf8"),
 		ClientCharset:  v.clientCharset(),
 
+		DisablesKeyChecks:   v.isSetTo("foreign_key_checks", "0", "OFF", "FALSE"),
 		ConvertsStrings:     cmp.Or(v.conversion().Charset, "utf8mb4") != cmp.Or(v.clientCharset(), "utf8mb4"),
 		SetsDatabaseCharset: v.Value("character_set_database") != "" || v.Value("collation_database") != "",
 	}
