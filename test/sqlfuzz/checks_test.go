@@ -3,6 +3,7 @@ package sqlfuzz
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,6 +48,9 @@ func (f *fleet) testChecks(t *testing.T) {
 	}
 }
 
+// volatileRefusal matches the refusal of a decision by a random value, or of a read of one.
+var volatileRefusal = regexp.MustCompile(`PLR1215.*(random value|values that a trigger generates)`)
+
 // statementsOf returns the lines of a field, with the names of one run.
 func statementsOf(field string, run int) []string {
 	const many = "(WITH RECURSIVE r (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM r WHERE i < 109) " +
@@ -63,7 +67,7 @@ func (f *fleet) replayCase(t *testing.T, c *cluster, x *checkCase, run int) (isR
 	if x.Unsafe {
 		defer execute(t, conn, "ROLLBACK")
 		err := conn.ExecAll(t.Context(), statementsOf(x.Transaction, run)...)
-		return err != nil && strings.Contains(err.Error(), "random value")
+		return err != nil && volatileRefusal.MatchString(err.Error())
 	}
 	execute(t, conn, statementsOf(x.Transaction, run)...)
 	scanned := func() (sum int) {

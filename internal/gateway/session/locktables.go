@@ -79,7 +79,7 @@ func (s *Session) syncTableLocks(st *statement) {
 		return
 	}
 	if st.plan.Class == plan.DDL {
-		s.back.Tx.NoteKeysDisabled(!st.failed && ddl.DisablesKeys(st.tree))
+		s.back.Tx.NoteKeysDisabled(st.digest.Errno == 0 && ddl.DisablesKeys(st.tree))
 	}
 	switch {
 	case st.plan.Class == plan.Other:

@@ -124,16 +124,6 @@ const maxBodies = 64
 // followTriggers reads the triggers that fire for some events. generated has the columns in which
 // a replay gives a new row other values.
 func (s *scope) followTriggers(t Target, events []string, generated ...string) {
-	for _, event := range events {
-		if event != "INSERT" && s.code != nil && s.mayPassOnRows(t, event) {
-			s.shared.passedOn = append(s.shared.passedOn, t.Table)
-		}
-	}
-	if len(generated) > 0 {
-		s.shared.randomized = append(s.shared.randomized, t.Table)
-	}
-	s.rejectPassedOnRows(t.Table)
-
 	for _, version := range t.Table.Versions() {
 		randomColumns := map[string][]string{} // by event
 		for _, trigger := range inFiringOrder(version.Triggers) {

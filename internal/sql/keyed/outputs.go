@@ -86,14 +86,17 @@ func (t *Trace) compare(rows Rows, r Reader) error {
 func (t *Trace) compareOutputs(rows Rows, r Reader) error {
 	rows.Use = Changes
 	if o := t.origins[rows.name()]; o != nil {
+		// Other rows can decide which of two new rows with one key is skipped. After an update, a
+		// varying value may be all that shows it.
+		dependsOnOthers := len(uniqueKeys(rows.Table)) > 1 || len(rows.Table.ForeignKeys) > 0
+		mayHideChoice := o.hasNewKeys || o.isUpdated && dependsOnOthers
 		rows.isOmitted = func(c *catalog.Column) bool {
 			from := o.columns[c.Name]
 			if t.needsOutputs() {
 				// In an older row, the column may be all that shows which row has got which input.
 				return from == generated && !o.isUpdated
 			}
-			// An update may have erased the values from which a varying one was derived.
-			return from == generated || from == varying && !o.isUpdated
+			return from == generated || from == varying && !mayHideChoice
 		}
 	}
 	if above, isAppended := t.appendedAbove[rows.name()]; isAppended && rows.Table.AutoIncrement() != nil {

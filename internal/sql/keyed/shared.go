@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -15,9 +14,6 @@ type sharedState struct {
 	// userVariables has the names of variableAt. The value is true if the variable may be volatile,
 	// and false if a use has assumed that it is not.
 	userVariables map[string]bool
-	// randomized has the tables in which stored code inserts volatile values. passedOn has those
-	// whose UPDATE or DELETE triggers may copy values from an existing row.
-	randomized, passedOn []*catalog.Table
 }
 
 // readUserVariable reports whether a user variable may be volatile.
@@ -59,12 +55,4 @@ func (s *scope) noteSideEffects(tokens parse.Cursor) {
 	s.mayHaveNewInsertID = s.mayHaveNewInsertID || slices.ContainsFunc(tokens, func(x parse.Lexeme) bool {
 		return x.Word == "LAST_INSERT_ID"
 	})
-}
-
-// rejectPassedOnRows rejects a statement whose triggers may take a volatile value in a new row of t
-// for one that was stored before.
-func (s *scope) rejectPassedOnRows(t *catalog.Table) {
-	if slices.Contains(s.shared.randomized, t) && slices.Contains(s.shared.passedOn, t) {
-		s.reject("an UPDATE or DELETE trigger for the new rows of " + t.Name)
-	}
 }

@@ -25,7 +25,7 @@ func (g *gatherer) finalText(u *semantics.Unit, n parse.Node) *plan.Text {
 func (g *gatherer) finalEdits(u *semantics.Unit, root parse.Node) *editor {
 	ed := &editor{b: g.owner(u)}
 	var blocks []*semantics.Block
-	var derived []*semantics.Query // subqueries that become derived tables
+	var derived []*semantics.Query     // subqueries that become derived tables
 	generated := map[parse.Node]bool{} // already written from the logical tree
 	g.b.walk(root, func(n parse.Node) bool {
 		if generated[n] {

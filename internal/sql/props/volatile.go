@@ -313,9 +313,13 @@ func (f *volatilityFinder) noteTable(code parse.Cursor, i int, verb string) {
 }
 
 // addWrite records the causes of a write and returns the columns of its table that they affect.
-func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
+func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) { return f.addInheriting(w, "") }
+
+// addInheriting is addWrite for a row in which other stored code may put volatile values. inherited
+// is their source, or "".
+func (f *volatilityFinder) addInheriting(w tableWrite, inherited string) (columns []string) {
 	t := f.database.Table(w.table)
-	if t == nil || !f.seen.add([2]any{t, strings.Join(w.events, ",")}) {
+	if t == nil || !f.seen.add([3]any{t, strings.Join(w.events, ","), inherited != ""}) {
 		return nil
 	}
 	f.written[t.Name] = true
@@ -323,7 +327,7 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 		// Any table that the view names may get the row, with defaults for the hidden columns.
 		for _, x := range tokensOf(t.View.Definition, "", f.mode) {
 			f.usedOtherwise[x.Name] = true
-			f.addWrite(tableWrite{x.Name, w.events, allColumns})
+			f.addInheriting(tableWrite{x.Name, w.events, allColumns}, inherited)
 		}
 		return nil
 	}
@@ -336,7 +340,7 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 		}
 	}
 	// Each trigger can pass on the values of the row, and those of the triggers before it.
-	cause := rowCause
+	cause := cmp.Or(rowCause, inherited)
 	canReachRow := cause != ""
 	for _, timing := range []string{"BEFORE", "AFTER"} {
 		for _, trigger := range t.Triggers {
@@ -376,11 +380,15 @@ func (f *volatilityFinder) addWrite(w tableWrite) (columns []string) {
 func (f *volatilityFinder) addNested(writes []tableWrite, cause string) {
 	for _, w := range writes {
 		t := f.database.Table(w.table)
-		f.addWrite(w)
 		// The response reports only the IDs of the client's own table, so a replay can fix no
 		// others.
+		keyCause := ""
 		if t.AutoIncrement() != nil && w.events[0] == "INSERT" {
-			f.causes[t.Name] = cmp.Or(f.causes[t.Name], "AUTO_INCREMENT values that a trigger generates in "+t.Name)
+			keyCause = "AUTO_INCREMENT values that a trigger generates in " + t.Name
+		}
+		f.addInheriting(w, cmp.Or(cause, keyCause))
+		if keyCause != "" {
+			f.causes[t.Name] = cmp.Or(f.causes[t.Name], keyCause)
 		}
 		if cause != "" {
 			f.causes[t.Name] = cause

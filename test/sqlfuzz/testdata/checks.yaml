@@ -1556,15 +1556,6 @@
     CREATE TRIGGER $u AFTER INSERT ON $a FOR EACH ROW DO @r := RAND() * 9
   transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
 
-- name: shared with the statement
-  unsafe: true
-  schema: |
-    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
-    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
-    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
-    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW SET @r = RAND() * 9
-  transaction: INSERT INTO $a VALUES (1, 1), (2, @r)
-
 - name: shared with an update trigger
   unsafe: true
   schema: |
@@ -1573,4 +1564,18 @@
     CREATE TABLE $c (id INT PRIMARY KEY, v INT)
     CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (k) VALUES (NEW.id); UPDATE $b SET v = 1 WHERE k = NEW.id; END
     CREATE TRIGGER $u AFTER UPDATE ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.k, NEW.id)
-  transaction: INSERT INTO $a VALUES (1, 1), (2, 1)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
+
+- name: shared with an insert trigger
+  unsafe: true
+  schema: |
+    CREATE TABLE $a (id INT PRIMARY KEY, v INT)
+    CREATE TABLE $b (id INT AUTO_INCREMENT PRIMARY KEY, k INT UNIQUE, v INT)
+    CREATE TABLE $c (id INT PRIMARY KEY, v INT)
+    CREATE TRIGGER $t AFTER INSERT ON $a FOR EACH ROW BEGIN INSERT INTO $b (k) VALUES (NEW.id); END
+    CREATE TRIGGER $u AFTER INSERT ON $b FOR EACH ROW INSERT INTO $c VALUES (NEW.k, NEW.id)
+  transaction: |
+    INSERT INTO $a VALUES (1, 1)
+    SELECT * FROM $c
