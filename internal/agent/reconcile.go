@@ -614,6 +614,7 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 	if err := rp.KeepSettings(ctx); err != nil {
 		return "", err
 	}
+	a.acks.Reset()
 	return rp.Promote(ctx, repl.Promotion{
 		Term: d.Term, Alias: a.cfg.Alias, Database: database, SemiSync: d.SemiSync,
 	})

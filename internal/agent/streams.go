@@ -45,18 +45,23 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 }
 
 // isReplicated implements tailer.AckCheck.IsReplicated for this tablet's server.
-func (a *Agent) isReplicated(ctx context.Context, position gtid.Position) bool {
+func (a *Agent) isReplicated(ctx context.Context, position gtid.Position, hasReleased bool) bool {
 	view, keyspace := a.shardView()
 	if view == nil {
 		return false
 	}
-	if !durability.SemiSync(keyspace, view.Tablets, a.cfg.Alias) {
+	// A failover looks for acknowledged commits only on these replicas.
+	ackers := durability.Ackers(keyspace, view.Tablets, a.cfg.Alias)
+	// The default policy needs two replicas to turn semi-sync on, but leaves it on while one of
+	// them is drained.
+	mayHaveKeptSemiSync := len(ackers) > 0 && keyspace.GetDurability() != topov1.Durability_DURABILITY_NONE
+	isServing := view.Shard.GetPrimary() == a.cfg.Alias && a.isWritablePrimary() && !a.isDemotedPrimary()
+	isFencedWithCommits := mayHaveKeptSemiSync && hasReleased && !isServing
+	if !durability.SemiSync(keyspace, view.Tablets, a.cfg.Alias) && !isFencedWithCommits {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, replicaStatusTimeout)
 	defer cancel()
-	// A failover looks for acknowledged commits only on these replicas.
-	ackers := durability.Ackers(keyspace, view.Tablets, a.cfg.Alias)
 	answers := make(chan bool, len(ackers))
 	for _, alias := range ackers {
 		go func() { answers <- a.hasReceived(ctx, view.Tablets[alias], position) }()

@@ -206,6 +206,10 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 	records := make(map[string]*topov1.Tablet, len(tablets))
 	for _, rec := range tablets {
 		if rec.GetAlias() == t.GetAlias() {
+			takesNoACKsAway := !durability.Acknowledges(rec) && !durability.Restoring(rec)
+			if takesNoACKsAway {
+				return nil
+			}
 			rec.Type = to.Enum()
 		}
 		records[rec.GetAlias()] = rec

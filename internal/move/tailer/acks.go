@@ -1,6 +1,7 @@
 package tailer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -25,20 +26,32 @@ const trustPeriod = 500 * time.Millisecond
 // A visible commit normally has its semi-sync ACK. But a server can only become read-only after the
 // fence has ended the wait of the commits that have none. On MariaDB, a KILL ends it too. The
 // server counts such commits before they become visible. Whenever that count has changed, the
-// replicas are asked what they have.
+// replicas are asked what they have. They are also asked while semi-sync is off and after a Reset,
+// because the server then has commits that it has not counted.
 //
 // One AckCheck serves all readers of a server. It is safe for concurrent use.
 type AckCheck struct {
 	// IsReplicated reports whether a replica has received a position, or the shard does not use
-	// semi-sync.
-	IsReplicated func(context.Context, gtid.Position) bool
+	// semi-sync. hasReleased is true if the server has ended the wait of a commit since its start.
+	IsReplicated func(_ context.Context, _ gtid.Position, hasReleased bool) bool
 
 	mu sync.Mutex
 	// confirmed is the server's count of commits without an ACK when a replica was last seen to
-	// have them all.
+	// have them all. "" stands for 0.
 	confirmed string
+	// resets counts the calls of Reset, and confirmedResets is that count at the same moment.
+	resets, confirmedResets int
 	// trustedUntil spares a MySQL server most reads of its status, which visit all of its sessions.
 	trustedUntil time.Time
+}
+
+// Reset makes the next reader ask the replicas. Call it before a server becomes a primary: it may
+// have recovered commits after a crash, or be the only one to have received some.
+func (c *AckCheck) Reset() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.resets++
+	c.trustedUntil = time.Time{}
 }
 
 // Executed is like Mark for MySQL, and returns the visible transactions. While one of them has
@@ -89,46 +102,58 @@ func (c *AckCheck) Mark(ctx context.Context, snapshots *Snapshots) (event.Coordi
 // confirm reports whether a replica has all commits that were visible before the call. If not, it
 // pauses before it returns.
 func (c *AckCheck) confirm(ctx context.Context, conn *client.Conn) (bool, error) {
-	// The plugins say either "master" or "source". Without one, no commit has waited.
-	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'Rpl_semi_sync_%_no_tx'")
-	if err != nil || len(rows) == 0 {
+	c.mu.Lock()
+	resets := c.resets
+	c.mu.Unlock()
+	unacknowledged, isOn, err := semiSyncStatus(ctx, conn)
+	if err != nil || unacknowledged == "" { // without the plugin, no commit has waited
 		return err == nil, err
 	}
-	prefix, unacknowledged := strings.TrimSuffix(rows[0][0].String(), "no_tx"), rows[0][1].String()
 	c.mu.Lock()
-	isConfirmed := unacknowledged == "0" || unacknowledged == c.confirmed
+	isUnchanged := unacknowledged == cmp.Or(c.confirmed, "0") && c.resets == c.confirmedResets
 	c.mu.Unlock()
-	if isConfirmed {
+	if isOn && isUnchanged {
 		return true, nil
 	}
 
-	// While a fence has semi-sync switched off, further commits pass without being counted.
-	semiSync, err := statusVariable(ctx, conn, prefix+"status")
-	if err != nil {
-		return false, err
-	}
 	// On MariaDB, a counted commit may not be visible yet, so the replicas must have the whole
 	// binlog. On MySQL, it is visible by the time that semi-sync is on again.
 	query, kind := "SELECT @@GLOBAL.gtid_executed", gtid.MySQL
 	if conn.IsMariaDB() {
 		query, kind = "SELECT @@GLOBAL.gtid_binlog_pos", gtid.MariaDB
 	}
-	if _, rows, err = conn.QueryAll(ctx, query); err != nil {
+	_, rows, err := conn.QueryAll(ctx, query)
+	if err != nil {
 		return false, err
 	}
 	logged, err := gtid.Parse(kind, rows[0][0].String())
 	if err != nil {
 		return false, err
 	}
-	if !c.IsReplicated(ctx, logged) {
+	if !c.IsReplicated(ctx, logged, unacknowledged != "0") {
 		return false, retry.Sleep(ctx, confirmInterval)
 	}
-	if semiSync == "ON" {
+	if isOn {
 		c.mu.Lock()
 		c.confirmed = unacknowledged
+		c.confirmedResets = resets
 		c.mu.Unlock()
 	}
 	return true, nil
+}
+
+// semiSyncStatus returns a server's count of commits without an ACK, or "" if it lacks the plugin,
+// and whether its commits now wait for one.
+func semiSyncStatus(ctx context.Context, conn *client.Conn) (unacknowledged string, isOn bool, _ error) {
+	err := conn.EachRow(ctx, "SHOW STATUS LIKE 'Rpl_semi_sync%'", func(row []string) {
+		switch row[0] {
+		case "Rpl_semi_sync_source_no_tx", "Rpl_semi_sync_master_no_tx":
+			unacknowledged = strings.Clone(row[1])
+		case "Rpl_semi_sync_source_status", "Rpl_semi_sync_master_status":
+			isOn = row[1] == "ON"
+		}
+	})
+	return unacknowledged, isOn, err
 }
 
 func statusVariable(ctx context.Context, conn *client.Conn, name string) (string, error) {

@@ -241,7 +241,7 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 		s := start(t, server)
 		var replicated atomic.Bool
 		var questions atomic.Int64
-		s.acks = &tailer.AckCheck{IsReplicated: func(context.Context, gtid.Position) bool {
+		s.acks = &tailer.AckCheck{IsReplicated: func(context.Context, gtid.Position, bool) bool {
 			questions.Add(1)
 			return replicated.Load()
 		}}
@@ -256,6 +256,19 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 			}
 			s.run("SET GLOBAL rpl_semi_sync_source_timeout=1000000000, GLOBAL rpl_semi_sync_source_enabled=ON")
 			release = []string{"SET GLOBAL offline_mode=ON", "SET GLOBAL rpl_semi_sync_source_enabled=OFF"}
+		}
+		asksReplicas := func() bool {
+			before := questions.Load()
+			var err error
+			if s.fl.IsMariaDB() {
+				_, err = s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn))
+			} else {
+				_, _, err = s.acks.Executed(t.Context(), s.conn)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			return questions.Load() > before
 		}
 		// Two rounds, because a fence must be noticed again after an earlier one was confirmed.
 		for _, id := range []string{"1", "2"} {
@@ -295,15 +308,12 @@ func TestHoldsBackReleasedCommit(t *testing.T) {
 			}
 			f.Close()
 
-			before = questions.Load()
-			var err error
-			if s.fl.IsMariaDB() {
-				_, err = s.acks.Mark(t.Context(), tailer.NewSnapshots(s.conn))
-			} else {
-				_, _, err = s.acks.Executed(t.Context(), s.conn)
+			if asksReplicas() {
+				t.Error("asked the replicas again about a confirmed commit")
 			}
-			if err != nil || questions.Load() != before {
-				t.Errorf("asked the replicas again about a confirmed commit (error %v)", err)
+			s.acks.Reset()
+			if !asksReplicas() || asksReplicas() {
+				t.Error("want one question after a reset")
 			}
 			s.run(s.fl.Unfence()...)
 		}
