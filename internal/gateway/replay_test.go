@@ -76,6 +76,9 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 			d.SetMaxOpenConns(1)
 			run(t, d, "DELETE FROM orders")
 			run(t, d, "UPDATE customer SET name = 'before'")
+			// Two shards of this fixture share a server, so a snapshot locks its decisions twice.
+			// The purge could queue between the two locks, and make the second time out.
+			b.waitRedoPurged(t)
 			tx, err := d.Begin()
 			if err != nil {
 				t.Fatal(err)
